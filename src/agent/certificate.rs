@@ -17,21 +17,13 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
-use super::decide::certificate::{Held, judge_certificate};
+use super::decide::certificate::{Held, Kept, judge_certificate};
 use crate::api::{NodeCertificate, OVNChassisNodeSpec};
 use crate::model::certificates::{Certificate, parse_request};
 use crate::model::conditions::{ConditionSpec, node};
 
 /// How soon it is noticed that a certificate is due, or that the clock was changed.
 pub const LOOK_EVERY: Duration = Duration::from_secs(600);
-
-/// What is to be reported.
-#[derive(Debug)]
-pub struct Kept {
-    pub condition: ConditionSpec,
-    /// The signing request, while its certificate is waited for.
-    pub request: Option<String>,
-}
 
 /// A key that has no certificate yet.
 struct Next {
@@ -41,13 +33,9 @@ struct Next {
 }
 
 #[derive(Debug)]
-pub struct Folder(PathBuf);
+pub struct Folder(pub PathBuf);
 
 impl Folder {
-    pub fn at(path: PathBuf) -> Self {
-        Self(path)
-    }
-
     /// Installs the certificate from the specification, and requests the next one when it is due. None: the specification asks for
     /// none, or has no system-id yet.
     pub fn keep(&self, spec: &OVNChassisNodeSpec, now: Timestamp) -> Option<Kept> {
@@ -157,13 +145,12 @@ mod tests {
     #[test]
     fn a_key_waits_for_its_certificate_and_both_are_put_in_place_at_once() {
         let home = tempfile::tempdir().unwrap();
-        let (folder, now) = (Folder::at(home.path().join("tls")), Timestamp::now());
+        let (folder, now) = (Folder(home.path().join("tls")), Timestamp::now());
         assert!(folder.keep(&OVNChassisNodeSpec::default(), now).is_none());
         let first = folder.keep(&spec("id-a", None), now).unwrap();
         assert!(!first.condition.status && parse_request(first.request.as_ref().unwrap(), "id-a").is_ok());
         // Another agent goes on with the same request; a certificate for another key changes nothing.
-        let other = tempfile::tempdir().unwrap();
-        let other = Folder::at(other.path().to_owned());
+        let other = Folder(home.path().join("other"));
         other.keep(&spec("id-a", None), now);
         for signed in [None, Some(sign(&other, "id-a")), Some("nonsense".into())] {
             assert_eq!(folder.keep(&spec("id-a", signed), now).unwrap().request, first.request);

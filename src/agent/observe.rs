@@ -13,11 +13,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::host::{Address, read_addresses, read_missing_modules};
-use super::warm_restart::Notes;
-use crate::hook::Node;
 use crate::hook::daemon::Daemon;
 use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
-use crate::ovs::appctl;
+use crate::hook::pod::Node;
 use crate::ovs::datapath::{INTEGRATION_BRIDGE, SET_BY_OVN_CONTROLLER, integration_bridge};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
@@ -84,12 +82,6 @@ pub struct BrokenInterface {
     pub kind: String,
     pub bridge: String,
     pub error: String,
-}
-
-impl std::fmt::Display for BrokenInterface {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} on {}: {}", self.name, self.bridge, self.error)
-    }
 }
 
 impl LocalDatabase {
@@ -309,23 +301,20 @@ impl Probes {
 pub async fn probe_daemons(
     node: &Node,
     mut view: View,
-    mut notes: watch::Receiver<Notes>,
+    mut restarts: watch::Receiver<()>,
     publish: &watch::Sender<Probes>,
 ) -> Infallible {
     let dirs = &node.dirs;
     // When a connection to the Southbound was tried last, or when `ovn-controller` lost its own.
     let mut tried: Option<Instant> = None;
     loop {
-        notes.mark_unchanged();
-        // A daemon that was started again has another socket.
-        let (vswitchd, controller) =
-            (Daemon::OvsVswitchd.control_socket(dirs), Daemon::OvnController.control_socket(dirs));
+        restarts.mark_unchanged();
         let mut probes = publish.borrow().clone();
         let (status, version);
         (probes.vswitchd, status, version, probes.schemas, probes.tunnels_on_their_way, probes.foreign) = tokio::join!(
-            ask_version(&vswitchd),
-            appctl::connection_status(&controller, ANSWER_BOUND),
-            ask_version(&controller),
+            ask_version(Daemon::OvsVswitchd, dirs),
+            Daemon::OvnController.ask(dirs, "connection-status", ANSWER_BOUND),
+            ask_version(Daemon::OvnController, dirs),
             read_schemas(dirs, &probes),
             node.tunnels_on_their_way(),
             look_for_foreign(node, &probes)
@@ -350,7 +339,7 @@ pub async fn probe_daemons(
         });
         tokio::select! {
             () = next_change(&mut view) => {}
-            _ = notes.changed() => {}
+            _ = restarts.changed() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -386,8 +375,8 @@ async fn look_for_foreign(node: &Node, before: &Probes) -> Option<String> {
     found.flatten()
 }
 
-async fn ask_version(socket: &Path) -> Result<String, String> {
-    let answer = appctl::version(socket, ANSWER_BOUND).await.map_err(|error| error.to_string())?;
+async fn ask_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, String> {
+    let answer = daemon.ask(dirs, "version", ANSWER_BOUND).await.map_err(|error| error.to_string())?;
     parse_version(&answer).ok_or_else(|| "its version is empty".to_owned())
 }
 

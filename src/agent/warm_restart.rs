@@ -10,10 +10,10 @@ use super::decide::warm_restart::{
     Facts, Memory, Why, is_only_late, is_time_for_flows, is_worth_a_look, judge_arrival, judge_flag,
 };
 use super::observe::{LocalDatabase, next_change};
-use crate::hook::Node;
 use crate::hook::changes::Changes;
 use crate::hook::claim::Claim;
 use crate::hook::daemon::Daemon;
+use crate::hook::pod::Node;
 use crate::hook::warm_restart::{HandOver, Phase, uptime};
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::{appctl, datapath};
@@ -41,16 +41,16 @@ pub async fn end_restarts(
     mut view: View,
     node: &Node,
     claim: &Claim,
-    publish: watch::Sender<Notes>,
+    restarts: watch::Sender<()>,
 ) -> Infallible {
     let changes = Changes::of(&node.folder);
-    let mut memory = Memory::default();
+    let (mut memory, mut last) = (Memory::default(), Notes::default());
     // None: nothing is in flight, and only a change gives something to do.
     let mut next = None;
     loop {
         let begun = Instant::now();
         let notes = read_notes(node);
-        let is_news = publish.send_if_modified(|last| std::mem::replace(last, notes) != notes);
+        let is_news = restarts.send_if_modified(|()| std::mem::replace(&mut last, notes) != notes);
         if is_news || next.is_none_or(|next| begun >= next) {
             let pause = turn(database, &view, node, claim, notes, &mut memory).await;
             // A machine on which looks take long is not to do nothing else.
@@ -107,10 +107,9 @@ async fn turn(
 
 async fn ask(node: &Node, database: &Client, facts: &mut Facts) {
     facts.controller_runs = node.folder.is_running(Daemon::OvnController).unwrap_or(false);
-    let (vswitchd, controller) =
-        (Daemon::OvsVswitchd.control_socket(&node.dirs), Daemon::OvnController.control_socket(&node.dirs));
+    let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
     let (status, rules, awaited) = tokio::join!(
-        appctl::connection_status(&controller, ANSWER_BOUND),
+        Daemon::OvnController.ask(&node.dirs, "connection-status", ANSWER_BOUND),
         appctl::count_rules(&vswitchd, ANSWER_BOUND),
         datapath::is_nb_cfg_awaited(database, ANSWER_BOUND)
     );

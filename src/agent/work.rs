@@ -21,13 +21,13 @@ use super::metrics::{AgentMetrics, count};
 use super::observe::{LocalDatabase, Probes, count_workloads, follow_database, probe_daemons, read_system_id_file};
 use super::report::keep_status;
 use super::settings::AgentArgs;
-use super::warm_restart::{Notes, end_restarts, read_notes};
+use super::warm_restart::{end_restarts, read_notes};
 use crate::api::OVNChassisNode;
 use crate::cluster::watch::{Absent, follow};
 use crate::cluster::{Cache, ObjectKey, call};
-use crate::hook::Node;
 use crate::hook::claim::Claim;
 use crate::hook::lock::{LockError, PodUid};
+use crate::hook::pod::Node;
 use crate::ops::Health;
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::{DatabaseChange, apply_change};
@@ -65,7 +65,7 @@ pub async fn work(
     let cache = Cache::<OVNChassisNode>::new(move |_, _| object_changes.send_replace(()));
     let publish_probes = watch::Sender::new(Probes { addresses: read_addresses(), ..Probes::default() });
     let (host_ip, record) = (args.encap_ip.clone(), read_record(&args.record_file()));
-    let (publish_notes, notes) = watch::channel(read_notes(node));
+    let (restart_steps, restarts) = watch::channel(());
     let (publish_report, reports) = watch::channel(None);
     let worker = Worker {
         args,
@@ -78,7 +78,7 @@ pub async fn work(
         object_changed: object_changed.clone(),
         view: view.clone(),
         probes: publish_probes.subscribe(),
-        notes: notes.clone(),
+        restarts: restarts.clone(),
         publish_report,
         inputs: Inputs { host_ip, record, ..Inputs::default() },
         is_record_written: true,
@@ -90,9 +90,9 @@ pub async fn work(
     tokio::select! {
         never = follow(api.clone(), only_this_node, &cache, Absent::Wait) => match never {},
         never = keep_status(api, key, &args.pod_uid, &cache, object_changed, reports, metrics) => match never {},
-        never = probe_daemons(node, view.clone(), notes, &publish_probes) => match never {},
+        never = probe_daemons(node, view.clone(), restarts, &publish_probes) => match never {},
         never = count_workloads(&database, view.clone(), &publish_probes) => match never {},
-        never = end_restarts(&database, view, node, claim, publish_notes) => match never {},
+        never = end_restarts(&database, view, node, claim, restart_steps) => match never {},
         result = worker.run() => result,
     }
 }
@@ -109,7 +109,7 @@ struct Worker<'a> {
     object_changed: watch::Receiver<()>,
     view: View,
     probes: watch::Receiver<Probes>,
-    notes: watch::Receiver<Notes>,
+    restarts: watch::Receiver<()>,
     publish_report: watch::Sender<Option<Report>>,
     /// What is known of the node.
     inputs: Inputs,
@@ -133,7 +133,7 @@ impl Worker<'_> {
                 alive = self.view.changed() => if !alive { bail!("the client of the local database ended") },
                 _ = self.object_changed.changed() => {}
                 _ = self.probes.changed() => {}
-                _ = self.notes.changed() => {}
+                _ = self.restarts.changed() => {}
                 () = sleep_until(wake) => {}
             }
         }
@@ -143,7 +143,7 @@ impl Worker<'_> {
     async fn turn(&mut self) -> Result<Option<Instant>, LockError> {
         let now = Instant::now();
         self.object_changed.mark_unchanged();
-        self.notes.mark_unchanged();
+        self.restarts.mark_unchanged();
         self.look(now);
         let Some(object) = self.cache.get(&self.key) else {
             let state =
@@ -169,7 +169,7 @@ impl Worker<'_> {
         inputs.probes = self.probes.borrow_and_update().clone();
         let database_folder = self.args.db_dir.as_ref();
         inputs.system_id_file = database_folder.and_then(|_| read_system_id_file(&self.node.dirs.system_id_conf()));
-        inputs.certificate = certificate::Folder::at(self.args.run_dir.join("tls")).keep(&object.spec, call::now());
+        inputs.certificate = certificate::Folder(self.args.run_dir.join("tls")).keep(&object.spec, call::now());
         // Read from the files: `end_restarts` may not have published the latest step yet.
         [inputs.vswitchd_restart, inputs.controller_restart] =
             read_notes(self.node).map(|note| note.map(|note| note.phase));

@@ -1,11 +1,14 @@
 //! The three daemons: which claim they run under, which programs they need, where they answer, how they are started.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use crate::ovs::appctl::{self, AppctlError};
 use crate::ovs::rundir::RunDirs;
 
 /// A daemon of the chassis. The names are those of the programs, of the containers and of the lock files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, strum::AsRefStr, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Daemon {
     /// The local database.
     OvsdbServer,
@@ -15,23 +18,8 @@ pub enum Daemon {
     OvnController,
 }
 
-impl std::fmt::Display for Daemon {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.program())
-    }
-}
-
 impl Daemon {
     pub const ALL: [Daemon; 3] = [Daemon::OvsdbServer, Daemon::OvsVswitchd, Daemon::OvnController];
-
-    /// The program, which is also the daemon's name everywhere else.
-    pub fn program(self) -> &'static str {
-        match self {
-            Daemon::OvsdbServer => "ovsdb-server",
-            Daemon::OvsVswitchd => "ovs-vswitchd",
-            Daemon::OvnController => "ovn-controller",
-        }
-    }
 
     /// The claim it runs under: the daemons of one pod change hands as a whole.
     pub fn claim(self) -> &'static str {
@@ -68,6 +56,11 @@ impl Daemon {
         let pid = std::fs::read_to_string(self.pid_file(dirs)).unwrap_or_default();
         let numbered = self.folder(dirs).join(format!("{self}.{}.ctl", pid.trim()));
         if numbered.exists() { numbered } else { self.plain_socket(dirs) }
+    }
+
+    /// Sends a command without arguments. The socket is looked up for each call, because a restart may change it.
+    pub async fn ask(self, dirs: &RunDirs, command: &str, deadline: Duration) -> Result<String, AppctlError> {
+        appctl::ask(&self.control_socket(dirs), command, &[], deadline).await
     }
 
     /// The arguments it is started with, in the foreground and logging to the console. `tls` is the folder with the

@@ -20,8 +20,8 @@ use nix::net::if_::if_nametoindex;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::Node;
 use super::daemon::Daemon;
+use super::pod::Node;
 use crate::ovs::rundir::RunDirs;
 
 /// Who listens answers a connection at once.
@@ -202,7 +202,7 @@ fn control_sockets(daemon: Daemon, dirs: &RunDirs) -> anyhow::Result<Vec<PathBuf
 
 /// `<daemon>.ctl`, or `<daemon>.<pid>.ctl` of those that choose their own name.
 fn is_control_socket(name: &str, daemon: Daemon) -> bool {
-    let middle = name.strip_prefix(daemon.program()).and_then(|rest| rest.strip_suffix(".ctl"));
+    let middle = name.strip_prefix(daemon.as_ref()).and_then(|rest| rest.strip_suffix(".ctl"));
     middle.is_some_and(|middle| middle.is_empty() || middle.strip_prefix('.').is_some_and(|n| n.parse::<u32>().is_ok()))
 }
 

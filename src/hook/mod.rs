@@ -17,6 +17,7 @@ pub mod daemon;
 pub mod foreign;
 pub mod install;
 pub mod lock;
+pub mod pod;
 mod ready;
 mod start;
 mod stop;
@@ -24,15 +25,9 @@ mod supervise;
 mod tunnels;
 pub mod warm_restart;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::ops::one_thread;
-use crate::ovs::rundir::RunDirs;
-
-use claim::Claim;
-use daemon::Daemon;
-use lock::{PodUid, RunFolder};
 
 /// `ovn-chassis hook`: entrypoint, pre-stop hook and readiness probe of the daemons' containers.
 #[derive(Debug, Clone, clap::Args)]
@@ -58,68 +53,6 @@ enum HookCommand {
     ///
     /// Exit codes: 0 ready; 1 not ready, with the reason on stdout. Ends within eight seconds.
     Ready(ready::ReadyArgs),
-}
-
-/// Where the node keeps things, and which pod this is.
-#[derive(Debug, Clone, clap::Args)]
-pub struct NodeArgs {
-    /// Sockets and pid files of Open vSwitch
-    #[arg(long, env = "OVS_RUNDIR", default_value = "/run/openvswitch", value_name = "DIR")]
-    ovs_rundir: PathBuf,
-    /// Socket and pid file of ovn-controller
-    #[arg(long, env = "OVN_RUNDIR", default_value = "/run/ovn", value_name = "DIR")]
-    ovn_rundir: PathBuf,
-    /// Folder of conf.db
-    #[arg(long, env = "OVS_DBDIR", default_value = "/etc/openvswitch", value_name = "DIR")]
-    db_dir: PathBuf,
-    /// Claims, locks and grants of this node
-    #[arg(long, env = "OVN_CHASSIS_RUN_DIR", default_value = "/run/ovn-chassis", value_name = "DIR")]
-    run_dir: PathBuf,
-    /// Where the agent keeps this node's own certificate: ovn-controller waits for it, and --tls-dir is not used
-    #[arg(long, env = "OVN_CHASSIS_CERTIFICATE_DIR", value_name = "DIR")]
-    certificate_dir: Option<PathBuf>,
-    /// This pod's metadata.uid
-    #[arg(long, env = "POD_UID", value_name = "UID")]
-    pod_uid: PodUid,
-}
-
-/// What all pods of one node share.
-#[derive(Debug, Clone)]
-pub struct Node {
-    pub dirs: RunDirs,
-    pub folder: RunFolder,
-}
-
-/// One pod on one node: everything that the hooks know about where they are.
-#[derive(Debug, Clone)]
-struct Pod {
-    node: Node,
-    uid: PodUid,
-    certificate_dir: Option<PathBuf>,
-}
-
-impl From<NodeArgs> for Pod {
-    fn from(args: NodeArgs) -> Self {
-        let dirs = RunDirs { ovs: args.ovs_rundir, ovn: args.ovn_rundir, database: args.db_dir };
-        let node = Node { dirs, folder: RunFolder::at(&args.run_dir) };
-        Self { node, uid: args.pod_uid, certificate_dir: args.certificate_dir }
-    }
-}
-
-impl Pod {
-    /// Whether this pod's ovn-controller has to wait for the node's own certificate.
-    fn lacks_certificate(&self) -> bool {
-        self.certificate_dir.as_ref().is_some_and(|folder| !folder.join("tls.key").exists())
-    }
-
-    fn claim(&self, daemon: Daemon) -> Claim {
-        Claim::new(self.node.folder.clone(), daemon, self.uid.clone())
-    }
-
-    /// Whether this pod's pre-stop hook has told the daemon to end.
-    fn is_stopping(&self, daemon: Daemon) -> Result<bool, lock::LockError> {
-        self.node.folder.is_stopping(daemon, &self.uid)
-    }
 }
 
 /// Runs one hook to its end. The exit code is the hook's.

@@ -10,9 +10,8 @@ use tokio::time::timeout;
 
 use super::changes::Changes;
 use super::daemon::Daemon;
-use super::{NodeArgs, Pod};
+use super::pod::Pod;
 use crate::ops::chain;
-use crate::ovs::appctl;
 use crate::ovs::run::run as run_tool;
 
 /// The whole probe.
@@ -31,13 +30,12 @@ pub struct ReadyArgs {
     /// The daemon of this container
     daemon: Daemon,
     #[command(flatten)]
-    node: NodeArgs,
+    pod: Pod,
 }
 
 /// Runs the probe: says why on stdout, where kubelet's event takes it from.
 pub(super) async fn run(args: ReadyArgs) -> ExitCode {
-    let pod = Pod::from(args.node);
-    let verdict = timeout(PROBE_BOUND, judge(&pod, args.daemon)).await;
+    let verdict = timeout(PROBE_BOUND, judge(&args.pod, args.daemon)).await;
     match verdict.unwrap_or_else(|_| Err(anyhow!("no answer within {} s", PROBE_BOUND.as_secs()))) {
         Ok(how) => {
             println!("{}: {how}", args.daemon);
@@ -84,7 +82,7 @@ async fn ask(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     if !pod.node.folder.is_running(daemon)? {
         bail!("{daemon} is not started; before its first start it waits for the settings of this node");
     }
-    let answer = appctl::version(&daemon.control_socket(&pod.node.dirs), ANSWER_BOUND).await;
+    let answer = daemon.ask(&pod.node.dirs, "version", ANSWER_BOUND).await;
     let answer = answer.with_context(|| format!("{daemon} does not answer"))?;
     Ok(answer.lines().next().unwrap_or_default().to_owned())
 }

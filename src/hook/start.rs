@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::daemon::Daemon;
 use super::foreign::{find_foreign, find_foreign_ovs, remove_dead_files};
 use super::lock::{LOCK_POLL, LockError, poll};
+use super::pod::Pod;
 use super::ready::check_programs;
 use super::supervise::{exit_code, linger, supervise};
 use super::warm_restart::{FLAG_AT_MOST, uptime};
-use super::{NodeArgs, Pod};
 use crate::ops::Shutdown;
 use crate::ovs::datapath::{is_configured, is_in_kernel};
 use crate::ovs::run::run as run_tool;
@@ -65,7 +65,7 @@ pub struct StartArgs {
     #[arg(long, hide = true, default_value_t = STEADY_AFTER.as_secs() * 1000, value_name = "MS")]
     steady_after_ms: u64,
     #[command(flatten)]
-    node: NodeArgs,
+    pod: Pod,
     /// More arguments for the daemon itself
     #[arg(last = true, value_name = "DAEMON_ARGS")]
     daemon_arguments: Vec<OsString>,
@@ -75,8 +75,7 @@ pub struct StartArgs {
 pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
     // First of all: process 1 without a handler would ignore SIGTERM until kubelet's patience ends.
     let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
-    let daemon = args.daemon;
-    let pod = Pod::from(args.node.clone());
+    let (daemon, pod) = (args.daemon, &args.pod);
     let _member = pod.node.folder.join(&pod.uid)?;
     if pod.is_stopping(daemon)? {
         // The mark is from before this container started: kubelet starts containers only in a pod that is to live.
@@ -87,14 +86,14 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
         let started = tokio::select! {
             biased;
             () = shutdown.requested() => None,
-            started = start(&pod, &args, last_crash.is_none()) => started?,
+            started = start(pod, &args, last_crash.is_none()) => started?,
         };
         let Some(mut child) = started else {
             tracing::info!("{daemon}: the pod ends before the daemon was started");
             if daemon == Daemon::OvsVswitchd && pod.claim(daemon).is_own().unwrap_or(false) {
                 pod.node.give_up_flows().await;
             }
-            linger(&pod, daemon, &shutdown).await?;
+            linger(pod, daemon, &shutdown).await?;
             return Ok(ExitCode::SUCCESS);
         };
         let begun = Instant::now();
@@ -102,7 +101,7 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
             pod.node.tell_tunnels(&mut child).await;
         }
         let flag_at_most = Duration::from_millis(args.flow_restore_wait_at_most_ms);
-        let Some(status) = supervise(&pod, daemon, child, &shutdown, flag_at_most).await? else {
+        let Some(status) = supervise(pod, daemon, child, &shutdown, flag_at_most).await? else {
             return Ok(ExitCode::SUCCESS);
         };
         let is_first = last_crash.replace(Instant::now()).is_none_or(|last| last.elapsed() >= CRASHES_APART);
@@ -243,7 +242,7 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
     }
     let tls = Some(pod.certificate_dir.as_deref().unwrap_or(&args.tls_dir)).filter(|tls| tls.join("tls.key").exists());
     prepare_process(daemon);
-    let child = Command::new(daemon.program())
+    let child = Command::new(daemon.as_ref())
         .args(daemon.arguments(dirs, tls))
         .args(&args.daemon_arguments)
         .env("OVS_RUNDIR", &dirs.ovs)

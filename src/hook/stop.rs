@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::daemon::Daemon;
 use super::lock::{LockError, poll};
-use super::{NodeArgs, Pod};
+use super::pod::Pod;
 use crate::ovs::appctl;
 
 /// All of the hook. The pod has 60 seconds; the rest is for SIGTERM and for the agent, which ends last.
@@ -32,14 +32,13 @@ pub struct PreStopArgs {
     #[arg(long, default_value_t = HOOK_BOUND.as_secs(), value_parser = clap::value_parser!(u64).range(1..=600), value_name = "SECONDS")]
     within: u64,
     #[command(flatten)]
-    node: NodeArgs,
+    pod: Pod,
 }
 
 /// Runs the hook.
 pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
-    let PreStopArgs { daemon, within, node } = args;
+    let PreStopArgs { daemon, within, pod } = args;
     let deadline = Instant::now() + Duration::from_secs(within);
-    let pod = Pod::from(node);
     let (folder, claim) = (&pod.node.folder, pod.claim(daemon));
     // A standby leaves without a trace: it has nothing to stop, and the sockets it can see are another pod's.
     if !claim.is_own()? {
@@ -80,7 +79,7 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
         }
     } else if folder.is_running(daemon)?
         && claim.is_own()?
-        && let Err(error) = pod.node.before_stop(daemon, bound).await
+        && let Err(error) = prepare_hand_over(pod, daemon, bound).await
     {
         // A stop that costs packets is better than none.
         tracing::warn!("{daemon}: its hand-over is not in order: {error}");
@@ -116,6 +115,13 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
             bail!("{daemon} is still there after {:.0} s ({last})", begun.elapsed().as_secs_f64());
         }
     }
+}
+
+/// Waits for a warm restart of the other daemon, then records what the successor needs.
+async fn prepare_hand_over(pod: &Pod, daemon: Daemon, bound: Duration) -> anyhow::Result<()> {
+    pod.node.before_stop(daemon, bound).await?;
+    // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
+    if daemon == Daemon::OvsVswitchd { pod.node.note_tunnels().await } else { Ok(()) }
 }
 
 /// Gives up the claim when the daemon that ended was the last one beneath it. The caller has locked the claim.

@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use nix::errno::Errno;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
-use nix::unistd::Pid;
 use tokio::process::Child;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::Pod;
 use super::changes::Changes;
 use super::daemon::Daemon;
 use super::lock::LOCK_POLL;
+use super::pod::Pod;
 use super::stop::{release_if_last, stop_daemon};
 use super::tunnels::Tunnels;
 use crate::ops::Shutdown;
@@ -122,7 +121,7 @@ fn reap_orphans(daemon: Option<i32>) {
             Err(Errno::EINTR) => continue,
             _ => return,
         };
-        if Some(pid.as_raw()) == daemon || waitpid(Pid::from_raw(pid.as_raw()), Some(WaitPidFlag::WNOHANG)).is_err() {
+        if Some(pid.as_raw()) == daemon || waitpid(pid, Some(WaitPidFlag::WNOHANG)).is_err() {
             return;
         }
     }

@@ -17,9 +17,9 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
-use super::Node;
 use super::daemon::Daemon;
 use super::lock::{LockError, read, replace};
+use super::pod::Node;
 use super::warm_restart::{FLAG_AT_MOST, Phase, uptime};
 use crate::ovs::appctl::AppctlError;
 use crate::ovs::tunnels::{Forwarding, Session, sessions, set_forwarding, tell_up};

@@ -17,10 +17,10 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Node;
 use super::changes::Changes;
 use super::daemon::Daemon;
 use super::lock::{LockError, poll, read, replace, try_lock};
+use super::pod::Node;
 use crate::ovs::datapath;
 
 /// `flow-restore-wait` is never on for longer.
@@ -40,7 +40,8 @@ const STEP_BOUND: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// How far the warm restart of a daemon is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum Phase {
     /// The old daemon is told to end; nothing has to be undone.
     Stopping,
@@ -48,16 +49,6 @@ pub enum Phase {
     Held,
     /// It was held too long and was undone without the flows being in; they still are not.
     Overdue,
-}
-
-impl Phase {
-    fn word(self) -> &'static str {
-        match self {
-            Phase::Stopping => "stopping",
-            Phase::Held => "held",
-            Phase::Overdue => "overdue",
-        }
-    }
 }
 
 /// State of one daemon's warm restart: the one line of its file.
@@ -87,13 +78,12 @@ impl HandOver {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (word, since) = text.trim().split_once(' ')?;
-        let phase = [Phase::Stopping, Phase::Held, Phase::Overdue].into_iter().find(|phase| phase.word() == word)?;
-        Some(Self { phase, since: Duration::from_millis(since.parse().ok()?) })
+        let (phase, since) = text.trim().split_once(' ')?;
+        Some(Self { phase: phase.parse().ok()?, since: Duration::from_millis(since.parse().ok()?) })
     }
 
     fn text(self) -> String {
-        format!("{} {}\n", self.phase.word(), self.since.as_millis())
+        format!("{} {}\n", self.phase, self.since.as_millis())
     }
 }
 
@@ -227,7 +217,7 @@ impl Node {
 
     /// Before `ovs-vswitchd` or `ovn-controller` is told to end: lets a hand-over of the other one finish, within a bound, and notes
     /// this one. Whoever notes first goes first, so neither waits for the other for ever.
-    pub(super) async fn before_stop(&self, daemon: Daemon, bound: Duration) -> anyhow::Result<()> {
+    pub(super) async fn before_stop(&self, daemon: Daemon, bound: Duration) -> Result<(), LockError> {
         let other = if daemon == Daemon::OvnController { Daemon::OvsVswitchd } else { Daemon::OvnController };
         let deadline = Instant::now() + patience_for_the_other(bound);
         let changes = Changes::of(&self.folder);
@@ -236,8 +226,7 @@ impl Node {
             let step = self.step().await?;
             let in_flight = self.read(other).is_some_and(|hand_over| hand_over.is_in_flight(other, uptime()));
             if !in_flight || Instant::now() >= deadline {
-                self.note(daemon, Phase::Stopping)?;
-                break;
+                return self.note(daemon, Phase::Stopping);
             }
             drop(step);
             if !said {
@@ -247,8 +236,6 @@ impl Node {
             // Err: nothing changed, but its time may be over.
             let _ = timeout_at(deadline.min(Instant::now() + LOOK_EVERY), changes.next()).await;
         }
-        // Without these its successor's tunnels wait for their sessions.
-        if daemon == Daemon::OvsVswitchd { self.note_tunnels().await } else { Ok(()) }
     }
 }
 

@@ -13,7 +13,7 @@ use axum::routing::get;
 use nix::libc::{EADDRNOTAVAIL, EAFNOSUPPORT};
 use tokio::net::TcpListener;
 
-use super::Metrics;
+use super::metrics::Metrics;
 
 /// Readiness of the parts of a process. Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -31,16 +31,6 @@ pub enum AppctlError {
     Unanswered(String),
 }
 
-/// What a daemon answers when asked for its version: proof that its main loop turns.
-pub async fn version(socket: &Path, deadline: Duration) -> Result<String, AppctlError> {
-    ask(socket, "version", &[], deadline).await
-}
-
-/// What `ovn-controller` says about its connection to the Southbound database: `connected`, or anything else.
-pub async fn connection_status(socket: &Path, deadline: Duration) -> Result<String, AppctlError> {
-    ask(socket, "connection-status", &[], deadline).await
-}
-
 /// How many rules all tables of all bridges of `ovs-vswitchd` hold, its own hidden ones included; none when it does not say.
 /// It changes whenever a table is emptied or filled, and costs `ovs-vswitchd` a sum over its tables, however full they are.
 pub async fn count_rules(socket: &Path, deadline: Duration) -> Result<Option<u64>, AppctlError> {

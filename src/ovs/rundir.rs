@@ -6,13 +6,16 @@ use std::path::PathBuf;
 const MOST_LINKS: usize = 8;
 
 /// The folders that all daemons of a node share. Every path is derived from these, so that a test can move them all.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct RunDirs {
-    /// Sockets and pid files of Open vSwitch, `/run/openvswitch` on a node.
+    /// Sockets and pid files of Open vSwitch
+    #[arg(long = "ovs-rundir", env = "OVS_RUNDIR", default_value = "/run/openvswitch", value_name = "DIR")]
     pub ovs: PathBuf,
-    /// Socket and pid file of `ovn-controller`, `/run/ovn` on a node.
+    /// Socket and pid file of ovn-controller
+    #[arg(long = "ovn-rundir", env = "OVN_RUNDIR", default_value = "/run/ovn", value_name = "DIR")]
     pub ovn: PathBuf,
-    /// `conf.db` and `system-id.conf`, `/etc/openvswitch` on a node.
+    /// Folder of conf.db
+    #[arg(long = "db-dir", env = "OVS_DBDIR", default_value = "/etc/openvswitch", value_name = "DIR")]
     pub database: PathBuf,
 }
 

@@ -29,31 +29,20 @@ pub(super) async fn vsctl(
     run(call.args(arguments), Duration::from_secs(seconds + 2)).await.map(drop)
 }
 
-/// A bridge that has to be made.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct NewBridge {
-    /// Its name.
-    pub name: String,
-    /// Its `datapath_type`; none for the kernel's.
-    pub datapath_type: Option<String>,
-}
-
 /// What to change in `Open_vSwitch.external_ids` and `other_config`, key by key, and which bridges to make.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatabaseChange {
     /// Values that must still stand when the change is made, because it was computed from them. If one differs by now,
     /// the call fails when its time is over.
     pub expect: BTreeMap<String, String>,
-    /// Keys to set, whatever they hold.
-    pub set: BTreeMap<String, String>,
     /// Keys to set only where they are absent: a value that somebody else put there meanwhile stays.
     pub add: BTreeMap<String, String>,
-    /// Keys to take away.
-    pub remove: BTreeSet<String>,
-    /// Keys of `other_config` with their values; those without one are taken away.
+    /// New values in `external_ids`. None removes the key.
+    pub external_ids: BTreeMap<String, Option<String>>,
+    /// The same for `other_config`.
     pub other_config: BTreeMap<String, Option<String>>,
-    /// Bridges to make.
-    pub bridges: Vec<NewBridge>,
+    /// Bridges to create, each with its `datapath_type`. None is the kernel datapath.
+    pub bridges: BTreeMap<String, Option<String>>,
 }
 
 impl DatabaseChange {
@@ -64,9 +53,9 @@ impl DatabaseChange {
 
     /// The names of what changes, for messages: keys first, bridges after.
     pub fn names(&self) -> Vec<String> {
-        let keys = self.set.keys().chain(self.add.keys()).chain(&self.remove).chain(self.other_config.keys());
-        let keys: BTreeSet<&String> = keys.collect();
-        keys.into_iter().cloned().chain(self.bridges.iter().map(|bridge| format!("bridge {}", bridge.name))).collect()
+        let keys: BTreeSet<_> =
+            self.external_ids.keys().chain(self.add.keys()).chain(self.other_config.keys()).collect();
+        keys.into_iter().cloned().chain(self.bridges.keys().map(|name| format!("bridge {name}"))).collect()
     }
 
     /// The arguments of the call that makes this change.
@@ -76,22 +65,18 @@ impl DatabaseChange {
         for (key, value) in &self.expect {
             command(&["wait-until", "Open_vSwitch", ".", &format!("external_ids:{key}={}", quoted(value))]);
         }
-        for (key, value) in &self.set {
-            command(&["set", "Open_vSwitch", ".", &format!("external_ids:{key}={}", quoted(value))]);
-        }
         for (key, value) in &self.add {
             command(&["add", "Open_vSwitch", ".", "external_ids", &format!("{key}={}", quoted(value))]);
         }
-        for key in &self.remove {
-            command(&["remove", "Open_vSwitch", ".", "external_ids", key]);
-        }
-        for (key, value) in &self.other_config {
-            match value {
-                Some(value) => command(&["set", "Open_vSwitch", ".", &format!("other_config:{key}={}", quoted(value))]),
-                None => command(&["remove", "Open_vSwitch", ".", "other_config", key]),
+        for (column, keys) in [("external_ids", &self.external_ids), ("other_config", &self.other_config)] {
+            for (key, value) in keys {
+                match value {
+                    Some(value) => command(&["set", "Open_vSwitch", ".", &format!("{column}:{key}={}", quoted(value))]),
+                    None => command(&["remove", "Open_vSwitch", ".", column, key]),
+                }
             }
         }
-        for NewBridge { name, datapath_type } in &self.bridges {
+        for (name, datapath_type) in &self.bridges {
             command(&["--may-exist", "add-br", name]);
             if let Some(kind) = datapath_type {
                 command(&["set", "Bridge", name, &format!("datapath_type={}", quoted(kind))]);
@@ -124,23 +109,24 @@ mod tests {
 
     #[test]
     fn a_change_is_one_call_and_lists_each_key_once() {
+        let set = |key: &str, value: &str| (key.to_owned(), Some(value.to_owned()));
         let change = DatabaseChange {
             expect: [("ovn-cms-options".to_owned(), "a,b".to_owned())].into(),
-            set: [("ovn-cms-options".to_owned(), "a".to_owned()), ("system-id".to_owned(), "x".to_owned())].into(),
             add: [("hostname".to_owned(), "n".to_owned())].into(),
-            remove: ["ovn-bridge-mappings".to_owned()].into(),
-            other_config: [("hw-offload".to_owned(), Some("true".to_owned())), ("max-idle".to_owned(), None)].into(),
-            bridges: vec![NewBridge { name: "br-ex".into(), datapath_type: Some("netdev".into()) }],
+            external_ids: [set("ovn-cms-options", "a"), set("system-id", "x"), ("ovn-bridge-mappings".into(), None)]
+                .into(),
+            other_config: [set("hw-offload", "true"), ("max-idle".into(), None)].into(),
+            bridges: [set("br-ex", "netdev")].into(),
         };
         assert_eq!(
             change.arguments().join(" ").split(" -- ").collect::<Vec<_>>(),
             [
                 "--no-wait",
                 r#"wait-until Open_vSwitch . external_ids:ovn-cms-options="a,b""#,
-                r#"set Open_vSwitch . external_ids:ovn-cms-options="a""#,
-                r#"set Open_vSwitch . external_ids:system-id="x""#,
                 r#"add Open_vSwitch . external_ids hostname="n""#,
                 "remove Open_vSwitch . external_ids ovn-bridge-mappings",
+                r#"set Open_vSwitch . external_ids:ovn-cms-options="a""#,
+                r#"set Open_vSwitch . external_ids:system-id="x""#,
                 r#"set Open_vSwitch . other_config:hw-offload="true""#,
                 "remove Open_vSwitch . other_config max-idle",
                 "--may-exist add-br br-ex",

@@ -6,6 +6,14 @@ use crate::api::NodeCertificate;
 use crate::model::certificates::Certificate;
 use crate::model::conditions::{ConditionSpec, node};
 
+/// What is to be reported.
+#[derive(Debug)]
+pub struct Kept {
+    pub condition: ConditionSpec,
+    /// The signing request, while its certificate is waited for.
+    pub request: Option<String>,
+}
+
 /// The certificate that ovn-controller uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {

@@ -1,22 +1,20 @@
 //! What is wanted against what the database holds: the smallest change, and the keys that would make it vain.
 
-use std::collections::BTreeMap;
-
 use super::setting::{CMS_OPTIONS, Setting};
 use super::wanted::{Wanted, bridges};
 use crate::agent::observe::LocalDatabase;
 use crate::api::{DatapathType, OVNChassisNodeSpec};
-use crate::ovs::vsctl::{DatabaseChange, NewBridge};
+use crate::ovs::vsctl::DatabaseChange;
 
 /// What has to be written so that the database holds what is wanted. Empty when it does.
 pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalDatabase) -> DatabaseChange {
     let mut change = DatabaseChange::default();
     let old = database.external_ids.get(CMS_OPTIONS);
-    let (mut external_ids, mut options) = (BTreeMap::new(), old.cloned());
+    let mut options = old.cloned();
     for (setting, value) in wanted {
         match setting {
             _ if setting.find(database) == *value => {}
-            Setting::ExternalId(key) => _ = external_ids.insert(key.clone(), value.clone()),
+            Setting::ExternalId(key) => _ = change.external_ids.insert(key.clone(), value.clone()),
             Setting::OtherConfig(key) => _ = change.other_config.insert(key.clone(), value.clone()),
             token => options = token.put_among(options.as_deref(), value.as_deref()),
         }
@@ -27,18 +25,12 @@ pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalD
         None => change.add.extend(options.map(|options| (CMS_OPTIONS.to_owned(), options))),
         Some(old) => {
             change.expect.insert(CMS_OPTIONS.to_owned(), old.clone());
-            external_ids.insert(CMS_OPTIONS.to_owned(), options);
-        }
-    }
-    for (key, value) in external_ids {
-        match value {
-            Some(value) => _ = change.set.insert(key, value),
-            None => _ = change.remove.insert(key),
+            change.external_ids.insert(CMS_OPTIONS.to_owned(), options);
         }
     }
     let datapath_type = (spec.datapath_type != DatapathType::System).then(|| spec.datapath_type.to_string());
     for name in bridges(spec).into_iter().filter(|name| !database.bridges.contains_key(*name)) {
-        change.bridges.push(NewBridge { name: name.to_owned(), datapath_type: datapath_type.clone() });
+        change.bridges.insert(name.to_owned(), datapath_type.clone());
     }
     change
 }
@@ -116,18 +108,18 @@ mod tests {
         let mut database = applied();
         let mut spec = spec();
         spec.bridge_mappings[0].physical_network = "other".into();
-        let set = pairs(&[("ovn-bridge-mappings", "other:br-ex")]);
-        assert_eq!(plan(&spec, &database), DatabaseChange { set, ..Default::default() });
+        let external_ids = [("ovn-bridge-mappings".into(), Some("other:br-ex".into()))].into();
+        assert_eq!(plan(&spec, &database), DatabaseChange { external_ids, ..Default::default() });
         // The last one gone takes the key away, and leaves the bridge.
         spec.bridge_mappings.clear();
-        let remove = ["ovn-bridge-mappings".to_owned()].into();
-        assert_eq!(plan(&spec, &database), DatabaseChange { remove, ..Default::default() });
+        let external_ids = [("ovn-bridge-mappings".into(), None)].into();
+        assert_eq!(plan(&spec, &database), DatabaseChange { external_ids, ..Default::default() });
 
         database.external_ids.remove("ovn-bridge-mappings");
         spec.gateway = false;
         let expect = pairs(&[("ovn-cms-options", "b=2,enable-chassis-as-gw,a=1")]);
-        let set = pairs(&[("ovn-cms-options", "b=2,a=1")]);
-        assert_eq!(plan(&spec, &database), DatabaseChange { expect, set, ..Default::default() });
+        let external_ids = [("ovn-cms-options".into(), Some("b=2,a=1".into()))].into();
+        assert_eq!(plan(&spec, &database), DatabaseChange { expect, external_ids, ..Default::default() });
     }
 
     #[test]
@@ -166,8 +158,7 @@ mod tests {
         assert_eq!(find_wrong_datapaths(&netdev, &applied()), wrong);
         assert!(find_wrong_datapaths(&spec(), &applied()).is_empty());
         // ovn-controller would make this one with the kernel's datapath.
-        let missing = NewBridge { name: "br-int".into(), datapath_type: Some("netdev".into()) };
-        assert_eq!(plan(&netdev, &applied()).bridges, [missing]);
+        assert_eq!(plan(&netdev, &applied()).bridges, [("br-int".into(), Some("netdev".into()))].into());
     }
 
     proptest! {
@@ -189,11 +180,11 @@ mod tests {
             let change = plan(&OVNChassisNodeSpec { gateway, ..spec() }, &database);
             let is_ours = |name: &String| [&OUR_KEYS[..], &[CMS_OPTIONS, "bridge br-ex"]].concat().contains(&name.as_str());
             prop_assert!(change.names().iter().all(is_ours), "{change}");
-            let written = change.set.get(CMS_OPTIONS).or(change.add.get(CMS_OPTIONS));
+            let written = change.external_ids.get(CMS_OPTIONS).and_then(Option::as_ref).or(change.add.get(CMS_OPTIONS));
             let options = written.or(database.external_ids.get(CMS_OPTIONS)).into_iter().flat_map(|text| text.split(','));
             let left: Vec<&str> = options.filter(|token| *token != "enable-chassis-as-gw").collect();
             prop_assert_eq!(left, tokens);
-            prop_assert!(!change.remove.contains(CMS_OPTIONS));
+            prop_assert_ne!(change.external_ids.get(CMS_OPTIONS), Some(&None));
         }
     }
 }

@@ -131,12 +131,14 @@ mod tests {
         (database, probes)
     }
 
-    type Change = fn(&mut LocalDatabase, &mut Probes);
-
-    fn found(change: Change) -> Vec<String> {
+    /// Asserts that the change causes one problem with all these words, or no problem if there are no words.
+    #[track_caller]
+    fn finds(words: &[&str], change: fn(&mut LocalDatabase, &mut Probes)) {
         let (mut database, mut probes) = sound();
         change(&mut database, &mut probes);
-        find_problems(&database, &probes)
+        let found = find_problems(&database, &probes);
+        assert_eq!(found.len(), usize::from(!words.is_empty()), "{found:?}");
+        assert!(words.iter().all(|word| found[0].contains(word)), "{found:?}");
     }
 
     fn broken_tunnel() -> BrokenInterface {
@@ -146,74 +148,53 @@ mod tests {
 
     #[test]
     fn each_mistake_is_named_with_the_way_out_and_nothing_else() {
-        let sound: [Change; 7] = [
-            |_, _| {},
-            // The bridge's own device has an address: the host routes for it.
-            |database, probes| {
-                database.without_ports.insert("br-ex".into());
-                probes.addresses[0].device = "br-ex".into();
-            },
-            // The workload may be on the physical network.
-            |database, probes| {
-                database.has_physical_network = true;
-                probes.addresses[1].mtu = Some(1500);
-            },
-            // Neutron's own choice for a network of 1500 bytes.
-            |_, probes| {
-                probes.workloads.as_mut().unwrap().mtu = Some(1442);
-                probes.addresses[1].mtu = Some(1500);
-            },
-            // Routed by BGP: the address is on a device that sends nothing.
-            |_, probes| (probes.addresses[1].mtu, probes.addresses[1].is_alone) = (Some(1500), true),
-            // A module that is built in.
-            |_, probes| probes.missing_modules = vec!["openvswitch", "geneve"],
-            // In user space nobody needs a module.
-            |database, probes| {
-                database.bridges.insert("br-int".into(), "netdev".into());
-                probes.missing_modules = vec!["openvswitch", "geneve"];
-                database.broken = vec![broken_tunnel()];
-            },
-        ];
-        for (number, change) in sound.into_iter().enumerate() {
-            assert_eq!(found(change), [] as [String; 0], "{number}");
-        }
-        let mistakes: [(Change, &[&str]); 6] = [
-            (
-                |database, _| _ = database.without_ports.insert("br-ex".into()),
-                &["br-ex has no physical port", "network ext", "ovs-vsctl add-port br-ex"],
-            ),
-            (|_, probes| probes.addresses[1].mtu = Some(1557), &["eth1", "10.20.0.11", "1558", "1499"]),
-            (
-                |database, probes| {
-                    database.has_physical_network = true;
-                    probes.workloads.as_mut().unwrap().mtu = Some(8942);
-                    probes.addresses[1].mtu = Some(1500);
-                },
-                &["9000", "1442"],
-            ),
-            (
-                |database, probes| {
-                    database.lacks_datapath = true;
-                    probes.missing_modules = vec!["openvswitch"];
-                },
-                &["modprobe openvswitch"],
-            ),
-            (
-                |database, probes| {
-                    database.broken = vec![broken_tunnel()];
-                    probes.missing_modules = vec!["geneve"];
-                },
-                &["modprobe geneve"],
-            ),
-            (
-                |_, probes| probes.southbound = Some("ssl:192.0.2.1:6642 (no answer)".into()),
-                &["Southbound", "ssl:192.0.2.1:6642 (no answer)", "firewalls"],
-            ),
-        ];
-        for (change, words) in mistakes {
-            let found = found(change);
-            assert!(found.len() == 1 && words.iter().all(|word| found[0].contains(word)), "{found:?}");
-        }
+        finds(&[], |_, _| {});
+        // The bridge's own device has an address: the host routes for it.
+        finds(&[], |database, probes| {
+            database.without_ports.insert("br-ex".into());
+            probes.addresses[0].device = "br-ex".into();
+        });
+        // The workload may be on the physical network.
+        finds(&[], |database, probes| {
+            database.has_physical_network = true;
+            probes.addresses[1].mtu = Some(1500);
+        });
+        // Neutron's own choice for a network of 1500 bytes.
+        finds(&[], |_, probes| {
+            probes.workloads.as_mut().unwrap().mtu = Some(1442);
+            probes.addresses[1].mtu = Some(1500);
+        });
+        // Routed by BGP: the address is on a device that sends nothing.
+        finds(&[], |_, probes| (probes.addresses[1].mtu, probes.addresses[1].is_alone) = (Some(1500), true));
+        // A module that is built in.
+        finds(&[], |_, probes| probes.missing_modules = vec!["openvswitch", "geneve"]);
+        // In user space nobody needs a module.
+        finds(&[], |database, probes| {
+            database.bridges.insert("br-int".into(), "netdev".into());
+            probes.missing_modules = vec!["openvswitch", "geneve"];
+            database.broken = vec![broken_tunnel()];
+        });
+
+        finds(&["br-ex has no physical port", "network ext", "ovs-vsctl add-port br-ex"], |database, _| {
+            database.without_ports.insert("br-ex".into());
+        });
+        finds(&["eth1", "10.20.0.11", "1558", "1499"], |_, probes| probes.addresses[1].mtu = Some(1557));
+        finds(&["9000", "1442"], |database, probes| {
+            database.has_physical_network = true;
+            probes.workloads.as_mut().unwrap().mtu = Some(8942);
+            probes.addresses[1].mtu = Some(1500);
+        });
+        finds(&["modprobe openvswitch"], |database, probes| {
+            database.lacks_datapath = true;
+            probes.missing_modules = vec!["openvswitch"];
+        });
+        finds(&["modprobe geneve"], |database, probes| {
+            database.broken = vec![broken_tunnel()];
+            probes.missing_modules = vec!["geneve"];
+        });
+        finds(&["Southbound", "ssl:192.0.2.1:6642 (no answer)", "firewalls"], |_, probes| {
+            probes.southbound = Some("ssl:192.0.2.1:6642 (no answer)".into());
+        });
     }
 
     #[test]

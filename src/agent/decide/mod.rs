@@ -15,8 +15,8 @@ use crate::model::lists::{count, some_of};
 use crate::model::names::OVERWRITE_ANNOTATION;
 use crate::ovs::vsctl::DatabaseChange;
 
-use super::certificate::Kept;
-use super::observe::{LocalDatabase, Probes};
+use super::observe::{BrokenInterface, LocalDatabase, Probes};
+use certificate::Kept;
 use change::{find_overrides, find_wrong_datapaths, plan_change};
 use checks::Problems;
 use record::{Record, find_differences};
@@ -101,9 +101,11 @@ pub fn decide(inputs: &Inputs) -> Decision {
         (node::CONTROLLER_READY, judge_controller(inputs)),
     ];
     conditions.extend(seen.map(|_| (node::CHECKS_PASSED, judge_checks(&inputs.problems.said))));
-    let conditions = conditions.into_iter().map(|(type_, said)| {
-        let (status, reason, message) = said;
-        ConditionSpec { type_, status, reason, message }
+    let conditions = conditions.into_iter().map(|(type_, (status, reason, message))| ConditionSpec {
+        type_,
+        status,
+        reason,
+        message,
     });
     let conditions = conditions.chain(inputs.certificate.iter().map(|kept| kept.condition.clone())).collect();
     let versions = NodeVersions {
@@ -154,9 +156,7 @@ type Said = (bool, &'static str, String);
 /// What to write, what to remember of the database, and the condition `Applied`. Nothing is remembered of a database whose
 /// settings are not ours (yet).
 fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
-    let untouched = |status: bool, reason: &'static str, message: String| {
-        (DatabaseChange::default(), None, (status, reason, message))
-    };
+    let untouched = |status, reason, message| (DatabaseChange::default(), None, (status, reason, message));
     let spec = &inputs.object.spec;
     let uid = inputs.object.metadata.uid.as_deref().unwrap_or_default();
     let leaves = spec.role == Role::None;
@@ -270,19 +270,13 @@ fn say_differences(what: &str, differences: &[String], spec: &OVNChassisNodeSpec
 
 /// Why the database is away.
 fn say_away(inputs: &Inputs) -> Said {
-    match &inputs.probes.foreign {
-        Some(foreign) => {
-            let message = format!(
-                "{foreign} runs on this host, and nothing there was changed; to move this node over, end that Open vSwitch first"
-            );
-            (false, "ForeignOpenVSwitch", message)
-        }
-        None => (
-            false,
-            "DatabaseAway",
-            format!("ovsdb-server does not answer: {}", inputs.away.as_deref().unwrap_or_default()),
-        ),
+    if let Some(foreign) = &inputs.probes.foreign {
+        let message = format!(
+            "{foreign} runs on this host, and nothing there was changed; to move this node over, end that Open vSwitch first"
+        );
+        return (false, "ForeignOpenVSwitch", message);
     }
+    (false, "DatabaseAway", format!("ovsdb-server does not answer: {}", inputs.away.as_deref().unwrap_or_default()))
 }
 
 fn judge_ovs(inputs: &Inputs, record: Option<&Record>) -> Said {
@@ -314,7 +308,8 @@ fn judge_ovs(inputs: &Inputs, record: Option<&Record>) -> Said {
         return runs(false, node::FLOW_RESTORE_OVERDUE, more.to_owned());
     }
     if !database.broken.is_empty() {
-        let broken: Vec<String> = database.broken.iter().map(ToString::to_string).collect();
+        let describe = |broken: &BrokenInterface| format!("{} on {}: {}", broken.name, broken.bridge, broken.error);
+        let broken: Vec<String> = database.broken.iter().map(describe).collect();
         return runs(false, "InterfaceError", format!(", but cannot set up {}", some_of(&broken)));
     }
     if let Some(record) = record
@@ -350,13 +345,11 @@ fn judge_controller(inputs: &Inputs) -> Said {
         },
         Ok(status) => {
             let names = inputs.object.spec.ovn_remote.as_deref().map(dns_names).unwrap_or_default();
-            let hint = match names.join(", ") {
-                names if names.is_empty() => names,
-                names => format!(
-                    "; ovn-remote names {names}: an ovn-controller built without libunbound cannot look up names"
-                ),
-            };
-            let message = format!("ovn-controller says about the Southbound database: {status}{hint}");
+            let mut message = format!("ovn-controller says about the Southbound database: {status}");
+            if !names.is_empty() {
+                let hint = "an ovn-controller built without libunbound cannot look up names";
+                message += &format!("; ovn-remote names {}: {hint}", names.join(", "));
+            }
             (false, "NotConnected", message)
         }
         Err(fault) => (false, "NotAnswering", format!("ovn-controller does not answer: {fault}")),
@@ -372,21 +365,17 @@ fn judge_checks(problems: &[String]) -> Said {
 
 fn observed_settings(database: &LocalDatabase, system_id_file: Option<&str>) -> ObservedSettings {
     let get = |key: &str| database.external_ids.get(key).cloned();
-    let cms_options = get(CMS_OPTIONS);
     // `ovn-controller` prefers the key for this chassis.
-    let preferred = get("system-id").and_then(|id| get(&format!("{CMS_OPTIONS}-{id}")));
+    let preferred = get("system-id").and_then(|id| get(&format!("{CMS_OPTIONS}-{id}"))).or_else(|| get(CMS_OPTIONS));
     ObservedSettings {
         system_id: get("system-id").filter(|id| !id.is_empty()).or_else(|| system_id_file.map(str::to_owned)),
-        gateway: preferred
-            .as_ref()
-            .or(cms_options.as_ref())
-            .is_some_and(|options| Setting::Gateway.find_among(options).is_some()),
+        gateway: preferred.is_some_and(|options| Setting::Gateway.find_among(&options).is_some()),
         hostname: get("hostname"),
         ovn_remote: get("ovn-remote"),
         encap_type: get("ovn-encap-type"),
         encap_ip: get("ovn-encap-ip"),
         bridge_mappings: get("ovn-bridge-mappings"),
-        cms_options,
+        cms_options: get(CMS_OPTIONS),
     }
 }
 

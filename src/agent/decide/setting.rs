@@ -2,7 +2,6 @@
 //! `ovn-cms-options`. Everybody else's keys and tokens stay as they are to the byte.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,16 +18,20 @@ const ZONES: &str = "availability-zones=";
 const REVALIDATORS: (&str, &str) = ("n-revalidator-threads", "2");
 
 /// One of them.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "camelCase")]
 pub enum Setting {
     /// A key of `external_ids`.
+    #[strum(to_string = "external_ids:{0}")]
     ExternalId(String),
     /// A key of `other_config`.
+    #[strum(to_string = "other_config:{0}")]
     OtherConfig(String),
     /// The token `availability-zones=` of `ovn-cms-options`.
+    #[strum(to_string = "availability-zones in ovn-cms-options")]
     AvailabilityZones,
     /// The token `enable-chassis-as-gw` of `ovn-cms-options`. Its value is empty.
+    #[strum(to_string = "enable-chassis-as-gw in ovn-cms-options")]
     Gateway,
 }
 
@@ -72,17 +75,6 @@ impl Setting {
     /// Whether the specification leaves it to us, so that any value of the node's own is fine.
     pub fn is_default(&self, spec: &OVNChassisNodeSpec) -> bool {
         spec.revalidator_threads.is_none() && matches!(self, Self::OtherConfig(key) if key == REVALIDATORS.0)
-    }
-}
-
-impl fmt::Display for Setting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ExternalId(key) => write!(f, "external_ids:{key}"),
-            Self::OtherConfig(key) => write!(f, "other_config:{key}"),
-            Self::AvailabilityZones => write!(f, "availability-zones in {CMS_OPTIONS}"),
-            Self::Gateway => write!(f, "{GATEWAY_TOKEN} in {CMS_OPTIONS}"),
-        }
     }
 }
 

@@ -96,41 +96,8 @@ impl Inputs {
 
 #[test]
 fn each_trouble_shows_in_one_condition_with_its_cause() {
-    type Change = fn(&mut Inputs);
-    let troubles: [(Change, &str, &str, &str); 13] = [
-        (|_| {}, "Applied", "True/Applied", ""),
-        (|_| {}, "ChecksPassed", "True/NothingFound", ""),
-        (|case| case.problems.said = vec!["no port".into()], "ChecksPassed", "False/ProblemsFound", "no port"),
-        // A Southbound that is away is the cause to name, also where the flows never came.
-        (
-            |case| (case.probes.ovn_controller, case.controller_restart) = (Ok("no".into()), Some(Phase::Overdue)),
-            "ControllerReady",
-            "False/NotConnected",
-            "database: no",
-        ),
-        // From the stop of the old ovn-controller until the flows of the new one are in.
-        (|case| case.controller_restart = Some(Phase::Stopping), "ControllerReady", "False/FlowsOnTheirWay", ""),
-        (|case| case.controller_restart = Some(Phase::Held), "ControllerReady", "False/FlowsOnTheirWay", ""),
-        (|case| case.controller_restart = Some(Phase::Overdue), "ControllerReady", "False/FlowsOverdue", ""),
-        // The daemon's own version, whatever the database holds.
-        (|case| case.vswitchd_restart = Some(Phase::Held), "OVSReady", "True/Running", "Open vSwitch 3.1.0 runs"),
-        (|case| case.vswitchd_restart = Some(Phase::Overdue), "OVSReady", "False/FlowRestoreOverdue", "3.1.0 runs"),
-        (|case| case.local().flow_restore_wait = true, "OVSReady", "False/FlowRestoreWait", ""),
-        (|case| case.probes.vswitchd = Err("no answer".into()), "OVSReady", "False/NotAnswering", "answer: no answer"),
-        (
-            |case| case.probes.tunnels_on_their_way = vec!["ovn-b-0".into(), "ovn-c-0".into()],
-            "OVSReady",
-            "False/TunnelsOnTheirWay",
-            "no BFD session yet: ovn-b-0, ovn-c-0",
-        ),
-        (
-            |case| case.probes.schemas = Some(["8.5.0".into(), "8.3.1".into()]),
-            "OVSReady",
-            "True/SchemaDiffers",
-            "the database has schema 8.5.0, this image brings 8.3.1",
-        ),
-    ];
-    for (change, type_, state, words) in troubles {
+    #[track_caller]
+    fn shows(type_: &str, state: &str, words: &str, change: fn(&mut Inputs)) {
         let mut case = Inputs::applied();
         change(&mut case);
         case.says(type_, state, words);
@@ -143,6 +110,28 @@ fn each_trouble_shows_in_one_condition_with_its_cause() {
         let of_daemon = case.probes.vswitchd.as_deref().unwrap_or("2.17.0");
         assert_eq!((versions.ovs.as_deref(), versions.ovn.as_deref()), (Some(of_daemon), Some("23.03.1")));
     }
+    shows("Applied", "True/Applied", "", |_| {});
+    shows("ChecksPassed", "True/NothingFound", "", |_| {});
+    shows("ChecksPassed", "False/ProblemsFound", "no port", |case| case.problems.said = vec!["no port".into()]);
+    // The condition names the lost Southbound connection, even if the flows are overdue too.
+    shows("ControllerReady", "False/NotConnected", "database: no", |case| {
+        (case.probes.ovn_controller, case.controller_restart) = (Ok("no".into()), Some(Phase::Overdue));
+    });
+    // The condition is False from the stop of the old ovn-controller until the new flows are installed.
+    shows("ControllerReady", "False/FlowsOnTheirWay", "", |case| case.controller_restart = Some(Phase::Stopping));
+    shows("ControllerReady", "False/FlowsOnTheirWay", "", |case| case.controller_restart = Some(Phase::Held));
+    shows("ControllerReady", "False/FlowsOverdue", "", |case| case.controller_restart = Some(Phase::Overdue));
+    // The version comes from the daemon, not from the database.
+    shows("OVSReady", "True/Running", "Open vSwitch 3.1.0 runs", |case| case.vswitchd_restart = Some(Phase::Held));
+    shows("OVSReady", "False/FlowRestoreOverdue", "3.1.0 runs", |case| case.vswitchd_restart = Some(Phase::Overdue));
+    shows("OVSReady", "False/FlowRestoreWait", "", |case| case.local().flow_restore_wait = true);
+    shows("OVSReady", "False/NotAnswering", "answer: no answer", |case| case.probes.vswitchd = Err("no answer".into()));
+    shows("OVSReady", "False/TunnelsOnTheirWay", "no BFD session yet: ovn-b-0, ovn-c-0", |case| {
+        case.probes.tunnels_on_their_way = vec!["ovn-b-0".into(), "ovn-c-0".into()];
+    });
+    shows("OVSReady", "True/SchemaDiffers", "the database has schema 8.5.0, this image brings 8.3.1", |case| {
+        case.probes.schemas = Some(["8.5.0".into(), "8.3.1".into()]);
+    });
 }
 
 #[test]

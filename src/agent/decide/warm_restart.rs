@@ -180,11 +180,6 @@ mod tests {
         Some(HandOver { phase, since: BEGUN })
     }
 
-    /// Turns a restart of `ovs-vswitchd` into one of `ovn-controller`.
-    fn of_controller(look: &mut Facts) {
-        (look.flag, look.vswitchd, look.controller) = (Some(false), None, restart(Phase::Held));
-    }
-
     /// What ends first, and how long after the restart began. Looks at the node every 400 ms, beginning after a second. All is well,
     /// unless `change` says otherwise: the flows came half a second after the restart began.
     fn end(change: impl Fn(&mut Facts, Duration)) -> Option<(u64, Option<Why>, Option<Why>)> {
@@ -214,87 +209,60 @@ mod tests {
 
     #[test]
     fn flow_restore_wait_ends_once_the_flows_are_in_or_its_time_is_over() {
-        type Change = fn(&mut Facts, Duration);
-        let cases: [(&str, Change, u64, Why); 15] = [
-            ("all is well", |_, _| {}, 2200, FlowsAreIn),
-            (
-                "one answer did not come in time",
-                |look, after| look.rules = (after != ms(1800)).then_some(3),
-                2600,
-                FlowsAreIn,
-            ),
-            // A later restart of ovs-vswitchd alone has nothing to do with what ovn-controller reports.
-            ("a report is awaited", |look, _| look.report_awaited = true, 2200, FlowsAreIn),
-            // The flows in its memory count after a longer calm.
-            ("no Southbound", |look, _| look.connected = false, 6200, FlowsAreIn),
-            ("a busy chassis", |look, after| look.rules = Some(20_000 + 50 * after.as_secs()), 2200, FlowsAreIn),
-            ("many rules more", |look, after| look.rules = Some(20_000 + after.as_millis() as u64), 60_200, Overdue),
-            ("a few rules more", |look, after| look.rules = Some(20 + after.as_secs()), 60_200, Overdue),
-            ("empty tables", |look, _| look.oldest_flow = None, 60_200, Overdue),
-            ("ovs-vswitchd does not answer", |look, _| look.rules = None, 60_200, Overdue),
-            ("ovn-controller is away", |look, _| look.controller_runs = false, 60_200, Overdue),
-            ("flows that keep being replaced", |look, _| look.oldest_flow = Some(ms(300)), 60_200, Overdue),
-            ("flows of before", |look, _| look.oldest_flow = Some(ms(900_000)), 60_200, Overdue),
-            ("a person took it away", |look, _| (look.flag, look.rules) = (Some(false), None), 5000, UndoneByOthers),
-            // field05
-            ("a flag of nobody", |look, _| look.vswitchd = None, 61_000, Overdue),
-            (
-                "one that was overdue and was set again",
-                |look, _| look.vswitchd = restart(Phase::Overdue),
-                61_000,
-                Overdue,
-            ),
-        ];
-        for (name, change, after, why) in cases {
+        #[track_caller]
+        fn ends(after: u64, why: Why, name: &str, change: fn(&mut Facts, Duration)) {
             assert_eq!(end(change), Some((after, Some(why), None)), "{name}");
         }
+        ends(2200, FlowsAreIn, "all is well", |_, _| {});
+        ends(2600, FlowsAreIn, "one answer is missing", |look, after| look.rules = (after != ms(1800)).then_some(3));
+        // A restart of ovs-vswitchd alone does not depend on what ovn-controller reports.
+        ends(2200, FlowsAreIn, "a report is awaited", |look, _| look.report_awaited = true);
+        // Flows from the memory of ovn-controller must be stable for longer.
+        ends(6200, FlowsAreIn, "no Southbound", |look, _| look.connected = false);
+        ends(2200, FlowsAreIn, "a busy chassis", |look, after| look.rules = Some(20_000 + 50 * after.as_secs()));
+        ends(60_200, Overdue, "many rules more", |look, after| look.rules = Some(20_000 + after.as_millis() as u64));
+        ends(60_200, Overdue, "a few rules more", |look, after| look.rules = Some(20 + after.as_secs()));
+        ends(60_200, Overdue, "empty tables", |look, _| look.oldest_flow = None);
+        ends(60_200, Overdue, "ovs-vswitchd does not answer", |look, _| look.rules = None);
+        ends(60_200, Overdue, "ovn-controller is away", |look, _| look.controller_runs = false);
+        ends(60_200, Overdue, "flows that keep being replaced", |look, _| look.oldest_flow = Some(ms(300)));
+        ends(60_200, Overdue, "old flows", |look, _| look.oldest_flow = Some(ms(900_000)));
+        ends(5000, UndoneByOthers, "removed by hand", |look, _| (look.flag, look.rules) = (Some(false), None));
+        // field05
+        ends(61_000, Overdue, "not set by us", |look, _| look.vswitchd = None);
+        ends(61_000, Overdue, "overdue and set again", |look, _| look.vswitchd = restart(Phase::Overdue));
     }
 
     #[test]
     fn the_flows_of_a_new_ovn_controller_are_told_from_the_old_ones() {
-        type Change = fn(&mut Facts, Duration);
-        let cases: [(&str, Change, u64, Why); 6] = [
-            ("all is well", |_, _| {}, 2200, FlowsAreIn),
-            // The old tables are full and calm, and prove nothing.
-            ("flows of before", |look, _| look.oldest_flow = Some(ms(900_000)), 40_200, Overdue),
-            // As many as before. They have to be calm themselves.
-            (
-                "flows that come late",
-                |look, after| look.oldest_flow = Some(after.checked_sub(ms(5200)).unwrap_or(ms(900_000))),
-                6600,
-                FlowsAreIn,
-            ),
-            (
-                "the next restart, and nobody looked in between",
-                |look, after| {
-                    look.rules = look.rules.filter(|_| after < ms(2000) || after > ms(4000));
-                    if after > ms(3000) {
-                        look.controller = Some(HandOver { phase: Phase::Held, since: BEGUN + ms(3000) });
-                        look.oldest_flow = Some(after - ms(3000));
-                    }
-                },
-                5400,
-                FlowsAreIn,
-            ),
-            // The first rounds' flows are in and stand still for eight seconds; then comes the last answer.
-            (
-                "a Southbound that answers late",
-                |look, after| {
-                    look.report_awaited = after < ms(9000);
-                    look.rules = Some(if look.report_awaited { 300 } else { 5000 });
-                },
-                10_200,
-                FlowsAreIn,
-            ),
-            ("a Southbound that counts from zero again", |look, _| look.report_awaited = true, 11_000, FlowsAreIn),
-        ];
-        for (name, change, after, why) in cases {
-            let change = |look: &mut Facts, at: Duration| {
-                of_controller(look);
+        #[track_caller]
+        fn ends(after: u64, why: Why, name: &str, change: fn(&mut Facts, Duration)) {
+            let ended = end(|look, at| {
+                (look.flag, look.vswitchd, look.controller) = (Some(false), None, restart(Phase::Held));
                 change(look, at);
-            };
-            assert_eq!(end(change), Some((after, None, Some(why))), "{name}");
+            });
+            assert_eq!(ended, Some((after, None, Some(why))), "{name}");
         }
+        ends(2200, FlowsAreIn, "all is well", |_, _| {});
+        // The old tables are full and stable, and prove nothing.
+        ends(40_200, Overdue, "old flows", |look, _| look.oldest_flow = Some(ms(900_000)));
+        // The new flows are as many as the old ones. They must be stable themselves.
+        ends(6600, FlowsAreIn, "flows that come late", |look, after| {
+            look.oldest_flow = Some(after.checked_sub(ms(5200)).unwrap_or(ms(900_000)));
+        });
+        ends(5400, FlowsAreIn, "a second restart between two polls", |look, after| {
+            look.rules = look.rules.filter(|_| after < ms(2000) || after > ms(4000));
+            if after > ms(3000) {
+                look.controller = Some(HandOver { phase: Phase::Held, since: BEGUN + ms(3000) });
+                look.oldest_flow = Some(after - ms(3000));
+            }
+        });
+        // The flows of the first rounds are stable for eight seconds. Then the last answer comes.
+        ends(10_200, FlowsAreIn, "a Southbound that answers late", |look, after| {
+            look.report_awaited = after < ms(9000);
+            look.rules = Some(if look.report_awaited { 300 } else { 5000 });
+        });
+        ends(11_000, FlowsAreIn, "a Southbound that counts from zero again", |look, _| look.report_awaited = true);
     }
 
     /// Also those that came between the start and the end of its time, and while ovs-vswitchd is too busy to count its rules.
