@@ -22,7 +22,7 @@ use crate::api::{NodeCertificate, OVNChassisNodeSpec};
 use crate::model::certificates::{Certificate, parse_request};
 use crate::model::conditions::{ConditionSpec, node};
 
-/// How soon it is noticed that a certificate is due, or that the clock was changed.
+/// How often the agent checks for a due renewal or a clock change.
 pub const LOOK_EVERY: Duration = Duration::from_secs(600);
 
 /// A key that has no certificate yet.

@@ -7,8 +7,7 @@
 //! report    server-side apply of the status, when it says something new
 //! ```
 //!
-//! It talks to no database but the node's own. While the API server is away it goes on
-//! with what it knows.
+//! The agent connects only to the node's own database. While the API server is unreachable, it works from its cache.
 
 mod certificate;
 mod decide;
@@ -40,7 +39,7 @@ pub use settings::AgentArgs;
 
 /// How long the holder of the claim may be without a process before this pod takes the claim. The entrypoints use the same time.
 const ORPHAN_GRACE: Duration = Duration::from_secs(3);
-/// How often a port that is taken is asked for again: the agent of the pod before keeps it until that pod has ended.
+/// How often to retry a port that is in use. The previous pod's agent holds the port until that pod ends.
 const BIND_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs the agent until SIGTERM.
@@ -54,7 +53,7 @@ pub fn run(args: AgentArgs) -> ExitCode {
     })
 }
 
-/// Stands by, works while the claim is this pod's, stands by again.
+/// Works while this pod holds the claim, and stands by otherwise.
 async fn run_for_ever(args: &AgentArgs) -> anyhow::Result<Infallible> {
     let node = Node { dirs: args.dirs(), folder: RunFolder::at(&args.run_dir) };
     // Shows the other pods that this one has a living process.

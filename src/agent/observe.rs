@@ -1,4 +1,4 @@
-//! What the node is: its database through a monitor, its daemons through their control sockets.
+//! Observes the node: the database through a monitor, the daemons through their control sockets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -26,22 +26,22 @@ use crate::ovsdb::{
 
 /// Longest wait for one answer of a daemon.
 const ANSWER_BOUND: Duration = Duration::from_secs(5);
-/// How often the daemons are asked while all is well, and while something is not.
+/// Probe intervals for a healthy and for an unhealthy node.
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 const PROBE_EVERY_WHILE_NOT_WELL: Duration = Duration::from_secs(1);
 /// Pause between two counts of the workloads.
 const COUNT_EVERY: Duration = Duration::from_secs(30);
-/// How soon after a change they are counted: `ovs-vswitchd` writes the MTU of a new interface into the database.
+/// Delay between a change and the count. `ovs-vswitchd` first has to write the MTU of a new interface.
 const COUNT_AFTER: Duration = Duration::from_secs(1);
 /// How long `ovn-controller` has to be without a connection before the agent tries one itself, and the pause between two tries.
 const TRY_SOUTHBOUND_EVERY: Duration = Duration::from_secs(15);
 const TRY_SOUTHBOUND_FOR: Duration = Duration::from_secs(2);
-/// The part of a node's database that is followed is a few kilobytes; a message of more than this is a fault.
+/// The monitored rows are a few kilobytes. A message above this size is an error.
 const FRAME_LIMIT: usize = 16 << 20;
-/// A local server is asked again soon: it is back within a second of a restart.
+/// The longest reconnect backoff. The local server restarts within a second.
 const RECONNECT_MOST: Duration = Duration::from_secs(1);
 
-/// What matters of the local database.
+/// The parts of the local database that the agent uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalDatabase {
     /// `_uuid` of the one row in `Open_vSwitch`: each database file has another one.
@@ -164,7 +164,7 @@ fn describe_port(bridge: &str, port: &Row, interfaces: &[&Row]) -> Result<String
     Ok(details.fold(bridge.to_owned(), |text, (what, values)| format!("{text}, {what} {values}")))
 }
 
-/// Connects to the database of this node and follows what matters of it.
+/// Connects to the local database and starts the monitor.
 pub async fn follow_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> {
     let endpoints = dirs.db_remote().parse().context("the local database's socket")?;
     let mut settings = Settings::new(endpoints, "Open_vSwitch");
@@ -172,7 +172,7 @@ pub async fn follow_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> {
     settings.backoff_most = RECONNECT_MOST;
     let client = Client::spawn(settings);
     let mut interfaces = Followed::columns(&["name", "type", "error", "external_ids"]);
-    // Those of workloads have external_ids, and there may be thousands.
+    // This skips workload interfaces. They have external_ids, and there may be thousands.
     let without_ids = Condition::equals("external_ids", Datum::Map(Vec::new()));
     interfaces.any_of = vec![Condition::differs("error", Datum::empty()), without_ids];
     let ports = ["name", "interfaces", "external_ids", "tag", "trunks", "bond_mode", "lacp"];
@@ -232,14 +232,14 @@ pub async fn count_workloads(database: &Client, mut view: View, probes: &watch::
     }
 }
 
-/// Returns after the next change of the database. Never, once its client is gone: then the agent ends.
+/// Waits for the next database change. If the client is gone, this never returns, and the agent ends.
 pub async fn next_change(view: &mut View) {
     if !view.changed().await {
         std::future::pending::<()>().await;
     }
 }
 
-/// The id that a distribution keeps for this machine, if there is one and it is a line of text.
+/// Reads `system-id.conf`. Returns None unless the file holds exactly one line.
 pub fn read_system_id_file(path: &Path) -> Option<String> {
     let text = std::fs::read_to_string(path).ok()?;
     let id = text.trim();
@@ -258,7 +258,7 @@ pub struct Probes {
     pub schemas: Option<[String; 2]>,
     /// Tunnels that forwarded before the last restart of `ovs-vswitchd` and whose BFD sessions are not up yet.
     pub tunnels_on_their_way: Vec<String>,
-    /// Somebody else's Open vSwitch, beside which ours does not start, or which came while ours runs.
+    /// A foreign Open vSwitch. It blocks the start of ours, or it started after ours.
     pub foreign: Option<String>,
     /// The addresses of this node, in the kernel's order, those that may move to another node last.
     pub addresses: Vec<Address>,
@@ -297,7 +297,7 @@ impl Probes {
     }
 }
 
-/// Asks the daemons again and again, at once after a change of the database or in a restart, and publishes answers that differ.
+/// Probes the daemons periodically and publishes changed results. A database change or a restart step triggers a probe at once.
 pub async fn probe_daemons(
     node: &Node,
     mut view: View,
@@ -333,7 +333,7 @@ pub async fn probe_daemons(
         probes.missing_modules = read_missing_modules();
         let pause = if probes.all_well() { PROBE_EVERY } else { PROBE_EVERY_WHILE_NOT_WELL };
         publish.send_if_modified(|last| {
-            // Counted meanwhile.
+            // `count_workloads` may have updated this during the probe.
             probes.workloads = last.workloads;
             std::mem::replace(last, probes.clone()) != probes
         });
@@ -385,8 +385,8 @@ fn parse_version(text: &str) -> Option<String> {
     text.lines().next()?.split_whitespace().next_back().map(str::to_owned)
 }
 
-/// Both schema versions, as far as the tools of the image can tell. Read once: both come with the image, and with it
-/// a new pod and a new agent.
+/// Returns the schema versions of the database and of the image. They are read once: only a new image changes them, and a new
+/// image starts a new agent.
 async fn read_schemas(dirs: &RunDirs, before: &Probes) -> Option<[String; 2]> {
     if before.schemas.is_some() {
         return before.schemas.clone();

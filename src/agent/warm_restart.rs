@@ -1,5 +1,5 @@
-//! Ends warm restarts as soon as what is observed allows it. While nothing is in flight this waits for a change of the notes in
-//! the run folder or of the database, and asks nobody.
+//! Ends each warm restart as soon as its flows are installed. Between restarts this task does not poll: it waits for a change in
+//! the run folder or the database.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -19,11 +19,11 @@ use crate::ops::one_thread::sleep_until;
 use crate::ovs::{appctl, datapath};
 use crate::ovsdb::{Client, View};
 
-/// How often to look while something is in flight.
+/// Poll interval during a restart.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// The same after a look at the flows themselves: each costs a process.
+/// Poll interval after a flow dump. Each dump starts a process.
 const LOOK_EVERY_AT_FLOWS: Duration = Duration::from_millis(600);
-/// The same while nothing waits for the flows but the report: that may last as long as the Southbound is away.
+/// Poll interval while only the status waits for the flows. That may last as long as a Southbound outage.
 const LOOK_EVERY_WHILE_LATE: Duration = Duration::from_secs(5);
 /// Longest wait for one answer of a daemon.
 const ANSWER_BOUND: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ pub fn read_notes(node: &Node) -> Notes {
     [Daemon::OvsVswitchd, Daemon::OvnController].map(|daemon| node.read(daemon))
 }
 
-/// Runs for as long as the pod is the active one, and publishes each step of a restart.
+/// Runs while the pod is active, and signals each step of a restart.
 pub async fn end_restarts(
     database: &Client,
     mut view: View,
@@ -53,7 +53,7 @@ pub async fn end_restarts(
         let is_news = restarts.send_if_modified(|()| std::mem::replace(&mut last, notes) != notes);
         if is_news || next.is_none_or(|next| begun >= next) {
             let pause = turn(database, &view, node, claim, notes, &mut memory).await;
-            // A machine on which looks take long is not to do nothing else.
+            // A slow machine spends at most half of its time polling.
             next = pause.map(|pause| Instant::now() + pause.max(begun.elapsed()));
         }
         tokio::select! {
@@ -64,7 +64,7 @@ pub async fn end_restarts(
     }
 }
 
-/// One look, and what follows from it. Returns how long to rest, if anything is in flight.
+/// Polls once and acts on the result. Returns the next pause, or None if no restart is in progress.
 async fn turn(
     database: &Client,
     view: &View,
@@ -89,7 +89,7 @@ async fn turn(
         let bridge = seen.map_or(datapath::INTEGRATION_BRIDGE.to_owned(), |database| database.integration_bridge);
         // Err: the flows cannot be looked at now.
         facts.oldest_flow = datapath::find_oldest_flow(&node.dirs, &bridge).await.ok().flatten();
-        // The ages are those of now: on a busy machine that is not the time at which this turn began.
+        // Flow ages refer to the time of the dump. On a busy machine that is well after the start of this poll.
         facts.now = uptime();
     }
     if let Some(why) = judge_flag(&facts, memory) {

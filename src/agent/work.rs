@@ -1,4 +1,4 @@
-//! The agent while its pod is the active one: observe, decide, act, report, whenever something changed.
+//! The reconcile loop of the active agent: observe, decide, act, report.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -33,7 +33,7 @@ use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::{DatabaseChange, apply_change};
 use crate::ovsdb::View;
 
-/// A database that is away for less than this is a restart and no news.
+/// A shorter database outage counts as a restart and is not reported.
 const AWAY_IS_NEWS: Duration = Duration::from_secs(5);
 /// How long the first answers of the daemons may take.
 const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -46,10 +46,10 @@ const RECORD_EVERY: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// Longest pause between two tries, and between two repairs of something that somebody else keeps changing.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// A repair after this long without one is a first one again.
+/// The backoff resets after this long without a failure or repair.
 const CALM: Duration = Duration::from_secs(60);
 
-/// Runs for as long as the caller lets it.
+/// Watches and reconciles the node until the caller drops the future.
 pub async fn work(
     args: &AgentArgs,
     client: Client,
@@ -100,7 +100,7 @@ pub async fn work(
 struct Worker<'a> {
     args: &'a AgentArgs,
     node: &'a Node,
-    /// Only its holder acts.
+    /// The agent acts only while its pod holds this claim.
     claim: &'a Claim,
     health: &'a Health,
     metrics: &'a AgentMetrics,
@@ -116,14 +116,14 @@ struct Worker<'a> {
     /// The record's file is up to date. It is not after a failed write, as on a full disk.
     is_record_written: bool,
     pace: Pace,
-    /// What was written last and until when the database may take to show it.
+    /// The last change written, and the deadline for it to appear in the database.
     written: Option<(DatabaseChange, Instant)>,
     away_since: Option<Instant>,
 }
 
 impl Worker<'_> {
     async fn run(mut self) -> anyhow::Result<Infallible> {
-        // The first report is about daemons that were asked. Err: one of them hangs, and the settings do not wait for it.
+        // The first report needs probe results. Err: a daemon hangs, and the settings do not wait for it.
         let not_asked = Probes::default().vswitchd;
         let _ = timeout(FIRST_ANSWERS_WITHIN, self.probes.wait_for(|probes| probes.vswitchd != not_asked)).await;
         loop {
@@ -139,7 +139,7 @@ impl Worker<'_> {
         }
     }
 
-    /// One pass. Returns when to make the next one even if nothing changes.
+    /// Reconciles once. Returns when to requeue if nothing changes.
     async fn turn(&mut self) -> Result<Option<Instant>, LockError> {
         let now = Instant::now();
         self.object_changed.mark_unchanged();
@@ -182,7 +182,7 @@ impl Worker<'_> {
             (inputs.record, self.is_record_written) = (Some(record), false);
         }
         if let Some(record) = inputs.record.as_ref().filter(|_| may_act && !self.is_record_written) {
-            // First: settings of ours that nobody remembers would pass for an earlier installation's.
+            // The record comes first. Without it, our settings would look like those of an earlier installation.
             self.is_record_written = write_record(&record_file, record);
         }
         let has_lost = inputs.record.as_ref().is_some_and(|record| !record.lost.is_empty());
@@ -207,13 +207,13 @@ impl Worker<'_> {
         self.away_since = self.inputs.away.as_ref().map(|_| self.away_since.unwrap_or(now));
     }
 
-    /// Makes the change, if there is one and it is time for it; reports otherwise. Returns when to look again.
+    /// Writes the change if one is due, and reports otherwise. Returns when to requeue.
     async fn carry_out(&mut self, decision: Decision, now: Instant) -> Option<Instant> {
         if decision.change.is_empty() {
             self.inputs.fault = None;
             self.written = None;
             self.inputs.remember(&decision);
-            // A database that is away for so short a time is only being restarted.
+            // A short outage is only a restart of ovsdb-server.
             let news_at = self.away_since.map(|since| since + AWAY_IS_NEWS).filter(|at| now < *at);
             if news_at.is_none() {
                 self.send(decision.report);
@@ -251,7 +251,7 @@ impl Worker<'_> {
         Some(confirmed_at)
     }
 
-    /// When this change may be written, if not now.
+    /// Returns the earliest time to write this change, or None for now.
     fn too_early(&mut self, decision: &Decision, now: Instant) -> Option<Instant> {
         if let Some((change, until)) = &self.written
             && *change == decision.change
@@ -265,7 +265,7 @@ impl Worker<'_> {
         }
         let wait = self.pace.wait_until(now)?;
         if !decision.is_repair && self.inputs.fault.is_none() {
-            // New settings never wait for the pause that an old disagreement earned.
+            // New settings skip the backoff of earlier repairs.
             self.pace = Pace::default();
             return None;
         }
@@ -279,7 +279,7 @@ impl Worker<'_> {
     }
 }
 
-/// When the next write may happen: failures, and repairs of the same fight, earn longer and longer pauses.
+/// Exponential backoff for failed writes and repeated repairs.
 #[derive(Debug, Clone, Default)]
 struct Pace {
     /// The last failure or repair, and the pause after it.
@@ -305,13 +305,13 @@ impl Pace {
     }
 }
 
-/// What this node's agent remembered; nothing if that cannot be read.
+/// Reads the record. Returns None if it is missing or invalid.
 fn read_record(path: &Path) -> Option<Record> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
-/// Replaces the file as a whole, and says whether it could. It outlasts a power failure: it says what a database that did not is
-/// lacking.
+/// Replaces the record atomically and returns whether that worked. The file is synced, because after a power failure it shows
+/// what the database lost.
 fn write_record(path: &Path, record: &Record) -> bool {
     let fresh = path.with_extension("json.new");
     let written = File::create(&fresh).and_then(|mut file| {

@@ -21,13 +21,12 @@ pub enum Daemon {
 impl Daemon {
     pub const ALL: [Daemon; 3] = [Daemon::OvsdbServer, Daemon::OvsVswitchd, Daemon::OvnController];
 
-    /// The claim it runs under: the daemons of one pod change hands as a whole.
+    /// The name of the daemon's claim. All daemons of one pod share a claim.
     pub fn claim(self) -> &'static str {
         if self == Daemon::OvnController { "ovn-controller" } else { "ovs" }
     }
 
-    /// The programs that have to work before this daemon's container may take over from another one: what it runs, and
-    /// what people ask it with.
+    /// The programs that must work before this container may take over: the daemon and its tools.
     pub fn programs(self) -> &'static [&'static str] {
         match self {
             Daemon::OvsdbServer => &["ovsdb-server", "ovsdb-tool", "ovs-appctl"],

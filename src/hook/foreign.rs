@@ -24,14 +24,14 @@ use super::daemon::Daemon;
 use super::pod::Node;
 use crate::ovs::rundir::RunDirs;
 
-/// Who listens answers a connection at once.
+/// A listener accepts a connection at once.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// The device of the kernel's datapath, which all `ovs-vswitchd` of a network namespace share.
 const KERNEL_DATAPATH: &str = "ovs-system";
 /// The sockets of this network namespace, also those of other containers.
 const SOCKETS: &str = "/proc/self/net/unix";
 
-/// Who has to end before our `ovsdb-server` may start. The caller knows that ours does not run.
+/// Finds a foreign daemon that blocks the start of our `ovsdb-server`. Our server must not be running.
 pub async fn find_foreign_ovs(node: &Node) -> anyhow::Result<Option<String>> {
     let server = find_foreign(Daemon::OvsdbServer, &node.dirs).await?;
     // The foreign `ovsdb-server` may only be restarting. If ours took its place, the foreign `ovs-vswitchd` would delete its bridges. So
@@ -66,7 +66,7 @@ pub async fn find_foreign(daemon: Daemon, dirs: &RunDirs) -> anyhow::Result<Opti
     }
 }
 
-/// Somebody else's Open vSwitch that came while ours runs: it took the socket that everybody uses, or shares the kernel's datapath.
+/// Finds a foreign Open vSwitch that started after ours. It took over `db.sock`, or it shares the kernel datapath.
 pub async fn find_foreign_beside_ours(dirs: &RunDirs) -> anyhow::Result<Option<String>> {
     let sockets = read_sockets();
     let public = dirs.public_db_socket();
@@ -159,7 +159,7 @@ fn say(daemon: Daemon, found_by: Vec<(PathBuf, Option<i32>)>) -> String {
     format!("another {daemon} ({})", processes.collect::<Vec<_>>().join("; "))
 }
 
-/// What the process was told by `--pidfile`.
+/// Returns the `--pidfile` argument of the process.
 fn pid_file_of(pid: i32) -> Option<PathBuf> {
     let words = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
     words.split('\0').find_map(|word| word.strip_prefix("--pidfile=")).map(PathBuf::from)

@@ -14,11 +14,11 @@ use super::pod::Pod;
 use crate::ops::chain;
 use crate::ovs::run::run as run_tool;
 
-/// The whole probe.
+/// Timeout of the whole probe.
 const PROBE_BOUND: Duration = Duration::from_secs(8);
-/// One answer of a daemon.
+/// Timeout of one call to a daemon.
 const ANSWER_BOUND: Duration = Duration::from_millis(2500);
-/// A standby's programs, on a node that may be busy.
+/// Timeout of a standby's program check. The node may be busy.
 const PROGRAMS_BOUND: Duration = Duration::from_secs(5);
 /// How long a probe waits for a grant. Kubelet probes a standby every ten seconds: without this wait a rollout
 /// loses five seconds at each pod on average.
@@ -33,7 +33,7 @@ pub struct ReadyArgs {
     pod: Pod,
 }
 
-/// Runs the probe: says why on stdout, where kubelet's event takes it from.
+/// Runs the probe and prints the result. Kubelet copies stdout into its event.
 pub(super) async fn run(args: ReadyArgs) -> ExitCode {
     let verdict = timeout(PROBE_BOUND, judge(&args.pod, args.daemon)).await;
     match verdict.unwrap_or_else(|_| Err(anyhow!("no answer within {} s", PROBE_BOUND.as_secs()))) {
@@ -48,7 +48,7 @@ pub(super) async fn run(args: ReadyArgs) -> ExitCode {
     }
 }
 
-/// Ready, and how; or not, and why.
+/// Returns the probe's message. An error means not ready.
 async fn judge(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     let holder = pod.claim(daemon).holder()?;
     if holder.as_ref() == Some(&pod.uid) {
@@ -77,7 +77,7 @@ fn answers_for(daemon: Daemon) -> &'static [Daemon] {
     }
 }
 
-/// What a daemon of this pod says of itself.
+/// Returns the version line of one of this pod's daemons.
 async fn ask(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     if !pod.node.folder.is_running(daemon)? {
         bail!("{daemon} is not started; before its first start it waits for the settings of this node");
@@ -87,8 +87,7 @@ async fn ask(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     Ok(answer.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Runs every program that the daemon's container needs, at the same time: an image that cannot is found out before
-/// it takes over.
+/// Runs all programs that the container needs, in parallel. A broken image fails here, before it takes over.
 pub(super) async fn check_programs(daemon: Daemon, deadline: Duration) -> anyhow::Result<()> {
     let checks = daemon.programs().iter().map(|program| async move {
         let answer = run_tool(Command::new(program).arg("--version"), deadline).await;

@@ -31,7 +31,7 @@ const SETTINGS_POLL_AT_LAST: Duration = Duration::from_secs(1);
 const CERTIFICATE_POLL: Duration = Duration::from_millis(500);
 /// A program of a cold image on a busy node may take its time to answer `--version`.
 const PROGRAM_BOUND: Duration = Duration::from_secs(30);
-/// How often it is said that the daemon waits for the settings.
+/// How often to log that the daemon waits for the settings.
 const SAY_EVERY: Duration = Duration::from_secs(60);
 /// A dying process closes its files one after the other: its pid file may be held for an instant longer than our lock.
 const LAST_BREATH: Duration = Duration::from_secs(2);
@@ -73,12 +73,12 @@ pub struct StartArgs {
 
 /// Runs the container.
 pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
-    // First of all: process 1 without a handler would ignore SIGTERM until kubelet's patience ends.
+    // This comes first. Without a handler, process 1 ignores SIGTERM until the grace period ends.
     let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
     let (daemon, pod) = (args.daemon, &args.pod);
     let _member = pod.node.folder.join(&pod.uid)?;
     if pod.is_stopping(daemon)? {
-        // The mark is from before this container started: kubelet starts containers only in a pod that is to live.
+        // The mark is stale: kubelet does not start containers in a terminating pod.
         pod.node.folder.set_stopping(daemon, None)?;
     }
     let mut last_crash: Option<Instant> = None;
@@ -112,15 +112,15 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Everything before the daemon runs; none if a pre-stop hook of this pod comes first. Dropping this future at any point is
-/// safe: nothing is half-done that the next start would not mend.
+/// Prepares and starts the daemon. Returns None if this pod's pre-stop hook runs first. Cancel-safe: the next start repairs any
+/// partial work.
 async fn start(pod: &Pod, args: &StartArgs, is_first: bool) -> anyhow::Result<Option<Child>> {
     let daemon = args.daemon;
     if is_first {
-        // Before the claim: an image that cannot run its programs takes nothing away from a pod that works.
+        // The check comes before the claim, so a broken image never takes over from a working pod.
         check_programs(daemon, PROGRAM_BOUND).await?;
     }
-    // Nor does a pod without a certificate.
+    // A pod without a certificate must not take over either.
     wait_for_certificate(pod).await;
     while pod.claim(daemon).wait(Duration::from_millis(args.orphan_grace_ms)).await? {
         if daemon != Daemon::OvsdbServer {
@@ -207,7 +207,7 @@ async fn remove_leftovers(pod: &Pod, daemon: Daemon) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The last thing before `ovs-vswitchd` starts.
+/// Loads the kernel module and sets `flow-restore-wait`, right before `ovs-vswitchd` starts.
 async fn before_vswitchd(pod: &Pod, args: &StartArgs) {
     if let Some(left) = UPTIME_FOR_VSWITCHD.checked_sub(uptime()) {
         tracing::info!("the machine booted just now: ovs-vswitchd waits for {:.1} s", left.as_secs_f64());
@@ -248,8 +248,8 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
         .env("OVS_RUNDIR", &dirs.ovs)
         .env("OVN_RUNDIR", &dirs.ovn)
         .env("OVS_DBDIR", &dirs.database)
-        // The lock rides on the daemon's standard input, which no daemon reads: it is free exactly when the daemon's
-        // process is gone, whatever becomes of this entrypoint.
+        // The daemon holds the lock as its standard input, which it never reads. So the lock is released exactly when the daemon
+        // exits, even if this entrypoint dies first.
         .stdin(lock)
         .spawn()
         .with_context(|| format!("cannot start {daemon}"))?;
@@ -264,7 +264,7 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
     Ok(Some(child))
 }
 
-/// What the daemon inherits from this process.
+/// Sets the file limit and the umask that the daemon inherits.
 fn prepare_process(daemon: Daemon) {
     // Container runtimes start processes with a soft limit of 1,024 open files; ovs-vswitchd needs three for each bridge.
     let raised =

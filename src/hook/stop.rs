@@ -1,4 +1,4 @@
-//! Ending one daemon the gentle way: by the pre-stop hook, and by the entrypoint that is sent SIGTERM.
+//! Stops one daemon gracefully. The pre-stop hook uses this, and so does the entrypoint on SIGTERM.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::lock::{LockError, poll};
 use super::pod::Pod;
 use crate::ovs::appctl;
 
-/// All of the hook. The pod has 60 seconds; the rest is for SIGTERM and for the agent, which ends last.
+/// Timeout of the hook. The rest of the pod's 60 seconds is for SIGTERM and for the agent, which ends last.
 const HOOK_BOUND: Duration = Duration::from_secs(40);
 /// How long a daemon may take to accept the command. The claim is locked meanwhile, so this also bounds how long the
 /// other hook waits.
@@ -20,7 +20,7 @@ const EXIT_CALL: Duration = Duration::from_secs(3);
 const BEFORE_ASKING_AGAIN: Duration = Duration::from_secs(5);
 /// A daemon that refuses connections is still starting, or just ending: ask again soon.
 const BEFORE_ASKING_A_DEAF_ONE: Duration = Duration::from_millis(100);
-/// What `ovsdb-server` keeps of its time for itself while it lets `ovs-vswitchd` go first.
+/// Time that `ovsdb-server` reserves for its own stop while it waits for `ovs-vswitchd`.
 const FOR_OVSDB_SERVER: Duration = Duration::from_secs(5);
 
 /// `ovn-chassis hook pre-stop`.
@@ -70,8 +70,7 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
     let left = || deadline.saturating_duration_since(Instant::now());
     let (folder, claim) = (&pod.node.folder, pod.claim(daemon));
     if daemon == Daemon::OvsdbServer {
-        // A vswitchd that hangs is the other hook's business; without this bound it would take ovsdb-server's time as
-        // well.
+        // The other hook handles a hung ovs-vswitchd. Without this limit, no time would be left to stop ovsdb-server.
         let patience = bound.saturating_sub(FOR_OVSDB_SERVER).max(bound.mul_f64(0.6));
         if !is_gone_within(pod, Daemon::OvsVswitchd, patience).await? {
             let waited = patience.as_secs_f64();

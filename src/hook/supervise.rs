@@ -42,8 +42,8 @@ pub(super) async fn supervise(
 ) -> anyhow::Result<Option<ExitStatus>> {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     let mut children = signal(SignalKind::child()).context("cannot listen for the end of processes")?;
-    // While `ovs-vswitchd` runs: when to look after the flag and the tunnels, as long as there is something to look
-    // after. In this loop and not beside it: nobody may reap the tools meanwhile.
+    // When to check `flow-restore-wait` and the tunnels next. The checks run inside this loop, so that `reap_orphans` cannot reap
+    // their child processes.
     let mut next_look = (daemon == Daemon::OvsVswitchd).then(Instant::now);
     let mut tunnels = None;
     let status = loop {
@@ -78,9 +78,9 @@ fn patience_after(status: ExitStatus) -> Duration {
     if told { PATIENCE_FOR_HOOK } else { Duration::ZERO }
 }
 
-/// SIGTERM with the daemon still running: no hook ran, or it did not succeed. The signal is never passed on, because
-/// daemons of some versions take it for a final goodbye (flows wiped, Chassis row deleted). It becomes the same
-/// gentle stop that the hook makes, and, should that fail, a SIGKILL, which leaves flows and row alone as well.
+/// Handles SIGTERM while the daemon still runs: no hook ran, or it failed. The signal is never forwarded, because some versions
+/// then delete the flows or the Chassis row. The daemon gets the hook's graceful stop, then SIGKILL if that fails. Both keep the
+/// flows and the row.
 async fn end_on_signal(pod: &Pod, daemon: Daemon, child: &mut Child) -> anyhow::Result<()> {
     tracing::info!("{daemon}: asked to end while the daemon runs");
     if let Err(error) = stop_daemon(pod, daemon, AFTER_SIGTERM).await {
@@ -109,8 +109,7 @@ pub(super) async fn linger(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> an
     Ok(())
 }
 
-/// Collects the processes that lost their parents, which process 1 inherits, and leaves the daemon to whoever waits
-/// for it.
+/// Reaps the orphans that process 1 inherits. The daemon is left to its own waiter.
 ///
 /// Only called while no tool of our own runs, so that nobody's exit status is taken away.
 fn reap_orphans(daemon: Option<i32>) {

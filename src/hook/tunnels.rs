@@ -1,5 +1,5 @@
-//! The tunnels that forwarded when `ovs-vswitchd` was told to end, kept forwarding until the sessions of its successor are
-//! up: those begin as Down, and a node that sends to a gateway would drop what it sends until then.
+//! Keeps tunnels forwarding across a restart of `ovs-vswitchd`, until their BFD sessions are up. New sessions start as Down, so
+//! the node would otherwise drop packets to its gateways.
 //!
 //! ```text
 //! pre-stop hook                 writes the names of the tunnels that forward (`tunnels`)
@@ -8,8 +8,8 @@
 //! agent                         Open vSwitch is not ready before these sessions are up, or their time is over
 //! ```
 //!
-//! A tunnel that was down stays down: its far end may be dead. Only process 1 of the container says so, which cannot die
-//! without its daemon, so nothing outlasts a crash. A daemon that was killed left no names, and nothing is done.
+//! A tunnel that was down stays down, because its peer may be dead. Only process 1 forces forwarding. The daemon dies with
+//! process 1, so the override never outlasts a crash. A killed daemon leaves no list, and nothing is forced.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::ovs::tunnels::{Forwarding, Session, sessions, set_forwarding, tell_up
 const FORWARDING: &str = "tunnels";
 /// Those of them whose sessions its successor still has to bring up.
 const AWAITED: &str = "tunnels.awaited";
-/// Names that are older say nothing any more.
+/// An older list is ignored.
 const NAMES_ARE_FRESH_FOR: Duration = Duration::from_secs(60);
 /// How long a session may take to come up once `flow-restore-wait` is off, which is when its packets pass. The far end may
 /// have died meanwhile, and only the session would tell.
@@ -38,12 +38,12 @@ const UP_WITHIN: Duration = Duration::from_secs(10);
 const AWAITED_FOR: Duration = Duration::from_secs(90);
 /// How often to look, while there is something to look for.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// After this a look leaves the rest to the next one: process 1 has other things to do.
+/// Time limit of one poll. Process 1 has other work, so the next poll does the rest.
 const LOOK_AT_MOST: Duration = Duration::from_secs(2);
 /// How long a new `ovsdb-server` may take to listen, and to answer.
 const LISTENS_WITHIN: Duration = Duration::from_secs(5);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// Short: who connects first is served first.
+/// This is short, so that the entrypoint connects before `ovn-controller` does.
 const CONNECT_EVERY: Duration = Duration::from_millis(1);
 
 impl Node {
@@ -51,7 +51,7 @@ impl Node {
         sessions(&Daemon::OvsVswitchd.control_socket(&self.dirs)).await
     }
 
-    /// Before `ovs-vswitchd` is told to end: which tunnels forward.
+    /// Records which tunnels forward, before `ovs-vswitchd` stops.
     pub(super) async fn note_tunnels(&self) -> anyhow::Result<()> {
         let forwarding = self.sessions().await?.into_iter().filter(|(_, session)| session.forwards);
         Ok(self.write_names(FORWARDING, forwarding.map(|(name, _)| name).collect())?)
@@ -110,7 +110,7 @@ impl Node {
 fn fresh_names(text: &str, now: Duration, fresh_for: Duration) -> Vec<String> {
     let mut lines = text.lines();
     let since = lines.next().and_then(|line| line.parse().ok()).map(Duration::from_millis);
-    // A time that has not come yet is one of before a reboot.
+    // A time in the future is from before a reboot.
     let is_fresh = since.and_then(|since| now.checked_sub(since)).is_some_and(|age| age < fresh_for);
     lines.filter(|_| is_fresh).map(str::to_owned).collect()
 }
@@ -128,14 +128,14 @@ fn decide(session: Option<&Session>, released_for: Option<Duration>) -> Option<F
 /// The tunnels of one `ovs-vswitchd`, kept by its parent.
 #[derive(Debug)]
 pub(super) struct Tunnels {
-    /// Those whose sessions do not decide yet.
+    /// Tunnels that do not follow their BFD session yet.
     kept: Vec<String>,
     begun: Instant,
     released: Option<Instant>,
 }
 
 impl Tunnels {
-    /// When `ovs-vswitchd` has started: those that its predecessor noted, once. They are awaited from now on.
+    /// Consumes the list of the previous `ovs-vswitchd`, and marks these tunnels as awaited.
     pub(super) fn take(node: &Node) -> Self {
         let taken = node.read_names(FORWARDING, NAMES_ARE_FRESH_FOR).and_then(|names| {
             if !names.is_empty() {
@@ -155,7 +155,7 @@ impl Tunnels {
         Self { kept, begun: Instant::now(), released: None }
     }
 
-    /// Does what is to be done now. Returns when to look again: never, once every session decides for itself.
+    /// Updates the overrides. Returns the next pause, or None once every tunnel follows its BFD session.
     pub(super) async fn look(&mut self, node: &Node) -> Option<Duration> {
         if self.kept.is_empty() {
             return None;
@@ -198,7 +198,7 @@ impl Tunnels {
             match set_forwarding(&socket, &name, forwarding).await {
                 Ok(()) if is_over => continue,
                 Ok(()) => {}
-                // The interface is gone, and what was said of it as well; another one of its name begins anew.
+                // The interface is gone, and its override with it. A new interface of that name has none.
                 Err(AppctlError::Refused(_)) => continue,
                 Err(error) => tracing::warn!("tunnel {name}: {error}"),
             }

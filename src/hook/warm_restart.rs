@@ -1,5 +1,5 @@
-//! Restarts under which the kernel goes on forwarding: what the hooks, the entrypoints and the agent do for them, and
-//! the watchdog that undoes it whatever happens.
+//! The steps of a warm restart, during which the kernel keeps forwarding. Hooks, entrypoints and the agent call them. A watchdog
+//! limits how long a restart lasts.
 //!
 //! ```text
 //! ovs-vswitchd      starts with flow-restore-wait: the kernel's flows stay until the bridge's tables are full again
@@ -27,11 +27,11 @@ use crate::ovs::datapath;
 pub const FLAG_AT_MOST: Duration = Duration::from_secs(60);
 /// The flows of a started `ovn-controller` hold nothing up for longer.
 pub const ARRIVAL_AT_MOST: Duration = Duration::from_secs(40);
-/// A pod ends within this; a note of a stop that is older belongs to one that is gone.
+/// A pod terminates within this time. An older `stopping` note is stale.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
-/// A successor that stands by starts within this; where none does, nobody waits for it.
+/// A standby starts its daemon within this time. The other daemon does not wait longer for it.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(5);
-/// What a stop keeps of its time for itself while it waits for the other daemon's hand-over.
+/// Time that a stop reserves for itself while it waits for the other daemon's hand-over.
 const FOR_THE_STOP_ITSELF: Duration = Duration::from_secs(10);
 /// How long a step waits for another one. Each is a few short calls.
 const STEP_BOUND: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ pub enum Phase {
     Stopping,
     /// The new one starts: `flow-restore-wait` is on, or the flows of `ovn-controller` are not in yet.
     Held,
-    /// It was held too long and was undone without the flows being in; they still are not.
+    /// The wait timed out, and the flows are still missing.
     Overdue,
 }
 
@@ -60,7 +60,7 @@ pub struct HandOver {
 }
 
 impl HandOver {
-    /// For how long. A time that has not come yet is one of before a reboot: over.
+    /// Returns the age of the phase. A start in the future is from before a reboot and counts as expired.
     pub fn age(&self, now: Duration) -> Duration {
         now.checked_sub(self.since).unwrap_or(Duration::MAX)
     }
@@ -71,7 +71,7 @@ impl HandOver {
             (Phase::Overdue, _) => return false,
             (Phase::Stopping, _) => SUCCESSOR_WITHIN,
             (Phase::Held, Daemon::OvnController) => ARRIVAL_AT_MOST,
-            // An ovn-controller that has given no flows for half of the time gives none: the other half is its successor's.
+            // This ovn-controller gets half of the time to install flows. The other half is for its successor.
             (Phase::Held, _) => FLAG_AT_MOST / 2,
         };
         self.age(now) < bound
@@ -96,7 +96,7 @@ pub fn uptime() -> Duration {
 }
 
 impl Node {
-    /// What is in flight for a daemon. A stop of long ago is nothing: it did not end the daemon, or nobody came after it.
+    /// Reads the daemon's restart state. A stale `stopping` note is ignored: the stop failed, or no successor started.
     pub fn read(&self, daemon: Daemon) -> Option<HandOver> {
         let hand_over = HandOver::parse(&read(&self.folder.file(format!("{daemon}.hand-over"))).ok()?)?;
         let is_old = hand_over.age(uptime()) >= ENDS_WITHIN;
@@ -115,8 +115,8 @@ impl Node {
         self.write(daemon, Some(HandOver { phase, since: uptime() }))
     }
 
-    /// The lock of all steps. After its bound a step goes ahead without it: undoing must not hang on a process that
-    /// is stuck.
+    /// Takes the lock that serializes the steps. After a timeout the step runs without it, because a stuck process must not block
+    /// the removal of the flag.
     async fn step(&self) -> Result<Option<File>, LockError> {
         let path = self.folder.file("warm-restart.lock");
         timeout(STEP_BOUND, poll(|| try_lock(&path))).await.ok().transpose()
@@ -162,7 +162,7 @@ impl Node {
         self.read(Daemon::OvsVswitchd).filter(|hand_over| hand_over.phase == Phase::Held)
     }
 
-    /// An entrypoint that set the flag and then did not start `ovs-vswitchd`.
+    /// Removes the flag if the entrypoint set it and then did not start `ovs-vswitchd`.
     pub(super) async fn give_up_flows(&self) {
         if self.held().is_some()
             && !self.folder.is_running(Daemon::OvsVswitchd).unwrap_or(true)
@@ -172,8 +172,8 @@ impl Node {
         }
     }
 
-    /// What process 1 of `ovs-vswitchd`'s container looks after: takes the flag away when its time is over. Returns when to look
-    /// again: never, once it is not on by a start of ours. Only the start of the next `ovs-vswitchd` sets it again.
+    /// The watchdog in process 1 of the `ovs-vswitchd` container: removes the flag after `at_most`. Returns the next pause, or
+    /// None once our flag is gone. Only the next start sets it again.
     pub(super) async fn limit_flag(&self, at_most: Duration) -> Option<Duration> {
         let left = at_most.saturating_sub(self.held()?.age(uptime()));
         if !left.is_zero() {
@@ -190,12 +190,12 @@ impl Node {
     /// Keeps the time of the start: the flows may have come since.
     fn note_overdue(&self, daemon: Daemon) -> Result<(), LockError> {
         let held = self.read(daemon).filter(|hand_over| hand_over.phase != Phase::Stopping);
-        // Of a flag that no start of ours set, nobody knows since when: any flow will do.
+        // The start time is unknown if we did not set the flag. Flows of any age count then.
         let since = held.map_or(Duration::ZERO, |hand_over| hand_over.since);
         self.write(daemon, Some(HandOver { phase: Phase::Overdue, since }))
     }
 
-    /// Right before `ovn-controller` starts.
+    /// Keeps the old flows and records the restart, right before `ovn-controller` starts.
     pub(super) async fn expect_flows(&self) -> Result<(), LockError> {
         if let Err(error) = datapath::keep_old_flows(&self.dirs).await {
             tracing::warn!("ovn-controller may empty the tables before it has new flows, and lose packets: {error}");
@@ -207,7 +207,7 @@ impl Node {
         self.note(Daemon::OvnController, Phase::Held)
     }
 
-    /// Its flows are in; or, `overdue`, nothing waits for them any longer but the report.
+    /// Records that the flows of `ovn-controller` are installed, or that they are `overdue`.
     pub async fn flows_arrived(&self, overdue: bool) -> anyhow::Result<()> {
         let _step = self.step().await?;
         let noted =

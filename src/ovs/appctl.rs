@@ -1,6 +1,6 @@
-//! A daemon's control socket, asked without a process in between: what `ovs-appctl` speaks (JSON-RPC 1.0, one request, one reply,
-//! whose result is text). `ovsdb-server` speaks the same on its database's socket. For questions that are asked again and again: on
-//! a busy node each process costs more than its answer is worth.
+//! A client for the daemons' control sockets. It speaks the protocol of `ovs-appctl`: JSON-RPC 1.0, one request, one text reply.
+//! The database socket of `ovsdb-server` uses JSON-RPC too. Frequent calls use this client, because starting a process is
+//! expensive on a busy node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,10 +23,10 @@ pub enum AppctlError {
     /// Nobody listens: the daemon is away, or not that far yet. The command was not delivered.
     #[error("cannot connect to {0}")]
     Connect(String),
-    /// It answered, and said no.
+    /// The daemon returned an error.
     #[error("{0}")]
     Refused(String),
-    /// It may have been carried out.
+    /// No answer came. The command may have run.
     #[error("{0}")]
     Unanswered(String),
 }

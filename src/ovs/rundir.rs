@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// A link that leads to a link, and so on: more is a circle.
+/// A longer chain of symbolic links counts as a loop.
 const MOST_LINKS: usize = 8;
 
 /// The folders that all daemons of a node share. Every path is derived from these, so that a test can move them all.

@@ -1,4 +1,4 @@
-//! When a node asks for another certificate, and what is said about the one that it has.
+//! Decides when to renew the node's certificate, and builds its condition.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -6,11 +6,11 @@ use crate::api::NodeCertificate;
 use crate::model::certificates::Certificate;
 use crate::model::conditions::{ConditionSpec, node};
 
-/// What is to be reported.
+/// The certificate's part of the node status.
 #[derive(Debug)]
 pub struct Kept {
     pub condition: ConditionSpec,
-    /// The signing request, while its certificate is waited for.
+    /// The pending signing request.
     pub request: Option<String>,
 }
 
@@ -19,7 +19,7 @@ pub struct Kept {
 pub struct Held {
     pub certificate: Certificate,
     pub issuer: String,
-    /// When it was put there, by this node's clock.
+    /// The time of installation, by this node's clock.
     pub since: Timestamp,
 }
 

@@ -1,4 +1,4 @@
-//! What is wanted against what the database holds: the smallest change, and the keys that would make it vain.
+//! Plans the smallest database change, and finds per-chassis keys that override our settings.
 
 use super::setting::{CMS_OPTIONS, Setting};
 use super::wanted::{Wanted, bridges};
@@ -6,7 +6,7 @@ use crate::agent::observe::LocalDatabase;
 use crate::api::{DatapathType, OVNChassisNodeSpec};
 use crate::ovs::vsctl::DatabaseChange;
 
-/// What has to be written so that the database holds what is wanted. Empty when it does.
+/// Returns the change that brings the database to the wanted settings. It is empty if nothing differs.
 pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalDatabase) -> DatabaseChange {
     let mut change = DatabaseChange::default();
     let old = database.external_ids.get(CMS_OPTIONS);
@@ -21,7 +21,7 @@ pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalD
     }
     match old {
         _ if options.as_ref() == old => {}
-        // Never over somebody's options that appear at this very moment.
+        // `add` does not overwrite options that another writer sets at the same moment.
         None => change.add.extend(options.map(|options| (CMS_OPTIONS.to_owned(), options))),
         Some(old) => {
             change.expect.insert(CMS_OPTIONS.to_owned(), old.clone());
@@ -35,8 +35,8 @@ pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalD
     change
 }
 
-/// Keys `<key>-<system-id>` that `ovn-controller` prefers to ours and that say something else. They are other
-/// people's: named, never touched.
+/// Finds keys `<key>-<system-id>` that differ from our settings. `ovn-controller` prefers these keys. The agent reports them and
+/// never changes them.
 pub fn find_overrides(wanted: &Wanted, database: &LocalDatabase) -> Vec<String> {
     let system_id = database.external_ids.get("system-id").map(String::as_str).unwrap_or_default();
     let mut found = Vec::new();

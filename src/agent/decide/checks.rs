@@ -1,4 +1,4 @@
-//! What people most often get wrong on a node. None of it stops the node; each finding says what to do.
+//! Checks for common configuration mistakes. A finding does not stop the node, and says how to fix the mistake.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use crate::agent::observe::{LocalDatabase, Probes};
 use crate::model::conditions::node;
 
-/// A problem is told once it lasts for so long: a new bridge has no port for a moment, and modules are loaded while the node boots.
+/// A problem is reported after this time. A new bridge briefly has no port, and modules load while the node boots.
 const LASTS: Duration = Duration::from_secs(10);
 
 /// Problems that last.
@@ -20,8 +20,8 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// Takes over what [`find_problems`] found. What was reported before, as by the agent before this one, does not have to last
-    /// again. Returns when to look again if it has not lasted yet.
+    /// Stores the result of [`find_problems`]. The delay does not apply if the status already reports a problem. Returns when a
+    /// running delay ends.
     pub fn update(&mut self, found: Vec<String>, reported: &[Condition], now: Instant) -> Option<Instant> {
         self.since = if found.is_empty() { None } else { self.since.or(Some(now)) };
         let is_reported = reported.iter().any(|c| c.type_ == node::CHECKS_PASSED && c.status == "False");
@@ -58,7 +58,7 @@ fn find_missing_modules(database: &LocalDatabase, probes: &Probes) -> Vec<String
     probes.missing_modules.iter().filter(is_needed).map(say).collect()
 }
 
-/// A bridge whose own device has an address leads somewhere all the same: the host routes.
+/// Finds mapped bridges without a port. A bridge with an IP address needs none, because the host routes for it.
 fn find_bridges_without_port(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
     let leads_nowhere = |(network, bridge): (&str, &str)| {
         let is_routed = probes.addresses.iter().any(|address| address.device == bridge);

@@ -1,4 +1,4 @@
-//! From what the node is to be and what it is: what to write, and what to report. Pure.
+//! Compares the desired and the observed state of the node. Decides what to write and what to report. Pure.
 
 pub mod certificate;
 pub mod change;
@@ -29,13 +29,13 @@ pub struct Inputs {
     pub object: OVNChassisNode,
     /// What the local database holds, or held when it was last there.
     pub seen: Option<LocalDatabase>,
-    /// Why it is away.
+    /// Why the database is unreachable.
     pub away: Option<String>,
     /// The id in `system-id.conf`, for a node whose database has none.
     pub system_id_file: Option<String>,
-    /// The address that the pod was told when it started.
+    /// The pod's `status.hostIP` at its start.
     pub host_ip: String,
-    /// What is remembered of the database, or of the one before it.
+    /// The record of this database or of the previous one.
     pub record: Option<Record>,
     pub probes: Probes,
     pub problems: Problems,
@@ -59,23 +59,23 @@ pub struct Report {
     /// Everything but the conditions.
     pub status: OVNChassisNodeStatus,
     pub conditions: Vec<ConditionSpec>,
-    /// Generation that the conditions speak of.
+    /// The `observedGeneration` of the conditions.
     pub generation: i64,
 }
 
 /// What to do.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
-    /// To be written; empty when the database holds what it should.
+    /// The change to write. It is empty when the database is up to date.
     pub change: DatabaseChange,
-    /// To be remembered, before the change is made.
+    /// The record to save before the change is written.
     pub record: Option<Record>,
-    /// The change puts back what had been in place before.
+    /// The change reverts drift.
     pub is_repair: bool,
     pub report: Report,
 }
 
-/// Decides.
+/// Returns the change, the record and the report for these inputs.
 pub fn decide(inputs: &Inputs) -> Decision {
     let (change, record, said) = judge_settings(inputs);
     let hash = &inputs.object.spec.config_hash;
@@ -91,7 +91,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
         && change.names().iter().any(is_drift);
     let (applied_hash, observed_generation) = match settled {
         _ if said.0 => (Some(hash.clone()), Some(generation)),
-        // What was complete when the database went away is not undone by its absence.
+        // Applied settings stay applied while the database is unreachable.
         Some(settled) if inputs.away.is_some() => (settled.applied_hash.clone(), settled.observed_generation),
         _ => (None, None),
     };
@@ -128,7 +128,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
 }
 
 impl Inputs {
-    /// What the local database holds now. Nothing is written on the ground of what it held before.
+    /// Returns the database only while it is reachable. The agent never plans a write from stale contents.
     pub fn database(&self) -> Option<&LocalDatabase> {
         self.seen.as_ref().filter(|_| self.away.is_none())
     }
@@ -138,7 +138,7 @@ impl Inputs {
         let status = &decision.report.status;
         if status.applied_hash.is_some() {
             if self.settled.as_ref().is_some_and(|settled| settled.applied_hash != status.applied_hash) {
-                // New settings: what happened to the old ones is history.
+                // New settings reset the repair count.
                 self.repairs = 0;
             }
             self.settled = Some(status.clone());
@@ -216,7 +216,7 @@ fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
     (change, Some(record), said)
 }
 
-/// What to say once there is nothing to write.
+/// Builds the condition `Applied` when nothing is left to write.
 fn judge_applied(
     inputs: &Inputs,
     database: &LocalDatabase,
@@ -332,7 +332,7 @@ fn judge_controller(inputs: &Inputs) -> Said {
     }
     match &inputs.probes.ovn_controller {
         Ok(status) if status == "connected" => match inputs.controller_restart {
-            // From the stop of the old one on: others take this for the word that the node is well, and may make it a gateway.
+            // The condition is False as soon as the old daemon stops, because the controller may make a ready node a gateway.
             Some(Phase::Stopping | Phase::Held) => {
                 let message = "ovn-controller is being restarted; its flows are on their way into br-int";
                 (false, "FlowsOnTheirWay", message.to_owned())

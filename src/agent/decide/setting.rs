@@ -17,7 +17,7 @@ const ZONES: &str = "availability-zones=";
 /// The key of `spec.ovs.revalidatorThreads`, and its value where the specification names none.
 const REVALIDATORS: (&str, &str) = ("n-revalidator-threads", "2");
 
-/// One of them.
+/// A key or token that the agent can manage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "camelCase")]
 pub enum Setting {
@@ -36,7 +36,7 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// What the database holds.
+    /// Returns the current value in the database.
     pub fn find(&self, database: &LocalDatabase) -> Option<String> {
         match self {
             Self::ExternalId(key) => database.external_ids.get(key).cloned(),
@@ -72,7 +72,7 @@ impl Setting {
         Some(format!("{others}{separator}{name}{value}"))
     }
 
-    /// Whether the specification leaves it to us, so that any value of the node's own is fine.
+    /// Whether the value is only our default. An existing value on the node then takes precedence.
     pub fn is_default(&self, spec: &OVNChassisNodeSpec) -> bool {
         spec.revalidator_threads.is_none() && matches!(self, Self::OtherConfig(key) if key == REVALIDATORS.0)
     }

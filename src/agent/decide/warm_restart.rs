@@ -1,4 +1,4 @@
-//! When a warm restart is over: from what was observed, whether the flag goes and whether the flows have arrived. Pure.
+//! Decides when to remove `flow-restore-wait`, and when the flows of a new `ovn-controller` are complete. Pure.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub struct Facts {
 /// What earlier observations say about this one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// The restart that was seen: the same number of rules says nothing of the next one.
+    /// Start time of the observed restart. A new restart resets the count.
     begun: Option<Duration>,
     rules: u64,
     sightings: u32,
@@ -53,7 +53,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Takes these facts in.
+    /// Records one observation.
     pub fn note(&mut self, facts: &Facts) {
         match facts.flag {
             Some(true) => self.flag_since = self.flag_since.or(Some(facts.now)),
@@ -62,7 +62,7 @@ impl Memory {
         }
         let begun = restarts(facts).map(|restart| restart.since).max();
         match facts.rules {
-            // Who does not answer in time says nothing about the tables: the count goes on with the next answer.
+            // A timeout says nothing about the tables. The count continues with the next answer.
             None if begun == self.begun => {}
             Some(rules) if begun == self.begun && rules.abs_diff(self.rules) <= self.rules / ONE_IN => {
                 self.sightings = self.sightings.saturating_add(1);
@@ -79,7 +79,7 @@ impl Memory {
     }
 }
 
-/// Why something is undone.
+/// Why a wait ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why {
     /// The flows are in.
@@ -90,12 +90,12 @@ pub enum Why {
     Overdue,
 }
 
-/// True when there is anything to look at closely.
+/// Whether the flag is set or a restart is in progress.
 pub fn is_worth_a_look(facts: &Facts) -> bool {
     facts.flag == Some(true) || restarts(facts).next().is_some()
 }
 
-/// True when nothing waits any longer, and only the report is to be set right once the flows are in.
+/// Whether all waits have timed out, so that only the status still depends on the flows.
 pub fn is_only_late(facts: &Facts) -> bool {
     facts.flag != Some(true) && restarts(facts).all(|restart| restart.phase == Phase::Overdue)
 }
@@ -104,9 +104,9 @@ fn restarts(facts: &Facts) -> impl Iterator<Item = HandOver> {
     [facts.vswitchd, facts.controller].into_iter().flatten()
 }
 
-/// True when a look at the flows themselves may end something.
+/// Whether a flow dump could end a wait now.
 pub fn is_time_for_flows(facts: &Facts, memory: &Memory) -> bool {
-    // What is late is not waited for: a daemon on a starving node may never answer in time how many rules it has.
+    // An overdue restart needs no rule count: on an overloaded node, that query may always time out.
     facts.controller_runs
         && (facts.rules.is_some() || is_only_late(facts))
         && restarts(facts).any(|restart| is_calm(facts, memory, restart))
@@ -121,8 +121,8 @@ pub fn judge_flag(facts: &Facts, memory: &Memory) -> Option<Why> {
         return Some(Why::FlowsAreIn);
     }
     let Some(held) = held else {
-        // Not set by a start of ours, or long overdue: whoever set it gets the whole time. Left on, it silences the
-        // node, so nobody gets more.
+        // Our entrypoint did not set the flag, or its restart is overdue. The flag gets the full time limit and no more, because
+        // it blocks new connections.
         let since = memory.flag_since.filter(|_| facts.flag == Some(true))?;
         return (facts.now.saturating_sub(since) >= FLAG_AT_MOST).then_some(Why::Overdue);
     };
@@ -152,7 +152,7 @@ fn calm(facts: &Facts) -> Duration {
     }
 }
 
-/// The tables stand still. Those that have not after all the time of a restart never will: the chassis is busy.
+/// Whether the tables are stable. An overdue restart counts as stable: the tables of a busy chassis never settle.
 fn is_calm(facts: &Facts, memory: &Memory, restart: HandOver) -> bool {
     restart.phase == Phase::Overdue || memory.calm_for(facts.now) >= calm(facts)
 }
