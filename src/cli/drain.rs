@@ -7,14 +7,14 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::Stop;
-use super::follow::{Work, tell};
-use super::progress::{Goal, View, forecast, plan, take};
+use super::follow::Work;
+use super::output::{Stop, tell};
+use super::progress::{Goal, View, cut_off, goes_to, moves, plan, take};
 use super::target::NodeArgs;
 use crate::api::{GatewayPorts, NodePhase, Role};
 use crate::cluster::call::now;
 
-/// The controller writes a gateway's ports anew within 30 seconds after they changed.
+/// The controller reports a change of a gateway's ports within 30 seconds.
 const WRITTEN: Duration = Duration::from_secs(35);
 
 /// Flags of `drain`.
@@ -39,9 +39,9 @@ pub struct DrainArgs {
     pub label: Vec<String>,
 }
 
-/// Drains of other gateways. A node's object tells later what they did to its own gateway ports.
+/// The drains of other gateways. A node's status shows their effect on its ports with a delay.
 struct Others {
-    /// When the objects tell of all drains that have ended.
+    /// The time when every status reflects all finished drains.
     told_at: Instant,
     /// The ports of gateways whose drain is under way.
     under_way: BTreeMap<String, Vec<GatewayPorts>>,
@@ -50,8 +50,6 @@ struct Others {
 impl Others {
     /// Whether ports would move between this node and one of them, or one of them ended a moment ago.
     fn concern(&self, view: &View) -> bool {
-        let goes_to =
-            |ports: &[GatewayPorts], node: &String| ports.iter().any(|group| group.next.as_ref() == Some(node));
         let ports = view.drain().gateway_ports;
         let mut under_way = self.under_way.iter();
         Instant::now() < self.told_at
@@ -62,32 +60,32 @@ impl Others {
 /// Takes the gateway role, then the chassis role, from one node after the other.
 pub async fn run(args: DrainArgs) -> anyhow::Result<()> {
     let (work, views) = Work::find(&args.nodes).await?;
-    let mut cut_off = Vec::new();
     for view in &views {
         let is_drained = plan(view, &args.label, args.gateway_only)?.is_empty();
-        let forecast = forecast(view, args.gateway_only, &views);
         if args.dry_run {
-            let nothing = is_drained || forecast.moves.is_empty() && forecast.cut_off.is_empty();
+            let (moves, cut_off) = (moves(view, args.gateway_only, &views), cut_off(view, args.gateway_only));
+            let nothing = is_drained || moves.is_empty() && cut_off.is_empty();
             tell(&format!("{}:{}", view.name, if nothing { " nothing to move, nothing to cut off" } else { "" }));
-            forecast.moves.iter().for_each(|line| tell(&format!("  moves: {line}")));
-            forecast.cut_off.iter().for_each(|line| tell(&format!("  cut off: {line}")));
+            moves.iter().for_each(|line| tell(&format!("  moves: {line}")));
+            cut_off.iter().for_each(|line| tell(&format!("  cut off: {line}")));
         }
-        cut_off.extend(forecast.cut_off.into_iter().map(|line| format!("{}: {line}", view.name)));
     }
     if args.dry_run {
         return Ok(());
     }
-    check(&cut_off, args.force)?;
+    check(&views, &args)?;
     let departed = views.iter().flat_map(|view| view.chassis.status.iter().flat_map(|status| &status.departed));
     let ages = departed.filter(|node| node.gateway).map(|node| now().duration_since(node.time.0));
     let left = ages.min().map(|age| WRITTEN.saturating_sub(age.try_into().unwrap_or_default())).unwrap_or_default();
     let others = RefCell::new(Others { told_at: Instant::now() + left, under_way: BTreeMap::new() });
-    work.run(&views, args.parallel.into(), "undrain", |view| drain(&work, &args, &others, view.name)).await
+    work.run(&views, args.parallel.into(), "undrain", |view: View| drain(&work, &args, &others, view.name)).await
 }
 
-/// Stops if something would be cut off, unless that is what the person wants.
-fn check(cut_off: &[String], is_forced: bool) -> Result<(), Stop> {
-    if is_forced {
+/// Fails if the drain would cut something off. With `--force`, it prints what is cut off.
+fn check(views: &[View], args: &DrainArgs) -> Result<(), Stop> {
+    let lines = |view| cut_off(view, args.gateway_only).into_iter().map(move |line| format!("{}: {line}", view.name));
+    let cut_off: Vec<String> = views.iter().flat_map(lines).collect();
+    if args.force {
         cut_off.iter().for_each(|line| tell(&format!("cut off: {line}")));
     } else if !cut_off.is_empty() {
         let lines = cut_off.join("\n  ");
@@ -118,8 +116,7 @@ async fn drain(work: &Work, args: &DrainArgs, others: &RefCell<Others>, name: St
         return Ok(());
     }
     if !args.force {
-        let cut_off = forecast(&view, args.gateway_only, &[]).cut_off;
-        check(&cut_off.into_iter().map(|line| format!("{name}: {line}")).collect::<Vec<_>>(), false)?;
+        check(std::slice::from_ref(&view), args)?;
     }
     if is_gateway {
         others.borrow_mut().under_way.insert(name.clone(), view.drain().gateway_ports);
@@ -129,10 +126,9 @@ async fn drain(work: &Work, args: &DrainArgs, others: &RefCell<Others>, name: St
         if !step.labels.is_empty() || args.force {
             work.mark(&mut view, taken, &format!("labels taken away: {}", step.labels.join(", "))).await?;
         }
-        let result = work.follow(&mut view, step.goal, args.force).await;
-        if let Err(error) = result {
+        if let Err(error) = work.follow(&mut view, step.goal, args.force).await {
             if matches!(error.downcast_ref(), Some(Stop::Refused(_))) {
-                // Otherwise it would be drained as soon as the controller finds nothing against it.
+                // Restore the labels. Otherwise the controller drains the node as soon as it can.
                 work.cluster.mark(&mut view, back).await?;
                 match step.goal {
                     Goal::Evacuated => work.forget(&name),
@@ -150,7 +146,7 @@ async fn drain(work: &Work, args: &DrainArgs, others: &RefCell<Others>, name: St
     Ok(())
 }
 
-/// What is true once a role is gone.
+/// Returns the message for a finished step.
 fn done(goal: Goal, view: &View) -> String {
     if goal == Goal::Evacuated {
         let drain = view.drain();
@@ -164,7 +160,7 @@ fn done(goal: Goal, view: &View) -> String {
     format!("{gone}. On the host stay /etc/openvswitch/conf.db and the bridges br-int{}", bridges.collect::<String>())
 }
 
-/// Says why a node has nothing to lose.
+/// Explains why a node needs no drain.
 fn nothing_to_do(view: &View, gateway_only: bool) -> anyhow::Result<String> {
     let owner = view.owner();
     if let Some(gone) = view.departed() {

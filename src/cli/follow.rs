@@ -2,11 +2,11 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, Result, bail};
 use futures::future::ready;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Node;
@@ -15,31 +15,26 @@ use kube::runtime::watcher::watch_object;
 use kube::{Api, ResourceExt};
 use serde_json::Value;
 
-use super::Stop;
+use super::output::{Stop, tell};
 use super::progress::{Goal, View, judge};
 use super::target::{Cluster, NodeArgs};
 use crate::api::{OVNChassis, OVNChassisNode};
 use crate::cluster::ClusterError;
 use crate::ops::{Shutdown, chain};
 
-/// Prints a line. A closed pipe does not end a drain half-way.
-pub fn tell(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
-}
-
 /// The nodes that a command works on.
 pub struct Work {
     pub cluster: Cluster,
     /// How long each node may take.
     timeout: Duration,
-    /// What was last said of each node.
+    /// The last progress line of each node that the command has changed.
     last: RefCell<BTreeMap<String, String>>,
     first_error: RefCell<Option<anyhow::Error>>,
 }
 
 impl Work {
     /// Finds the nodes that are meant. Nothing is changed yet.
-    pub async fn find(args: &NodeArgs) -> anyhow::Result<(Self, Vec<View>)> {
+    pub async fn find(args: &NodeArgs) -> Result<(Self, Vec<View>)> {
         let cluster = Cluster::connect(&args.target).await?;
         let views = cluster.views(args).await?;
         Ok((Self::new(cluster, args.timeout), views))
@@ -49,13 +44,13 @@ impl Work {
         Self { cluster, timeout, last: RefCell::default(), first_error: RefCell::default() }
     }
 
-    /// Says what is true of a node now.
+    /// Records and prints a node's result.
     pub fn say(&self, node: &str, line: &str) {
         self.last.borrow_mut().insert(node.to_owned(), line.to_owned());
         tell(&format!("{node}: {line}"));
     }
 
-    /// Says how far a node is, to a person who watches.
+    /// Records a node's progress, and prints it on a terminal if it is new.
     pub fn progress(&self, node: &str, line: &str) {
         let before = self.last.borrow_mut().insert(node.to_owned(), line.to_owned());
         if before.as_deref() != Some(line) {
@@ -63,21 +58,21 @@ impl Work {
         }
     }
 
-    /// Prints a line if a person watches. The node does not count as begun.
+    /// Prints a line on a terminal only. The node does not count as changed.
     pub fn show(&self, node: &str, line: &str) {
         if std::io::stdout().is_terminal() {
             tell(&format!("{node}: {line}"));
         }
     }
 
-    /// Forgets what was said of a node: the command left it unchanged.
+    /// Forgets a node's last line, because the command left the node unchanged.
     pub fn forget(&self, node: &str) {
         self.last.borrow_mut().remove(node);
     }
 
     /// Changes labels and annotations of the Node. `line` says what that does.
     pub async fn mark(&self, view: &mut View, metadata: Value, line: &str) -> Result<(), ClusterError> {
-        // Noted first: a call that is interrupted may have changed the Node.
+        // Record the line first: an interrupted call may have changed the Node.
         let before = self.last.borrow_mut().insert(view.name.clone(), line.to_owned());
         let result = self.cluster.mark(view, metadata).await;
         match &result {
@@ -91,36 +86,32 @@ impl Work {
         result
     }
 
-    /// Whether a node has failed. No other one is begun then.
+    /// Whether a node has failed. No further node starts then.
     pub fn has_failed(&self) -> bool {
         self.first_error.borrow().is_some()
     }
 
-    /// Works on the nodes in their order, so many at the same time. After an error no other node is begun; those that have
-    /// begun go on to their end. `back` is the command that undoes it.
-    pub async fn run<F>(
+    /// Runs `work` on the nodes in order, `parallel` at a time. After an error, running nodes finish and no further
+    /// node starts. `back` is the command that undoes the work.
+    pub async fn run(
         &self,
         views: &[View],
         parallel: usize,
         back: &str,
-        work: impl Fn(View) -> F,
-    ) -> anyhow::Result<()>
-    where
-        F: Future<Output = anyhow::Result<()>>,
-    {
-        let all = stream::iter(views).take_while(|_| ready(!self.has_failed())).for_each_concurrent(parallel, |view| {
-            let work = tokio::time::timeout(self.timeout, work(view.clone()));
-            async move {
-                let late = || Stop::TimeOver(format!("{}: not done after {} s", view.name, self.timeout.as_secs()));
-                if let Err(error) = work.await.unwrap_or_else(|_| Err(late().into())) {
-                    if parallel > 1 {
-                        // Others may take minutes more, and the command itself ends with the first error only.
-                        tell(&chain(error.as_ref()));
-                    }
-                    self.first_error.borrow_mut().get_or_insert(error);
+        work: impl AsyncFn(View) -> Result<()>,
+    ) -> Result<()> {
+        let one = async |view: &View| {
+            let late = || Stop::TimeOver(format!("{}: not done after {} s", view.name, self.timeout.as_secs()));
+            let result = tokio::time::timeout(self.timeout, work(view.clone())).await;
+            if let Err(error) = result.unwrap_or_else(|_| Err(late().into())) {
+                if parallel > 1 {
+                    // Other nodes may take minutes longer, and the command returns only the first error.
+                    tell(&chain(error.as_ref()));
                 }
+                self.first_error.borrow_mut().get_or_insert(error);
             }
-        });
+        };
+        let all = stream::iter(views).take_while(|_| ready(!self.has_failed())).for_each_concurrent(parallel, one);
         let shutdown = Shutdown::on_signals().context("cannot wait for signals")?;
         let result = tokio::select! {
             () = all => self.first_error.take().map_or(Ok(()), Err),
@@ -132,7 +123,7 @@ impl Work {
         result
     }
 
-    /// Where each node stands, and how to go on or back.
+    /// Prints the state of each node, and how to continue or undo.
     fn explain(&self, views: &[View], back: &str) {
         let last = self.last.borrow();
         for View { name, .. } in views {
@@ -150,7 +141,7 @@ impl Work {
     }
 
     /// Follows a node until the goal is reached.
-    pub async fn follow(&self, view: &mut View, goal: Goal, is_forced: bool) -> anyhow::Result<()> {
+    pub async fn follow(&self, view: &mut View, goal: Goal, is_forced: bool) -> Result<()> {
         let (client, name, before) = (&self.cluster.client, view.name.clone(), view.clone());
         let namespace = view.chassis.namespace().unwrap_or_default();
         let chassis = Api::<OVNChassis>::namespaced(client.clone(), &namespace);
@@ -158,7 +149,7 @@ impl Work {
         let objects = Api::<OVNChassisNode>::namespaced(client.clone(), &namespace);
         let mut objects = pin!(watch_object(objects, &name).default_backoff());
         let nodes = watch_object(Api::<Node>::all(client.clone()), &name).default_backoff();
-        // Who may not watch Nodes is not told of labels that come back, and can drain all the same.
+        // A user who may not watch Nodes can still drain. The command then misses labels that come back.
         let mut nodes = pin!(nodes.filter_map(|node| ready(node.ok())));
         loop {
             let seen = tokio::select! {
@@ -174,7 +165,7 @@ impl Work {
                 else => bail!("{name}: the API server ended the watch"),
             };
             if let Err(error) = seen {
-                // The watch is begun again.
+                // The watch restarts by itself.
                 self.progress(&name, &chain(&error));
                 continue;
             }

@@ -2,6 +2,7 @@
 
 mod drain;
 mod follow;
+mod output;
 mod park;
 mod ports;
 mod progress;
@@ -14,6 +15,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
+
+pub use output::exit_code;
 
 /// Runs, drains and restarts OVN chassis nodes on Kubernetes.
 #[derive(Debug, Parser)]
@@ -65,32 +68,6 @@ pub enum Command {
         #[arg(required = true, value_name = "TEXT")]
         text: Vec<String>,
     },
-}
-
-/// Why a command ended early, where the exit code tells it apart from other failures.
-#[derive(Debug, thiserror::Error)]
-pub enum Stop {
-    #[error("{0}")]
-    WrongUsage(String),
-    /// Something would be cut off.
-    #[error("{0}")]
-    Refused(String),
-    #[error("{0}")]
-    TimeOver(String),
-    #[error("interrupted")]
-    Interrupted,
-}
-
-/// The exit code of a command that failed.
-pub fn exit_code(error: &anyhow::Error) -> ExitCode {
-    ExitCode::from(match error.downcast_ref() {
-        None => 1,
-        Some(Stop::WrongUsage(_)) => 2,
-        Some(Stop::Refused(_)) => 3,
-        // As `timeout` and shells have it.
-        Some(Stop::TimeOver(_)) => 124,
-        Some(Stop::Interrupted) => 130,
-    })
 }
 
 /// Runs what was asked for.

@@ -2,13 +2,14 @@
 
 use serde_json::json;
 
-use super::follow::{Work, tell};
+use super::follow::Work;
+use super::output::tell;
 use super::progress::{Goal, View};
 use super::target::NodeArgs;
 use crate::api::Role;
 use crate::model::names::PARK_ANNOTATION;
 
-/// Moves gateway traffic away, or lets it come back. All nodes begin at once: none gets the traffic of another one.
+/// Parks or unparks nodes. All start at once, so none takes over the traffic of another.
 pub async fn run(args: NodeArgs, is_parked: bool) -> anyhow::Result<()> {
     let (work, views) = Work::find(&args).await?;
     let back = if is_parked { "unpark" } else { "park" };

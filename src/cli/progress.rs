@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::Stop;
+use super::output::Stop;
 use crate::api::{
     DeletionPolicy, DepartedNode, DrainFailure, DrainReport, GatewayPorts, NodePhase, NodeRecord, OVNChassis,
     OVNChassisNode, OnCordon, Role,
@@ -21,7 +21,7 @@ use crate::model::names::{DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWN
 
 type Labels = BTreeMap<String, String>;
 
-/// All that the API server says of one node.
+/// One node's objects in the API server.
 #[derive(Clone, Debug)]
 pub struct View {
     pub name: String,
@@ -52,7 +52,7 @@ impl View {
         self.object.as_ref().map(report_of).cloned().unwrap_or_default()
     }
 
-    /// What its labels ask for.
+    /// The role that its labels select.
     pub fn role(&self) -> Role {
         self.node.as_ref().map_or(Role::None, |node| asked(&self.chassis, node))
     }
@@ -64,6 +64,10 @@ impl View {
 
     pub fn owner(&self) -> ObjectKey {
         ObjectKey::of(&self.chassis)
+    }
+
+    fn workloads(&self) -> Option<i32> {
+        self.object.as_ref()?.status.as_ref()?.workloads
     }
 
     fn labels(&self) -> Labels {
@@ -108,8 +112,8 @@ pub enum Goal {
     Unparked,
 }
 
-/// Judges a node: returns what it waits for, or None once the goal is reached. `before` is the state when the command began to
-/// wait. A failure from before that counts only if it belongs to the node's present role: the controller does not retry such a Job.
+/// Returns what a node waits for, or None once it reaches the goal. `before` is its state when the wait began. An older
+/// Job failure counts only if it belongs to the node's current role: the controller does not retry that Job.
 pub fn judge(goal: Goal, view: &View, before: &View, is_forced: bool) -> anyhow::Result<Option<String>> {
     let (name, drain, role) = (&view.name, view.drain(), view.role());
     let reason = drain.reason.as_deref().and_then(Reason::parse);
@@ -167,15 +171,11 @@ fn is_done(goal: Goal, view: &View, drain: &DrainReport) -> bool {
         Goal::Gone => false,
         Goal::Ready(role) => {
             // A chassis that was a gateway stays evacuated.
-            let is_settled = match phase {
-                NodePhase::Active | NodePhase::Parked => true,
-                NodePhase::Evacuated => role == Role::Chassis,
-                _ => false,
-            };
-            has(role) && is_ready(object) && is_settled
+            let was_gateway = phase == NodePhase::Evacuated && role == Role::Chassis;
+            has(role) && is_ready(object) && (was_gateway || matches!(phase, NodePhase::Active | NodePhase::Parked))
         }
         Goal::Parked => {
-            // Which ports stay is said a moment after the phase.
+            // The controller reports the remaining ports shortly after the phase.
             let is_told = drain.message.is_some() && matches!(drain.reason.as_deref(), Some("Parked" | "PortsStay"));
             phase == NodePhase::Parked && is_told && object.spec.park
         }
@@ -201,19 +201,19 @@ pub fn describe(drain: &DrainReport) -> String {
     }
 }
 
-/// What is taken away together.
+/// One step of a drain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub goal: Goal,
-    /// None: they are off already.
+    /// The labels to remove. The list is empty if they are already gone.
     pub labels: Vec<String>,
 }
 
-/// What a drain has to do, in order. Which labels go is settled before the first one does.
+/// Plans the steps of a drain. It chooses all labels before the first one is removed.
 pub fn plan(view: &View, wanted: &[String], gateway_only: bool) -> Result<Vec<Step>, Stop> {
     let (name, spec, labels) = (view.owner(), &view.chassis.spec, view.labels());
     if view.annotation(OWNER_ANNOTATION).is_some_and(|owner| *owner != name.to_string()) {
-        // Its labels may be the same, and are another one's business.
+        // Another OVNChassis owns the node and may use the same labels.
         return Ok(Vec::new());
     }
     let (own, none) = (&spec.node_selector, Labels::new());
@@ -261,53 +261,46 @@ pub fn plan(view: &View, wanted: &[String], gateway_only: bool) -> Result<Vec<St
     Ok(steps)
 }
 
-/// What becomes of a node's traffic when it is drained.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Forecast {
-    pub moves: Vec<String>,
-    pub cut_off: Vec<String>,
+/// Whether any of these gateway ports fails over to `node`.
+pub fn goes_to(ports: &[GatewayPorts], node: &str) -> bool {
+    ports.iter().any(|group| group.next.as_deref() == Some(node))
 }
 
-/// `all` are the nodes that are drained one after the other, if that is to be considered.
-pub fn forecast(view: &View, gateway_only: bool, all: &[View]) -> Forecast {
-    let mut forecast = Forecast::default();
-    let goes_here = |group: &GatewayPorts| group.next.as_ref() == Some(&view.name);
-    for earlier in all.iter().take_while(|other| other.name != view.name) {
-        if earlier.drain().gateway_ports.iter().any(goes_here) {
-            let name = &earlier.name;
-            forecast.moves.push(format!("what it takes over from {name} before"));
-        }
-    }
+/// Lists what a drain moves away from a node. `all` are the nodes to drain, in their order.
+pub fn moves(view: &View, gateway_only: bool, all: &[View]) -> Vec<String> {
+    let earlier = all.iter().take_while(|other| other.name != view.name);
+    let sources = earlier.filter(|other| goes_to(&other.drain().gateway_ports, &view.name));
+    let mut lines: Vec<_> = sources.map(|other| format!("what it takes over from {} before", other.name)).collect();
     for group in view.drain().gateway_ports {
-        let ports = count(group.count.unsigned_abs() as usize, "gateway port");
-        match group.next {
-            Some(next) if all.iter().any(|other| other.name == next) => {
-                let names = some_of(&group.ports);
-                let text = format!(
-                    "{ports}: to {next}, which is drained, too; cut off there if no other gateway can take it: {names}"
-                );
-                forecast.moves.push(text);
-            }
-            Some(next) => forecast.moves.push(format!("{ports}: to {next}")),
-            None => forecast.cut_off.push(format!("{ports} that no other gateway can take: {}", some_of(&group.ports))),
+        let Some(next) = group.next else { continue };
+        let mut line = format!("{}: to {next}", count(group.count.unsigned_abs() as usize, "gateway port"));
+        if all.iter().any(|other| other.name == next) {
+            line += ", which is drained, too; cut off there if no other gateway can take it: ";
+            line += &some_of(&group.ports);
         }
+        lines.push(line);
     }
-    let workloads = view.object.as_ref().map(|object| object.status.as_ref().and_then(|status| status.workloads));
-    match workloads.filter(|_| !gateway_only) {
-        Some(None) => forecast.moves.push("virtual machines: its agent has not counted them".to_owned()),
-        Some(Some(machines)) if machines > 0 => {
-            forecast.cut_off.push(count(machines.unsigned_abs() as usize, "virtual machine"));
-        }
-        _ => {}
+    if !gateway_only && view.object.is_some() && view.workloads().is_none() {
+        lines.push("virtual machines: its agent has not counted them".to_owned());
     }
-    forecast
+    lines
 }
 
-/// The Node's metadata without these labels, which are noted for `undrain`; and what puts them back.
+/// Lists what loses its network when a node is drained.
+pub fn cut_off(view: &View, gateway_only: bool) -> Vec<String> {
+    let stranded = view.drain().gateway_ports.into_iter().filter(|group| group.next.is_none()).map(|group| {
+        let ports = count(group.count.unsigned_abs() as usize, "gateway port");
+        format!("{ports} that no other gateway can take: {}", some_of(&group.ports))
+    });
+    let machines = view.workloads().filter(|machines| *machines > 0 && !gateway_only);
+    stranded.chain(machines.map(|machines| count(machines.unsigned_abs() as usize, "virtual machine"))).collect()
+}
+
+/// Returns a metadata patch that removes these labels and records them for `undrain`, and its reverse.
 pub fn take(view: &View, labels: &[String], is_forced: bool) -> (Value, Value) {
     let (carried, before) = (view.labels(), view.annotation(DRAINED_LABELS_ANNOTATION));
     let mut noted = noted(view);
-    // Those of an earlier drain, whose labels somebody gave back by hand.
+    // The record is stale if an administrator restored the labels by hand.
     if noted.keys().any(|label| carried.contains_key(label)) {
         noted.clear();
     }
@@ -332,19 +325,16 @@ fn noted(view: &View) -> Labels {
     noted
 }
 
-/// The Node's metadata with the chassis role, the roles that a drain noted, and the gateway role if asked for.
+/// Returns a metadata patch that sets the chassis role, the drained roles and, on request, the gateway role.
 pub fn give_back(view: &View, is_gateway: bool) -> anyhow::Result<Value> {
     let (name, owner) = (&view.name, view.owner());
     ensure!(view.node.is_some(), "there is no Node {name}: it gets its roles once it has joined the cluster");
     ensure!(view.chassis.metadata.deletion_timestamp.is_none(), "{name}: OVNChassis {owner} is being deleted");
     let mut labels = view.chassis.spec.node_selector.clone();
     labels.extend(noted(view));
-    match &view.chassis.spec.gateway {
-        Some(gateway) if is_gateway => labels.extend(gateway.node_selector.clone()),
-        None if is_gateway => {
-            return Err(Stop::WrongUsage(format!("OVNChassis {owner} has no spec.gateway")).into());
-        }
-        _ => {}
+    if is_gateway {
+        let missing = || Stop::WrongUsage(format!("OVNChassis {owner} has no spec.gateway"));
+        labels.extend(view.chassis.spec.gateway.as_ref().ok_or_else(missing)?.node_selector.clone());
     }
     let annotations = json!({ DRAINED_LABELS_ANNOTATION: null, FORCE_DRAIN_ANNOTATION: null });
     Ok(json!({ "labels": labels, "annotations": annotations }))
@@ -443,8 +433,7 @@ pub(super) mod tests {
     #[test]
     fn a_node_of_another_chassis_is_left_alone_although_it_has_the_same_labels() {
         let mut node = view(&["g"], json!({}), Value::Null);
-        let annotations = &mut node.node.as_mut().unwrap().metadata.annotations;
-        *annotations = Some([(OWNER_ANNOTATION.to_owned(), "elsewhere/c".to_owned())].into());
+        node.node.as_mut().unwrap().annotations_mut().insert(OWNER_ANNOTATION.to_owned(), "elsewhere/c".to_owned());
         assert_eq!(plan(&node, &[], false).map_err(|stop| stop.to_string()), Ok(vec![]));
     }
 
@@ -455,11 +444,10 @@ pub(super) mod tests {
         let mut object = drained("Active", ports);
         object["workloads"] = json!(3);
         let view = view(&["n", "g"], json!({}), object);
-        let ports = "2 gateway ports that no other gateway can take: p0, p1".to_owned();
-        let wanted =
-            Forecast { moves: vec!["1 gateway port: to b".into()], cut_off: vec![ports, "3 virtual machines".into()] };
-        assert_eq!(forecast(&view, false, &[]), wanted);
-        assert_eq!(forecast(&view, true, &[]).cut_off.len(), 1, "a chassis keeps its machines");
+        assert_eq!(moves(&view, false, &[]), ["1 gateway port: to b"]);
+        let ports = "2 gateway ports that no other gateway can take: p0, p1";
+        assert_eq!(cut_off(&view, false), [ports, "3 virtual machines"]);
+        assert_eq!(cut_off(&view, true).len(), 1, "a chassis keeps its machines");
     }
 
     #[test]
@@ -476,8 +464,7 @@ pub(super) mod tests {
     fn undrain_names_what_it_cannot_do_and_a_node_that_stays_parked() {
         let mut node = view(&["n", "g"], json!({}), Value::Null);
         assert!(traffic(&node).contains("once the CMS"));
-        let annotations = &mut node.node.as_mut().unwrap().metadata.annotations;
-        *annotations = Some([(PARK_ANNOTATION.to_owned(), "true".to_owned())].into());
+        node.node.as_mut().unwrap().annotations_mut().insert(PARK_ANNOTATION.to_owned(), "true".to_owned());
         assert!(traffic(&node).contains("ovn-chassis unpark a"));
         node.node = None;
         assert!(give_back(&node, false).unwrap_err().to_string().contains("there is no Node a"));
@@ -489,10 +476,9 @@ pub(super) mod tests {
         let mut apply = |label: &str| {
             let (taken, back) = take(&node, &[label.to_owned()], false);
             assert_eq!(back["labels"][label], "true");
-            let metadata = &mut node.node.as_mut().unwrap().metadata;
-            metadata.labels.as_mut().unwrap().remove(label);
-            let note = taken["annotations"][DRAINED_LABELS_ANNOTATION].as_str().unwrap().to_owned();
-            metadata.annotations = Some([(DRAINED_LABELS_ANNOTATION.to_owned(), note)].into());
+            let node = node.node.as_mut().unwrap();
+            node.labels_mut().remove(label);
+            node.metadata.annotations = serde_json::from_value(taken["annotations"].clone()).unwrap();
         };
         apply("g");
         apply("n");

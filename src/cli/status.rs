@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
@@ -13,6 +13,7 @@ use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use serde::Serialize;
 
+use super::output::table;
 use super::progress::describe;
 use super::target::{Cluster, Target, list};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
@@ -77,7 +78,7 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
     loop {
         let chassis = cluster.chassis().await?;
         let objects = cluster.objects(&chassis, &args.nodes).await?;
-        // Who may not read pods sees what the agents said last.
+        // A user who may not list pods sees the agents' last reports.
         let pods = ListParams::default().labels(&format!("{COMPONENT_LABEL}={COMPONENT_OVS}"));
         let pods: Vec<Pod> = list(&cluster.api(), &pods).await.unwrap_or_default();
         let silent = silent(&pods, now());
@@ -92,13 +93,11 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
         printed = lines.into_iter().collect();
         if !args.watch {
             let broken = rows.iter().filter(|row| !row.ready && row.role != Role::None).count();
-            if broken > 0 {
-                bail!("{} not ready", count(broken, "node"));
-            }
+            ensure!(broken == 0, "{} not ready", count(broken, "node"));
             return Ok(());
         }
         changes.next().await;
-        // What changes together is shown together.
+        // Wait a moment, to print related changes together.
         tokio::time::sleep(Duration::from_secs(1)).await;
         while let Some(Some(_)) = changes.next().now_or_never() {}
     }
@@ -111,13 +110,9 @@ fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
     problems.extend(conditions.map(|condition| format!("{}: {}", condition.reason, condition.message)));
     let reason = drain.reason.as_deref().and_then(Reason::parse);
     if !matches!(reason, Some(Reason::AsDesired | Reason::NorthboundConfirmed)) {
-        // A parked gateway waits for nobody: what is left on it no other gateway can take.
-        let way_out = reason
-            .filter(|_| drain.phase != Some(NodePhase::Parked))
-            .and_then(way_out)
-            .map(|way_out| format!("; {way_out}"))
-            .unwrap_or_default();
-        problems.push(format!("{}{way_out}", describe(drain)));
+        // A parked gateway needs no advice: no other gateway can take its remaining ports.
+        let way_out = reason.filter(|_| drain.phase != Some(NodePhase::Parked)).and_then(way_out);
+        problems.push(describe(drain) + &way_out.map(|way_out| format!("; {way_out}")).unwrap_or_default());
     }
     let versions = status.versions.unwrap_or_default();
     Row {
@@ -136,7 +131,7 @@ fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
     }
 }
 
-/// What a person can do, where the message does not say it.
+/// Returns advice for a reason whose message has none.
 fn way_out(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::WaitingForAgent | Reason::SettingsChanged => {
@@ -196,19 +191,6 @@ fn render(chassis: &[OVNChassis], rows: &[Row], is_wide: bool) -> Vec<String> {
     lines.extend(table.zip(rows).map(|(line, row)| if is_red(row) { format!("\x1b[31m{line}\x1b[0m") } else { line }));
     lines.extend(rows.iter().flat_map(|row| row.problems.iter().map(|problem| format!("{}: {problem}", row.node))));
     lines
-}
-
-/// Lines with aligned columns. Cells beyond the header are left out.
-pub fn table<'a>(header: impl IntoIterator<Item = &'a str>, rows: &[Vec<String>]) -> Vec<String> {
-    let header: Vec<String> = header.into_iter().map(str::to_owned).collect();
-    let all = || std::iter::once(&header).chain(rows);
-    let width = |column: usize| all().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
-    let widths: Vec<usize> = (0..header.len()).filter_map(width).collect();
-    let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  "));
-        cells.collect::<String>().trim_end().to_owned()
-    };
-    all().map(line).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::SignedDuration;
@@ -12,8 +12,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::Stop;
-use super::follow::tell;
+use super::output::{Stop, tell};
 use super::progress::View;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
 use crate::cluster::{ClusterError, ObjectKey, call_within, connect_to};
@@ -67,7 +66,7 @@ pub struct NodeArgs {
     pub target: Target,
 }
 
-/// Refuses a blank one, as an unset variable leaves it: the API server takes it for every Node.
+/// Rejects a blank selector, for example from an unset variable. It would match every Node.
 fn parse_selector(text: &str) -> Result<String, String> {
     if text.trim().is_empty() { Err("it is blank, which means every Node".to_owned()) } else { Ok(text.to_owned()) }
 }
@@ -92,17 +91,14 @@ impl Cluster {
         Ok(Self { client, target: target.clone() })
     }
 
-    pub fn api<K>(&self) -> Api<K>
-    where
-        K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
-    {
+    pub fn api<K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>>(&self) -> Api<K> {
         match &self.target.namespace {
             Some(namespace) => Api::namespaced(self.client.clone(), namespace),
             None => Api::all(self.client.clone()),
         }
     }
 
-    /// Every OVNChassis that can be meant: at least one.
+    /// Lists the OVNChassis that match the flags. Fails if there is none.
     pub async fn chassis(&self) -> anyhow::Result<Vec<OVNChassis>> {
         let mut all = match list(&self.api(), &ListParams::default()).await {
             Err(error @ ClusterError::Forbidden { .. }) if self.target.namespace.is_none() => {
@@ -111,20 +107,16 @@ impl Cluster {
             other => other?,
         };
         let place = self.target.namespace.as_ref().map_or("any namespace".into(), |n| format!("namespace {n}"));
-        if all.is_empty() {
-            bail!("there is no OVNChassis in {place}: kubectl get ovnchassis -A lists all there are");
-        }
+        ensure!(!all.is_empty(), "there is no OVNChassis in {place}: kubectl get ovnchassis -A lists all there are");
         if let Some(name) = &self.target.chassis {
             let there = names(&all);
             all.retain(|chassis| chassis.name_any() == *name);
-            if all.is_empty() {
-                bail!("there is no OVNChassis {name} in {place}, only {there}");
-            }
+            ensure!(!all.is_empty(), "there is no OVNChassis {name} in {place}, only {there}");
         }
         Ok(all)
     }
 
-    /// The objects of their nodes, sorted by name. Those that `nodes` names, if it names any: each has to be there.
+    /// Lists their OVNChassisNodes by name. A non-empty `nodes` filters them, and each name must exist.
     pub async fn objects(&self, chassis: &[OVNChassis], nodes: &[String]) -> anyhow::Result<Vec<OVNChassisNode>> {
         let mut all: Vec<OVNChassisNode> = list(&self.api(), &ListParams::default()).await?;
         all.retain(|object| chassis.iter().any(|chassis| ObjectKey::of(chassis) == owner_of(object)));
@@ -136,17 +128,15 @@ impl Cluster {
         Ok(all)
     }
 
-    /// The nodes that are meant, each once. A wrong name is found before anything is changed.
+    /// Reads each selected node once. A wrong name fails here, before any change.
     pub async fn views(&self, args: &NodeArgs) -> anyhow::Result<Vec<View>> {
         let mut names = args.nodes.clone();
         if let Some(selector) = &args.selector {
             let nodes: Vec<Node> =
                 list(&Api::all(self.client.clone()), &ListParams::default().labels(selector)).await?;
-            if nodes.is_empty() {
-                bail!("no Node has the labels {selector}");
-            }
+            ensure!(!nodes.is_empty(), "no Node has the labels {selector}");
             let all = self.chassis().await?;
-            // With several OVNChassis nobody could say which one a plain worker is meant for.
+            // With several OVNChassis, a plain worker has no obvious owner.
             let is_meant = |node: &Node| {
                 let is_known = all.iter().any(|chassis| distance(chassis, &node.name_any(), Some(node)) < 3);
                 all.len() == 1 || is_known || node.annotations().contains_key(DRAINED_LABELS_ANNOTATION)
@@ -166,7 +156,7 @@ impl Cluster {
         Ok(views)
     }
 
-    /// What the API server says of a node now.
+    /// Reads the current state of a node.
     pub async fn look(&self, name: &str) -> anyhow::Result<View> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = call_within(CALL, format!("cannot read node {name}"), nodes.get_opt(name)).await?;
@@ -176,13 +166,12 @@ impl Cluster {
         let object = call_within(CALL, format!("cannot read OVNChassisNode {name}"), objects.get_opt(name)).await?;
         let mut view = View { name: name.to_owned(), chassis, is_chassis_gone: false, object: None, node };
         view.see(object);
-        if view.node.is_none() && view.object.is_none() && view.departed().is_none() {
-            bail!("there is no Node {name}: kubectl get nodes lists them");
-        }
+        let is_known = view.node.is_some() || view.object.is_some() || view.departed().is_some();
+        ensure!(is_known, "there is no Node {name}: kubectl get nodes lists them");
         Ok(view)
     }
 
-    /// Changes labels and annotations of the Node. One that is gone has none.
+    /// Patches the labels and annotations of the Node, if it still exists.
     pub async fn mark(&self, view: &mut View, metadata: Value) -> Result<(), ClusterError> {
         if view.node.is_some() {
             let (nodes, patch) = (Api::<Node>::all(self.client.clone()), json!({ "metadata": metadata }));
@@ -217,7 +206,7 @@ fn distance(chassis: &OVNChassis, name: &str, node: Option<&Node>) -> usize {
     ties.iter().position(|is_tied| *is_tied).unwrap_or(ties.len())
 }
 
-/// The OVNChassis that the node is of; else the only one there is.
+/// Returns the OVNChassis nearest to the node. Fails on a tie.
 fn choose(mut all: Vec<OVNChassis>, name: &str, node: Option<&Node>) -> Result<OVNChassis, Stop> {
     let nearest = all.iter().map(|chassis| distance(chassis, name, node)).min();
     all.retain(|chassis| Some(distance(chassis, name, node)) == nearest);

@@ -2,7 +2,8 @@
 
 use clap::Args;
 
-use super::follow::{Work, tell};
+use super::follow::Work;
+use super::output::tell;
 use super::progress::{Goal, View, give_back, traffic};
 use super::target::NodeArgs;
 
@@ -31,11 +32,10 @@ pub async fn run(args: UndrainArgs) -> anyhow::Result<()> {
 }
 
 async fn undrain(work: &Work, mut view: View, is_gateway: bool) -> anyhow::Result<()> {
-    let name = view.name.clone();
     let labels = give_back(&view, is_gateway)?;
     work.mark(&mut view, labels, "its labels are back").await?;
     let role = view.role();
     work.follow(&mut view, Goal::Ready(role), false).await?;
-    work.say(&name, &format!("is ready, and its settings are applied{}", traffic(&view)));
+    work.say(&view.name, &format!("is ready, and its settings are applied{}", traffic(&view)));
     Ok(())
 }
