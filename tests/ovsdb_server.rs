@@ -43,6 +43,10 @@ async fn status_until(client: &Client, wanted: impl Fn(&Status) -> bool) -> Stat
     }
 }
 
+async fn connected(client: &Client) {
+    status_until(client, |status| matches!(status, Status::Connected { .. })).await;
+}
+
 /// The message of the state in which the client stays away.
 async fn away_because(client: &Client, words: &str) -> String {
     let status = status_until(

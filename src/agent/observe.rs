@@ -164,7 +164,7 @@ fn describe_port(bridge: &str, port: &Row, interfaces: &[&Row]) -> Result<String
     details.push(("interfaces", members.join(" ")));
     for column in ["tag", "trunks", "bond_mode", "lacp"] {
         if let Some(Datum::Set(atoms)) = port.get(column) {
-            let values = atoms.iter().map(|atom| atom.to_json().to_string().trim_matches('"').to_owned());
+            let values = atoms.iter().map(|atom| serde_json::json!(atom).to_string().trim_matches('"').to_owned());
             details.push((column, values.collect::<Vec<_>>().join(" ")));
         }
     }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::ovsdb::frame::{FrameReader, Message};
+use crate::ovsdb::frame::{FrameReader, Message, request};
 use crate::ovsdb::operation::{check_results, transact_params};
 use crate::ovsdb::{Operation, Outcome};
 
@@ -51,7 +51,7 @@ pub async fn count_rules(socket: &Path, deadline: Duration) -> Result<Option<u64
 
 /// Sends one command and returns the text that it prints.
 pub async fn ask(socket: &Path, command: &str, arguments: &[&str], deadline: Duration) -> Result<String, AppctlError> {
-    call(socket, command, json!(arguments), deadline).await.map(text)
+    call(socket, command, json!(arguments).to_string(), deadline).await.map(text)
 }
 
 /// Carries out a transaction in the node's database behind this socket.
@@ -66,7 +66,7 @@ pub async fn transact(
 }
 
 /// Sends one request and returns its result.
-async fn call(socket: &Path, command: &str, params: Value, deadline: Duration) -> Result<Value, AppctlError> {
+async fn call(socket: &Path, command: &str, params: String, deadline: Duration) -> Result<Value, AppctlError> {
     let socket_name = socket.display();
     let unanswered = |why| AppctlError::Unanswered(format!("`{command}` to {socket_name} was not answered: {why}"));
     let exchange = async {
@@ -80,8 +80,8 @@ async fn call(socket: &Path, command: &str, params: Value, deadline: Duration) -
 }
 
 /// Ok(Err) is the daemon's own error.
-async fn converse(mut stream: UnixStream, command: &str, params: Value) -> anyhow::Result<Result<Value, Value>> {
-    let request = json!({"id": 0, "method": command, "params": params}).to_string();
+async fn converse(mut stream: UnixStream, command: &str, params: String) -> anyhow::Result<Result<Value, Value>> {
+    let request = request(0, command, params);
     stream.write_all(request.as_bytes()).await?;
     let mut frames = FrameReader::new(ANSWER_LIMIT);
     let mut bytes = [0; 4096];

@@ -1,8 +1,8 @@
 //! A client of one database: a cheap handle in front of a task that keeps the connection.
 //!
-//! The task follows the leader, reconnects with bounded backoff, answers and sends echoes, and resumes monitors. A call
-//! waits for a usable connection as long as its own deadline allows and never longer; a call that was given up before it
-//! was sent is never sent. The task ends when the last handle is dropped.
+//! The task follows the leader, reconnects with backoff, exchanges echoes and resumes monitors. A call waits for a
+//! connection until its deadline. A call that times out in the queue is never sent. The task ends when the last handle
+//! is dropped.
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -25,87 +25,26 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::connection::{self, Command};
-use super::endpoint::Endpoints;
+use super::connection::{self, Command, Settings, Status};
 use super::error::{Fault, ServerError};
 use super::operation::{Operation, Outcome, TransactError, check_results, transact_params};
 use super::replica::{Followed, Follower, Observer, Replica};
-use super::tls::{Credentials, ServerNames};
 
-/// Calls that wait for the connection; one more waits in front of the queue, within its deadline.
+/// The length of the call queue. Further calls wait for room until their deadline.
 const QUEUE: usize = 32;
-
-#[derive(Debug, Clone)]
-pub struct Settings {
-    pub endpoints: Endpoints,
-    pub database: String,
-    pub credentials: Credentials,
-    pub server_names: ServerNames,
-    /// From the first packet until the server has proved usable: the connected leader, and not behind.
-    pub connect_deadline: Duration,
-    /// From then on until all monitors hold what the server holds.
-    pub sync_deadline: Duration,
-    /// After this long without a byte an echo is sent; after as long again the connection is given up.
-    pub probe_interval: Duration,
-    pub backoff_least: Duration,
-    pub backoff_most: Duration,
-    /// The longest message taken.
-    pub frame_limit: usize,
-}
-
-impl Settings {
-    pub fn new(endpoints: Endpoints, database: &str) -> Self {
-        Self {
-            endpoints,
-            database: database.to_owned(),
-            credentials: watch::channel(None).1,
-            server_names: ServerNames::Verify,
-            connect_deadline: Duration::from_secs(3),
-            sync_deadline: Duration::from_secs(60),
-            probe_interval: Duration::from_secs(5),
-            backoff_least: Duration::from_millis(100),
-            backoff_most: Duration::from_secs(8),
-            frame_limit: 256 << 20,
-        }
-    }
-
-    #[must_use]
-    pub fn with_tls(self, credentials: Credentials, server_names: ServerNames) -> Self {
-        Self { credentials, server_names, ..self }
-    }
-}
-
-/// What the connection is doing.
-#[derive(Debug, Clone)]
-pub enum Status {
-    /// Connected to a server that is fit to act through. `synced`: every monitor holds what the server holds.
-    Connected { endpoint: String, synced: bool },
-    /// Not connected; the fault is that of the last try, and `endpoint` says of how many.
-    Away { endpoint: String, fault: Arc<Fault> },
-}
-
-impl std::fmt::Display for Status {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Connected { endpoint, synced: true } => write!(f, "connected to {endpoint}"),
-            Self::Connected { endpoint, .. } => write!(f, "connected to {endpoint}, reading its contents"),
-            Self::Away { endpoint, fault } => write!(f, "{endpoint}: {fault}"),
-        }
-    }
-}
 
 #[derive(Debug, Error)]
 pub enum ClientError {
     /// No usable connection until the deadline. Nothing was sent.
     #[error("{database}: no usable connection to {endpoint}: {fault}")]
     Unavailable { database: String, endpoint: String, fault: Arc<Fault> },
-    /// Sent, and no answer until the deadline: it may have been done or not.
+    /// The request was sent and timed out. The server may have committed it.
     #[error("{database}: no answer from {endpoint} within {} ms; it may have been done or not", after.as_millis())]
     Deadline { database: String, endpoint: String, after: Duration },
-    /// Sent, and the connection went away: it may have been done or not.
+    /// The request was sent and the connection was lost. The server may have committed it.
     #[error("{database}: connection to {endpoint} lost before the answer ({fault}); it may have been done or not")]
     Lost { database: String, endpoint: String, fault: Arc<Fault> },
-    /// The server said no, and nothing was done; or its answer is not understood.
+    /// The server refused the transaction, or its reply is malformed.
     #[error("{database} at {endpoint}: {source}")]
     Refused { database: String, endpoint: String, source: Box<TransactError> },
 }
@@ -144,7 +83,7 @@ impl Client {
         self.status.clone()
     }
 
-    /// The server that we speak to or spoke to last, and what is wrong with the connection.
+    /// Returns the current or last endpoint, and the connection's fault.
     fn state(&self) -> (String, Arc<Fault>) {
         match &*self.status.borrow() {
             Status::Connected { endpoint, .. } => (endpoint.clone(), Arc::new(Fault::NotYet)),
@@ -152,22 +91,7 @@ impl Client {
         }
     }
 
-    fn unavailable(&self) -> ClientError {
-        let (endpoint, fault) = self.state();
-        ClientError::Unavailable { database: self.database.clone(), endpoint, fault }
-    }
-
-    /// Waits for a connection to a usable server.
-    pub async fn connected(&self, deadline: Duration) -> Result<(), ClientError> {
-        let mut status = self.status();
-        let connected = status.wait_for(|status| matches!(status, Status::Connected { .. }));
-        match timeout(deadline, connected).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(self.unavailable()),
-        }
-    }
-
-    /// Carries out a transaction: either all of it was done and every operation's outcome is here, or it is an error.
+    /// Runs a transaction and returns the outcome of each operation.
     pub async fn transact(&self, operations: &[Operation], deadline: Duration) -> Result<Vec<Outcome>, ClientError> {
         let is_taken = Arc::new(AtomicBool::new(false));
         let (caller, answer) = oneshot::channel();
@@ -203,9 +127,12 @@ impl Client {
         Ok(View(view))
     }
 
-    /// Follows tables and tells `observer` of each change, row by row: for large tables, of which nobody wants a copy.
+    /// Follows tables and passes each changed row to `observer`. This avoids copies of large tables.
     pub fn observe(&self, tables: BTreeMap<String, Followed>, observer: Observer) -> Result<(), ClientError> {
-        self.commands.try_send(Command::Follow(Follower::new(tables, observer))).map_err(|_| self.unavailable())
+        self.commands.try_send(Command::Follow(Follower::new(tables, observer))).map_err(|_| {
+            let (endpoint, fault) = self.state();
+            ClientError::Unavailable { database: self.database.clone(), endpoint, fault }
+        })
     }
 }
 
@@ -214,12 +141,12 @@ impl Client {
 pub struct View(watch::Receiver<Option<Arc<Replica>>>);
 
 impl View {
-    /// What the database holds, or `None` while that is not known: never an old state.
+    /// Returns the current contents, or `None` while the monitor is out of sync.
     pub fn current(&self) -> Option<Arc<Replica>> {
         self.0.borrow().clone()
     }
 
-    /// Returns when there is something new to look at; false once the client is gone.
+    /// Waits for the next change. Returns false once the client is gone.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }

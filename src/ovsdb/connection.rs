@@ -1,4 +1,4 @@
-//! The task behind a [`super::Client`]: picks an endpoint, connects, and moves bytes between socket and [`Session`].
+//! The task behind a client: picks an endpoint, connects, and moves bytes between socket and [`Session`].
 
 use std::convert::Infallible;
 use std::io;
@@ -7,32 +7,88 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustls::pki_types::ServerName;
-use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{debug, info, warn};
 
-use super::client::{Settings, Status};
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, Endpoints};
 use super::error::Fault;
 use super::frame::{FrameReader, Message};
 use super::replica::Follower;
 use super::session::{Answer, Pending, Session};
-use super::tls::{client_config, explain};
+use super::tls::{Credentials, ServerNames, client_config, explain};
 
 /// Calls sent and not yet answered.
 const MOST_IN_FLIGHT: usize = 32;
-/// Between two rounds over members of which none is the leader: elections take about a second.
+/// The longest pause between two rounds that find no leader. An election takes about a second.
 const ELECTION_PAUSE: Duration = Duration::from_millis(500);
-/// After this many rounds it is no election: the cluster has no majority.
+/// After this many rounds without a leader, the cluster has probably lost its quorum.
 const MOST_ELECTION_ROUNDS: u32 = 10;
+/// How long the monitors may take to receive their initial contents.
+const SYNC_DEADLINE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub endpoints: Endpoints,
+    pub database: String,
+    pub credentials: Credentials,
+    pub server_names: ServerNames,
+    /// The time to connect and to verify that the server is an up-to-date leader.
+    pub connect_deadline: Duration,
+    /// The client sends an echo after this much silence. It disconnects after twice as much.
+    pub probe_interval: Duration,
+    pub backoff_least: Duration,
+    pub backoff_most: Duration,
+    /// The maximum size of a message, in bytes.
+    pub frame_limit: usize,
+}
+
+impl Settings {
+    pub fn new(endpoints: Endpoints, database: &str) -> Self {
+        Self {
+            endpoints,
+            database: database.to_owned(),
+            credentials: watch::channel(None).1,
+            server_names: ServerNames::Verify,
+            connect_deadline: Duration::from_secs(3),
+            probe_interval: Duration::from_secs(5),
+            backoff_least: Duration::from_millis(100),
+            backoff_most: Duration::from_secs(8),
+            frame_limit: 256 << 20,
+        }
+    }
+
+    #[must_use]
+    pub fn with_tls(self, credentials: Credentials, server_names: ServerNames) -> Self {
+        Self { credentials, server_names, ..self }
+    }
+}
+
+/// What the connection is doing.
+#[derive(Debug, Clone)]
+pub enum Status {
+    /// The server is usable. `synced` is true when all monitors are up to date.
+    Connected { endpoint: String, synced: bool },
+    /// There is no connection. The fields describe the last attempt.
+    Away { endpoint: String, fault: Arc<Fault> },
+}
+
+impl std::fmt::Display for Status {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Connected { endpoint, synced: true } => write!(f, "connected to {endpoint}"),
+            Self::Connected { endpoint, .. } => write!(f, "connected to {endpoint}, reading its contents"),
+            Self::Away { endpoint, fault } => write!(f, "{endpoint}: {fault}"),
+        }
+    }
+}
 
 pub(super) enum Command {
     Transact {
-        params: Value,
-        /// Set by whoever comes first: this task to send it, or the caller to give it up. So what was given up is never sent.
+        params: String,
+        /// The task sets this before it sends, and the caller when it times out. Only the first one wins.
         is_taken: Arc<AtomicBool>,
         caller: oneshot::Sender<Answer>,
     },
@@ -84,7 +140,7 @@ pub(super) async fn run(settings: Settings, commands: mpsc::Receiver<Command>, s
 
 impl Driver {
     fn report_away(&mut self, endpoint: &Endpoint, fault: Fault, round_is_over: bool) {
-        self.session.end();
+        let unanswered = self.session.end();
         let (database, all) = (&self.settings.database, &self.settings.endpoints);
         if matches!(*self.status.borrow(), Status::Connected { .. }) {
             warn!(%database, %endpoint, %fault, "database connection lost");
@@ -102,15 +158,11 @@ impl Driver {
         if is_news {
             self.status.send_replace(Status::Away { endpoint, fault: Arc::new(fault) });
         }
-        // They find the reason in the status, so that comes first.
-        self.session.forget_pending();
+        // The callers read the fault from the status, so they must wake after its update.
+        drop(unanswered);
     }
 
-    fn report_connected(&self, endpoint: &Endpoint) {
-        if !self.session.is_fit {
-            return;
-        }
-        let synced = self.session.is_synced();
+    fn report_connected(&self, endpoint: &Endpoint, synced: bool) {
         self.status.send_if_modified(|status| {
             if let Status::Connected { synced: before, .. } = status {
                 return std::mem::replace(before, synced) != synced;
@@ -121,10 +173,10 @@ impl Driver {
         });
     }
 
-    /// Connects, and moves bytes until something ends the connection. One loop for both directions: a peer that does not read
-    /// must not keep us from reading, and reading a long reply must not keep an echo from being sent.
+    /// Connects and transfers bytes until the connection fails. One loop serves both directions: a blocked write must
+    /// not delay reads, and a long reply must not delay an echo.
     async fn serve(&mut self, endpoint: &Endpoint) -> Result<Infallible, Fault> {
-        let Settings { connect_deadline, sync_deadline, probe_interval, .. } = self.settings;
+        let Settings { connect_deadline, probe_interval, .. } = self.settings;
         let fit_by = Instant::now() + connect_deadline;
         let connected = timeout_at(fit_by, connect(endpoint, &self.settings)).await;
         let stream = connected.map_err(|_| Fault::ConnectDeadline(connect_deadline))??;
@@ -134,12 +186,15 @@ impl Driver {
         let mut must_flush = false;
         let mut heard = Instant::now();
         let mut is_probed = false;
-        let mut synced_by = heard + sync_deadline;
+        let mut synced_by = heard + SYNC_DEADLINE;
         self.session.begin();
         loop {
             let (is_fit, is_synced) = (self.session.is_fit, self.session.is_synced());
+            if is_fit {
+                self.report_connected(endpoint, is_synced);
+            }
             let takes_commands = is_fit && self.session.count_pending() < MOST_IN_FLIGHT;
-            let unsent = &self.session.outgoing;
+            let (unsent, _) = self.session.outgoing.as_slices();
             let has_unsent = !unsent.is_empty();
             tokio::select! {
                 read = reader.read(&mut chunk) => {
@@ -153,9 +208,8 @@ impl Driver {
                         self.session.receive(Message::parse(&frame).map_err(Fault::Frame)?)?;
                     }
                     self.session.tell();
-                    self.report_connected(endpoint);
                 }
-                // Write, then flush: each step on its own, so that being interrupted between them loses nothing.
+                // Write and flush are separate steps, so a cancellation between them loses nothing.
                 wrote = async {
                     if has_unsent { writer.write(unsent).await } else { writer.flush().await.map(|()| 0) }
                 }, if has_unsent || must_flush => {
@@ -173,16 +227,15 @@ impl Driver {
                         }
                     }
                     Command::Follow(follower) => {
-                        synced_by = Instant::now() + sync_deadline;
+                        synced_by = Instant::now() + SYNC_DEADLINE;
                         self.session.follow(follower);
-                        self.report_connected(endpoint);
                     }
                 },
                 () = sleep_until(fit_by), if !is_fit => return Err(Fault::ConnectDeadline(connect_deadline)),
-                () = sleep_until(synced_by), if is_fit && !is_synced => return Err(Fault::Unsynced(sync_deadline)),
+                () = sleep_until(synced_by), if is_fit && !is_synced => return Err(Fault::Unsynced(SYNC_DEADLINE)),
                 () = sleep_until(heard + probe_interval), if !is_probed => {
                     is_probed = true;
-                    self.session.send(Pending::Echo, "echo", json!([]));
+                    self.session.send(Pending::Echo, "echo", "[]");
                 }
                 () = sleep_until(heard + probe_interval * 2), if is_probed => {
                     return Err(Fault::Silent(probe_interval * 2));
@@ -210,10 +263,8 @@ async fn connect(endpoint: &Endpoint, settings: &Settings) -> Result<Box<dyn Str
             let config = client_config(&material.ok_or_else(missing)?, settings.server_names)?;
             let name = ServerName::try_from(host.clone()).map_err(|error| Fault::Tls(error.to_string()))?;
             let tcp = connect_tcp(host, *port).await?;
-            match tokio_rustls::TlsConnector::from(config).connect(name, tcp).await {
-                Ok(stream) => Ok(Box::new(stream)),
-                Err(error) => Err(io_fault(error, endpoint)),
-            }
+            let stream = tokio_rustls::TlsConnector::from(config).connect(name, tcp).await;
+            Ok(Box::new(stream.map_err(|error| io_fault(error, endpoint))?))
         }
     }
 }

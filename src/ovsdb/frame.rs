@@ -1,7 +1,7 @@
 //! JSON-RPC framing: OVSDB puts JSON objects one behind the other on the stream, without length or delimiter.
 //!
-//! [`FrameReader`] finds the end of each object while bytes arrive and refuses what is longer than its limit, so a peer
-//! cannot make us hold more than that. It looks at each byte once.
+//! [`FrameReader`] finds the end of each object and scans each byte once. Its size limit bounds the memory that a peer
+//! can make us use.
 
 use serde_json::Value;
 
@@ -88,18 +88,15 @@ impl Message {
     }
 }
 
+/// Returns the text of a request. `params` prints as JSON.
+pub fn request(id: u64, method: &str, params: impl std::fmt::Display) -> String {
+    format!(r#"{{"id":{id},"method":{},"params":{params}}}"#, Value::from(method))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
-
-    fn all(reader: &mut FrameReader) -> Vec<String> {
-        let mut frames = Vec::new();
-        while let Some(frame) = reader.next_frame().unwrap() {
-            frames.push(String::from_utf8(frame).unwrap());
-        }
-        frames
-    }
 
     #[test]
     fn objects_are_cut_wherever_the_bytes_break() {
@@ -110,9 +107,9 @@ mod tests {
             let mut frames = Vec::new();
             for part in stream.chunks(size) {
                 reader.push(part);
-                frames.extend(all(&mut reader));
+                frames.extend(std::iter::from_fn(|| reader.next_frame().unwrap()));
             }
-            assert_eq!(frames, [r#"{"a":"}{\"\\"}"#, r#"{"b":[{"c":{}}]}"#, r#"{"d":1}"#]);
+            assert_eq!(frames, [r#"{"a":"}{\"\\"}"#, r#"{"b":[{"c":{}}]}"#, r#"{"d":1}"#].map(str::as_bytes));
         }
     }
 

@@ -1,8 +1,7 @@
 //! An OVSDB client (RFC 7047). Knows neither OVN nor Kubernetes.
 //!
-//! Without I/O: [`value`] and [`operation`] (what is said), [`error`] (what goes wrong), [`frame`] (where a message ends),
-//! [`endpoint`], [`replica`] (a copy kept current), `session` (the conversation).
-//! With I/O: `connection` (the task that owns the socket), [`tls`] and [`client`] (the handle).
+//! These modules do no I/O: [`value`], [`operation`], [`error`], [`frame`], [`endpoint`], [`replica`] and `session`.
+//! The task in `connection` owns the socket and uses [`tls`]. [`client`] is the handle to that task.
 
 pub mod client;
 mod connection;
@@ -15,7 +14,8 @@ mod session;
 pub mod tls;
 pub mod value;
 
-pub use client::{Client, ClientError, Settings, Status, View};
+pub use client::{Client, ClientError, View};
+pub use connection::{Settings, Status};
 pub use endpoint::Endpoints;
 pub use error::{Fault, ServerError};
 pub use operation::{Condition, Mutation, Operation, Outcome, TransactError};

@@ -1,45 +1,45 @@
 //! Operations of a `transact` request as data, and the check of every element of its reply.
 //!
-//! The reply of a refused transaction has a null top-level error: the refusal stands inside the result list, at the
-//! operation's place or after the last one (a commit that failed). [`check_results`] reads all of them.
+//! A refused transaction has a null top-level error. Its error is in the result list: at the operation's position, or
+//! at the end if the commit failed. [`check_results`] reads every element.
 
 use serde::Serialize;
 use serde_json::{Value, json};
 use thiserror::Error;
 
 use super::error::ServerError;
-use super::value::{Atom, Datum, Row, Uuid, ValueError, excerpt};
+use super::value::{Atom, Datum, Row, Uuid, ValueError};
 
 /// One clause of a `where`; all clauses of one operation must hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Condition(Value);
+pub struct Condition(String, &'static str, Datum);
 
 impl Condition {
     pub fn equals(column: &str, value: impl Into<Datum>) -> Self {
-        Self(json!([column, "==", value.into().to_json()]))
+        Self(column.to_owned(), "==", value.into())
     }
 
     pub fn differs(column: &str, value: impl Into<Datum>) -> Self {
-        Self(json!([column, "!=", value.into().to_json()]))
+        Self(column.to_owned(), "!=", value.into())
     }
 
     pub fn includes(column: &str, value: impl Into<Datum>) -> Self {
-        Self(json!([column, "includes", value.into().to_json()]))
+        Self(column.to_owned(), "includes", value.into())
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Mutation(Value);
+pub struct Mutation(String, &'static str, Datum);
 
 impl Mutation {
     /// Adds elements or pairs. A key that is there keeps its value.
     pub fn insert(column: &str, value: impl Into<Datum>) -> Self {
-        Self(json!([column, "insert", value.into().to_json()]))
+        Self(column.to_owned(), "insert", value.into())
     }
 
     /// Takes elements, pairs or keys away.
     pub fn delete(column: &str, value: impl Into<Datum>) -> Self {
-        Self(json!([column, "delete", value.into().to_json()]))
+        Self(column.to_owned(), "delete", value.into())
     }
 }
 
@@ -53,16 +53,16 @@ impl Operation {
     }
 
     pub fn insert(table: &str, row: Row) -> Self {
-        Self(json!({"op": "insert", "table": table, "row": row.to_json()}))
+        Self(json!({"op": "insert", "table": table, "row": row}))
     }
 
     /// Other operations of the transaction name the new row by [`Atom::NamedUuid`].
     pub fn insert_named(table: &str, name: &str, row: Row) -> Self {
-        Self(json!({"op": "insert", "table": table, "uuid-name": name, "row": row.to_json()}))
+        Self(json!({"op": "insert", "table": table, "uuid-name": name, "row": row}))
     }
 
     pub fn update(table: &str, conditions: Vec<Condition>, row: Row) -> Self {
-        Self(json!({"op": "update", "table": table, "where": conditions, "row": row.to_json()}))
+        Self(json!({"op": "update", "table": table, "where": conditions, "row": row}))
     }
 
     pub fn mutate(table: &str, conditions: Vec<Condition>, mutations: Vec<Mutation>) -> Self {
@@ -75,7 +75,6 @@ impl Operation {
 
     /// Fails the transaction at once unless exactly `rows` match `conditions` now, compared in `columns`.
     pub fn guard(table: &str, conditions: Vec<Condition>, columns: &[&str], rows: Vec<Row>) -> Self {
-        let rows: Vec<Value> = rows.iter().map(Row::to_json).collect();
         Self(json!({"op": "wait", "table": table, "where": conditions, "columns": columns,
             "until": "==", "rows": rows, "timeout": 0}))
     }
@@ -87,19 +86,15 @@ impl Operation {
 
     /// The operation's name on the wire.
     pub fn name(&self) -> &str {
-        self.member("op")
+        self.0.get("op").and_then(Value::as_str).unwrap_or_default()
     }
 
     pub fn table(&self) -> &str {
-        self.member("table")
-    }
-
-    fn member(&self, name: &str) -> &str {
-        self.0.get(name).and_then(Value::as_str).unwrap_or_default()
+        self.0.get("table").and_then(Value::as_str).unwrap_or_default()
     }
 }
 
-/// What one operation came to.
+/// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Inserted(Uuid),
@@ -118,7 +113,7 @@ impl Outcome {
     }
 }
 
-/// Why a transaction did not happen, or its reply cannot be believed.
+/// The server refused a transaction, or its reply is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TransactError {
     #[error("{what} refused: {error}")]
@@ -127,22 +122,22 @@ pub enum TransactError {
     Malformed(String),
 }
 
-/// The `params` of a `transact`.
-pub fn transact_params(database: &str, operations: &[Operation]) -> Value {
-    std::iter::once(json!(database)).chain(operations.iter().map(|operation| operation.0.clone())).collect()
+/// Returns the `params` of a `transact` as JSON text.
+pub fn transact_params(database: &str, operations: &[Operation]) -> String {
+    let operations: String = operations.iter().map(|operation| format!(",{}", operation.0)).collect();
+    format!("[{}{operations}]", json!(database))
 }
 
-/// Reads the `result` of a `transact` against the operations that were sent. Either every operation was done, or this is
-/// an error that names the one that was not.
+/// Parses the `result` of a `transact`. Returns all outcomes, or an error that names the failed operation.
 pub fn check_results(operations: &[Operation], result: Value) -> Result<Vec<Outcome>, TransactError> {
     let Value::Array(elements) = result else {
-        return Err(TransactError::Malformed(format!("expected a list, found {}", excerpt(&result.to_string()))));
+        return Err(TransactError::Malformed(ValueError::expected("a list", &result).to_string()));
     };
     let name = |number: usize| match operations.get(number) {
         Some(operation) => format!("operation {number} ({} {})", operation.name(), operation.table()),
         None => "commit".to_owned(),
     };
-    // The refusal first, wherever it stands: the elements after a refused operation are null and say nothing.
+    // Look for an error first: the elements after a refused operation are null.
     for (number, element) in elements.iter().enumerate() {
         if element.get("error").is_some_and(|error| !error.is_null()) {
             return Err(TransactError::Refused { what: name(number), error: ServerError::parse(element) });

@@ -1,7 +1,7 @@
 //! A copy of some columns of some tables, kept current by the server's updates.
 //!
-//! `monitor_cond_since` (ovsdb-server(7)) sends differences and leaves out default values. To read them takes the shape of each
-//! column, which is in the database's schema. All servers since OVS 2.12 know it.
+//! `monitor_cond_since` (ovsdb-server(7), since OVS 2.12) sends differences and omits default values. The replica needs
+//! the column types from the schema to apply them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::operation::Condition;
-use super::value::{Atom, Datum, Row, Uuid, ValueError};
+use super::value::{Datum, Row, Uuid, ValueError, parse_uuid};
 
 /// What to follow of one table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -30,7 +30,7 @@ impl Followed {
 /// A column's type, as far as updates depend on it.
 #[derive(Debug)]
 struct Column {
-    /// What it holds when it is left out.
+    /// The value of an omitted column.
     default: Datum,
     /// It holds at most one value, which a new one replaces.
     is_scalar: bool,
@@ -50,35 +50,27 @@ impl Column {
         let default = match key.get("type").unwrap_or(key).as_str() {
             Some("integer") => Datum::from(0),
             Some("boolean") => Datum::from(false),
-            Some("uuid") => Datum::from(Uuid::from_u128(0)),
+            Some("uuid") => Datum::from(Uuid::nil()),
             _ => Datum::from(""),
         };
         Self { default, is_scalar }
     }
 
-    /// Applies a difference: a scalar is replaced, an element of a set changes sides, a pair of a map is added, replaced, or,
-    /// if it is there already, removed.
+    /// Applies a difference. It replaces a scalar, and toggles the elements of a set or the pairs of a map.
     fn merge(&self, held: &Datum, difference: &Datum) -> Datum {
         match (held, difference) {
-            (Datum::Set(held), Datum::Set(toggled)) if !self.is_scalar => {
-                let stays = held.iter().filter(|atom| toggled.binary_search(atom).is_err());
-                let comes = toggled.iter().filter(|atom| held.binary_search(atom).is_err());
-                Datum::set(stays.chain(comes).cloned())
-            }
-            (Datum::Map(held), Datum::Map(changes)) => {
-                let mut pairs: BTreeMap<Atom, Atom> = held.iter().cloned().collect();
-                for (key, value) in changes {
-                    if pairs.get(key) == Some(value) {
-                        pairs.remove(key);
-                    } else {
-                        pairs.insert(key.clone(), value.clone());
-                    }
-                }
-                Datum::map(pairs)
-            }
+            (Datum::Set(held), Datum::Set(changes)) if !self.is_scalar => Datum::set(toggle(held, changes)),
+            (Datum::Map(held), Datum::Map(changes)) => Datum::map(toggle(held, changes)),
             _ => difference.clone(),
         }
     }
+}
+
+/// Returns the elements that only one of two sorted lists has. Changes come first, so a key's new value wins.
+fn toggle<'a, T: Ord + Clone>(held: &'a [T], changes: &'a [T]) -> impl Iterator<Item = T> {
+    let added = changes.iter().filter(|element| held.binary_search(element).is_err());
+    let kept = held.iter().filter(|element| changes.binary_search(element).is_err());
+    added.chain(kept).cloned()
 }
 
 type Columns = BTreeMap<String, Column>;
@@ -87,7 +79,7 @@ pub type Table = BTreeMap<Uuid, Arc<Row>>;
 /// The tables themselves. Cloning is cheap: snapshots share tables and rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Replica {
-    tables: BTreeMap<String, Arc<Table>>,
+    tables: BTreeMap<Arc<str>, Arc<Table>>,
 }
 
 static NO_ROWS: Table = BTreeMap::new();
@@ -111,26 +103,23 @@ pub struct Change {
     pub new: Option<Arc<Row>>,
 }
 
-/// Told of every change of what is followed, and with `None` that it is not known any more. Must not block.
+/// Receives every change, and `None` when the monitor loses sync. It must not block.
 pub type Observer = Box<dyn FnMut(Option<(&Replica, Vec<Change>)>) + Send>;
 
-/// One monitor: what it follows, how far it has come and who is told. It outlives connections, so that it can resume.
+/// One monitor and its replica. It outlives a connection, so the monitor can resume.
 pub struct Follower {
     followed: BTreeMap<String, Followed>,
     observer: Observer,
     /// By table.
     columns: BTreeMap<String, Columns>,
     replica: Replica,
-    /// The last transaction that the replica holds.
-    last_transaction: Option<String>,
+    /// The last transaction that the replica holds. The nil UUID asks the server for everything.
+    last_transaction: Uuid,
     /// The replica holds what the server holds.
     pub is_synced: bool,
     /// What the observer has not been told yet.
     changes: Option<Vec<Change>>,
 }
-
-/// The transaction id that no transaction has: "send me everything".
-const NO_TRANSACTION: &str = "00000000-0000-0000-0000-000000000000";
 
 impl Follower {
     pub fn new(followed: BTreeMap<String, Followed>, observer: Observer) -> Self {
@@ -139,13 +128,13 @@ impl Follower {
             observer,
             columns: BTreeMap::new(),
             replica: Replica::default(),
-            last_transaction: None,
+            last_transaction: Uuid::nil(),
             is_synced: false,
             changes: None,
         }
     }
 
-    /// Tells the observer what has changed since the last time, in order. What a lost connection left untold waits for the next one.
+    /// Passes pending changes to the observer, in order. They stay pending while the monitor is out of sync.
     pub fn tell(&mut self) {
         if self.is_synced
             && let Some(changes) = self.changes.take()
@@ -154,28 +143,25 @@ impl Follower {
         }
     }
 
-    /// The connection is away: what was known is old. The rows stay, because the monitor may be able to resume.
+    /// Marks the replica as stale. The rows stay, because the monitor may resume.
     pub fn lose_sync(&mut self) {
         if std::mem::take(&mut self.is_synced) {
             (self.observer)(None);
         }
     }
 
-    /// Looks up what is followed in the database's schema: a missing table or column would otherwise read as "no rows".
+    /// Reads the types of the followed columns. A missing table or column is an error, not an empty result.
     pub fn read_schema(&mut self, schema: &Value) -> Result<(), ValueError> {
-        let lacks = |what| Err(ValueError::new(format!("the server's schema has no {what}")));
+        let lacks = |what| ValueError::new(format!("the server's schema has no {what}"));
         for (table, followed) in &self.followed {
-            let Some(definition) = schema.pointer(&format!("/tables/{table}/columns")) else {
-                return lacks(format!("table `{table}`"));
-            };
-            let mut columns = Columns::new();
+            let definitions = schema.pointer(&format!("/tables/{table}/columns"));
+            let definitions = definitions.ok_or_else(|| lacks(format!("table `{table}`")))?;
+            let columns = self.columns.entry(table.clone()).or_default();
             for column in &followed.columns {
-                let Some(definition) = definition.get(column).and_then(|column| column.get("type")) else {
-                    return lacks(format!("column `{column}` in table `{table}`"));
-                };
+                let definition = definitions.pointer(&format!("/{column}/type"));
+                let definition = definition.ok_or_else(|| lacks(format!("column `{column}` in table `{table}`")))?;
                 columns.insert(column.clone(), Column::parse(definition));
             }
-            self.columns.insert(table.clone(), columns);
         }
         Ok(())
     }
@@ -183,7 +169,7 @@ impl Follower {
     /// The parameters of the request that starts or resumes the monitor.
     pub fn request(&self, database: &str, id: usize) -> Value {
         let tables: Value = self.followed.iter().map(|(table, followed)| (table.clone(), json!([followed]))).collect();
-        json!([database, id, tables, self.last_transaction.as_deref().unwrap_or(NO_TRANSACTION)])
+        json!([database, id, tables, self.last_transaction.to_string()])
     }
 
     /// Takes the reply to that request. A monitor that cannot be resumed starts from nothing.
@@ -196,13 +182,13 @@ impl Follower {
         if !*is_resumed {
             self.start_over();
         }
-        self.apply(updates.take(), std::mem::take(transaction))?;
+        self.apply(updates.take(), transaction)?;
         self.is_synced = true;
         Ok(())
     }
 
     /// Takes an `update3`. The server sends none before the reply.
-    pub fn accept_update(&mut self, updates: Value, transaction: String) -> Result<(), ValueError> {
+    pub fn accept_update(&mut self, updates: Value, transaction: &str) -> Result<(), ValueError> {
         if !self.is_synced {
             return Err(ValueError::new("an update of a monitor that has not begun"));
         }
@@ -212,41 +198,40 @@ impl Follower {
     fn start_over(&mut self) {
         let changes = self.changes.get_or_insert_default();
         for (name, table) in std::mem::take(&mut self.replica.tables) {
-            let name: Arc<str> = name.into();
             for (uuid, row) in table.iter() {
                 changes.push(Change { table: name.clone(), uuid: *uuid, old: Some(row.clone()), new: None });
             }
         }
     }
 
-    fn apply(&mut self, updates: Value, transaction: String) -> Result<(), ValueError> {
+    fn apply(&mut self, updates: Value, transaction: &str) -> Result<(), ValueError> {
         let changes = self.changes.get_or_insert_default();
-        // Should this fail half-way, there is no transaction to resume from.
-        self.last_transaction = None;
+        // The monitor must not resume from a partly applied update.
+        self.last_transaction = Uuid::nil();
         let Value::Object(tables) = updates else { return Err(ValueError::new("updates that are no object")) };
         for (name, rows) in tables {
             let (Some(columns), Value::Object(rows)) = (self.columns.get(&name), rows) else {
                 return Err(ValueError::new(format!("updates of table `{name}`, which was not asked for")));
             };
-            let shared: Arc<str> = name.as_str().into();
-            let table = Arc::make_mut(self.replica.tables.entry(name).or_default());
-            // Deletions first: after a pause one update may hold the end of a row and its successor with the same name.
+            let name: Arc<str> = name.into();
+            let table = Arc::make_mut(self.replica.tables.entry(name.clone()).or_default());
+            // Deletions go first: one update may delete a row and insert another with the same name.
             let (gone, others): (Vec<_>, Vec<_>) =
                 rows.into_iter().partition(|(_, change)| change.get("delete").is_some());
             for (uuid, change) in gone.into_iter().chain(others) {
-                let uuid: Uuid = uuid.parse()?;
+                let uuid = parse_uuid(&uuid)?;
                 let old = table.get(&uuid).cloned();
                 let new = change_row(columns, old.as_deref(), change)
-                    .map_err(|error| error.within(format_args!("table `{shared}`, row {uuid}")))?
+                    .map_err(|error| error.within(format_args!("table `{name}`, row {uuid}")))?
                     .map(Arc::new);
                 match &new {
                     Some(row) => table.insert(uuid, row.clone()),
                     None => table.remove(&uuid),
                 };
-                changes.push(Change { table: shared.clone(), uuid, old, new });
+                changes.push(Change { table: name.clone(), uuid, old, new });
             }
         }
-        self.last_transaction = Some(transaction);
+        self.last_transaction = parse_uuid(transaction)?;
         Ok(())
     }
 }
@@ -311,7 +296,7 @@ mod tests {
     }
 
     fn row(follower: &Follower, uuid: &str) -> Option<Value> {
-        follower.replica.row("T", uuid.parse().unwrap()).map(Row::to_json)
+        follower.replica.row("T", uuid.parse().unwrap()).map(|row| json!(row))
     }
 
     #[test]
@@ -329,7 +314,7 @@ mod tests {
             "map": ["map", [["k", "v"], ["l", "w"]]]}}}});
         let mut f = follower(false, first);
         let mut update = |change: Value| {
-            f.accept_update(json!({"T": {A: change}}), TXN.to_owned()).unwrap();
+            f.accept_update(json!({"T": {A: change}}), TXN).unwrap();
             row(&f, A)
         };
         let change = json!({"modify": {"name": "z", "maybe": ["set", []], "set": ["set", [2, 3]],
@@ -352,7 +337,7 @@ mod tests {
             let is_there = |change: Change| change.new.is_some();
             tell.send(news.map(|(_, changes)| changes.into_iter().map(is_there).collect::<Vec<_>>())).unwrap();
         });
-        f.accept_update(json!({"T": {B: {"insert": {}}}}), TXN.to_owned()).unwrap();
+        f.accept_update(json!({"T": {B: {"insert": {}}}}), TXN).unwrap();
         f.lose_sync();
         f.tell();
         assert_eq!(told.try_iter().collect::<Vec<_>>(), [None]);
@@ -375,10 +360,10 @@ mod tests {
             json!({"T": []}),
             json!([]),
         ] {
-            assert!(follower(true, json!({})).accept_update(wrong.clone(), TXN.to_owned()).is_err(), "{wrong}");
+            assert!(follower(true, json!({})).accept_update(wrong.clone(), TXN).is_err(), "{wrong}");
         }
         assert!(follower(true, json!({})).accept_reply(json!([true])).is_err());
-        let too_early = following("T", &[]).accept_update(json!({}), TXN.to_owned());
+        let too_early = following("T", &[]).accept_update(json!({}), TXN);
         assert!(too_early.is_err());
     }
 

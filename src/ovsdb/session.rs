@@ -1,20 +1,20 @@
-//! The conversation with a database server, without its I/O: messages in, bytes and answers out.
+//! The protocol state of a database connection. It does no I/O.
 //!
-//! On each connection it asks the server who it is (`_Server`), goes on only with one that is fit to act through, then reads
-//! the schema and starts or resumes the monitors. The server may change its mind at any time (a leader steps down): then
-//! [`Session::receive`] returns the fault and the connection is over.
+//! The session first monitors `_Server` to check that the server is usable. Then it reads the schema and starts or
+//! resumes the monitors. If the server becomes unusable, for example when it loses leadership, [`Session::receive`]
+//! returns a fault.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::error::{Fault, ServerError};
-use super::frame::Message;
+use super::frame::{Message, request};
 use super::replica::Follower;
 use super::value::{Row, Uuid, ValueError};
 
-/// What the server made of a caller's request. Dropped without one if the connection was lost.
+/// The server's reply to a request. A caller gets none if the connection is lost.
 pub type Answer = Result<Value, ServerError>;
 
 /// A request that the server has not answered yet.
@@ -32,15 +32,15 @@ pub struct Session {
     database: String,
     /// The cluster that was seen last; none for a standalone server.
     cid: Option<Uuid>,
-    /// How far its Raft log was, over all connections: a view never goes back.
+    /// The highest Raft index seen on any connection. A server with a lower one is stale.
     index: i64,
     followers: Vec<Follower>,
     last_id: u64,
     pending: BTreeMap<u64, Pending>,
-    /// The server is one to act through.
+    /// The server has passed [`Self::check`].
     pub is_fit: bool,
     /// What is still to be sent.
-    pub outgoing: Vec<u8>,
+    pub outgoing: VecDeque<u8>,
 }
 
 impl Session {
@@ -56,35 +56,31 @@ impl Session {
         self.send(Pending::Server, "monitor", json!(["_Server", "_server", tables]));
     }
 
-    /// The connection is away, and what was followed is not known any more.
-    pub fn end(&mut self) {
+    /// Ends the connection and returns its unanswered requests. Dropping them wakes their callers.
+    pub fn end(&mut self) -> BTreeMap<u64, Pending> {
         self.is_fit = false;
         self.outgoing.clear();
         self.followers.iter_mut().for_each(Follower::lose_sync);
+        std::mem::take(&mut self.pending)
     }
 
-    /// Tells the callers of the connection before that no answer will come.
-    pub fn forget_pending(&mut self) {
-        self.pending.clear();
-    }
-
-    /// Whether everything that is followed is as the server has it.
+    /// Whether all monitors are up to date.
     pub fn is_synced(&self) -> bool {
         self.is_fit && self.followers.iter().all(|follower| follower.is_synced)
     }
 
-    /// Requests without an answer, but for those whose callers have given up.
+    /// Counts unanswered requests. Drops those whose callers have given up.
     pub fn count_pending(&mut self) -> usize {
         self.pending.retain(|_, pending| !matches!(pending, Pending::Caller(caller) if caller.is_closed()));
         self.pending.len()
     }
 
-    /// The first `length` bytes of what is outgoing are sent.
+    /// Removes `length` sent bytes from the outgoing queue.
     pub fn sent(&mut self, length: usize) {
         self.outgoing.drain(..length);
         if self.outgoing.is_empty() {
             // A long request leaves no memory behind.
-            self.outgoing = Vec::new();
+            self.outgoing.shrink_to_fit();
         }
     }
 
@@ -104,10 +100,9 @@ impl Session {
         self.send(Pending::Schema(follower), "get_schema", json!([self.database]));
     }
 
-    pub fn send(&mut self, pending: Pending, method: &str, params: Value) {
+    pub fn send(&mut self, pending: Pending, method: &str, params: impl std::fmt::Display) {
         self.last_id += 1;
-        let request = format!("{{\"id\":{},\"method\":\"{method}\",\"params\":{params}}}", self.last_id);
-        self.outgoing.extend_from_slice(request.as_bytes());
+        self.outgoing.extend(request(self.last_id, method, params).as_bytes());
         self.pending.insert(self.last_id, pending);
     }
 
@@ -119,7 +114,7 @@ impl Session {
                     "echo" => json!({"id": id, "result": params, "error": null}),
                     _ => json!({"id": id, "result": null, "error": "unknown method"}),
                 };
-                self.outgoing.extend_from_slice(reply.to_string().as_bytes());
+                self.outgoing.extend(reply.to_string().as_bytes());
                 Ok(())
             }
             Message::Reply { id, result, error } => {
@@ -133,10 +128,8 @@ impl Session {
 
     fn receive_answer(&mut self, pending: Pending, answer: Answer) -> Result<(), Fault> {
         match pending {
-            Pending::Caller(caller) => {
-                // Err: the caller has given up.
-                let _ = caller.send(answer);
-            }
+            // This fails if the caller has given up.
+            Pending::Caller(caller) => drop(caller.send(answer)),
             Pending::Echo => {}
             Pending::Server => {
                 self.assess(&answer?)?;
@@ -146,18 +139,13 @@ impl Session {
                 (0..self.followers.len()).for_each(|follower| self.read_schema(follower));
             }
             Pending::Schema(number) => {
-                let schema = answer?;
-                if let Some(follower) = self.followers.get_mut(number) {
-                    follower.read_schema(&schema)?;
-                    let params = follower.request(&self.database, number);
-                    self.send(Pending::Monitor(number), "monitor_cond_since", params);
-                }
+                let follower = self.followers.get_mut(number).ok_or_else(unknown_monitor)?;
+                follower.read_schema(&answer?)?;
+                let params = follower.request(&self.database, number);
+                self.send(Pending::Monitor(number), "monitor_cond_since", params);
             }
             Pending::Monitor(number) => {
-                let reply = answer?;
-                if let Some(follower) = self.followers.get_mut(number) {
-                    follower.accept_reply(reply)?;
-                }
+                self.followers.get_mut(number).ok_or_else(unknown_monitor)?.accept_reply(answer?)?
             }
         }
         Ok(())
@@ -168,19 +156,17 @@ impl Session {
             ("update", Some([_, updates])) => self.assess(updates),
             ("update3", Some([number, Value::String(transaction), updates])) => {
                 let number = number.as_u64().and_then(|number| usize::try_from(number).ok());
-                let follower = number.and_then(|number| self.followers.get_mut(number));
-                let follower = follower.ok_or_else(|| ValueError::new("an update of an unknown monitor"))?;
-                Ok(follower.accept_update(updates.take(), std::mem::take(transaction))?)
+                let follower = number.and_then(|number| self.followers.get_mut(number)).ok_or_else(unknown_monitor)?;
+                Ok(follower.accept_update(updates.take(), transaction)?)
             }
             ("monitor_canceled", _) => Err(Fault::MonitorCanceled),
             _ => Ok(()),
         }
     }
 
-    /// Whether to act through the server that says this about itself (a row of `_Server.Database`). Takes note of how far it is.
+    /// Checks that a server is usable, given its `_Server.Database` row. Records its Raft index.
     ///
-    /// A clustered database has one leader. A follower may lag behind, a member cut off from its cluster shows what was true
-    /// once, and a relay only repeats what it heard: none of them may be the ground for a decision.
+    /// Only the leader is usable. A follower, a partitioned member or a relay may have stale data.
     fn check(&mut self, row: &Row) -> Result<(), Fault> {
         let unfit = |why: &str| Err(Fault::Unfit(why.to_owned()));
         if row.text("model")? == "relay" {
@@ -202,7 +188,7 @@ impl Session {
         Ok(())
     }
 
-    /// Reads what the server says about our database, if it does, and whether that will do.
+    /// Checks our database's row in a `_Server` update, if the update has one.
     fn assess(&mut self, updates: &Value) -> Result<(), Fault> {
         let databases = updates.get("Database").and_then(Value::as_object);
         for change in databases.into_iter().flat_map(|databases| databases.values()) {
@@ -217,13 +203,16 @@ impl Session {
     }
 }
 
+fn unknown_monitor() -> ValueError {
+    ValueError::new("an update of an unknown monitor")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn sent(session: &mut Session) -> Vec<Value> {
-        let sent = std::mem::take(&mut session.outgoing);
-        serde_json::Deserializer::from_slice(&sent).into_iter().map(Result::unwrap).collect()
+        serde_json::Deserializer::from_reader(&mut session.outgoing).into_iter().map(Result::unwrap).collect()
     }
 
     fn member(model: &str, connected: bool, leader: bool, cluster: u128, index: i64) -> Row {
@@ -262,7 +251,7 @@ mod tests {
             session.begin();
             let first = sent(&mut session);
             assert_eq!((first.len(), &first[0]["params"][0]), (1, &json!("_Server")));
-            let rows = json!({"Database": {"x": {"new": member("clustered", true, is_leader, 1, 1).to_json()}}});
+            let rows = json!({"Database": {"x": {"new": member("clustered", true, is_leader, 1, 1)}}});
             let reply = Message::Reply { id: first[0]["id"].clone(), result: rows, error: None };
             assert_eq!((session.receive(reply).is_ok(), session.is_fit), (is_leader, is_leader));
             assert_eq!(sent(&mut session).len(), asked);

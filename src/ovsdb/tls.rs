@@ -40,8 +40,7 @@ impl fmt::Debug for TlsMaterial {
     }
 }
 
-/// The credentials as they are now; `None` while there are none. New ones are used at the next connection, and a connection that
-/// is up stays.
+/// The current credentials, if any. New ones apply to the next connection; an open connection stays.
 pub type Credentials = watch::Receiver<Option<TlsMaterial>>;
 
 /// What a server's certificate has to prove. The texts are those of a flag.
@@ -71,8 +70,8 @@ fn validity(certificate: &CertificateDer<'_>) -> Result<Validity, Fault> {
 }
 
 impl TlsMaterial {
-    /// Whether a client could be made of this: PEM readable, key and certificate one pair, certificate valid now.
-    /// The cause of an `Err` is for a status condition.
+    /// Checks that the PEM is readable, the key matches the certificate, and the certificate is valid now. The error is
+    /// meant for a status condition.
     pub fn check(&self) -> Result<(), Fault> {
         client_config(self, ServerNames::Verify).map(|_| ())
     }
@@ -84,8 +83,7 @@ impl TlsMaterial {
     }
 }
 
-/// Builds what a connection needs, and refuses credentials that a server would refuse, with a message that says so
-/// better than the alert that the server would send.
+/// Builds the TLS configuration. It rejects bad credentials early, because a server's alert explains little.
 pub(super) fn client_config(material: &TlsMaterial, names: ServerNames) -> Result<Arc<ClientConfig>, Fault> {
     let provider = Arc::new(ring::default_provider());
     let mut roots = RootCertStore::empty();
@@ -173,7 +171,7 @@ impl ServerCertVerifier for ChainOnlyVerifier {
     }
 }
 
-/// What a TLS failure means to the person who has to mend it.
+/// Translates a TLS error into a message for an administrator.
 pub(super) fn explain(error: &rustls::Error, server: &Endpoint) -> Fault {
     let of_server = |what: &str| format!("the certificate of {server} {what}");
     let day = |time: &UnixTime| {
@@ -220,13 +218,9 @@ pub(super) fn explain(error: &rustls::Error, server: &Endpoint) -> Fault {
 mod tests {
     use super::*;
 
-    fn pair() -> (String, String) {
-        let made = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
-        (made.cert.pem(), made.signing_key.serialize_pem())
-    }
-
     fn material() -> TlsMaterial {
-        let (certificate, key) = pair();
+        let made = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
+        let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
         TlsMaterial { ca: certificate.clone().into(), certificate: certificate.into(), key: key.into() }
     }
 
@@ -242,18 +236,13 @@ mod tests {
     #[test]
     fn each_wrong_piece_is_named() {
         let good = material();
+        let not_base64 = b"-----BEGIN CERTIFICATE-----\n!!!\n-----END CERTIFICATE-----\n";
         let cases = [
             (TlsMaterial { ca: b"nonsense".to_vec(), ..good.clone() }, "ca.crt"),
             (TlsMaterial { certificate: Vec::new(), ..good.clone() }, "tls.crt"),
             (TlsMaterial { key: good.ca.clone(), ..good.clone() }, "tls.key"),
-            (TlsMaterial { key: pair().1.into(), ..good.clone() }, "do not belong together"),
-            (
-                TlsMaterial {
-                    certificate: b"-----BEGIN CERTIFICATE-----\n!!!\n-----END CERTIFICATE-----\n".to_vec(),
-                    ..good.clone()
-                },
-                "tls.crt",
-            ),
+            (TlsMaterial { key: material().key, ..good.clone() }, "do not belong together"),
+            (TlsMaterial { certificate: not_base64.to_vec(), ..good.clone() }, "tls.crt"),
         ];
         for (wrong, word) in cases {
             let message = wrong.check().unwrap_err().to_string();

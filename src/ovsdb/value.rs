@@ -1,13 +1,15 @@
 //! OVSDB values as RFC 7047 section 5.1 writes them: atoms, sets, maps, rows.
 //!
-//! A set of one element and the bare atom are the same value on the wire, so both become a [`Datum::Set`] here: whoever
-//! reads a column says what it expects ([`Row::text`], [`Row::uuids`], …) and never looks at the notation.
+//! A bare atom and a set of one element are the same value, so both become a [`Datum::Set`]. A caller reads a column by
+//! its type, for example with [`Row::text`] or [`Row::uuids`].
 
 use std::fmt;
-use std::str::FromStr;
 
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use thiserror::Error;
+pub use uuid::Uuid;
+use uuid::fmt::Hyphenated;
 
 /// What was expected where, and what was found instead.
 #[derive(Debug, Error, Clone, PartialEq, Eq)]
@@ -19,17 +21,17 @@ impl ValueError {
         Self(text.into())
     }
 
-    fn expected(expected: &str, found: &Value) -> Self {
-        Self(format!("expected {expected}, found {}", describe(found)))
+    pub(super) fn expected(expected: &str, found: &Value) -> Self {
+        Self(format!("expected {expected}, found {}", excerpt(&found.to_string())))
     }
 
-    /// Says where it is.
+    /// Adds the location to the message.
     pub(super) fn within(self, place: impl fmt::Display) -> Self {
         Self(format!("{place}: {}", self.0))
     }
 }
 
-/// A piece of a foreign value for a message: never more than a line of it.
+/// Shortens foreign text to one line for a message.
 pub(super) fn excerpt(text: &str) -> String {
     const LIMIT: usize = 80;
     match text.char_indices().nth(LIMIT) {
@@ -38,50 +40,9 @@ pub(super) fn excerpt(text: &str) -> String {
     }
 }
 
-fn describe(value: &Value) -> String {
-    // A large value is named by its kind: printing megabytes to cut off 80 characters would cost more than it tells.
-    match value {
-        Value::Array(elements) if elements.len() > 8 => format!("an array of {} elements", elements.len()),
-        Value::Object(members) if members.len() > 8 => format!("an object of {} members", members.len()),
-        other => excerpt(&other.to_string()),
-    }
-}
-
-/// A row's UUID.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Uuid(u128);
-
-impl Uuid {
-    pub const fn from_u128(number: u128) -> Self {
-        Self(number)
-    }
-}
-
-impl FromStr for Uuid {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is_shaped = text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
-        let append = |number: u128, byte| Some(number << 4 | u128::from(char::from(byte).to_digit(16)?));
-        let number = text.bytes().filter(|byte| *byte != b'-').try_fold(0, append);
-        number.filter(|_| is_shaped).map(Self).ok_or_else(|| {
-            ValueError(format!("`{}` is not a UUID; expected 8-4-4-4-12 hexadecimal digits", excerpt(text)))
-        })
-    }
-}
-
-impl fmt::Display for Uuid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let part = |shift: u32, digits: u32| self.0 >> shift & ((1 << (4 * digits)) - 1);
-        let (a, b, c, d, e) = (part(96, 8), part(80, 4), part(64, 4), part(48, 4), part(0, 12));
-        write!(f, "{a:08x}-{b:04x}-{c:04x}-{d:04x}-{e:012x}")
-    }
-}
-
-impl fmt::Debug for Uuid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
+pub(super) fn parse_uuid(text: &str) -> Result<Uuid, ValueError> {
+    let wrong = |_| ValueError(format!("`{}` is not a UUID; expected 8-4-4-4-12 hexadecimal digits", excerpt(text)));
+    text.parse().map(Hyphenated::into_uuid).map_err(wrong)
 }
 
 /// One element. There are no real numbers: no column that we read holds one.
@@ -103,18 +64,8 @@ impl Atom {
         match (value.as_i64(), value.as_bool(), value.as_array().map(Vec::as_slice)) {
             (Some(number), ..) => Ok(Self::Integer(number)),
             (_, Some(flag), _) => Ok(Self::Boolean(flag)),
-            (.., Some([Value::String(tag), Value::String(text)])) if tag == "uuid" => text.parse().map(Self::Uuid),
+            (.., Some([Value::String(tag), Value::String(text)])) if tag == "uuid" => parse_uuid(text).map(Self::Uuid),
             _ => Err(ValueError::expected("a string, an integer, a boolean or [\"uuid\", …]", &value)),
-        }
-    }
-
-    pub fn to_json(&self) -> Value {
-        match self {
-            Self::Integer(number) => json!(number),
-            Self::Boolean(flag) => json!(flag),
-            Self::String(text) => json!(text),
-            Self::Uuid(uuid) => json!(["uuid", uuid.to_string()]),
-            Self::NamedUuid(name) => json!(["named-uuid", name]),
         }
     }
 
@@ -132,6 +83,18 @@ impl Atom {
 
     fn as_uuid(&self) -> Option<Uuid> {
         if let Self::Uuid(uuid) = self { Some(*uuid) } else { None }
+    }
+}
+
+impl Serialize for Atom {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Integer(number) => number.serialize(serializer),
+            Self::Boolean(flag) => flag.serialize(serializer),
+            Self::String(text) => text.serialize(serializer),
+            Self::Uuid(uuid) => ("uuid", format_args!("{uuid}")).serialize(serializer),
+            Self::NamedUuid(name) => ("named-uuid", name).serialize(serializer),
+        }
     }
 }
 
@@ -167,9 +130,10 @@ impl Datum {
         Self::Set(atoms)
     }
 
+    /// If a key repeats, its first value counts.
     pub fn map(pairs: impl IntoIterator<Item = (impl Into<Atom>, impl Into<Atom>)>) -> Self {
         let mut pairs: Vec<(Atom, Atom)> = pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-        pairs.sort();
+        pairs.sort_by(|one, other| one.0.cmp(&other.0));
         pairs.dedup_by(|later, earlier| later.0 == earlier.0);
         Self::Map(pairs)
     }
@@ -186,23 +150,20 @@ impl Datum {
         }
     }
 
-    pub fn to_json(&self) -> Value {
-        match self {
-            Self::Set(atoms) => match atoms.as_slice() {
-                [single] => single.to_json(),
-                several => json!(["set", several.iter().map(Atom::to_json).collect::<Vec<_>>()]),
-            },
-            Self::Map(pairs) => {
-                let pairs = pairs.iter().map(|(key, value)| json!([key.to_json(), value.to_json()]));
-                json!(["map", pairs.collect::<Vec<_>>()])
-            }
-        }
-    }
-
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Set(atoms) => atoms.is_empty(),
             Self::Map(pairs) => pairs.is_empty(),
+        }
+    }
+}
+
+impl Serialize for Datum {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Set(atoms) if let [single] = atoms.as_slice() => single.serialize(serializer),
+            Self::Set(atoms) => ("set", atoms).serialize(serializer),
+            Self::Map(pairs) => ("map", pairs).serialize(serializer),
         }
     }
 }
@@ -220,10 +181,18 @@ impl<A: Into<Atom>> From<A> for Datum {
     }
 }
 
-/// Some columns of one row, sorted by name. Rows have few columns here (we ask only for those we need), so a short list
-/// beats a tree in memory and time.
+/// Some columns of one row, sorted by name. We request few columns, so a list is smaller and faster than a tree.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Row(Vec<(String, Datum)>);
+
+/// Returns an atom's value if it has the expected type.
+type Read<'a, T> = fn(&'a Atom) -> Option<T>;
+
+impl Serialize for Row {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter())
+    }
+}
 
 impl Row {
     pub fn new() -> Self {
@@ -236,14 +205,12 @@ impl Row {
         self
     }
 
-    /// Puts `value` in, replacing what the column held.
+    /// Sets or replaces a column.
     pub fn insert(&mut self, column: String, value: Datum) {
-        match self.0.iter_mut().find(|(name, _)| *name == column) {
-            Some((_, held)) => *held = value,
-            None => {
-                let at = self.0.partition_point(|(name, _)| *name < column);
-                self.0.insert(at, (column, value));
-            }
+        let at = self.0.partition_point(|(name, _)| *name < column);
+        match self.0.get_mut(at) {
+            Some((name, held)) if *name == column => *held = value,
+            _ => self.0.insert(at, (column, value)),
         }
     }
 
@@ -257,10 +224,6 @@ impl Row {
         Ok(row)
     }
 
-    pub fn to_json(&self) -> Value {
-        self.0.iter().map(|(column, datum)| (column.clone(), datum.to_json())).collect()
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Datum)> {
         self.0.iter().map(|(column, datum)| (column.as_str(), datum))
     }
@@ -270,17 +233,13 @@ impl Row {
     }
 
     fn wrong(&self, column: &str, expected: &str) -> ValueError {
-        let found = self.get(column).map_or_else(|| "no such column".to_owned(), |datum| describe(&datum.to_json()));
+        let found =
+            self.get(column).map_or_else(|| "no such column".to_owned(), |datum| excerpt(&json!(datum).to_string()));
         ValueError(format!("column `{column}`: expected {expected}, found {found}"))
     }
 
     /// Reads a column that holds at most one value.
-    fn optional<'a, T>(
-        &'a self,
-        column: &str,
-        kind: &str,
-        read: fn(&'a Atom) -> Option<T>,
-    ) -> Result<Option<T>, ValueError> {
+    fn optional<'a, T>(&'a self, column: &str, kind: &str, read: Read<'a, T>) -> Result<Option<T>, ValueError> {
         let found = match self.get(column) {
             Some(Datum::Set(atoms)) if atoms.is_empty() => return Ok(None),
             Some(Datum::Set(atoms)) if atoms.len() == 1 => atoms.first().and_then(read),
@@ -290,7 +249,7 @@ impl Row {
     }
 
     /// Reads a column that holds one value.
-    fn one<'a, T>(&'a self, column: &str, kind: &str, read: fn(&'a Atom) -> Option<T>) -> Result<T, ValueError> {
+    fn one<'a, T>(&'a self, column: &str, kind: &str, read: Read<'a, T>) -> Result<T, ValueError> {
         self.optional(column, kind, read)?.ok_or_else(|| self.wrong(column, &format!("one {kind}")))
     }
 
@@ -355,9 +314,9 @@ mod tests {
 
     #[test]
     fn uuid_reads_back_as_written() {
-        assert_eq!(ONE.parse::<Uuid>().unwrap().to_string(), ONE);
+        assert_eq!(parse_uuid(ONE).unwrap().to_string(), ONE);
         for wrong in ["", "5f1f2f3c", "5f1f2f3c-0000-4000-8000-0123456789ag", "5f1f2f3c00000-4000-8000-0123456789ab"] {
-            let message = wrong.parse::<Uuid>().unwrap_err().to_string();
+            let message = parse_uuid(wrong).unwrap_err().to_string();
             assert!(message.contains("8-4-4-4-12"), "{message}");
         }
     }
@@ -367,7 +326,7 @@ mod tests {
         let bare = Datum::parse(json!(["uuid", ONE])).unwrap();
         let set = Datum::parse(json!(["set", [["uuid", ONE]]])).unwrap();
         assert_eq!(bare, set);
-        assert_eq!(set.to_json(), json!(["uuid", ONE]));
+        assert_eq!(json!(set), json!(["uuid", ONE]));
     }
 
     #[test]
@@ -420,14 +379,14 @@ mod tests {
         #[test]
         fn any_json_is_a_value_or_a_message(value in any_json()) {
             match Datum::parse(value) {
-                Ok(datum) => prop_assert_eq!(Datum::parse(datum.to_json()).unwrap(), datum),
+                Ok(datum) => prop_assert_eq!(Datum::parse(json!(datum)).unwrap(), datum),
                 Err(error) => prop_assert!(error.to_string().len() < 600),
             }
         }
 
         #[test]
         fn any_text_is_a_uuid_or_a_message(text in ".{0,60}") {
-            if let Ok(uuid) = text.parse::<Uuid>() {
+            if let Ok(uuid) = parse_uuid(&text) {
                 prop_assert_eq!(uuid.to_string(), text.to_lowercase());
             }
         }

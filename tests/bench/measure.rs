@@ -8,7 +8,7 @@ use ovn_chassis::model::ids::SystemId;
 use ovn_chassis::ovn::indexed::Indexed;
 use ovn_chassis::ovn::northbound::{GatewayIndex, commit_evacuation};
 use ovn_chassis::ovn::southbound::{ChassisIndex, commit_chassis_del};
-use ovn_chassis::ovsdb::{Client, ServerNames, Settings, TlsMaterial};
+use ovn_chassis::ovsdb::{Client, ServerNames, Settings, Status, TlsMaterial};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
@@ -113,7 +113,8 @@ pub async fn ours(arguments: &[String]) {
     let tls = tokio::sync::watch::channel(Some(material)).1;
     let settings = Settings::new(remote.parse().unwrap(), database).with_tls(tls, ServerNames::ChainOnly);
     let client = Client::spawn(settings);
-    client.connected(PATIENCE).await.unwrap();
+    let is_connected = |status: &Status| matches!(status, Status::Connected { .. });
+    tokio::time::timeout(PATIENCE, client.status().wait_for(is_connected)).await.unwrap().unwrap();
     let (mut view, mut registrations) = (None, None);
     if evacuate {
         let followed = Indexed::<GatewayIndex>::follow(&client, |_| {}).unwrap();

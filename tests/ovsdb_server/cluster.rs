@@ -11,7 +11,7 @@ use super::launch::{Cluster, NORTHBOUND, PORT, SOUTHBOUND, Server, Transport};
 use super::northbound::evacuate;
 use super::proxy::Proxy;
 use super::southbound::deregister;
-use super::{PATIENCE, away_because, settings, status_until};
+use super::{PATIENCE, away_because, connected, settings, status_until};
 
 fn tls(remotes: &str, database: &str, authority: &Authority) -> Settings {
     settings(remotes, database).with_tls(watch::channel(Some(authority.client())).1, ServerNames::Verify)
@@ -53,7 +53,7 @@ async fn a_leader_that_steps_down_is_left_for_the_new_one() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), NORTHBOUND, 3, Transport::Tcp);
     let client = Client::spawn(settings(&cluster.remotes(), cluster.database()));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     let leader = cluster.leader();
     let first = cluster.members[leader].remote();
     // A paused leader loses its office and hears of it when it goes on.
@@ -86,7 +86,7 @@ async fn field30_a_member_cut_off_from_its_cluster_is_left() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(folder.path(), NORTHBOUND, 3, Transport::Tcp);
     let client = Client::spawn(settings(&cluster.remotes(), cluster.database()));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     let leader = cluster.leader();
     for at in (0..3).filter(|at| *at != leader) {
         cluster.members[at].kill();
@@ -122,7 +122,7 @@ async fn commits_of_others_move_the_index_and_wake_nobody() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), NORTHBOUND, 1, Transport::Tcp);
     let client = Client::spawn(settings(&cluster.remotes(), cluster.database()));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     let mut status = client.status();
     status.borrow_and_update();
     cluster.members[0].ctl(&["ls-add", "ls0"]);
@@ -188,7 +188,7 @@ async fn an_evacuation_survives_the_death_of_the_leader() {
         let all = [&add[..], &["--"], &to[..], &["--"], &from[..]].concat();
         cluster.members[seeder].ctl(&all);
     }
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     let chassis = "gw1".into();
     let racing = tokio::spawn({
         let client = client.clone();

@@ -11,7 +11,7 @@ use ovn_chassis::ovsdb::{Atom, Client, Datum, Row};
 use serde_json::Value;
 
 use super::launch::{NORTHBOUND, Server, Transport};
-use super::{PATIENCE, settings};
+use super::{PATIENCE, connected, settings};
 
 fn gw1() -> SystemId {
     "gw1".into()
@@ -62,7 +62,7 @@ async fn seeded(folder: &std::path::Path) -> (Server, Client) {
     let server = Server::standalone(folder, NORTHBOUND, Transport::Tcp);
     seed(&server);
     let client = Client::spawn(settings(&server.unix(), "OVN_Northbound"));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     (server, client)
 }
 

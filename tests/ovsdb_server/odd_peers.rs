@@ -7,7 +7,7 @@ use ovn_chassis::ovsdb::{Client, ClientError, Fault, Followed, Operation, Settin
 use serde_json::{Value, json};
 
 use super::peer::{Peer, Talk};
-use super::{PATIENCE, away_because, settings, status_until};
+use super::{PATIENCE, away_because, connected, settings, status_until};
 
 fn impatient(peer: &Peer) -> Settings {
     let mut wanted = settings(&peer.remote(), "T");
@@ -77,7 +77,7 @@ async fn echoes_go_both_ways_and_silence_ends_the_connection() {
     wanted.probe_interval = Duration::from_millis(100);
     let client = Client::spawn(wanted);
     let mut talk = peer.welcome().await;
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     talk.send(json!({"id": "echo", "method": "echo", "params": [1, "two"]})).await;
     let reply = loop {
         let message = talk.next().await.unwrap();
@@ -184,7 +184,7 @@ async fn field30_a_server_whose_index_went_back_is_not_believed() {
     let client = Client::spawn(wanted);
     let mut talk = ahead.accept().await;
     talk.introduce(member("clustered", true, 100)).await;
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     // It steps down; the next member claims to lead and has forgotten what the first one had.
     let row = "00000000-0000-0000-0000-000000000001";
     let stepped = json!(["_server", {"Database": {row: {"new": member("clustered", false, 120)}}}]);

@@ -6,7 +6,7 @@ use ovn_chassis::ovn::southbound::{ChassisIndex, commit_chassis_del};
 use ovn_chassis::ovsdb::{Client, Operation, Row, Uuid};
 
 use super::launch::{SOUTHBOUND, Server, Transport};
-use super::{PATIENCE, settings};
+use super::{PATIENCE, connected, settings};
 
 async fn seeded(folder: &std::path::Path) -> (Server, Client) {
     let server = Server::standalone(folder, SOUTHBOUND, Transport::Tcp);
@@ -16,7 +16,7 @@ async fn seeded(folder: &std::path::Path) -> (Server, Client) {
         server.ctl(&["create", "Chassis_Private", &format!("name={chassis}")]);
     }
     let client = Client::spawn(settings(&server.unix(), "OVN_Southbound"));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     (server, client)
 }
 

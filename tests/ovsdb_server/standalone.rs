@@ -5,7 +5,7 @@ use ovn_chassis::ovsdb::{Client, ClientError, Condition, Datum, Fault, Followed,
 
 use super::launch::{NORTHBOUND, Server, Transport};
 use super::proxy::Proxy;
-use super::{PATIENCE, settings, status_until};
+use super::{PATIENCE, connected, settings, status_until};
 
 fn insert_switch(name: &str) -> Operation {
     Operation::insert("Logical_Switch", Row::new().with("name", name))
@@ -54,7 +54,7 @@ async fn a_paused_server_costs_no_more_than_the_deadline_and_is_left_and_found_a
     wanted.probe_interval = Duration::from_millis(300);
     wanted.connect_deadline = Duration::from_millis(500);
     let client = Client::spawn(wanted);
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     server.pause();
     let error = client.transact(&[insert_switch("late")], Duration::from_millis(200)).await.unwrap_err();
     assert!(matches!(error, ClientError::Deadline { .. }), "{error}");
@@ -64,7 +64,7 @@ async fn a_paused_server_costs_no_more_than_the_deadline_and_is_left_and_found_a
     let error = client.transact(&[insert_switch("never")], Duration::from_millis(200)).await.unwrap_err();
     assert!(matches!(error, ClientError::Unavailable { .. }), "{error}");
     server.resume();
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     let outcomes = client.transact(&[select_switches()], PATIENCE).await.unwrap();
     let names: Vec<&str> = outcomes[0].rows().iter().map(|row| row.text("name").unwrap()).collect();
     assert!(!names.contains(&"never"), "a call that was given up was sent: {names:?}");
@@ -75,7 +75,7 @@ async fn field07_a_server_that_is_restarted_is_found_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::standalone(folder.path(), NORTHBOUND, Transport::Tcp);
     let client = Client::spawn(settings(&server.unix(), "OVN_Northbound"));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     server.kill();
     status_until(&client, |status| matches!(status, Status::Away { .. })).await;
     // The call waits for the server that comes back, within its own deadline.
@@ -179,7 +179,7 @@ async fn the_servers_echo_is_answered_and_the_connection_stays() {
     let mut wanted = settings(&format!("tcp:{}", proxy.address), "OVN_Northbound");
     wanted.probe_interval = Duration::from_secs(600);
     let client = Client::spawn(wanted);
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     let status = client.status();
     // Unanswered, the second of them would be the end of the connection.
     let echoes = |heard: &Vec<u8>| String::from_utf8_lossy(heard).matches("\"echo\"").count() >= 4;
@@ -226,7 +226,7 @@ async fn the_task_ends_with_the_last_handle() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::standalone(folder.path(), NORTHBOUND, Transport::Tcp);
     let client = Client::spawn(settings(&server.unix(), "OVN_Northbound"));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
     let mut status = client.status();
     let second = client.clone();
     drop(client);

@@ -5,7 +5,7 @@ use tokio::sync::watch;
 
 use super::certificates::{Authority, Validity};
 use super::launch::{NORTHBOUND, Server, Transport};
-use super::{PATIENCE, away_because, settings};
+use super::{away_because, connected, settings};
 
 fn held(material: TlsMaterial) -> Credentials {
     // The sender may go: what it held stays.
@@ -22,7 +22,7 @@ async fn a_server_proves_its_address() {
     let authority = Authority::new("ca");
     let server = Server::standalone(folder.path(), NORTHBOUND, Transport::Tls(&authority));
     let client = Client::spawn(tls_settings(&server, authority.client(), ServerNames::Verify));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
 }
 
 #[tokio::test]
@@ -35,7 +35,7 @@ async fn a_certificate_for_another_address_is_refused_unless_only_the_chain_is_a
     let message = away_because(&strict, "does not carry that address or name").await;
     assert!(message.starts_with(&server.remote()), "{message}");
     let chain = Client::spawn(tls_settings(&server, authority.client(), ServerNames::ChainOnly));
-    chain.connected(PATIENCE).await.unwrap();
+    connected(&chain).await;
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn a_rotated_secret_is_used_at_once() {
     secret.send_replace(Some(authority.material(&past)));
     away_because(&client, "expired on 2004-02-28").await;
     secret.send_replace(Some(authority.client()));
-    client.connected(PATIENCE).await.unwrap();
+    connected(&client).await;
 }
 
 #[tokio::test]
@@ -130,5 +130,5 @@ async fn certificates_of_ovs_pki_work_with_the_chain_alone() {
     let strict = Client::spawn(tls_settings(&server, authority.material(&client), ServerNames::Verify));
     away_because(&strict, "verify the chain only").await;
     let chain = Client::spawn(tls_settings(&server, authority.material(&client), ServerNames::ChainOnly));
-    chain.connected(PATIENCE).await.unwrap();
+    connected(&chain).await;
 }
