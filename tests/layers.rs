@@ -1,5 +1,6 @@
-//! Each layer may use only those before it: reads the imports of every file.
+//! Checks the structure of `src`: the order of the layers, no circles of imports, and pure decisions.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -28,6 +29,9 @@ const IMPURE: &[&str] = &[
     "Instant::now",
     "std::env",
     "Timestamp::now",
+    "call::now",
+    ".elapsed()",
+    "context::",
 ];
 
 fn rust_files(folder: &Path, into: &mut Vec<PathBuf>) {
@@ -46,73 +50,113 @@ fn shipped(text: &str) -> &str {
     text.split("#[cfg(test)]").next().unwrap()
 }
 
-/// Layers that a file names as `crate::layer`, also inside `use crate::{a::…, b}`.
-fn layers_used(text: &str) -> Vec<String> {
-    let mut used = Vec::new();
-    for part in text.split("crate::").skip(1) {
-        if let Some(group) = part.strip_prefix('{') {
-            let mut depth = 1;
-            let mut name = String::new();
-            let mut at_start = true;
-            for c in group.chars() {
-                match c {
-                    '{' => depth += 1,
-                    '}' => depth -= 1,
-                    ',' if depth == 1 => {
-                        at_start = true;
-                        used.push(std::mem::take(&mut name));
-                    }
-                    _ if depth == 1 && at_start && (c.is_alphanumeric() || c == '_') => name.push(c),
-                    ':' if depth == 1 => at_start = false,
-                    _ => {}
-                }
-                if depth == 0 {
-                    break;
-                }
-            }
-            used.push(name);
+/// All paths in a piece of code. `a::{b, c::d}` gives `a::b` and `a::c::d`.
+fn paths(code: &str) -> Vec<String> {
+    let (mut found, mut groups, mut word) = (Vec::new(), Vec::new(), String::new());
+    for c in code.lines().filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| line.chars().chain([' ']))
+    {
+        if c.is_alphanumeric() || "_:".contains(c) || c == '*' && word.ends_with("::") {
+            word.push(c);
+        } else if c == '{' && word.ends_with("::") {
+            groups.push(std::mem::take(&mut word));
         } else {
-            used.push(part.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect());
+            found.extend((!word.is_empty()).then(|| groups.concat() + &std::mem::take(&mut word)));
+            groups.pop_if(|_| c == '}');
         }
     }
-    used.retain(|n| ALLOWED.iter().any(|(layer, _)| layer == n));
-    used
+    found.retain(|path| path.contains("::"));
+    found
+}
+
+/// The shipped code of each module, by its path: `ovn::northbound`.
+struct Modules(BTreeMap<String, String>);
+
+impl Modules {
+    fn read() -> Self {
+        let (src, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), Vec::new());
+        ALLOWED.iter().for_each(|(layer, _)| rust_files(&src.join(layer), &mut files));
+        let module = |file: &PathBuf| {
+            let name = file.strip_prefix(&src).unwrap().to_str().unwrap().trim_end_matches(".rs");
+            let text = fs::read_to_string(file).unwrap().replace("#[cfg(test)]\nmod tests;", "");
+            (name.trim_end_matches("/mod").replace('/', "::"), shipped(&text).to_owned())
+        };
+        Self(files.iter().filter(|file| !file.ends_with("tests.rs")).map(module).collect())
+    }
+
+    /// The paths that a module re-exports, and all other paths in it.
+    fn paths_of(&self, module: &str) -> [Vec<String>; 2] {
+        let (exports, rest): (Vec<_>, Vec<_>) = self.0[module].split(";\n").partition(|part| part.contains("pub use "));
+        [exports, rest].map(|parts| paths(&parts.join("\n")))
+    }
+
+    /// The module that defines what a path in `module` names. Re-exports are followed.
+    fn resolve(&self, module: &str, path: &str) -> String {
+        let mut at = module.to_owned();
+        for name in path.split("::") {
+            let child = format!("{at}::{name}").trim_start_matches("::").to_owned();
+            at = match name {
+                "crate" => String::new(),
+                "super" => at.rsplit_once("::").map_or("", |(parent, _)| parent).to_owned(),
+                _ if self.0.contains_key(&child) => child,
+                _ if at == module => break,
+                _ => return self.export(&at, name).unwrap_or(at),
+            };
+        }
+        at
+    }
+
+    fn export(&self, module: &str, name: &str) -> Option<String> {
+        let defines = |from: &String| {
+            ["struct", "enum", "const"].iter().any(|kind| self.0[from].contains(&format!("pub {kind} {name}")))
+        };
+        self.paths_of(module)[0].iter().find_map(|path| match path.rsplit_once("::")? {
+            (from, "*") => Some(self.resolve(module, from)).filter(defines),
+            (_, last) => (last == name).then(|| self.resolve(module, path)),
+        })
+    }
+
+    /// The other modules that each module uses.
+    fn imports(&self) -> BTreeMap<&str, BTreeSet<String>> {
+        let used = |module: &String| {
+            let [_, paths] = self.paths_of(module);
+            paths.iter().map(|path| self.resolve(module, path)).filter(|other| other != module).collect()
+        };
+        let all: BTreeMap<_, BTreeSet<_>> = self.0.keys().map(|module| (module.as_str(), used(module))).collect();
+        for known in ["controller::phase", "api::chassis_node", "model::names", "cluster::patch"] {
+            assert!(all["controller::node"].contains(known), "the reader of imports misses {known}");
+        }
+        all
+    }
 }
 
 #[test]
 fn each_layer_uses_only_those_before_it() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut faults = Vec::new();
-    let mut seen = 0;
-    for (layer, allowed) in ALLOWED {
-        let mut files = Vec::new();
-        rust_files(&src.join(layer), &mut files);
-        for file in files {
-            let text = fs::read_to_string(&file).unwrap();
-            for used in layers_used(shipped(&text)) {
-                seen += 1;
-                if used != *layer && !allowed.contains(&used.as_str()) {
-                    faults.push(format!("{}: {layer} must not use {used}", file.display()));
-                }
-            }
+    let layer_of = |module: &str| module.split("::").next().unwrap().to_owned();
+    for (module, imports) in Modules::read().imports() {
+        let (layer, allowed) = ALLOWED.iter().find(|(layer, _)| *layer == layer_of(module)).unwrap();
+        for used in imports.iter().map(|other| layer_of(other)) {
+            assert!(used == *layer || allowed.contains(&used.as_str()), "{module} must not use {used}");
         }
     }
-    assert!(seen > 0, "no import was found: the reader of imports is broken");
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn no_files_import_each_other_in_a_circle() {
+    let modules = Modules::read();
+    let imports = modules.imports();
+    for start in imports.keys() {
+        let (mut seen, mut open) = (BTreeSet::new(), vec![(*start, start.to_string())]);
+        while let Some((module, way)) = open.pop() {
+            assert!(!imports[module].contains(*start), "{way} -> {start}");
+            let next = imports[module].iter().filter(|next| seen.insert(*next));
+            open.extend(next.map(|next| (next.as_str(), format!("{way} -> {next}"))));
+        }
+    }
 }
 
 /// The controller's files that decide.
-const PURE: &[&str] = &[
-    "phase.rs",
-    "admission.rs",
-    "roll.rs",
-    "identity.rs",
-    "gateway_ports.rs",
-    "status.rs",
-    "jobs.rs",
-    "reason.rs",
-    "say.rs",
-];
+const PURE: &[&str] =
+    &["phase.rs", "admission.rs", "roll.rs", "identity.rs", "gateway_ports.rs", "status.rs", "jobs.rs", "report.rs"];
 
 #[test]
 fn what_decides_is_pure() {

@@ -1,20 +1,21 @@
 //! `OVNChassis`: what a user applies.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
-use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
+use k8s_openapi::api::core::v1::{Node, ResourceRequirements, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::{CustomResource, KubeSchema};
+use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use super::is_false;
+use serde_with::skip_serializing_none;
 
 /// A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 ///
 /// Nodes that carry the labels of `nodeSelector` become chassis; those that also carry the labels of
 /// `gateway.nodeSelector` announce themselves as gateway chassis. Taking the labels away drains the node.
+#[skip_serializing_none]
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "ovn.openstack.c5c3.io",
@@ -44,11 +45,9 @@ use super::is_false;
     .message("spec.centralRef cannot be changed: drain the nodes, delete this OVNChassis and create one with the other reference"))]
 pub struct OVNChassisSpec {
     /// The OVNCentral, in the same namespace, whose databases the chassis register with. Cannot be changed later.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub central_ref: Option<CentralRef>,
 
     /// Addresses of the databases, for clusters without an OVNCentral. Takes the place of `centralRef`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub central: Option<CentralEndpoints>,
 
     /// Labels of the nodes that become chassis. At least one.
@@ -62,11 +61,9 @@ pub struct OVNChassisSpec {
     pub node_selector: BTreeMap<String, String>,
 
     /// Which of the chassis are gateways. Unset: none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<GatewayRole>,
 
     /// Image that holds Open vSwitch and OVN. Unset: the image of this software, which holds both.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageRef>,
 
     /// Not needed: the pods tolerate every taint, and the way off a node is its label. Accepted for manifests that have it.
@@ -114,7 +111,6 @@ pub struct OVNChassisSpec {
     pub availability_zones: Vec<String>,
 
     /// How pods are replaced when their template changes. Unset: hand-over rolls, over which the kernel goes on forwarding.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub update_strategy: Option<UpdateStrategy>,
 
     /// Milliseconds of silence after which ovn-controller probes the Southbound database
@@ -125,23 +121,19 @@ pub struct OVNChassisSpec {
     pub remote_probe_interval_ms: i64,
 
     /// The containers of ovsdb-server and ovs-vswitchd.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ovs: Option<OvsSettings>,
 
     /// The container of ovn-controller.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<DaemonResources>,
 
     /// Secret with the client certificate (`tls.crt`, `tls.key`, `ca.crt`) that nodes use for the Southbound database.
     /// Unset: the central's one, which with an OVNCentral opens the Northbound database as well.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(OBJECT_NAME)
         .message("spec.nodeClientSecretName must be the name of a Secret in the same namespace (lower case letters, digits, '-' and '.')"))]
     pub node_client_secret_name: Option<String>,
 
     /// Each node gets a client certificate of its own for the Southbound database, with its system-id as the common name. What
     /// the databases need for it: docs/security.md.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_certificates: Option<NodeCertificates>,
 
     /// Datapath of the bridges: `system` (kernel) or `netdev` (userspace, rolled by stopping first).
@@ -149,12 +141,50 @@ pub struct OVNChassisSpec {
     pub datapath_type: DatapathType,
 
     /// What a drain may do.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainPolicy>,
 
     /// What deleting this object does: `Orphan` leaves the rows in the databases, `Drain` lets each node leave first.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
+}
+
+impl OVNChassis {
+    pub fn is_deleted(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some()
+    }
+
+    /// Whether it is deleted with the policy `Orphan`.
+    pub fn orphans_nodes(&self) -> bool {
+        self.is_deleted() && self.spec.deletion_policy == DeletionPolicy::Orphan
+    }
+
+    /// The role that the labels of a node ask for. Values must be equal: an empty one does not match `true`.
+    pub fn role_of(&self, node: &Node) -> Role {
+        let matches = |selector: &BTreeMap<String, String>| {
+            !selector.is_empty() && selector.iter().all(|(key, value)| node.labels().get(key) == Some(value))
+        };
+        match &self.spec.gateway {
+            _ if self.is_deleted() || !matches(&self.spec.node_selector) => Role::None,
+            Some(gateway) if matches(&gateway.node_selector) => Role::Gateway,
+            _ => Role::Chassis,
+        }
+    }
+
+    pub fn last_gateway(&self) -> Option<LastGateway> {
+        self.spec.drain.as_ref()?.last_gateway
+    }
+
+    /// The status. It is empty until the controller has written one.
+    pub fn shown(&self) -> &OVNChassisStatus {
+        static EMPTY: LazyLock<OVNChassisStatus> = LazyLock::new(OVNChassisStatus::default);
+        self.status.as_ref().unwrap_or(&EMPTY)
+    }
+
+    /// The entry of a node in `status.nodes`.
+    pub fn entry(&self, node: &str) -> Option<&NodeRecord> {
+        let entries = &self.shown().nodes;
+        entries.get(entries.binary_search_by(|entry| entry.name.as_str().cmp(node)).ok()?)
+    }
 }
 
 /// One address: the host a name, an IPv4 address or an IPv6 address in brackets, the port 1 to 65535.
@@ -176,6 +206,11 @@ const LABELS: &str = concat!(
     " && self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))",
 );
 
+/// `skip_serializing_if` for booleans: false is left out, so that a jsonpath prints an empty string.
+pub(crate) fn is_false(value: &bool) -> bool {
+    !*value
+}
+
 fn default_probe_interval() -> i64 {
     60_000
 }
@@ -190,6 +225,7 @@ pub struct CentralRef {
 }
 
 /// Addresses of the two databases.
+#[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.clientSecretName) || !(self.northbound.contains('ssl:') || self.southbound.contains('ssl:'))")
@@ -206,13 +242,11 @@ pub struct CentralEndpoints {
         .message("spec.central.southbound must be a comma-separated list like ssl:192.0.2.1:6642,ssl:[2001:db8::1]:6642"))]
     pub southbound: String,
     /// The Southbound database as nodes reach it: a relay, or a connection with `role=ovn-controller`. Unset: `southbound`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     #[x_kube(validation = Rule::new(ADDRESS_LIST)
         .message("spec.central.southboundForNodes must be a comma-separated list like ssl:192.0.2.1:16642,ssl:[2001:db8::1]:16642"))]
     pub southbound_for_nodes: Option<String>,
     /// Secret in the same namespace with `tls.crt`, `tls.key` and `ca.crt`. Needed with `ssl:`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(OBJECT_NAME)
         .message("spec.central.clientSecretName must be the name of a Secret in the same namespace (lower case letters, digits, '-' and '.')"))]
     pub client_secret_name: Option<String>,
@@ -281,6 +315,7 @@ pub struct GatewayRole {
 }
 
 /// An image by tag or by digest.
+#[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[x_kube(validation = Rule::new("has(self.tag) != has(self.digest)")
     .message("spec.image needs exactly one of tag and digest"))]
@@ -290,12 +325,10 @@ pub struct ImageRef {
         .message("spec.image.repository must be a registry and path without a tag: put the tag into spec.image.tag"))]
     pub repository: String,
     /// For example `24.03`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$')")
         .message("spec.image.tag must be an image tag: letters, digits, '_', '.' and '-', at most 128"))]
     pub tag: Option<String>,
     /// `sha256:` and 64 hexadecimal digits.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^sha256:[0-9a-f]{64}$')")
         .message("spec.image.digest must be sha256: followed by 64 lower case hexadecimal digits"))]
     pub digest: Option<String>,
@@ -393,21 +426,19 @@ pub struct DaemonResources {
 }
 
 /// Settings of `ovsdb-server` and `ovs-vswitchd`.
+#[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OvsSettings {
     /// Requests and limits. Where they name no `cpu`, `ovs-vswitchd` requests 100m, `ovsdb-server` 10m.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
     /// Id of the group that may use the sockets in /run/openvswitch, besides root. Unset: 42424, as which Neutron's and Nova's
     /// pods run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 0 && self <= 2147483647")
         .message("spec.ovs.socketGroup must be the number of a group, from 0 (root alone) to 2147483647"))]
     pub socket_group: Option<i64>,
     /// Threads of `ovs-vswitchd` that check and expire the flows of the datapath (`other_config:n-revalidator-threads`,
     /// ovs-vswitchd.conf.db(5)). Unset: 2, and a node that has another number already keeps it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self >= 1 && self <= 1024")
         .message("spec.ovs.revalidatorThreads must be a number from 1 to 1024"))]
     pub revalidator_threads: Option<i64>,
@@ -480,6 +511,7 @@ pub enum DeletionPolicy {
 }
 
 /// What was observed and done.
+#[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisStatus {
@@ -488,10 +520,8 @@ pub struct OVNChassisStatus {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
     /// Generation of the specification that the conditions speak of.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Image that every ready pod runs.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub installed_image: Option<String>,
     /// Nodes that should run the daemons.
     #[serde(default)]
@@ -500,7 +530,6 @@ pub struct OVNChassisStatus {
     #[serde(default)]
     pub number_ready: i32,
     /// Secret with a client certificate for the databases, in the same namespace: other pods may mount it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub client_secret_name: Option<String>,
     /// One entry for each node, sorted by name; gone once the node is forgotten. The OVNChassisNode of the same name says more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -571,6 +600,18 @@ pub enum NodePhase {
     Deregistering,
     /// The databases hold nothing of the node. Its object may be deleted.
     Gone,
+}
+
+impl NodePhase {
+    /// Whether no drain or move of gateway traffic is under way, and the node is not parked.
+    pub fn is_steady(self) -> bool {
+        matches!(self, Self::Pending | Self::Active | Self::Evacuated)
+    }
+
+    /// Whether the node is losing its gateway duties.
+    pub fn is_evacuating(self) -> bool {
+        matches!(self, Self::MovingTraffic | Self::ClearingFlag | Self::RemovingRows)
+    }
 }
 
 /// A node that was deregistered.

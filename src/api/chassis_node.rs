@@ -1,18 +1,22 @@
 //! `OVNChassisNode`: the only channel between the controller and one node's agent.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
-use super::chassis::{BridgeMapping, DatapathType, EncapType, NodePhase, Role};
-use super::is_false;
+use super::chassis::{BridgeMapping, DatapathType, EncapType, NodePhase, Role, is_false};
+use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
+use crate::model::{names::ObjectKey, reason::Reason};
 
 /// What one node is to be, and what it is.
 ///
 /// The controller writes `spec` and `status.drain`; the node's agent writes the rest of `status`. Nobody else writes.
+#[skip_serializing_none]
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "ovn.openstack.c5c3.io",
@@ -46,7 +50,7 @@ pub struct OVNChassisNodeSpec {
     /// Name of the Node.
     pub node_name: String,
     /// The id under which the node registers. Unset until it is known: a node may bring one along.
-    #[serde(rename = "systemID", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "systemID")]
     pub system_id: Option<String>,
     /// `Gateway`, `Chassis` or `None`: what the labels ask for, as far as it may happen now.
     #[serde(default)]
@@ -58,7 +62,6 @@ pub struct OVNChassisNodeSpec {
     #[serde(default)]
     pub gateway: bool,
     /// The machine (`status.nodeInfo.systemUUID` of the Node): it may come back under another name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
     /// Physical networks and their bridges.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -68,7 +71,7 @@ pub struct OVNChassisNodeSpec {
     #[serde(default)]
     pub encap_type: EncapType,
     /// The Node's first `InternalIP`.
-    #[serde(rename = "nodeIP", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "nodeIP")]
     pub node_ip: Option<String>,
     /// The tunnel address is the node's own in one of these networks. Empty: `nodeIP`.
     #[serde(rename = "encapCIDRs", default, skip_serializing_if = "Vec::is_empty")]
@@ -85,13 +88,11 @@ pub struct OVNChassisNodeSpec {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_config: BTreeMap<String, String>,
     /// Threads that check and expire the flows of the datapath. Unset: 2, unless the node has another number already.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revalidator_threads: Option<i64>,
     /// The administrator agrees that settings of an earlier installation are overwritten.
     #[serde(default, skip_serializing_if = "is_false")]
     pub overwrite_settings: bool,
     /// Where ovn-controller finds the Southbound database. Unset while the central is not ready.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ovn_remote: Option<String>,
     /// Milliseconds of silence after which ovn-controller probes the Southbound database.
     #[serde(default)]
@@ -103,24 +104,73 @@ pub struct OVNChassisNodeSpec {
     #[serde(default)]
     pub config_hash: String,
     /// It is the node's turn in a rollout: which standby pods may take over.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
     /// The node has a certificate of its own for the Southbound database.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<NodeCertificate>,
 }
 
+impl OVNChassisNode {
+    /// The key of its OVNChassis.
+    pub fn owner(&self) -> ObjectKey {
+        ObjectKey::new(self.metadata.namespace.clone().unwrap_or_default(), &self.spec.chassis_name)
+    }
+
+    /// `status.drain`. It is empty until the controller has written it.
+    pub fn drain(&self) -> &DrainReport {
+        static EMPTY: LazyLock<DrainReport> = LazyLock::new(DrainReport::default);
+        self.status.as_ref().and_then(|status| status.drain.as_ref()).unwrap_or(&EMPTY)
+    }
+
+    pub fn phase(&self) -> NodePhase {
+        self.drain().phase.unwrap_or_default()
+    }
+
+    /// Why the node is in its phase. None if no reason is written yet, or only a newer version knows it.
+    pub fn reason(&self) -> Option<Reason> {
+        Reason::parse(self.drain().reason.as_deref()?)
+    }
+
+    /// The conditions that the agent reported last.
+    pub fn conditions(&self) -> &[Condition] {
+        self.status.as_ref().map_or(&[], |status| &status.conditions)
+    }
+
+    pub fn condition(&self, type_: &str) -> Option<&Condition> {
+        self.conditions().iter().find(|condition| condition.type_ == type_)
+    }
+
+    /// What the node's own database holds. None before the agent's first report.
+    pub fn observed(&self) -> Option<&ObservedSettings> {
+        self.status.as_ref()?.observed.as_ref()
+    }
+
+    /// Whether the agent found `enable-chassis-as-gw` on the node.
+    pub fn has_gateway_flag(&self) -> bool {
+        self.observed().is_some_and(|observed| observed.gateway)
+    }
+
+    /// Whether the agent has applied settings with the current hash.
+    pub fn has_settings(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.applied_hash.as_ref() == Some(&self.spec.config_hash))
+    }
+
+    /// Whether the agent reports that the daemons run with the current settings.
+    pub fn is_ready(&self) -> bool {
+        let is_true = |type_| self.condition(type_).is_some_and(|condition| condition.status == "True");
+        self.has_settings() && is_true(OVS_READY) && is_true(CONTROLLER_READY)
+    }
+}
+
 /// A node's own certificate and what belongs to it. None of this is secret: the key never leaves the node.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeCertificate {
     /// Who signs it. The agent asks for another certificate when this changes.
     pub issuer: String,
     /// CA certificates of the databases' servers, in PEM.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
     /// The certificate that was signed last, in PEM.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<String>,
 }
 
@@ -135,100 +185,84 @@ pub struct Handover {
 }
 
 /// What the node is.
+#[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisNodeStatus {
     /// Hash of the settings that the agent applied last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied_hash: Option<String>,
     /// Generation of the specification that `appliedHash` belongs to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// What the node's own database says.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed: Option<ObservedSettings>,
     /// The signing request (PKCS #10, in PEM) for the certificate that the agent waits for. Unset: it waits for none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_request: Option<String>,
     /// `Applied`, `OVSReady`, `ControllerReady`, `CertificateReady` for a node with a certificate of its own, and `ChecksPassed`, which names common mistakes and on which nothing depends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
     /// Versions of the daemons.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<NodeVersions>,
     /// Virtual machines on the node: interfaces with `external_ids:attached-mac`, which Nova and other CMS set. They lose their network with the
     /// node's chassis role. Counted at most twice a minute.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workloads: Option<i32>,
     /// UID of the pod whose agent says all this. Once another pod has taken over, it is about one that is gone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reported_by: Option<String>,
     /// Where the node is on its way; written by the controller.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainReport>,
 }
 
 /// `Open_vSwitch.external_ids` as far as they matter here.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ObservedSettings {
     /// `system-id`; unset when the database holds none.
-    #[serde(rename = "systemID", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "systemID")]
     pub system_id: Option<String>,
     /// `enable-chassis-as-gw` is among `ovn-cms-options`.
     #[serde(default, skip_serializing_if = "is_false")]
     pub gateway: bool,
     /// `hostname`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// `ovn-remote`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ovn_remote: Option<String>,
     /// `ovn-encap-type`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encap_type: Option<String>,
     /// `ovn-encap-ip`.
-    #[serde(rename = "encapIP", default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "encapIP")]
     pub encap_ip: Option<String>,
     /// `ovn-bridge-mappings`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bridge_mappings: Option<String>,
     /// `ovn-cms-options`, whole.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cms_options: Option<String>,
 }
 
 /// Versions of what runs on the node.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeVersions {
     /// Of Open vSwitch.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ovs: Option<String>,
     /// Of OVN.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ovn: Option<String>,
     /// Of the agent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
 }
 
 /// Where the node is on its way.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainReport {
     /// The phase.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<NodePhase>,
     /// Why, in one word.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Why, for people.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// Gateway ports whose binding is still on the node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining_bindings: Option<i32>,
     /// Ports that it is about, at most 64 of them: those that are still here, or that are left without any gateway.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -238,16 +272,13 @@ pub struct DrainReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateway_ports: Vec<GatewayPorts>,
     /// When the phase last changed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_transition_time: Option<Time>,
     /// Both databases confirmed that the node has no gateway duties; until it has the role again.
     #[serde(default, skip_serializing_if = "is_false")]
     pub gateway_evacuated: bool,
     /// What the last drain did, for people, as `1 port moved to node-b, 2 Northbound rows removed`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
     /// What went wrong. Nothing is tried again before its Job is deleted or the labels change.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<DrainFailure>,
 }
 

@@ -60,8 +60,3 @@ fn change_all(schema: &mut JSONSchemaProps, change: &impl Fn(&mut JSONSchemaProp
         change_all(value, change);
     }
 }
-
-/// `skip_serializing_if` for booleans: false is left out, so that a jsonpath prints an empty string.
-pub(crate) fn is_false(value: &bool) -> bool {
-    !*value
-}

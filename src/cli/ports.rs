@@ -6,7 +6,6 @@ use clap::Args;
 use super::follow::tell;
 use super::status::table;
 use super::target::{Cluster, Target};
-use crate::controller::status::report_of;
 
 /// Flags of `ports`.
 #[derive(Debug, Args)]
@@ -23,7 +22,7 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let mut unnamed = 0;
     for object in cluster.objects(&cluster.chassis().await?, &[]).await? {
-        for group in report_of(&object).gateway_ports.clone() {
+        for group in object.drain().gateway_ports.clone() {
             let next = group.next.as_deref().unwrap_or("nobody");
             unnamed += (group.count.unsigned_abs() as usize).saturating_sub(group.ports.len());
             let ports = group.ports.iter().filter(|port| args.port.as_ref().is_none_or(|wanted| wanted == *port));

@@ -13,11 +13,10 @@ use crate::api::{
     OVNChassisNode, OnCordon, Role,
 };
 use crate::cluster::ObjectKey;
-use crate::controller::facts::{asked, says};
-use crate::controller::reason::Reason;
-use crate::controller::status::{is_ready, report_of};
+use crate::cluster::nodes::is_annotated;
 use crate::model::lists::{count, some_of};
 use crate::model::names::{DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, PARK_ANNOTATION};
+use crate::model::reason::Reason;
 
 type Labels = BTreeMap<String, String>;
 
@@ -49,12 +48,12 @@ impl View {
     }
 
     pub fn drain(&self) -> DrainReport {
-        self.object.as_ref().map(report_of).cloned().unwrap_or_default()
+        self.object.as_ref().map(OVNChassisNode::drain).cloned().unwrap_or_default()
     }
 
     /// What its labels ask for.
     pub fn role(&self) -> Role {
-        self.node.as_ref().map_or(Role::None, |node| asked(&self.chassis, node))
+        self.node.as_ref().map_or(Role::None, |node| self.chassis.role_of(node))
     }
 
     /// It has a role, or had one before it was drained.
@@ -172,7 +171,7 @@ fn is_done(goal: Goal, view: &View, drain: &DrainReport) -> bool {
                 NodePhase::Evacuated => role == Role::Chassis,
                 _ => false,
             };
-            has(role) && is_ready(object) && is_settled
+            has(role) && object.is_ready() && is_settled
         }
         Goal::Parked => {
             // Which ports stay is said a moment after the phase.
@@ -352,7 +351,7 @@ pub fn give_back(view: &View, is_gateway: bool) -> anyhow::Result<Value> {
 
 /// When a node that has its roles back carries gateway traffic; empty if it is no gateway.
 pub fn traffic(view: &View) -> String {
-    let is_parked = view.node.as_ref().is_some_and(|node| says(node, PARK_ANNOTATION));
+    let is_parked = view.node.as_ref().is_some_and(|node| is_annotated(node, PARK_ANNOTATION));
     match view.role() {
         Role::Gateway if is_parked => {
             format!(". It is parked. To let it take gateway traffic: ovn-chassis unpark {}", view.name)

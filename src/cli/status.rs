@@ -18,13 +18,11 @@ use super::target::{Cluster, Target, list};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::cluster::ObjectKey;
 use crate::cluster::call::now;
-use crate::controller::pods::silent;
-use crate::controller::reason::Reason;
-use crate::controller::status::{conditions_of, is_ready, report_of};
-use crate::controller::world::owner_of;
+use crate::cluster::pods::silent;
 use crate::model::conditions::chassis::{CENTRAL_READY, MAINTENANCE_READY};
 use crate::model::lists::count;
 use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
+use crate::model::reason::Reason;
 
 /// Flags of `status`.
 #[derive(Debug, Args)]
@@ -105,9 +103,9 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
 }
 
 fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
-    let (spec, status, drain) = (&object.spec, object.status.clone().unwrap_or_default(), report_of(object));
+    let (spec, status, drain) = (&object.spec, object.status.clone().unwrap_or_default(), object.drain());
     let mut problems: Vec<String> = silent.cloned().into_iter().collect();
-    let conditions = conditions_of(object).iter().filter(|condition| condition.status != "True");
+    let conditions = object.conditions().iter().filter(|condition| condition.status != "True");
     problems.extend(conditions.map(|condition| format!("{}: {}", condition.reason, condition.message)));
     let reason = drain.reason.as_deref().and_then(Reason::parse);
     if !matches!(reason, Some(Reason::AsDesired | Reason::NorthboundConfirmed)) {
@@ -122,10 +120,10 @@ fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
     let versions = status.versions.unwrap_or_default();
     Row {
         node: spec.node_name.clone(),
-        chassis: owner_of(object).to_string(),
+        chassis: object.owner().to_string(),
         role: spec.role,
         phase: drain.phase.unwrap_or_default(),
-        ready: silent.is_none() && is_ready(object),
+        ready: silent.is_none() && object.is_ready(),
         system_id: spec.system_id.clone(),
         tunnel_address: status.observed.and_then(|observed| observed.encap_ip),
         ovs_version: versions.ovs,

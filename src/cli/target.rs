@@ -17,8 +17,6 @@ use super::follow::tell;
 use super::progress::View;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
 use crate::cluster::{ClusterError, ObjectKey, call_within, connect_to};
-use crate::controller::facts::asked;
-use crate::controller::world::owner_of;
 use crate::model::names::DRAINED_LABELS_ANNOTATION;
 
 /// How long one call to the API server may take.
@@ -127,7 +125,7 @@ impl Cluster {
     /// The objects of their nodes, sorted by name. Those that `nodes` names, if it names any: each has to be there.
     pub async fn objects(&self, chassis: &[OVNChassis], nodes: &[String]) -> anyhow::Result<Vec<OVNChassisNode>> {
         let mut all: Vec<OVNChassisNode> = list(&self.api(), &ListParams::default()).await?;
-        all.retain(|object| chassis.iter().any(|chassis| ObjectKey::of(chassis) == owner_of(object)));
+        all.retain(|object| chassis.iter().any(|chassis| ObjectKey::of(chassis) == object.owner()));
         if let Some(node) = nodes.iter().find(|node| !all.iter().any(|object| object.spec.node_name == **node)) {
             bail!("node {node} is no chassis of {}", names(chassis));
         }
@@ -211,7 +209,7 @@ fn distance(chassis: &OVNChassis, name: &str, node: Option<&Node>) -> usize {
     let status = chassis.status.as_ref();
     let ties = [
         status.is_some_and(|status| status.nodes.iter().any(|node| node.name == name)),
-        node.is_some_and(|node| asked(chassis, node) != Role::None),
+        node.is_some_and(|node| chassis.role_of(node) != Role::None),
         status.is_some_and(|status| status.departed.iter().any(|node| node.name == name)),
     ];
     ties.iter().position(|is_tied| *is_tied).unwrap_or(ties.len())

@@ -4,22 +4,39 @@
 //! object that was deleted does not come back with an event or an answer from before.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::fmt::Debug;
+use std::sync::Arc;
 
 use kube::runtime::reflector::Store;
 use kube::runtime::reflector::store::Writer;
 use kube::runtime::watcher::Event;
 use kube::{Resource, ResourceExt};
+use parking_lot::{Mutex, MutexGuard};
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::model::links::{Links, set_link};
 use crate::model::names::ObjectKey;
 
 /// A kind that can be kept.
-pub trait Kept: Resource<DynamicType = ()> + Clone + 'static {}
-impl<K: Resource<DynamicType = ()> + Clone + 'static> Kept for K {}
+pub trait Kept: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static {}
+impl<K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static> Kept for K {}
 
 /// Called after each change with what was and what is.
 type OnChange<K> = Box<dyn Fn(Option<&K>, Option<&K>) + Send + Sync>;
+
+/// A key of a cache's index.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum By {
+    /// The name of the Node that an object is about, or runs on.
+    Node(String),
+    /// The OVNChassis that an object belongs to.
+    Owner(ObjectKey),
+    /// The system-id. `None` finds the objects that wait for one.
+    Id(Option<String>),
+    Machine(String),
+    Address(String),
+}
 
 /// Objects of one kind.
 pub struct Cache<K: Kept> {
@@ -28,11 +45,13 @@ pub struct Cache<K: Kept> {
     synced: watch::Sender<bool>,
     /// Takes away what nobody reads: most of a Node or a pod.
     trim: fn(&mut K),
+    index_by: fn(&K) -> Vec<By>,
     on_change: OnChange<K>,
 }
 
 struct State<K: Kept> {
     writer: Writer<K>,
+    index: Links<By, ObjectKey>,
     gone: Tombstones,
     /// Keys that a list under way has shown so far, or that we wrote since it began.
     listed: Option<BTreeSet<ObjectKey>>,
@@ -75,22 +94,39 @@ impl Tombstones {
 impl<K: Kept> Cache<K> {
     /// An empty cache; `on_change` runs after each change, outside the lock, and must not block.
     pub fn new(on_change: impl Fn(Option<&K>, Option<&K>) + Send + Sync + 'static) -> Self {
-        Self::trimmed(|_| {}, on_change)
-    }
-
-    /// The same for objects of which only a part is kept.
-    pub fn trimmed(trim: fn(&mut K), on_change: impl Fn(Option<&K>, Option<&K>) + Send + Sync + 'static) -> Self {
         let mut writer = Writer::default();
         // Readers do not wait for the store: whether the first list is complete is told by `synced`.
         writer.apply_watcher_event(&Event::InitDone);
         let store = writer.as_reader();
-        let state = Mutex::new(State { writer, gone: Tombstones::default(), listed: None, refusal: None });
+        let state = State { writer, index: Links::new(), gone: Tombstones::default(), listed: None, refusal: None };
         let (synced, on_change) = (watch::Sender::new(false), Box::new(on_change));
-        Self { store, state, synced, trim, on_change }
+        Self { store, state: Mutex::new(state), synced, trim: |_| {}, index_by: |_| Vec::new(), on_change }
     }
 
-    fn state(&self) -> MutexGuard<'_, State<K>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Keeps only what `trim` leaves of each object.
+    pub fn trimmed(self, trim: fn(&mut K)) -> Self {
+        Self { trim, ..self }
+    }
+
+    /// Lets [`Self::find`] find each object by the keys that `index_by` returns.
+    pub fn indexed(self, index_by: fn(&K) -> Vec<By>) -> Self {
+        Self { index_by, ..self }
+    }
+
+    fn set_index(&self, state: &mut State<K>, object: &K, is_there: bool) {
+        for by in (self.index_by)(object) {
+            set_link(&mut state.index, by, ObjectKey::of(object), is_there);
+        }
+    }
+
+    /// The names of the objects that the index finds, sorted.
+    pub fn keys(&self, by: &By) -> Vec<ObjectKey> {
+        self.state.lock().index.get(by).into_iter().flatten().cloned().collect()
+    }
+
+    /// The objects that the index finds, sorted by name.
+    pub fn find(&self, by: &By) -> Vec<Arc<K>> {
+        self.state.lock().index.get(by).into_iter().flatten().filter_map(|key| self.get(key)).collect()
     }
 
     /// What a `kube::runtime::Controller` reads.
@@ -109,11 +145,11 @@ impl<K: Kept> Cache<K> {
 
     /// Why the API server refuses to list or watch this kind. While it does, the cache is out of date.
     pub fn refusal(&self) -> Option<String> {
-        self.state().refusal.clone()
+        self.state.lock().refusal.clone()
     }
 
     pub fn set_refusal(&self, refusal: Option<String>) {
-        self.state().refusal = refusal;
+        self.state.lock().refusal = refusal;
     }
 
     /// Whether the first list is complete.
@@ -132,24 +168,25 @@ impl<K: Kept> Cache<K> {
         object.meta_mut().managed_fields = None;
         (self.trim)(&mut object);
         let key = ObjectKey::of(&object);
-        let old = {
-            let mut state = self.state();
-            if let Some(listed) = &mut state.listed {
-                listed.insert(key.clone());
-            }
-            let old = self.get(&key);
-            if state.gone.cover(&object) || old.as_ref().is_some_and(|old| version(&**old) >= version(&object)) {
-                return;
-            }
-            state.writer.apply_watcher_event(&Event::Apply(object));
-            old
-        };
-        (self.on_change)(old.as_deref(), self.get(&key).as_deref());
+        let mut state = self.state.lock();
+        if let Some(listed) = &mut state.listed {
+            listed.insert(key.clone());
+        }
+        let old = self.get(&key);
+        if state.gone.cover(&object) || old.as_ref().is_some_and(|old| version(&**old) >= version(&object)) {
+            return;
+        }
+        old.iter().for_each(|old| self.set_index(&mut state, old, false));
+        self.set_index(&mut state, &object, true);
+        state.writer.apply_watcher_event(&Event::Apply(object));
+        let new = self.get(&key);
+        drop(state);
+        (self.on_change)(old.as_deref(), new.as_deref());
     }
 
     /// The watch says that the object is gone.
     pub fn remove(&self, object: &K) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.gone.add(object.meta().uid.as_ref(), version(object));
         // Already there again, and we know the newer one.
         let old = self.get(&ObjectKey::of(object)).filter(|old| version(&**old) <= version(object));
@@ -158,7 +195,7 @@ impl<K: Kept> Cache<K> {
 
     /// We deleted the object: it is gone now, whatever late events say.
     pub fn remove_deleted(&self, object: &K) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let uid = object.meta().uid.as_ref();
         state.gone.add(uid, u64::MAX);
         let old = self.get(&ObjectKey::of(object)).filter(|old| old.meta().uid.as_ref() == uid);
@@ -167,6 +204,7 @@ impl<K: Kept> Cache<K> {
 
     fn forget(&self, mut state: MutexGuard<'_, State<K>>, gone: Vec<Arc<K>>) {
         for old in &gone {
+            self.set_index(&mut state, old, false);
             state.writer.apply_watcher_event(&Event::Delete((**old).clone()));
         }
         drop(state);
@@ -177,12 +215,12 @@ impl<K: Kept> Cache<K> {
 
     /// A new list begins.
     pub fn list_begins(&self) {
-        self.state().listed = Some(BTreeSet::new());
+        self.state.lock().listed = Some(BTreeSet::new());
     }
 
     /// The list is complete: what it did not show is gone.
     pub fn list_ends(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let listed = state.listed.take().unwrap_or_default();
         let mut gone = self.all();
         gone.retain(|object| !listed.contains(&ObjectKey::of(&**object)));
@@ -216,6 +254,16 @@ mod tests {
         cache.put(object("a", "1", 7));
         cache.put(object("a", "1", 5));
         assert_eq!(seen(&cache), [("a".into(), 7)]);
+    }
+
+    #[test]
+    fn the_index_follows_changes_and_deletions() {
+        let cache = Cache::new(|_, _| {}).indexed(|map: &ConfigMap| vec![By::Id(map.resource_version())]);
+        let found = || ["7", "8"].map(|version| cache.keys(&By::Id(Some(version.into()))).len());
+        [7, 8, 7].into_iter().for_each(|version| cache.put(object("a", "1", version)));
+        assert_eq!(found(), [0, 1]);
+        cache.remove(&object("a", "1", 9));
+        assert_eq!(found(), [0, 0]);
     }
 
     #[test]

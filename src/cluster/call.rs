@@ -1,12 +1,20 @@
 //! One call to the API server, with a deadline and an error that names the object.
 
-use std::future::Future;
 use std::time::Duration;
 
+use backon::{ExponentialBuilder, Retryable};
 use k8s_openapi::jiff::Timestamp;
 
 /// Longest time one call may take. kube itself waits for ever.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The pauses between attempts: they double up to [`LONGEST_PAUSE`].
+pub const BACKOFF: ExponentialBuilder =
+    ExponentialBuilder::new().with_min_delay(FIRST_PAUSE).with_max_delay(LONGEST_PAUSE).without_max_times();
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+pub type Result<T, E = ClusterError> = std::result::Result<T, E>;
 
 /// Why a call failed. `what` is the verb and the object.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +56,16 @@ impl ClusterError {
         matches!(self, Self::Forbidden { .. } | Self::Invalid { .. })
     }
 
+    /// Whether another attempt is useless until an administrator changes something.
+    pub fn needs_administrator(&self) -> bool {
+        self.is_refusal() || matches!(self, Self::AlreadyExists { .. })
+    }
+
+    /// Whether the object was changed or deleted since it was read.
+    pub fn is_outdated(&self) -> bool {
+        matches!(self, Self::Conflict { .. } | Self::NotFound { .. })
+    }
+
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::NotFound { .. })
     }
@@ -74,10 +92,7 @@ impl ClusterError {
 }
 
 /// Waits for one call, at most [`CALL_DEADLINE`].
-pub async fn call<T>(
-    what: impl Into<String>,
-    request: impl Future<Output = Result<T, kube::Error>>,
-) -> Result<T, ClusterError> {
+pub async fn call<T>(what: impl Into<String>, request: impl Future<Output = kube::Result<T>>) -> Result<T> {
     call_within(CALL_DEADLINE, what, request).await
 }
 
@@ -85,13 +100,19 @@ pub async fn call<T>(
 pub async fn call_within<T>(
     deadline: Duration,
     what: impl Into<String>,
-    request: impl Future<Output = Result<T, kube::Error>>,
-) -> Result<T, ClusterError> {
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<T> {
     match tokio::time::timeout(deadline, request).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(ClusterError::from_kube(what.into(), error)),
         Err(_) => Err(ClusterError::Timeout { what: what.into(), after: deadline }),
     }
+}
+
+/// Repeats a call for as long as that may help.
+pub async fn retried<T, F: Future<Output = Result<T>>>(call: impl FnMut() -> F) -> Result<T> {
+    let warn = |error: &ClusterError, _| tracing::warn!(error = error as &dyn std::error::Error, "trying again");
+    call.retry(BACKOFF).when(ClusterError::is_retryable).notify(warn).await
 }
 
 /// The wall clock, for timestamps in objects.

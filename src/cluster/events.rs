@@ -2,20 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-pub use kube::runtime::events::EventType as Severity;
-use kube::runtime::events::{Event, Recorder, Reporter};
+use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Client, Resource, ResourceExt};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::call::call;
 use crate::model::lists::cut;
 
-/// One thing that happened.
-pub fn event(type_: Severity, reason: &str, action: &str, note: &str) -> Event {
-    Event { type_, reason: reason.into(), action: action.into(), note: Some(cut(note, MAX_NOTE)), secondary: None }
+pub fn normal(reason: &str, note: &str) -> Event {
+    let note = Some(cut(note, MAX_NOTE));
+    Event { type_: EventType::Normal, reason: reason.into(), action: "Maintenance".into(), note, secondary: None }
+}
+
+pub fn warning(reason: &str, note: &str) -> Event {
+    Event { type_: EventType::Warning, ..normal(reason, note) }
 }
 
 /// Publishes events; equal ones within a few minutes become one with a counter.
@@ -53,7 +57,7 @@ impl Events {
     }
 
     fn recorder(&self, note: &str) -> Recorder {
-        let mut recorders = self.recorders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorders = self.recorders.lock();
         if recorders.len() >= MOST && !recorders.contains_key(note) {
             recorders.clear();
         }
@@ -61,7 +65,7 @@ impl Events {
         recorders.entry(note.to_owned()).or_insert_with(new).clone()
     }
 
-    /// Publishes an event without anybody waiting for it: no drain is to take longer because it is told.
+    /// Publishes an event in the background, so that it delays no drain.
     pub fn publish_later(&self, about: ObjectReference, event: Event) {
         if let Err(error) = self.later.try_send((about, event)) {
             tracing::warn!(%error, "event dropped");
@@ -90,7 +94,7 @@ mod tests {
     fn api_server(seen: Arc<Mutex<Vec<String>>>) -> Client {
         let answer = async move |method: axum::http::Method, body: String| {
             let event: serde_json::Value = serde_json::from_str(&body).unwrap();
-            seen.lock().unwrap().push(format!("{method} {}", event["note"].as_str().unwrap()));
+            seen.lock().push(format!("{method} {}", event["note"].as_str().unwrap()));
             body
         };
         Client::new(axum::Router::new().fallback(answer), "ns")
@@ -102,8 +106,8 @@ mod tests {
         let (events, _later) = Events::new(api_server(Arc::clone(&seen)), "test");
         let about = ObjectReference { name: Some("c".into()), namespace: Some("ns".into()), ..Default::default() };
         for note in ["node a: port 1", "node b: port 2", "node a: port 1"] {
-            events.publish(&about, &event(Severity::Warning, "PortsWithoutGateway", "Evacuate", note)).await;
+            events.publish(&about, &warning("PortsWithoutGateway", note)).await;
         }
-        assert_eq!(*seen.lock().unwrap(), ["POST node a: port 1", "POST node b: port 2", "PATCH node a: port 1"]);
+        assert_eq!(*seen.lock(), ["POST node a: port 1", "POST node b: port 2", "PATCH node a: port 1"]);
     }
 }

@@ -1,17 +1,24 @@
 //! Access to the Kubernetes API. Every call has a deadline, and every error names its object. Watches fill caches that never
 //! fall behind our own writes.
 
+pub mod api_server;
 pub mod cache;
 pub mod call;
 pub mod connect;
 pub mod events;
 pub mod jobs;
 pub mod lease;
+pub mod nodes;
 pub mod patch;
+pub mod pods;
+pub mod reconciler;
 pub mod watch;
 
 pub use crate::model::names::ObjectKey;
-pub use cache::Cache;
-pub use call::{ClusterError, call, call_within};
+pub use api_server::{ApiServer, Namespaced};
+pub use cache::{By, Cache};
+pub use call::{ClusterError, Result, call, call_within};
 pub use connect::{connect, connect_to};
+pub use events::Events;
 pub use patch::difference;
+pub use reconciler::{NEVER, NOW, Reconciler};

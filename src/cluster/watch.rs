@@ -1,15 +1,15 @@
 //! Feeds a cache from a watch, for ever.
 
 use std::convert::Infallible;
-use std::fmt::Debug;
-use std::time::Duration;
 
+use backon::BackoffBuilder;
+use futures::future::{BoxFuture, join_all, select_all};
 use futures::{Stream, StreamExt};
-use kube::Api;
 use kube::runtime::watcher::{self, Event, watcher};
-use serde::de::DeserializeOwned;
+use kube::{Api, Client};
 
 use super::cache::{Cache, Kept};
+use super::call::BACKOFF;
 
 /// What it means that a kind is not installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,20 +20,41 @@ pub enum Absent {
     IsEmpty,
 }
 
-/// First pause after a failed list or watch; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// Longest pause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-
 /// How long one request of a watch lasts. If the API server's host loses power, only the end of that time shows it.
 pub const WATCH_SECONDS: u32 = 60;
 
 /// Follows full objects of one kind.
-pub async fn follow<K>(api: Api<K>, config: watcher::Config, cache: &Cache<K>, absent: Absent) -> Infallible
-where
-    K: Kept + DeserializeOwned + Debug + Send + Sync,
-{
+pub async fn follow<K: Kept>(api: Api<K>, config: watcher::Config, cache: &Cache<K>, absent: Absent) -> Infallible {
     feed(watcher(api, config.timeout(WATCH_SECONDS)), cache, absent).await
+}
+
+/// Several watches over all namespaces.
+pub struct Watches<'a> {
+    client: Client,
+    watches: Vec<BoxFuture<'a, Infallible>>,
+    synced: Vec<BoxFuture<'a, ()>>,
+}
+
+impl<'a> Watches<'a> {
+    pub fn new(client: Client) -> Self {
+        Self { client, watches: Vec::new(), synced: Vec::new() }
+    }
+
+    /// Adds a watch of the objects that match a label selector.
+    pub fn with<K: Kept>(mut self, cache: &'a Cache<K>, labels: &str, absent: Absent) -> Self {
+        let config = watcher::Config::default().labels(labels);
+        self.watches.push(Box::pin(follow(Api::all(self.client.clone()), config, cache, absent)));
+        self.synced.push(Box::pin(cache.synced()));
+        self
+    }
+
+    /// Runs the watches, and starts `work` once all caches are filled. Returns when the work ends.
+    pub async fn when_synced(self, work: impl Future<Output = ()>) {
+        tokio::select! {
+            _ = select_all(self.watches) => {}
+            () = async { join_all(self.synced).await; work.await } => {}
+        }
+    }
 }
 
 /// Feeds a cache from any stream of watch events.
@@ -43,13 +64,13 @@ async fn feed<K: Kept>(
     absent: Absent,
 ) -> Infallible {
     let (mut events, kind) = (std::pin::pin!(events), K::kind(&()));
-    let mut pause = FIRST_PAUSE;
+    let mut pauses = BACKOFF.build();
     loop {
         match events.next().await {
             Some(Ok(event)) => {
                 // Only a complete list or a change counts: kube sends `Init` before each attempt, and a later page may fail.
                 if !matches!(event, Event::Init | Event::InitApply(_)) {
-                    pause = FIRST_PAUSE;
+                    pauses = BACKOFF.build();
                     cache.set_refusal(None);
                 }
                 match event {
@@ -60,7 +81,7 @@ async fn feed<K: Kept>(
                 }
             }
             Some(Err(error)) => {
-                let code = code(&error);
+                let (code, pause) = (code(&error), pauses.next().unwrap_or_default());
                 let refusal = matches!(code, Some(401 | 403)).then(|| error.to_string());
                 let is_absent = absent == Absent::IsEmpty && code == Some(404);
                 if is_absent || absent == Absent::IsEmpty && refusal.is_some() && !cache.is_synced() {
@@ -74,7 +95,6 @@ async fn feed<K: Kept>(
                     _ => tracing::warn!(%kind, %error, "watch failed; trying again in {pause:?}"),
                 }
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
             }
             // kube's watcher never ends.
             None => std::future::pending::<()>().await,
@@ -93,7 +113,7 @@ fn code(error: &watcher::Error) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::{cell::Cell, time::Duration};
 
     use super::*;
     use futures::FutureExt;

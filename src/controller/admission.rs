@@ -1,7 +1,7 @@
 //! What concerns several nodes at once: who may leave, who may give up the gateway role, whose pods are replaced next.
 //!
 //! The chassis reconciler asks [`admit`] and writes the answers into the nodes' specifications. From there on each node goes
-//! its way alone ([`super::phase`]). What was admitted once stays so until the labels take it back: a later look never stops
+//! its way alone ([`super::phase`]). What was admitted once stays so until the labels take it back: a later pass never stops
 //! a node half-way.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use crate::model::ids::SystemId;
 /// One node of an OVNChassis.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// The chassis that it is; none without gateway ports.
+    /// Its system-id. A node without one has no gateway ports.
     pub id: Option<SystemId>,
     /// What its labels ask for.
     pub asked: Role,
@@ -119,7 +119,7 @@ pub fn admit(nodes: &[Node], limits: &Limits, judge: &dyn Fn(&SystemId) -> Optio
     admitted
 }
 
-/// What none but `busy` chassis could take over.
+/// Holds a gateway if some of its ports have only `busy` successors.
 fn wait_for(ports: &PortsAround, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
     let waiting = || ports.successors.iter().filter(|(_, successors)| successors.iter().all(|id| busy.contains(id)));
     let names: Vec<String> = waiting().map(|(port, _)| port.clone()).collect();

@@ -1,56 +1,36 @@
-//! Where the databases are, and with which certificate: from an OVNCentral or from the OVNChassis itself.
+//! Finds the addresses of the databases and their client certificate, and connects to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Secret;
 
-use super::world::{By, World};
+use super::context::{CentralForNodes, Context};
+use super::databases::Access;
+use super::status::Explanation as Problem;
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNChassis};
-use crate::cluster::{ClusterError, ObjectKey};
+use crate::cluster::{By, NEVER, NOW, ObjectKey};
 use crate::ops::chain;
 use crate::ovsdb::{Endpoints, TlsMaterial};
 
-/// How soon a Secret that is wrong, or right, is read again. The controller has no right to watch Secrets.
-const SECRET_WRONG: Duration = Duration::from_secs(1);
-const SECRET_RIGHT: Duration = Duration::from_secs(10);
-/// A connection comes up within this time, or is said to be away.
-pub const CONNECTS: Duration = Duration::from_secs(2);
-/// What a Secret with a client certificate holds.
+/// How soon a broken Secret is read again, and a good one. The controller has no right to watch Secrets.
+const SECRET_BROKEN: Duration = Duration::from_secs(1);
+const SECRET_GOOD: Duration = Duration::from_secs(10);
+/// How long a connection may be down before `CentralReady` says so.
+pub const CONNECT_TIME: Duration = Duration::from_secs(2);
 const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
-/// Why the databases cannot be used: reason and message of `CentralReady`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
-    pub reason: &'static str,
-    pub message: String,
-}
-
-/// Addresses, as they are dialled.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Central {
-    pub northbound: Endpoints,
-    pub southbound: Endpoints,
-    /// What nodes get as `ovn-remote`.
+    pub access: Access,
+    /// The Southbound as the nodes reach it.
     pub ovn_remote: String,
-    /// Secret with the controller's certificate.
-    pub client_secret: Option<String>,
-    /// Secret with the nodes' certificate, where they share one.
+    /// The Secret with the nodes' certificate, if they share one.
     pub node_secret: Option<String>,
-    /// CA of the databases, for nodes with certificates of their own: they must not be able to read a Secret that holds a key.
-    pub authority: Option<String>,
-}
-
-fn problem(reason: &'static str, message: String) -> Problem {
-    Problem { reason, message }
 }
 
 /// Reads the addresses from the OVNChassis itself, or from its OVNCentral. `refusal`: why no OVNCentral can be read.
-pub fn resolve(
-    chassis: &OVNChassis,
-    central: Option<&OVNCentral>,
-    refusal: Option<String>,
-) -> Result<Central, Problem> {
+fn resolve(chassis: &OVNChassis, central: Option<&OVNCentral>, refusal: Option<String>) -> Result<Central, Problem> {
     let (found, [of_northbound, of_southbound, of_remote]) = match &chassis.spec.central {
         Some(inline) => {
             let fields = ["northbound", "southbound", "southboundForNodes"];
@@ -65,7 +45,7 @@ pub fn resolve(
         }
     };
     let endpoints = |field: String, text: &str| -> Result<Endpoints, Problem> {
-        text.parse().map_err(|error| problem("AddressInvalid", format!("{field} is {text:?}: {error}")))
+        text.parse().map_err(|error| ("AddressInvalid", format!("{field} is {text:?}: {error}")))
     };
     let northbound = endpoints(of_northbound, &found.northbound)?;
     let southbound = endpoints(of_southbound, &found.southbound)?;
@@ -76,26 +56,27 @@ pub fn resolve(
     if has_own && !uses_tls {
         let message =
             format!("spec.nodeCertificates needs an ssl: address of the Southbound for the nodes, not {ovn_remote}");
-        return Err(problem("AddressInvalid", message));
+        return Err(("AddressInvalid", message));
     }
     let shared = chassis.spec.node_client_secret_name.as_ref().or(client_secret.as_ref());
     let node_secret = shared.filter(|_| uses_tls && !has_own).cloned();
-    Ok(Central { northbound, southbound, ovn_remote, client_secret, node_secret, authority: None })
+    let access = Access { northbound, southbound, client_secret, namespace: ObjectKey::of(chassis).namespace };
+    Ok(Central { access, ovn_remote, node_secret })
 }
 
-/// What an OVNCentral publishes. Every way in which something can be missing is told apart.
+/// The addresses that an OVNCentral publishes, or what is missing.
 fn published(name: &str, central: Option<&OVNCentral>, refusal: Option<String>) -> Result<CentralEndpoints, Problem> {
     let central = central.ok_or_else(|| match refusal {
         Some(refusal) => {
             let message = format!("OVNCentral {name} cannot be read: {refusal}; grant it to the controller");
-            problem("CentralReadError", message)
+            ("CentralReadError", message)
         }
         None => {
             let message = format!(
                 "OVNCentral {name} does not exist in the namespace of this OVNChassis: create it (or install its \
                  CustomResourceDefinition), or use spec.central with addresses"
             );
-            problem("CentralNotFound", message)
+            ("CentralNotFound", message)
         }
     })?;
     let status = central.status.clone().unwrap_or_default();
@@ -105,9 +86,9 @@ fn published(name: &str, central: Option<&OVNCentral>, refusal: Option<String>) 
     {
         let message =
             format!("OVNCentral {name} is on its way from {installed} to {wanted}: the nodes follow when it is there");
-        return Err(problem("CentralUpgrading", message));
+        return Err(("CentralUpgrading", message));
     }
-    let not_ready = |why: String| problem("CentralNotReady", format!("OVNCentral {name} {why}"));
+    let not_ready = |why: String| ("CentralNotReady", format!("OVNCentral {name} {why}"));
     match status.conditions.iter().find(|c| c.type_ == "Ready") {
         Some(ready) if ready.status == "True" => {}
         Some(ready) => {
@@ -141,129 +122,104 @@ fn wanted_image(central: &OVNCentral) -> Option<String> {
     Some(ImageRef { repository: image.repository, tag: image.tag, digest: image.digest }.reference())
 }
 
-/// The certificates of a central, as they were read last.
+/// The state of an OVNChassis' connection to its central.
 #[derive(Default)]
-pub struct Secrets {
-    names: BTreeSet<String>,
-    at: Option<Instant>,
-    pub problem: Option<Problem>,
-    /// The last good one of the controller: one that is broken by a rotation takes no connection away.
-    pub material: Option<TlsMaterial>,
-    pub were_good: bool,
+pub struct Connection {
+    /// The Secrets of the controller and of the nodes.
+    names: [Option<String>; 2],
+    read_at: Option<Instant>,
+    secret_problem: Option<Problem>,
+    /// The Secrets were good once. A rotation that breaks them ends no connection.
+    were_good: bool,
+    /// The controller's last good certificate.
+    material: Option<TlsMaterial>,
+    down_since: Option<Instant>,
 }
 
-fn names(central: &Central) -> BTreeSet<String> {
-    [&central.client_secret, &central.node_secret].into_iter().flatten().cloned().collect()
-}
-
-impl Secrets {
-    /// Whether the central names these Secrets.
-    pub fn are_of(&self, central: &Central) -> bool {
-        self.names == names(central)
-    }
-
-    /// How long it is until they have to be read again.
-    pub fn due_in(&self) -> Duration {
-        let lasts = if self.problem.is_some() { SECRET_WRONG } else { SECRET_RIGHT };
-        self.at.map_or(Duration::ZERO, |at| lasts.saturating_sub(at.elapsed()))
-    }
-
-    /// Reads them. Says whether something has changed.
-    pub async fn read(&mut self, world: &World, chassis: &ObjectKey, central: &Central) -> bool {
-        if !self.are_of(central) {
-            *self = Self { names: names(central), ..Self::default() };
+impl Connection {
+    /// Connects to the databases and tells the node reconciler. Returns the central if it can be used, and what is wrong with it.
+    pub async fn connect(&mut self, ctx: &Context, chassis: &OVNChassis) -> (Option<Central>, Option<Problem>) {
+        let key = ObjectKey::of(chassis);
+        let result = self.try_connect(ctx, chassis, &key).await;
+        let (central, problem, shared) = (result.clone().ok(), result.err(), ctx.shared(&key));
+        let ovn_remote = central.as_ref().map(|central| central.ovn_remote.clone());
+        let is_proven = central.is_some() && shared.link.as_ref().is_some_and(|link| link.southbound.is_synced());
+        let material = self.material.as_ref().filter(|_| chassis.spec.node_certificates.is_some());
+        let for_nodes = CentralForNodes {
+            problem: problem.clone().map(|(_, message)| message),
+            proven_remote: if is_proven { ovn_remote.clone() } else { shared.central.proven_remote.clone() },
+            authority: material.map(|material| String::from_utf8_lossy(&material.ca).into_owned()),
+            ovn_remote,
+        };
+        if for_nodes != shared.central {
+            ctx.share(&key, |shared| shared.central = for_nodes);
+            ctx.wake_nodes(By::Owner(key));
         }
-        let before = (self.problem.take(), self.material.clone());
-        let mut expiries = BTreeMap::new();
-        for name in &self.names {
-            let read = read_secret(world, &chassis.namespace, name).await.and_then(|material| {
-                // Also of an expired certificate: its alert keeps firing.
+        let fault = shared.link.as_ref().and_then(|link| link.northbound.fault().or_else(|| link.southbound.fault()));
+        self.down_since = fault.as_ref().map(|_| self.down_since.unwrap_or_else(Instant::now));
+        let fault = fault.filter(|_| self.down_since.is_some_and(|since| since.elapsed() >= CONNECT_TIME));
+        (central, problem.or(self.secret_problem.clone()).or(fault.map(|fault| ("DatabaseNotReachable", fault))))
+    }
+
+    async fn try_connect(&mut self, ctx: &Context, chassis: &OVNChassis, key: &ObjectKey) -> Result<Central, Problem> {
+        let named = chassis.spec.central_ref.as_ref().map(|central| ObjectKey::new(&key.namespace, &central.name));
+        let found = named.and_then(|name| ctx.centrals.get(&name));
+        let central = resolve(chassis, found.as_deref(), ctx.centrals.refusal())?;
+        let names = [central.access.client_secret.clone(), central.node_secret.clone()];
+        if names != self.names {
+            *self = Self { names, ..Self::default() };
+            self.refresh(ctx, key).await;
+        }
+        if let Some(problem) = self.secret_problem.clone().filter(|_| !self.were_good) {
+            return Err(problem);
+        }
+        let connected = ctx.connect(key, &central.access, self.material.clone());
+        connected.map(|()| central).map_err(|error| ("DatabaseNotReachable", error.to_string()))
+    }
+
+    /// Reads the Secrets again if that is due. Returns the time until the next pass.
+    pub async fn refresh(&mut self, ctx: &Context, chassis: &ObjectKey) -> Duration {
+        let period = |this: &Self| if this.secret_problem.is_some() { SECRET_BROKEN } else { SECRET_GOOD };
+        let while_down = if self.down_since.is_some() { CONNECT_TIME } else { NEVER };
+        if let Some(left) = self.read_at.and_then(|at| period(self).checked_sub(at.elapsed())) {
+            return left.min(while_down);
+        }
+        let (before, mut expiries) = ((self.secret_problem.take(), self.material.clone()), BTreeMap::new());
+        for name in self.names.iter().flatten().collect::<BTreeSet<_>>() {
+            let read = read_secret(ctx, &chassis.namespace, name).await.and_then(|material| {
+                // An expired certificate counts too, so that its alert keeps firing.
                 expiries.extend(material.expires().map(|at| (name.clone(), at)));
-                let wrong = |error| problem("ClientSecretIncomplete", format!("Secret {name}: {error}"));
-                material.check().map(|()| material).map_err(wrong)
+                let broken = |error| ("ClientSecretIncomplete", format!("Secret {name}: {error}"));
+                material.check().map(|()| material).map_err(broken)
             });
             match read {
-                Ok(material) if central.client_secret.as_ref() == Some(name) => self.material = Some(material),
+                Ok(material) if self.names[0].as_ref() == Some(name) => self.material = Some(material),
                 Ok(_) => {}
-                Err(problem) => self.problem = Some(problem),
+                Err(problem) => self.secret_problem = Some(problem),
             }
         }
-        world.shared(chassis, |shared| shared.expiries = expiries);
-        self.were_good |= self.problem.is_none();
-        self.at = Some(Instant::now());
-        before != (self.problem.clone(), self.material.clone())
+        ctx.share(chassis, |shared| shared.expiries = expiries);
+        self.were_good |= self.secret_problem.is_none();
+        self.read_at = Some(Instant::now());
+        if before == (self.secret_problem.clone(), self.material.clone()) { period(self).min(while_down) } else { NOW }
     }
 }
 
-/// Reads a Secret with a client certificate.
-async fn read_secret(world: &World, namespace: &str, name: &str) -> Result<TlsMaterial, Problem> {
-    let api = world.api::<Secret>(namespace);
-    let secret =
-        world.ask(format!("get Secret {namespace}/{name}"), api.get(name)).await.map_err(|error| match error {
-            ClusterError::NotFound { .. } => {
-                let message = format!("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt");
-                problem("ClientSecretPending", message)
-            }
-            error => {
-                let message = format!("Secret {name} cannot be read: {}; grant it to the controller", chain(&error));
-                problem("ClientSecretReadError", message)
-            }
-        })?;
+async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMaterial, Problem> {
+    let unreadable = |error| format!("Secret {name} cannot be read: {}; grant it to the controller", chain(&error));
+    let secret = ctx.api.get::<Secret>(&ObjectKey::new(namespace, name)).await;
+    let secret = secret.map_err(|error| ("ClientSecretReadError", unreadable(error)))?.ok_or_else(|| {
+        ("ClientSecretPending", format!("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt"))
+    })?;
     let data = secret.data.unwrap_or_default();
     let value = |key: &str| data.get(key).map(|value| value.0.clone()).unwrap_or_default();
     let missing: Vec<&str> = SECRET_KEYS.into_iter().filter(|key| value(key).is_empty()).collect();
     if !missing.is_empty() {
         let message = format!("Secret {name} lacks {}: add what is missing", missing.join(", "));
-        return Err(problem("ClientSecretIncomplete", message));
+        return Err(("ClientSecretIncomplete", message));
     }
     let [certificate, key, ca] = SECRET_KEYS.map(value);
     Ok(TlsMaterial { ca, certificate, key })
-}
-
-/// Connects to the databases, and passes their addresses on to the nodes. Returns the central, if it can be used, and what is wrong.
-pub fn use_central(
-    world: &World,
-    object: &OVNChassis,
-    resolved: Result<Central, Problem>,
-    secrets: &Secrets,
-    away_since: &mut Option<Instant>,
-) -> (Option<Central>, Option<Problem>) {
-    let key = ObjectKey::of(object);
-    let mut usable = resolved.and_then(|central| match &secrets.problem {
-        // What worked before a rotation goes on working until it is mended.
-        Some(problem) if !secrets.were_good => Err(problem.clone()),
-        _ => Ok(central),
-    });
-    if let Ok(central) = &mut usable {
-        let material = secrets.material.as_ref().filter(|_| object.spec.node_certificates.is_some());
-        central.authority = material.map(|material| String::from_utf8_lossy(&material.ca).into_owned());
-        world.databases.use_central(&key, central, secrets.material.clone());
-    }
-    let is_read = world.databases.link(&key).is_some_and(|link| link.southbound.is_synced());
-    let remote = usable.as_ref().ok().filter(|_| is_read).map(|central| central.ovn_remote.clone());
-    let is_news = world.shared(&key, |shared| {
-        let before = (shared.central.replace(usable.clone()), shared.proven_remote.clone());
-        shared.proven_remote = remote.or(before.1.clone());
-        before != (shared.central.clone(), shared.proven_remote.clone())
-    });
-    if is_news {
-        world.node_queue.push_all(world.index.get(&By::Of(key.clone())));
-    }
-    match usable {
-        Ok(central) => (Some(central), secrets.problem.clone().or_else(|| away(world, &key, away_since))),
-        Err(problem) => (None, Some(problem)),
-    }
-}
-
-/// A database that cannot be used, once a connection had its time.
-fn away(world: &World, chassis: &ObjectKey, away_since: &mut Option<Instant>) -> Option<Problem> {
-    let link = world.databases.link(chassis)?;
-    let Some(message) = link.northbound.fault().or_else(|| link.southbound.fault()) else {
-        *away_since = None;
-        return None;
-    };
-    let since = *away_since.get_or_insert_with(Instant::now);
-    (since.elapsed() >= CONNECTS).then_some(Problem { reason: "DatabaseNotReachable", message })
 }
 
 #[cfg(test)]
@@ -284,7 +240,7 @@ mod tests {
         status[field] = value;
         let central = json!({"metadata": {"name": "central"}, "spec": {"image": image}, "status": status});
         let central: OVNCentral = serde_json::from_value(central).unwrap();
-        resolve(&chassis(json!({})), Some(&central), None).map_or_else(|problem| problem.reason, |_| "CentralResolved")
+        resolve(&chassis(json!({})), Some(&central), None).map_or_else(|problem| problem.0, |_| "CentralResolved")
     }
 
     #[test]
@@ -307,7 +263,7 @@ mod tests {
     #[test]
     fn a_central_that_may_not_be_read_is_no_missing_one() {
         let without =
-            |refusal: Option<&str>| resolve(&chassis(json!({})), None, refusal.map(str::to_owned)).unwrap_err().reason;
+            |refusal: Option<&str>| resolve(&chassis(json!({})), None, refusal.map(str::to_owned)).unwrap_err().0;
         assert_eq!((without(None), without(Some("forbidden"))), ("CentralNotFound", "CentralReadError"));
     }
 }

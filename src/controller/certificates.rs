@@ -2,14 +2,13 @@
 
 use k8s_openapi::ByteString;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::api::PostParams;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
 
+use super::context::Context;
 use super::objects::metadata;
-use super::world::{World, owner_of};
 use crate::api::{CertificateRequest, CertificateRequestSpec, NodeCertificates, OVNChassis, OVNChassisNode, Role};
-use crate::cluster::{ClusterError, ObjectKey, call};
+use crate::cluster::{ObjectKey, Result, call};
 use crate::model::certificates::{Certificate, parse_request};
 use crate::model::ids::NodeName;
 
@@ -41,9 +40,9 @@ enum Next {
     Wait(Wait),
 }
 
-/// Makes one step. None: something was written, look again.
-pub async fn keep(world: &World, chassis: &OVNChassis, object: &OVNChassisNode) -> Result<Option<Wait>, ClusterError> {
-    // One that leaves gets no certificate any more: it may leave because somebody broke into it.
+/// Takes one step towards the node's certificate. Returns None if it wrote something.
+pub async fn sync(ctx: &Context, chassis: &OVNChassis, object: &OVNChassisNode) -> Result<Option<Wait>> {
+    // A leaving node gets no certificate. It may leave because somebody broke into it.
     let staying = object.status.as_ref().filter(|_| object.spec.role != Role::None);
     let asked = staying.and_then(|status| status.certificate_request.as_deref());
     let (Some(by), Some(asked), Some(id), Some(certificate)) =
@@ -51,46 +50,28 @@ pub async fn keep(world: &World, chassis: &OVNChassis, object: &OVNChassisNode) 
     else {
         return Ok(Some(Wait::default()));
     };
-    let namespace = object.namespace().unwrap_or_default();
-    let name = ObjectKey::of(chassis).certificate_request(&NodeName::from(object.spec.node_name.as_str()));
-    let found = world.certificate_requests.get(&ObjectKey::new(&namespace, &name));
-    match next(asked, id, certificate.signed.as_deref(), by, found.as_deref(), call::now()) {
-        Next::Wait(wait) => return Ok(Some(wait)),
-        Next::Deliver(signed) => {
-            world.change_spec(object, json!({ "certificate": { "signed": signed } })).await?;
-        }
-        Next::Delete => {
-            if let Some(found) = found {
-                world.delete(&world.certificate_requests, &*found).await?;
+    let (owner, cache, now) = (object.owner(), &ctx.certificate_requests, call::now());
+    let name = owner.certificate_request(&NodeName::new(&object.spec.node_name));
+    let found = cache.get(&ObjectKey::new(&owner.namespace, &name));
+    let refused = |why: &str, until| {
+        Ok(Some(Wait { why: Some(format!("the node's certificate cannot be asked for: {why}")), until: Some(until) }))
+    };
+    match (next(asked, id, certificate.signed.as_deref(), by, found.as_deref(), now), found) {
+        (Next::Wait(wait), _) => return Ok(Some(wait)),
+        (Next::Deliver(signed), _) => ctx.patch_spec(object, json!({ "certificate": { "signed": signed } })).await?,
+        (Next::Delete, Some(found)) => ctx.api.delete(cache, &found).await?,
+        (Next::Delete, None) => {}
+        (Next::Create(spec), _) => {
+            if let Some(until) = ctx.shared(&owner).no_cert_manager_until.filter(|until| *until > now) {
+                return refused("cert-manager is not installed: install it, or unset spec.nodeCertificates", until);
             }
-        }
-        Next::Create(spec) => {
-            let (owner, now) = (owner_of(object), call::now());
-            // One answer counts for all nodes.
-            let missing = world.shared(&owner, |shared| shared.no_certificates.clone());
-            if missing.as_ref().is_some_and(|wait| wait.until > Some(now)) {
-                return Ok(missing);
-            }
-            let mut request = CertificateRequest::new(&name, spec);
-            request.metadata = metadata(chassis, name.clone(), "node");
-            // It goes with the node, and its changes wake the node's reconciler.
-            request.metadata.owner_references = Some(object.controller_owner_ref(&()).into_iter().collect());
-            let (api, params) = (world.api::<CertificateRequest>(&namespace), PostParams::default());
-            match world.write(format!("create CertificateRequest {name}"), api.create(&params, &request)).await {
-                Ok(created) => world.certificate_requests.put(created),
-                Err(error) if error.is_retryable() => return Err(error),
-                Err(error) => {
-                    let why = match error.is_not_found() {
-                        true => "cert-manager is not installed: install it, or unset spec.nodeCertificates".to_owned(),
-                        false => error.to_string(),
-                    };
-                    let why = Some(format!("the node's certificate cannot be asked for: {why}"));
-                    let wait = Some(Wait { why, until: Some(now + ASK_AGAIN) });
-                    if error.is_not_found() {
-                        world.shared(&owner, |shared| shared.no_certificates = wait.clone());
-                    }
-                    return Ok(wait);
-                }
+            let (mut metadata, retry) = (metadata(chassis, name, "node"), now + ASK_AGAIN);
+            // The request is deleted with the node's object, and its changes wake that object.
+            metadata.owner_references = Some(object.controller_owner_ref(&()).into_iter().collect());
+            match ctx.api.create(&CertificateRequest { metadata, spec, status: None }).await {
+                Err(error) if error.is_not_found() => ctx.share(&owner, |all| all.no_cert_manager_until = Some(retry)),
+                Err(error) if !error.is_retryable() => return refused(&error.to_string(), retry),
+                created => cache.put(created?),
             }
         }
     }

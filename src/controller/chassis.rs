@@ -1,470 +1,342 @@
-//! Reconciles one OVNChassis: which nodes it has, what each may be now, whose pods are replaced next, and what is rendered.
+//! Reconciles one OVNChassis: which nodes it has, which role each may have now, and whose pods are replaced next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use kube::api::PostParams;
-use kube::runtime::controller::Action;
 use serde_json::{Value, json};
 
-use super::admission::{self, Admitted, Hold, Limits, admit};
-use super::central::{CONNECTS, Central, Problem, Secrets, resolve, use_central};
-use super::facts::{self, Moving, asked};
-use super::objects::{daemon_sets::most_rolling, node::chassis_node};
-use super::pods::{PodView, is_over};
-use super::reason::Reason;
+use super::admission::{self, Admitted, Limits, admit};
+use super::central::{CONNECT_TIME, Connection};
+use super::context::Context;
+use super::objects::{RenderContext, daemon_sets::most_rolling, node::chassis_node};
 use super::roll::{self, Health, RollingNode, Stage};
-use super::status::{Faults, conditions_of, reason_of, report_of};
-use super::world::{By, World, belongs_to, machine_of, owner_of, phase_of};
-use crate::api::{
-    DeletionPolicy, Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
-};
-use crate::cluster::{ClusterError, ObjectKey, call, difference};
-use crate::model::conditions::node;
+use super::status::ChassisFacts;
+use super::{facts, render};
+use crate::api::{Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
+use crate::cluster::nodes::{is_annotated, machine_of};
+use crate::cluster::pods::{self, PodView};
+use crate::cluster::{By, ClusterError, NOW, ObjectKey, Result, call, difference};
 use crate::model::ids::{NodeName, SystemId};
-use crate::model::names::{
-    ALLOW_LEAVING_ANNOTATION, FINALIZER, FORCE_DRAIN_ANNOTATION, OWNER_LABEL, SYSTEM_ID_ANNOTATION,
-};
-use crate::ops::{chain, step};
+use crate::model::names::{self, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, FINALIZER};
+use crate::model::{conditions::node, reason::Reason};
+use crate::ops::step;
 
-/// How long a gateway has to be healthy, its tunnels' BFD sessions up, before it gets its traffic back: a priority that is
-/// raised soon after it was lowered costs more than the roll.
+/// How long a parked gateway has to be healthy before its traffic comes back. An earlier return loses more packets.
 const RESTED: Duration = Duration::from_secs(15);
-/// For how long nodes that left, or gave up the gateway role, count.
-const LATELY: i64 = 3600;
-/// Most objects written in one pass, so that the status is not held up.
+/// How long a node counts towards the limits after it left, or gave up the gateway role.
+const LATELY: SignedDuration = SignedDuration::from_hours(1);
+/// Most objects that one pass writes, so that the status is not delayed; and how many of them at the same time.
 const MOST_WRITES: usize = 200;
-const SIDE_BY_SIDE: usize = 16;
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const WRITES_AT_ONCE: usize = 16;
 const LONGEST_REST: Duration = Duration::from_millis(100);
-/// How soon to look again while a daemon that took over is not ready.
+/// The time between passes while a daemon that took over is not ready.
 const WHILE_FAILING: Duration = Duration::from_secs(1);
-/// How soon to look again in any case: no event tells when the API server begins or ceases to refuse something.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+/// The longest time between passes. No event tells when the API server begins or ceases to refuse a request.
+const RESYNC: Duration = Duration::from_secs(10);
 
-/// What is remembered between two passes. All of it can be lost.
+/// What the chassis reconciler remembers between passes. A new leader can do without it.
 #[derive(Default)]
 pub struct Memory {
-    secrets: Secrets,
-    /// Since when nodes whose traffic is elsewhere have been healthy.
+    central: Connection,
+    render: render::Memory,
+    /// Since when parked gateways have been healthy, by name.
     healthy_since: BTreeMap<String, Instant>,
     /// Since when the Southbound can be read.
-    read_since: Option<Timestamp>,
-    away_since: Option<Instant>,
-    pause: Option<Duration>,
-    /// What was applied last, by kind and name: rendered text and the generation that came of it.
-    pub(super) applied: BTreeMap<String, (String, Option<i64>)>,
-    /// When the status was written last, and how long that took.
-    pub(super) written: Option<(Instant, Duration)>,
-    /// Since when it lacks something.
-    pub(super) lacks_since: Option<Instant>,
-    /// What was said of a roll that stops pods first.
-    pub(super) first_roll: Option<String>,
-    /// When old Jobs were looked for.
-    pub(super) jobs_at: Option<Instant>,
-    /// When Kubernetes was asked why it makes no new pods.
-    pub(super) refused_at: Option<Instant>,
-    /// The next status says so.
-    pub(super) faults: Faults,
+    southbound_since: Option<Timestamp>,
 }
 
-/// Looks at an OVNChassis once, and rests for as long as that took: many changes in a short time are one look.
-pub async fn reconcile(object: Arc<OVNChassis>, world: Arc<World>) -> Action {
-    let key = ObjectKey::of(&*object);
-    let memory = world.chassis_memories.of(&key);
-    let mut memory = memory.lock().await;
+/// Runs one pass, then rests for as long as it took. Changes during the rest share the next pass.
+pub async fn reconcile(ctx: &Context, chassis: Arc<OVNChassis>, memory: &mut Memory) -> Result<Duration> {
     let begun = Instant::now();
-    let Some(object) = world.chassis.get(&key) else { return Action::await_change() };
-    let again = match look(&world, &object, &mut memory).await {
-        Ok(again) => {
-            memory.pause = None;
-            again
-        }
-        Err(ClusterError::Conflict { .. }) => Duration::ZERO,
-        Err(error) if error.is_not_found() => FIRST_PAUSE,
-        Err(error) => {
-            tracing::warn!(chassis = %key, error = %chain(&error), "trying again");
-            memory.faults.refusal = error.is_refusal().then(|| error.to_string());
-            let pause = memory.pause.map_or(FIRST_PAUSE, |pause| (pause * 2).min(LONGEST_PAUSE));
-            memory.pause = Some(pause);
-            pause
-        }
-    };
+    let result = pass(ctx, &chassis, memory).await;
+    if let Some(error) = result.as_ref().err().filter(|error| error.is_refusal()) {
+        memory.render.faults.refusal = Some(error.to_string());
+    }
+    // The OVNChassis may have been deleted during the pass.
+    ctx.forget_deleted();
     tokio::time::sleep(begun.elapsed().min(LONGEST_REST)).await;
-    Action::requeue(again)
+    result
 }
 
-async fn look(world: &World, object: &Arc<OVNChassis>, memory: &mut Memory) -> Result<Duration, ClusterError> {
-    let key = ObjectKey::of(&**object);
-    let deleting = object.metadata.deletion_timestamp.is_some();
-    if !deleting && !object.finalizers().iter().any(|f| f == FINALIZER) {
-        let finalizers: Vec<&str> = object.finalizers().iter().map(String::as_str).chain([FINALIZER]).collect();
-        world.change(&world.chassis, &**object, None, json!({ "metadata": { "finalizers": finalizers } })).await?;
+async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Result<Duration> {
+    let key = ObjectKey::of(chassis);
+    if chassis.is_deleted() && ctx.objects_of(&key).is_empty() {
+        return set_finalizer(ctx, chassis, None).await.map(|()| RESYNC);
+    }
+    if !chassis.is_deleted() && !chassis.finalizers().iter().any(|finalizer| finalizer == FINALIZER) {
+        set_finalizer(ctx, chassis, Some(FINALIZER)).await?;
         step("finalizer-set");
-        return Ok(Duration::ZERO);
+        return Ok(NOW);
     }
-    let named = object.spec.central_ref.as_ref().map(|central| ObjectKey::new(&key.namespace, &central.name));
-    let found = named.and_then(|name| world.centrals.get(&name));
-    let resolved = resolve(object, found.as_deref(), world.centrals.refusal());
-    if let Ok(central) = &resolved
-        && !memory.secrets.are_of(central)
-    {
-        memory.secrets.read(world, &key, central).await;
-    }
-    let central = use_central(world, object, resolved.clone(), &memory.secrets, &mut memory.away_since);
-    let mut pass = ChassisPass::new(world, object, central, memory);
-    if deleting && pass.nodes.is_empty() {
-        let finalizers: Vec<&String> = object.finalizers().iter().filter(|f| *f != FINALIZER).collect();
-        let patch = json!({ "metadata": { "finalizers": finalizers } });
-        return world.change(&world.chassis, &**object, None, patch).await.map(|()| LOOK_AGAIN);
-    }
-    // Another chassis may have taken the tunnel address, or given it up: a report that is out of date is written again.
-    for object in &pass.objects {
-        let is_said = reason_of(object) == Some(Reason::TunnelAddressTaken);
-        if facts::address_taken(world, object).is_some() != is_said {
-            world.node_queue.push(ObjectKey::of(&**object));
-        }
-    }
-    // A connection that does not come up is said after its time, whether or not anything else changes.
-    let mut again = pass.again;
-    if let Some(since) = memory.away_since.filter(|_| pass.problem.is_none()) {
-        again = again.min(CONNECTS.saturating_sub(since.elapsed()));
-    }
-    memory.faults.objects = None;
-    if !deleting || object.spec.deletion_policy != DeletionPolicy::Orphan {
-        match pass.write_specs().await {
-            Ok(false) => {}
-            Ok(true) => again = Duration::ZERO,
-            // The status says so.
-            Err(error) if error.is_refusal() => memory.faults.objects = Some(error.to_string()),
-            Err(error) => return Err(error),
-        }
-    }
-    // As they are now.
-    pass.objects = world.objects_by(&By::Of(key.clone()));
-    again = again.min(pass.render(memory).await?);
-    if let Ok(central) = &resolved {
-        // Last: a slow answer delays no status.
-        let is_other = memory.secrets.due_in().is_zero() && memory.secrets.read(world, &key, central).await;
-        again = if is_other { Duration::ZERO } else { again.min(memory.secrets.due_in()) };
-    }
-    Ok(again)
+    let (central, problem) = memory.central.connect(ctx, chassis).await;
+    let pods = ctx.pods_of(&key);
+    let mut pass = Pass { ctx, chassis, key, members: Vec::new(), new: Vec::new(), southbound: true, again: RESYNC };
+    pass.read_members(&pods, memory);
+    let owned_elsewhere = pass.find_new_nodes();
+    let wait_for_southbound = pass.ask_southbound();
+    memory.render.faults.objects = match pass.write_specs().await {
+        Err(error) if error.is_refusal() => Some(error.to_string()),
+        result => result.map(|()| None)?,
+    };
+    let (gone, nodes) = ctx.objects_of(&pass.key).into_iter().partition(|object| object.phase() == NodePhase::Gone);
+    let facts = ChassisFacts {
+        central: problem,
+        client_secret: central.as_ref().and_then(|central| central.access.client_secret.clone()),
+        not_listed: ctx.nodes.refusal(),
+        first_roll: pods::first_roll(pods.iter().map(|pod| &**pod)),
+        silent: pods::silent(pods.iter().map(|pod| &**pod), call::now()),
+        nodes,
+        gone,
+        pods,
+        owned_elsewhere,
+        wait_for_southbound,
+    };
+    let rolling: Vec<_> = pass.members.iter().map(|member| &member.rolling).collect();
+    // The DaemonSets wait for the central. Without the name of its Secret their pods would need a rollout at once.
+    let daemon_sets = central.map(|central| RenderContext {
+        image: ctx.image.clone(),
+        node_client_secret: central.node_secret,
+        stop_first: facts.first_roll.is_some(),
+        most_rolling: pass.most_rolling(),
+        held_up: [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].map(|set| (set, roll::held_up(&rolling, set))).into(),
+        api_server: ctx.settings.agent_api_server_host.clone().zip(ctx.settings.agent_api_server_port),
+    });
+    let rendered = render::render(ctx, chassis, &facts, daemon_sets, &mut memory.render).await?;
+    // This comes last, so that a slow answer delays no status.
+    Ok(memory.central.refresh(ctx, &pass.key).await.min(rendered).min(pass.again))
 }
 
-/// A node of an OVNChassis.
-pub(super) struct Member {
+async fn set_finalizer(ctx: &Context, chassis: &OVNChassis, ours: Option<&str>) -> Result<()> {
+    let others = chassis.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER);
+    let finalizers: Vec<&str> = others.chain(ours).collect();
+    ctx.api.patch(&ctx.chassis, chassis, json!({ "metadata": { "finalizers": finalizers } })).await
+}
+
+/// A node that has an object in this OVNChassis.
+struct Member {
     object: Arc<OVNChassisNode>,
     node: Option<Arc<Node>>,
-    asked: Role,
-    /// A person wants the gateway to be without traffic.
-    is_cordoned: bool,
-    /// How far it is in a roll.
-    pub(super) rolling: RollingNode,
+    rolling: RollingNode,
 }
 
-/// One look at an OVNChassis, and what is done about it.
-pub(super) struct ChassisPass<'a> {
-    pub(super) world: &'a World,
-    pub(super) chassis: &'a OVNChassis,
-    pub(super) key: ObjectKey,
-    /// None while the databases cannot be used.
-    pub(super) central: Option<Central>,
-    pub(super) problem: Option<Problem>,
-    pub(super) nodes: Vec<Member>,
-    /// The nodes' objects, in the order of their names.
-    pub(super) objects: Vec<Arc<OVNChassisNode>>,
-    /// Nodes that have no object yet.
-    new: Vec<(Arc<Node>, Role)>,
-    /// Nodes that this OVNChassis selects and another one has.
-    pub(super) owned_elsewhere: Vec<(String, String)>,
-    /// All pods of the DaemonSets that may run.
-    pub(super) pods: Vec<Arc<Pod>>,
-    /// False while a new pod of ovn-controller has to wait for the Southbound. The database is asked only if there is such a pod.
+/// One pass over an OVNChassis.
+struct Pass<'a> {
+    ctx: &'a Context,
+    chassis: &'a OVNChassis,
+    key: ObjectKey,
+    /// Sorted by name.
+    members: Vec<Member>,
+    /// Nodes that need an object.
+    new: Vec<Arc<Node>>,
+    /// False while new pods of ovn-controller have to wait for the Southbound.
     southbound: bool,
-    pub(super) wait_for_southbound: Vec<String>,
-    /// After this time the answers may be others.
+    /// The time until the next pass, if no change comes first.
     again: Duration,
 }
 
-impl<'a> ChassisPass<'a> {
-    fn new(
-        world: &'a World,
-        chassis: &'a OVNChassis,
-        (central, problem): (Option<Central>, Option<Problem>),
-        memory: &mut Memory,
-    ) -> Self {
-        let (key, now) = (ObjectKey::of(chassis), call::now());
-        let mut pods = world.pods.all();
-        pods.retain(|pod| belongs_to(&**pod, &key) && !is_over(pod));
-        let mut pods_on: BTreeMap<&str, Vec<PodView>> = BTreeMap::new();
-        for pod in &pods {
-            let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-            pods_on.entry(node).or_default().push(PodView::of(pod));
-        }
-        let link = world.databases.link(&key);
-        let is_read = link.as_ref().is_some_and(|link| link.southbound.is_synced());
-        memory.read_since = is_read.then(|| memory.read_since.unwrap_or(now));
+impl Pass<'_> {
+    fn read_members(&mut self, pods: &[Arc<Pod>], memory: &mut Memory) {
+        let (ctx, now) = (self.ctx, call::now());
+        let mut pods_on: BTreeMap<Option<&str>, Vec<PodView>> = BTreeMap::new();
+        pods.iter().for_each(|pod| pods_on.entry(pods::node_name(pod)).or_default().push(PodView::of(pod)));
+        let is_synced = ctx.link(&self.key).is_some_and(|link| link.southbound.is_synced());
+        memory.southbound_since = is_synced.then(|| memory.southbound_since.unwrap_or(now));
         let healthy_since = std::mem::take(&mut memory.healthy_since);
-        let mut again = LOOK_AGAIN;
-        let member = |object: Arc<OVNChassisNode>| {
-            let (spec, conditions) = (&object.spec, conditions_of(&object));
-            let node = facts::node_of(world, &object);
-            let asked = node.as_ref().map_or(Role::None, |node| asked(chassis, node));
-            // One whose drain is held is a gateway as any other.
-            let is_gateway = asked.max(spec.role) == Role::Gateway;
-            let is_cordoned = is_gateway && node.as_ref().is_some_and(|node| facts::is_cordoned(chassis, node));
+        for object in &ctx.objects_of(&self.key) {
+            let spec = &object.spec;
+            let health = |type_| Health::of(object.conditions(), type_, memory.southbound_since, now);
             let mut rolling = RollingNode {
                 name: spec.node_name.clone(),
-                pods: pods_on.remove(spec.node_name.as_str()).unwrap_or_default(),
-                phase: phase_of(&object),
+                pods: pods_on.remove(&Some(spec.node_name.as_str())).unwrap_or_default(),
+                phase: object.phase(),
                 is_gateway: spec.gateway,
                 parked_for_roll: spec.park && spec.handover.is_some(),
                 has_rested: !spec.park,
-                ovs: Health::of(conditions, node::OVS_READY, memory.read_since, now),
-                controller: Health::of(conditions, node::CONTROLLER_READY, memory.read_since, now),
+                ovs: health(node::OVS_READY),
+                controller: health(node::CONTROLLER_READY),
                 reported_by: object.status.as_ref().and_then(|status| status.reported_by.clone()),
-                granted: spec.handover.as_ref().map(|handover| handover.grants.clone()).unwrap_or_default(),
+                granted: spec.handover.clone().unwrap_or_default().grants,
             };
             if spec.park && rolling.is_settled() {
                 let since = healthy_since.get(&rolling.name).copied().unwrap_or_else(Instant::now);
                 memory.healthy_since.insert(rolling.name.clone(), since);
-                let left = RESTED.saturating_sub(since.elapsed());
-                rolling.has_rested = left.is_zero();
-                again = if rolling.has_rested { again } else { again.min(left) };
+                let left = RESTED.checked_sub(since.elapsed());
+                (rolling.has_rested, self.again) = (left.is_none(), self.again.min(left.unwrap_or(RESYNC)));
             }
-            // Only time makes a daemon sick, once the Southbound can be read.
+            // No event tells when a daemon has been not ready for too long.
             let is_failing = [rolling.ovs, rolling.controller].contains(&Health::NotReady);
-            if is_failing && !rolling.granted.is_empty() && is_read {
-                again = again.min(WHILE_FAILING);
+            if is_failing && is_synced && !rolling.granted.is_empty() {
+                self.again = self.again.min(WHILE_FAILING);
             }
-            Member { object, node, asked, is_cordoned, rolling }
-        };
-        let objects = world.objects_by(&By::Of(key.clone()));
-        let nodes: Vec<Member> = objects.iter().cloned().map(member).collect();
-        // A connection may be dead and not show it yet: the database is asked before a hand-over that needs it.
-        let waiting = roll::wait_for_southbound(nodes.iter().map(|member| &member.rolling));
-        let answers = match link {
-            _ if waiting.is_empty() => Some(true),
-            Some(link) => link.southbound_answers(),
-            None => Some(false),
-        };
-        let southbound = answers == Some(true);
-        let mut pass = Self {
-            world,
-            chassis,
-            key,
-            central,
-            problem,
-            nodes,
-            objects,
-            new: Vec::new(),
-            owned_elsewhere: Vec::new(),
-            pods,
-            southbound,
-            wait_for_southbound: if answers == Some(false) { waiting } else { Vec::new() },
-            again: if southbound { again } else { again.min(CONNECTS) },
-        };
-        pass.look_for_others();
-        pass
+            // No event wakes a node when another chassis takes or frees its tunnel address.
+            if facts::address_taken(ctx, object).is_some() != (object.reason() == Some(Reason::TunnelAddressTaken)) {
+                ctx.node_reconciler.wake([ObjectKey::of(&**object)]);
+            }
+            self.members.push(Member { object: object.clone(), node: ctx.node_of(object), rolling });
+        }
     }
 
-    /// Adds the nodes that have no object in this OVNChassis, if it or another one selects them.
-    fn look_for_others(&mut self) {
-        let (world, chassis) = (self.world, self.chassis);
-        let label = self.key.owner_label_value();
-        let deleting = chassis.metadata.deletion_timestamp.is_some();
-        let known: BTreeSet<&str> = self.nodes.iter().map(Member::name).collect();
-        let mut all = world.chassis.all();
-        all.sort_by_key(|c| (c.metadata.creation_timestamp.as_ref().map(|t| t.0), ObjectKey::of(&**c)));
-        for node in world.nodes.all() {
-            if known.contains(node.metadata.name.as_deref().unwrap_or_default()) {
+    fn is_member(&self, name: &str) -> bool {
+        self.members.binary_search_by(|member| member.rolling.name.as_str().cmp(name)).is_ok()
+    }
+
+    /// Finds the selected nodes that have no object here. Returns those that another OVNChassis owns, each with its owner.
+    fn find_new_nodes(&mut self) -> Vec<String> {
+        let (label, mut all, mut elsewhere) = (self.key.owner_label_value(), self.ctx.chassis.all(), Vec::new());
+        all.sort_by_key(|chassis| (chassis.creation_timestamp(), ObjectKey::of(&**chassis)));
+        for node in self.ctx.nodes.all() {
+            let name = node.metadata.name.as_deref().unwrap_or_default();
+            // A node that has our label and lost its object gets a new one, so that it can leave.
+            let is_marked = || !self.chassis.is_deleted() && node.labels().get(names::OWNER_LABEL) == Some(&label);
+            if self.is_member(name) || self.chassis.role_of(&node) == Role::None && !is_marked() {
                 continue;
             }
-            let (name, asks) = (node.name_any(), asked(chassis, &node));
-            // One that carries our label and has lost its object leaves as any other.
-            let is_stray = !deleting && node.labels().get(OWNER_LABEL) == Some(&label);
-            if asks == Role::None && !is_stray {
-                continue;
-            }
-            // One that has the node keeps it until it is forgotten there; else the oldest that selects it has it.
-            let holder = world.objects_by(&By::Node(name.clone())).first().map(|object| owner_of(object));
-            let oldest =
-                || all.iter().find(|other| asked(other, &node) != Role::None).map(|other| ObjectKey::of(&**other));
-            match holder.or_else(oldest) {
-                Some(owner) if owner != self.key => self.owned_elsewhere.push((name, owner.to_string())),
-                _ => self.new.push((node, asks)),
+            // The owner is the OVNChassis that has an object for the node, or else the oldest that selects it.
+            let holder = self.ctx.objects.find(&By::Node(name.into())).first().map(|object| object.owner());
+            let oldest = all.iter().find(|other| other.role_of(&node) != Role::None);
+            match holder.or(oldest.map(|oldest| ObjectKey::of(&**oldest))) {
+                Some(owner) if owner != self.key => elsewhere.push(format!("{name} (OVNChassis {owner})")),
+                _ => self.new.push(node),
             }
         }
-        self.owned_elsewhere.sort();
+        elsewhere.sort();
+        elsewhere
     }
 
-    /// How many nodes may be in a roll at the same time.
-    pub(super) fn most_rolling(&self) -> usize {
-        most_rolling(self.chassis, self.nodes.len() + self.new.len())
+    /// Probes the Southbound if a new ovn-controller waits for its turn. Returns the waiting nodes if the probe failed.
+    fn ask_southbound(&mut self) -> Vec<String> {
+        let waiting = roll::wait_for_southbound(self.members.iter().map(|member| &member.rolling));
+        let probe = || self.ctx.link(&self.key).map_or(Some(false), |link| link.southbound_answers());
+        let answers = if waiting.is_empty() { Some(true) } else { probe() };
+        if answers != Some(true) {
+            (self.southbound, self.again) = (false, self.again.min(CONNECT_TIME));
+        }
+        if answers == Some(false) { waiting } else { Vec::new() }
     }
 
-    /// Writes role, park and handover of each node, and creates the objects that are missing. Says whether there was something to
-    /// write: what others may be can depend on it.
-    async fn write_specs(&self) -> Result<bool, ClusterError> {
-        let (world, chassis) = (self.world, self.chassis);
-        // One that is gone from the databases only waits to be forgotten.
-        let living: Vec<_> = self.nodes.iter().filter(|member| member.rolling.phase != NodePhase::Gone).collect();
-        let admitted = self.admit(&living);
-        let mut writes: Vec<BoxFuture<'_, Result<(), ClusterError>>> = Vec::new();
-        for (Member { object, node, rolling, .. }, admitted) in living.iter().zip(&admitted) {
+    fn most_rolling(&self) -> usize {
+        most_rolling(self.chassis, self.members.len() + self.new.len())
+    }
+
+    /// Writes `role`, `park` and `handover` of each node, and creates the missing objects.
+    async fn write_specs(&mut self) -> Result<()> {
+        if self.chassis.orphans_nodes() {
+            return Ok(());
+        }
+        let living: Vec<_> = self.members.iter().filter(|member| member.rolling.phase != NodePhase::Gone).collect();
+        let changes = living.iter().zip(self.admit(&living)).filter_map(|(member, admitted)| {
+            let Member { object, node, rolling } = member;
             let spec = OVNChassisNodeSpec {
                 role: admitted.role,
                 park: admitted.must_park,
-                // Without grants it is the node's turn, too: its gateway traffic moves away first.
+                // A gateway's turn begins without grants, because its traffic moves away first.
                 handover: admitted.may_take_over.then(|| Handover { grants: rolling.grants(self.southbound) }),
                 machine: node.as_deref().and_then(machine_of).or_else(|| object.spec.machine.clone()),
                 ..object.spec.clone()
             };
-            if let Some(patch) = difference(&object.spec, &spec) {
-                writes.push(change(world, object.clone(), patch).boxed());
-            }
+            Some(self.patch_spec(object, difference(&object.spec, &spec)?).boxed())
+        });
+        let creations = self.new.iter().map(|node| self.create_object(node).boxed());
+        let writes: Vec<_> = changes.chain(creations).take(MOST_WRITES).collect();
+        let results: Vec<_> = futures::stream::iter(writes).buffered(WRITES_AT_ONCE).collect().await;
+        // The first error counts, so each pass reports the same one.
+        if !results.into_iter().collect::<Result<Vec<()>>>()?.is_empty() {
+            self.again = NOW;
         }
-        writes.extend(self.new.iter().map(|(node, asked)| {
-            // What it may give up is decided once it is known. One whose object was deleted by hand is what it was.
-            let name = NodeName::new(node.name_any());
-            let mut entries = chassis.status.iter().flat_map(|status| &status.nodes);
-            let entry = entries.find(|entry| entry.name == name.as_str());
-            let was_gateway = entry.is_some_and(|entry| entry.gateway);
-            let role = (*asked).max(if was_gateway { Role::Gateway } else { Role::Chassis });
-            let mut object = chassis_node(chassis, &name, role, machine_of(node));
-            let id = entry.and_then(|entry| entry.system_id.clone());
-            object.spec.system_id = id.filter(|id| node.annotations().get(SYSTEM_ID_ANNOTATION) == Some(id));
-            create(world, object).boxed()
-        }));
-        writes.truncate(MOST_WRITES);
-        // In order, so that the same error is reported each time.
-        let done: Vec<_> = futures::stream::iter(writes).buffered(SIDE_BY_SIDE).collect().await;
-        let has_written = !done.is_empty();
-        done.into_iter().collect::<Result<(), _>>().map(|()| has_written)
+        Ok(())
     }
 
-    /// Decides, and lets the node reconciler know who has to wait.
+    async fn patch_spec(&self, object: &OVNChassisNode, patch: Value) -> Result<()> {
+        let ends_turn = patch.get("handover").is_some_and(Value::is_null);
+        match self.ctx.patch_spec(object, patch).await {
+            // The next pass sees the new state.
+            Err(error) if error.is_outdated() => Ok(()),
+            result => result.inspect(|()| _ = self.ctx.counters.handovers.inc_by(ends_turn.into())),
+        }
+    }
+
+    /// A node whose object was deleted by hand starts with its old role and id. Only the admission takes a role away.
+    async fn create_object(&self, node: &Node) -> Result<()> {
+        let old = self.chassis.entry(&node.name_any()).cloned().unwrap_or_default();
+        let role = self.chassis.role_of(node).max(if old.gateway { Role::Gateway } else { Role::Chassis });
+        let mut object = chassis_node(self.chassis, &NodeName::new(node.name_any()), role, machine_of(node));
+        let noted = node.annotations().get(names::SYSTEM_ID_ANNOTATION);
+        object.spec.system_id = old.system_id.filter(|id| noted == Some(id));
+        match self.ctx.api.create(&object).await {
+            // Another OVNChassis in the namespace was first.
+            Err(ClusterError::AlreadyExists { .. }) => {}
+            created => self.ctx.objects.put(created?),
+        }
+        step("node-object-created");
+        Ok(())
+    }
+
+    /// Asks the admission, and tells the node reconciler which nodes are held.
     fn admit(&self, living: &[&Member]) -> Vec<Admitted> {
-        let Self { world, key, .. } = self;
-        let link = world.databases.link(key);
-        let judge = |id: &SystemId| facts::judge(world, link.as_ref()?, id, &Moving::default(), false).ok();
+        let (ctx, before) = (self.ctx, self.ctx.shared(&self.key));
+        let judge = |id: &SystemId| facts::ports_around(ctx, before.link.as_ref()?, id, &BTreeSet::new(), false).ok();
         let newest = roll::revisions(living.iter().map(|member| &member.rolling));
-        let for_admission = |member: &&Member| member.for_admission(world, self.southbound, &newest);
-        let nodes: Vec<admission::Node> = living.iter().map(for_admission).collect();
+        let nodes: Vec<_> = living.iter().map(|member| self.for_admission(member, &newest)).collect();
         let admitted = admit(&nodes, &self.limits(), &judge);
-        let holds = living.iter().zip(&admitted);
-        let held: BTreeMap<String, Hold> =
-            holds.filter_map(|(member, admitted)| Some((member.name().to_owned(), admitted.hold.clone()?))).collect();
-        let is_watchful =
-            !held.is_empty() || nodes.iter().any(|node| matches!(node.stage, Stage::Waiting | Stage::TakingOver));
-        let (was_admitted, before) = world.shared(key, |shared| {
-            shared.is_watchful = is_watchful;
-            let was_admitted = std::mem::replace(&mut shared.is_admitted, true);
-            (was_admitted, std::mem::replace(&mut shared.held, held.clone()))
+        let holds = || living.iter().map(|member| &member.rolling.name).zip(admitted.iter().map(|a| a.hold.as_ref()));
+        let held: BTreeMap<_, _> = holds().filter_map(|(name, hold)| hold.map(|h| (name.clone(), h.clone()))).collect();
+        let is_rolling = nodes.iter().any(|node| matches!(node.stage, Stage::Waiting | Stage::TakingOver));
+        ctx.share(&self.key, |shared| {
+            shared.depends_on_databases = is_rolling || !held.is_empty();
+            shared.held = Some(held);
         });
-        if !was_admitted {
-            // They kept to what an earlier leader said until now.
-            world.node_queue.push_all(world.index.get(&By::Of(key.clone())));
-        }
-        for name in before.keys().chain(held.keys()).filter(|name| before.get(*name) != held.get(*name)) {
-            world.node_queue.push(ObjectKey::new(&key.namespace, name));
-        }
+        let changed = holds().filter(|(name, hold)| before.held.as_ref().is_none_or(|held| held.get(*name) != *hold));
+        ctx.node_reconciler.wake(changed.map(|(name, _)| ObjectKey::new(&self.key.namespace, name)));
         admitted
     }
 
-    fn limits(&self) -> Limits {
-        let (now, chassis) = (call::now(), self.chassis);
-        // The hour does not end while nodes are held: a mistake that nobody corrects costs no more nodes, and no last gateway.
-        let holds = |reason: Reason| self.nodes.iter().any(|member| reason_of(&member.object) == Some(reason));
-        let (holds_nodes, holds_gateways) = (holds(Reason::TooManyLeave), holds(Reason::LastGateway));
-        let counts = |is_held: bool, time: &Timestamp| is_held || now.duration_since(*time).as_secs() < LATELY;
-        let new = self.new.iter().filter_map(|(node, _)| node.metadata.name.as_deref());
-        let names: BTreeSet<&str> = self.nodes.iter().map(Member::name).chain(new).collect();
-        let departed = chassis.status.iter().flat_map(|status| &status.departed);
-        let departed: Vec<_> = departed.filter(|d| !names.contains(d.name.as_str())).collect();
-        let left = departed.iter().filter(|d| !d.replaced && counts(holds_nodes, &d.time.0)).count();
-        let gateways_left = departed.iter().filter(|d| d.gateway && counts(holds_gateways, &d.time.0)).count();
-        // Those that are about to be forgotten are not among the departed yet.
-        let is_gone_for_good =
-            |node: &&Member| node.rolling.phase == NodePhase::Gone && !facts::is_replaced(self.world, &node.object);
-        let gave_up = |member: &&Member| {
-            let drain = report_of(&member.object);
-            let since = drain.last_transition_time.as_ref().map(|time| time.0);
-            let is_under_way = (NodePhase::MovingTraffic..=NodePhase::RemovingRows).contains(&member.rolling.phase);
-            let gave_up_lately = drain.gateway_evacuated && since.is_none_or(|since| counts(holds_gateways, &since));
-            member.object.spec.role < Role::Gateway && (is_under_way || gave_up_lately)
-        };
-        let allowed =
-            chassis.annotations().get(ALLOW_LEAVING_ANNOTATION).and_then(|text| text.parse().ok()).unwrap_or(0);
-        let policy = chassis.spec.drain.as_ref().and_then(|drain| drain.last_gateway);
-        let deleting = chassis.metadata.deletion_timestamp.is_some();
-        Limits {
-            left_lately: left + self.nodes.iter().filter(is_gone_for_good).count(),
-            gave_up_lately: gateways_left + self.nodes.iter().filter(gave_up).count(),
-            // Whoever deletes the OVNChassis means all of its nodes.
-            allow_leaving: if deleting { usize::MAX } else { allowed },
-            may_drain_last_gateway: policy.map(|policy| policy == LastGateway::Proceed),
-            most_rolling: self.most_rolling(),
-        }
-    }
-}
-
-async fn change(world: &World, object: Arc<OVNChassisNode>, patch: Value) -> Result<(), ClusterError> {
-    // A turn that is taken back is over.
-    let is_over = object.spec.handover.is_some() && patch.get("handover").is_some_and(Value::is_null);
-    match world.change_spec(&object, patch).await {
-        Ok(()) if is_over => _ = world.metrics.handovers.inc(),
-        // The next pass sees what changed.
-        Ok(()) | Err(ClusterError::Conflict { .. } | ClusterError::NotFound { .. }) => {}
-        Err(error) => return Err(error),
-    }
-    Ok(())
-}
-
-async fn create(world: &World, object: OVNChassisNode) -> Result<(), ClusterError> {
-    let key = ObjectKey::of(&object);
-    let (api, params) = (world.api::<OVNChassisNode>(&key.namespace), PostParams::default());
-    match world.write(format!("create OVNChassisNode {key}"), api.create(&params, &object)).await {
-        Ok(created) => world.objects.put(created),
-        // Another OVNChassis of the namespace was first; the watch says so.
-        Err(ClusterError::AlreadyExists { .. }) => {}
-        Err(error) => return Err(error),
-    }
-    step("node-object-created");
-    Ok(())
-}
-
-impl Member {
-    fn name(&self) -> &str {
-        &self.object.spec.node_name
-    }
-
-    fn for_admission(&self, world: &World, southbound: bool, newest: &BTreeSet<&str>) -> admission::Node {
-        use NodePhase::{ClearingFlag, Deregistering, MovingTraffic, RemovingRows, Stopping};
-        let (spec, rolling, is_gone) = (&self.object.spec, &self.rolling, self.node.is_none());
-        let is_busy = matches!(rolling.phase, MovingTraffic | ClearingFlag | RemovingRows | Stopping | Deregistering)
-            || spec.gateway && spec.role < Role::Gateway
-            || spec.park && rolling.phase != NodePhase::Parked;
+    fn for_admission(&self, Member { object, node, rolling }: &Member, newest: &BTreeSet<&str>) -> admission::Node {
+        let (spec, node) = (&object.spec, node.as_deref());
+        let asked = node.map_or(Role::None, |node| self.chassis.role_of(node));
+        let is_changing = rolling.phase != NodePhase::Parked && (spec.park || !rolling.phase.is_steady());
         admission::Node {
-            id: facts::own_id(world, &self.object),
-            asked: self.asked,
+            id: facts::own_id(self.ctx, object),
+            asked,
             role: spec.role,
-            is_gone,
-            is_replaced: is_gone && facts::is_replaced(world, &self.object),
-            is_busy,
-            // What was parked gets its traffic back once it has been healthy for a while.
-            stays_parked: self.is_cordoned || spec.park && spec.role == Role::Gateway && !rolling.has_rested,
-            is_forced: self.node.as_ref().is_some_and(|node| facts::says(node, FORCE_DRAIN_ANNOTATION)),
+            is_gone: node.is_none(),
+            is_replaced: node.is_none() && facts::is_replaced(self.ctx, object),
+            is_busy: is_changing || spec.gateway && spec.role < Role::Gateway,
+            stays_parked: node.is_some_and(|node| facts::is_cordoned(self.chassis, node))
+                || spec.role == Role::Gateway && !rolling.has_rested,
+            is_forced: node.is_some_and(|node| is_annotated(node, names::FORCE_DRAIN_ANNOTATION)),
             must_park_first: rolling.needs_parking(),
             is_healthy: rolling.is_healthy(),
-            stage: rolling.stage(southbound, newest),
+            stage: rolling.stage(self.southbound, newest),
+        }
+    }
+
+    fn limits(&self) -> Limits {
+        let (chassis, objects) = (self.chassis, || self.members.iter().map(|member| &member.object));
+        // The hour does not end while a limit holds nodes. Otherwise a mistake would cost more nodes every hour.
+        let [left_since, gave_up_since] = [Reason::TooManyLeave, Reason::LastGateway].map(|hold| {
+            if objects().any(|object| object.reason() == Some(hold)) { Timestamp::MIN } else { call::now() - LATELY }
+        });
+        let new: BTreeSet<_> = self.new.iter().map(|node| node.name_any()).collect();
+        let departed = chassis.shown().departed.iter().filter(|d| !self.is_member(&d.name) && !new.contains(&d.name));
+        let gone = objects().filter(|node| node.phase() == NodePhase::Gone && !facts::is_replaced(self.ctx, node));
+        let gave_up = objects().filter(|object| object.spec.role < Role::Gateway).filter(|object| {
+            let (drain, phase) = (object.drain(), object.phase());
+            let is_recent = drain.last_transition_time.as_ref().is_none_or(|time| time.0 > gave_up_since);
+            phase.is_evacuating() || phase == NodePhase::Parked || drain.gateway_evacuated && is_recent
+        });
+        let allowed = chassis.annotations().get(names::ALLOW_LEAVING_ANNOTATION).and_then(|text| text.parse().ok());
+        Limits {
+            left_lately: gone.count() + departed.clone().filter(|d| !d.replaced && d.time.0 > left_since).count(),
+            gave_up_lately: gave_up.count() + departed.filter(|d| d.gateway && d.time.0 > gave_up_since).count(),
+            // Whoever deletes the OVNChassis means all of its nodes.
+            allow_leaving: if chassis.is_deleted() { usize::MAX } else { allowed.unwrap_or(0) },
+            may_drain_last_gateway: chassis.last_gateway().map(|policy| policy == LastGateway::Proceed),
+            most_rolling: self.most_rolling(),
         }
     }
 }

@@ -1,5 +1,4 @@
-//! What both databases together say about the gateway ports around a chassis: which have to move before it goes, who can
-//! take them, and which nobody else can take. Pure.
+//! Decides which gateway ports of a chassis have to move, and who can take them. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,41 +7,41 @@ use crate::model::lists::{count, some_of};
 use crate::ovn::northbound::{Candidate, GatewayPort, GatewayView, Lowering, PhysicalNetworks, plan_lowering};
 use crate::ovsdb::Uuid;
 
-/// What another chassis can do for a port.
+/// Whether another chassis can take gateway ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Availability {
     Able,
     /// Gets a port only if nobody else can take it: its node is cordoned, parked or already drained, or waits for this chassis itself.
     LastResort,
     /// It is drained or rolled itself: its end is waited for.
     Busy,
-    /// Not registered, or known to be dead: OVN does not reckon with it.
+    /// It is not registered, or known to be dead. OVN skips it.
     Gone,
 }
 
-/// The ports, judged.
+/// The gateway ports for which a chassis is a candidate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortsAround {
-    /// Ports that sit on the chassis although a living other could have them.
+    /// Ports that are still on the chassis, although another one could take them.
     pub here: Vec<String>,
-    /// Ports that nobody else can take, by what is said of them: `without any gateway`.
+    /// Ports that nobody else can take, by the cause as a message names it: `without any gateway`.
     pub stranded: BTreeMap<String, Vec<String>>,
     /// For each port that another one can take: who, the next one first.
     pub successors: BTreeMap<String, Vec<SystemId>>,
-    /// Chassis that alone could take something in `here`, but are drained or rolled themselves: their end is waited for.
-    pub going_too: BTreeSet<SystemId>,
+    /// The busy chassis that ports in `here` wait for, because no other can take them.
+    pub busy: BTreeSet<SystemId>,
     /// Chassis that get ports because nobody else is left.
     pub last_resort: BTreeSet<SystemId>,
     /// What is to change so that the others take over; None if the order is right.
     pub lowering: Option<Lowering>,
-    /// The chassis is the first choice for some port that others could have: what has left by itself comes back.
+    /// The chassis has the highest priority for a port that others could take. That port would come back after a failover.
     pub comes_back: bool,
 }
 
-/// Another chassis that stands for some of the ports.
+/// Another candidate for some of the ports.
 #[derive(Clone, Debug)]
 pub struct Other {
-    pub standing: Standing,
+    pub availability: Availability,
     /// Physical networks that it has a bridge for.
     pub networks: BTreeSet<String>,
 }
@@ -50,7 +49,7 @@ pub struct Other {
 /// Judges the ports around a chassis.
 ///
 /// `networks` says over which physical network a port reaches the outside. `here` are the ports that sit on the chassis, or have left it and
-/// arrived nowhere. `others` are all other candidates. `is_cordoned`: the ports move because of a cordon.
+/// arrived nowhere. `others` are the other candidates that are registered. `is_cordoned`: the ports move because of a cordon.
 pub fn judge(
     northbound: &GatewayView,
     networks: &PhysicalNetworks,
@@ -59,19 +58,20 @@ pub fn judge(
     is_cordoned: bool,
 ) -> PortsAround {
     let chassis = &northbound.chassis;
-    // Candidates' rows whose chassis has no bridge for the physical network of a port behind them, and that network. A group's order is one
-    // for all of its ports, so who takes over has to serve each of them.
+    // The rows of candidates that lack a port's physical network. All ports of a group move together, so a successor needs the
+    // networks of all of them.
     let mut lacking: BTreeMap<Uuid, &String> = BTreeMap::new();
     for port in &northbound.ports {
         let Some(network) = networks.of(port) else { continue };
         let reaches = |c: &&Candidate| others.get(&c.chassis).is_some_and(|other| other.networks.contains(network));
         lacking.extend(port.others(chassis).filter(|c| !reaches(c)).map(|c| (c.row, network)));
     }
-    let standing = |other: &Candidate| others.get(&other.chassis).map_or(Standing::Gone, |other| other.standing);
-    let can_take = |other: &Candidate| match standing(other) {
-        Standing::Gone => false,
+    let availability =
+        |other: &Candidate| others.get(&other.chassis).map_or(Availability::Gone, |other| other.availability);
+    let can_take = |other: &Candidate| match availability(other) {
+        Availability::Gone => false,
         // Two cordoned chassis would hand a port to each other for ever.
-        Standing::LastResort if is_cordoned => false,
+        Availability::LastResort if is_cordoned => false,
         _ => !lacking.contains_key(&other.row),
     };
     let mut ports = PortsAround::default();
@@ -82,24 +82,24 @@ pub fn judge(
         let mut successors = candidates.clone();
         successors.retain(|other| can_take(other));
         if successors.is_empty() {
-            let living = candidates.iter().find(|other| standing(other) != Standing::Gone);
+            let living = candidates.iter().find(|other| availability(other) != Availability::Gone);
             let why = match living.and_then(|other| lacking.get(&other.row)) {
                 _ if candidates.is_empty() => "without any gateway".to_owned(),
                 Some(network) => format!("without a gateway that reaches physical network {network}"),
                 None => "without a gateway that is registered".to_owned(),
             };
             let is_ours = port.candidates.iter().any(|candidate| candidate.chassis == *chassis);
-            // Who is cordoned loses what it carries, and nothing else.
+            // A cordon removes no rows, so it concerns only the ports that are here.
             if is_ours && (!is_cordoned || is_here) {
                 ports.stranded.entry(why).or_default().push(port.name.clone());
             }
             continue;
         }
-        successors.sort_by_key(|other| standing(other) == Standing::LastResort);
-        let has_able = successors.iter().any(|other| standing(other) == Standing::Able);
-        let best = if has_able { Standing::Able } else { Standing::LastResort };
-        let takers: Vec<&Candidate> = successors.iter().copied().filter(|other| standing(other) == best).collect();
-        // Highest priority first. Who is chosen among equals nobody says.
+        successors.sort_by_key(|other| availability(other) == Availability::LastResort);
+        let has_able = successors.iter().any(|other| availability(other) == Availability::Able);
+        let best = if has_able { Availability::Able } else { Availability::LastResort };
+        let takers: Vec<&Candidate> = successors.iter().copied().filter(|other| availability(other) == best).collect();
+        // Among equal priorities OVN may choose either chassis.
         let own = port.effective().into_iter().find(|candidate| candidate.chassis == *chassis);
         ports.comes_back |= own.zip(takers.first()).is_some_and(|(own, other)| own.priority >= other.priority);
         let ids = |of: &[&Candidate]| of.iter().map(|other| other.chassis.clone()).collect::<Vec<_>>();
@@ -110,17 +110,17 @@ pub fn judge(
             ports.here.push(port.name.clone());
             match takers.as_slice() {
                 _ if has_able => {}
-                [] => ports.going_too.extend(ids(&successors)),
+                [] => ports.busy.extend(ids(&successors)),
                 takers => ports.last_resort.extend(ids(takers)),
             }
         }
         ports.successors.insert(port.name.clone(), ids(&successors));
     }
-    let may_take = |port: &GatewayPort, other: &Candidate| match standing(other) {
-        Standing::Gone => None,
-        Standing::Able => Some(can_take(other)),
-        Standing::LastResort => Some(can_take(other) && without_able.contains(&port.uuid)),
-        Standing::Busy => Some(false),
+    let may_take = |port: &GatewayPort, other: &Candidate| match availability(other) {
+        Availability::Gone => None,
+        Availability::Able => Some(can_take(other)),
+        Availability::LastResort => Some(can_take(other) && without_able.contains(&port.uuid)),
+        Availability::Busy => Some(false),
     };
     ports.lowering = plan_lowering(northbound, may_take, |port| here.contains(&port.name));
     ports
@@ -140,23 +140,23 @@ impl PortsAround {
         self.stranded.iter().map(say).collect::<Vec<_>>().join("; ")
     }
 
-    /// What a node that is gone has kept for too long stays behind: the others may be as dead as it is, and each would wait
-    /// for the next one.
-    pub fn give_up(&mut self) {
+    /// Counts the ports that are still on a lost node as stranded. Their other gateways may be dead too.
+    pub fn given_up(mut self) -> Self {
         if !self.here.is_empty() {
             let why = "on a node that is gone, because no other gateway has taken over";
             self.stranded.entry(why.to_owned()).or_default().append(&mut self.here);
         }
+        self
     }
 }
 
 /// Ports that wait, and the chassis whose end they wait for.
-pub fn say_waiting(ports: &[String], going_too: &BTreeSet<SystemId>) -> String {
+pub fn say_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
     let here = format!("{}: {}", count(ports.len(), "gateway port"), some_of(ports));
-    if going_too.is_empty() {
+    if busy.is_empty() {
         return here;
     }
-    let others: Vec<_> = going_too.iter().map(|chassis| format!("chassis {chassis}")).collect();
+    let others: Vec<_> = busy.iter().map(|chassis| format!("chassis {chassis}")).collect();
     format!("{here}; the drain or roll of {} comes to its end first", some_of(&others))
 }
 
@@ -170,14 +170,14 @@ mod tests {
     fn judge_ports(ports: &[&str], here: &[&str], is_cordoned: bool) -> PortsAround {
         let northbound = view(ports);
         let other = |chassis: &SystemId| {
-            let standing = match chassis.as_str() {
-                "dead" => Standing::Gone,
-                "cordoned" => Standing::LastResort,
-                "busy" => Standing::Busy,
-                _ => Standing::Able,
+            let availability = match chassis.as_str() {
+                "dead" => Availability::Gone,
+                "cordoned" => Availability::LastResort,
+                "busy" => Availability::Busy,
+                _ => Availability::Able,
             };
             let networks = if *chassis == "poor".into() { vec![] } else { vec!["physnet1".to_owned()] };
-            (chassis.clone(), Other { standing, networks: networks.into_iter().collect() })
+            (chassis.clone(), Other { availability, networks: networks.into_iter().collect() })
         };
         let others = northbound.other_chassis().into_iter().map(other).collect();
         let routed = northbound.ports.iter().map(|port| (port.name.clone(), "physnet1".to_owned())).collect();
@@ -189,7 +189,7 @@ mod tests {
     fn say(ports: &PortsAround) -> String {
         let mut said = vec![ports.say_stranded()];
         if !ports.here.is_empty() {
-            said.push(say_waiting(&ports.here, &ports.going_too));
+            said.push(say_waiting(&ports.here, &ports.busy));
         }
         said.extend(ports.last_resort.iter().map(|chassis| format!("even to {chassis}")));
         if let Some(lowering) = &ports.lowering {
@@ -251,8 +251,7 @@ mod tests {
 
     #[test]
     fn field18_what_a_node_that_is_gone_keeps_for_too_long_is_left_behind_and_named() {
-        let mut ports = PortsAround { here: vec!["a".to_owned()], ..PortsAround::default() };
-        ports.give_up();
+        let ports = PortsAround { here: vec!["a".to_owned()], ..PortsAround::default() }.given_up();
         let said = "1 port will be left on a node that is gone, because no other gateway has taken over: a";
         assert_eq!(ports.say_stranded(), said);
     }

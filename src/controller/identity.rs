@@ -1,16 +1,15 @@
-//! Under which id a node registers: pure.
+//! Decides the system-id of a node. Pure.
 //!
-//! What is recorded in the node's object stays. One that the node brings along (its database, or the note that we left on
-//! its Node) is a claim: anybody who controls the node can write both, and the rows of a chassis that we adopted are deleted
-//! one day. So it counts only if nobody else is registered under it, or an administrator confirms it.
+//! A node may claim an id, in its database or in the annotation on its Node. The controller deletes the rows of that id when the
+//! node leaves. So a claim counts only if no other host is registered with the id, or an administrator confirms it.
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use super::reason::Reason;
 use crate::api::ObservedSettings;
 use crate::model::ids::SystemId;
 use crate::model::names::{ADOPT_ANNOTATION, SYSTEM_ID_ANNOTATION};
+use crate::model::reason::Reason;
 
 /// Who has an id already.
 #[derive(Clone, Debug, PartialEq, Eq)]

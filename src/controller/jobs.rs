@@ -1,5 +1,4 @@
-//! The Jobs that people wait for, as they follow from a node's phase: pure. Nothing is ever decided by them, with one
-//! exception: a failed Job that is gone means "try again".
+//! Plans the Jobs that people wait for. They follow from the phase of a node. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,20 +6,23 @@ use std::sync::Arc;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 
-use super::status::{is_shown, report_of};
-use super::world::phase_of;
+use super::status::is_shown;
 use crate::api::{DrainFailure, NodePhase, NodeRecord, OVNChassisNode, Role};
 use crate::cluster::jobs::{JobPhase, phase};
 use crate::model::names::{JOB_MANAGED_BY, JobKind, NODE_ANNOTATION};
 
-/// The Jobs of ours under the names that a node's Jobs have. If the hashes of two nodes' names are the same, they may be the other
-/// node's: then this one is served without Jobs.
+/// Our Jobs with the names of a node's Jobs. They may belong to another node whose name has the same hash. Then this node is
+/// drained without Jobs.
 pub type Jobs = BTreeMap<JobKind, Arc<Job>>;
 
 /// The node that a Job is for; None if the Job is not ours.
 pub fn node_of(job: &Job) -> Option<&str> {
     let is_ours = job.spec.as_ref()?.managed_by.as_deref() == Some(JOB_MANAGED_BY);
     job.annotations().get(NODE_ANNOTATION).filter(|_| is_ours).map(String::as_str)
+}
+
+pub fn is_for(job: &Job, object: &OVNChassisNode) -> bool {
+    node_of(job) == Some(&object.spec.node_name)
 }
 
 /// What a Job is to be.
@@ -52,9 +54,9 @@ fn wanted(phase: NodePhase, role: Role) -> [Want; 3] {
 }
 
 /// The Job that fails when a phase takes too long: the first one that runs in it.
-pub fn working(phase: NodePhase, role: Role) -> Option<JobKind> {
-    let mut all = JobKind::ALL.into_iter().zip(wanted(phase, role));
-    all.find_map(|(kind, want)| (want == Want::Running).then_some(kind))
+pub fn running<'a>(object: &OVNChassisNode, jobs: &'a Jobs) -> Option<&'a Arc<Job>> {
+    let mut all = JobKind::ALL.into_iter().zip(wanted(object.phase(), object.spec.role));
+    jobs.get(&all.find(|(_, want)| *want == Want::Running)?.0).filter(|job| is_for(job, object))
 }
 
 /// What is to be done about a Job.
@@ -73,10 +75,10 @@ pub fn plan(object: &OVNChassisNode, entry: Option<&NodeRecord>, jobs: &Jobs) ->
     let step = |kind: JobKind, want: Want| {
         let is_needed = matches!(want, Want::Waiting | Want::Running);
         let Some(job) = jobs.get(&kind) else { return is_needed.then_some(Step::Create) };
-        if node_of(job) != Some(&object.spec.node_name) || job.metadata.deletion_timestamp.is_some() {
+        if !is_for(job, object) || job.metadata.deletion_timestamp.is_some() {
             return None;
         }
-        let failure = report_of(object).failure.as_ref();
+        let failure = object.drain().failure.as_ref();
         let failure = failure.filter(|failure| job.metadata.uid.as_ref() == Some(&failure.uid));
         match (phase(job), want) {
             // It belongs to an earlier transition.
@@ -89,18 +91,16 @@ pub fn plan(object: &OVNChassisNode, entry: Option<&NodeRecord>, jobs: &Jobs) ->
             _ => None,
         }
     };
-    let wanted = JobKind::ALL.into_iter().zip(wanted(phase_of(object), object.spec.role));
+    let wanted = JobKind::ALL.into_iter().zip(wanted(object.phase(), object.spec.role));
     wanted.filter_map(|(kind, want)| Some((kind, step(kind, want)?))).collect()
 }
 
 /// Complete comes after the status: who waits for the Job reads that next.
 fn complete(object: &OVNChassisNode, entry: Option<&NodeRecord>, kind: JobKind) -> Option<Step> {
     let (node, hash) = (&object.spec.node_name, Some(&object.spec.config_hash));
-    // A new role alone, without new settings, takes nothing back that the agent did: the hash counts, not the generation.
-    let has_applied = object.status.as_ref().and_then(|status| status.applied_hash.as_ref()) == hash;
     let shown_hash = entry.and_then(|entry| entry.config_hash.as_ref()).filter(|shown| Some(*shown) == hash);
     let message = match kind {
-        JobKind::Apply if has_applied => format!("node {node} reported {}", shown_hash?),
+        JobKind::Apply if object.has_settings() => format!("node {node} reported {}", shown_hash?),
         // The agent was given up: it never completed anything.
         JobKind::Apply => return (object.spec.role == Role::None).then_some(Step::Delete),
         _ if !is_shown(object, entry) => return None,
@@ -113,7 +113,7 @@ fn complete(object: &OVNChassisNode, entry: Option<&NodeRecord>, kind: JobKind) 
 #[cfg(test)]
 mod tests {
     use super::super::objects::{jobs::job, tests::chassis};
-    use super::super::status::record;
+    use super::super::status::entry;
     use super::*;
     use crate::cluster::jobs::{completed, failed, started};
     use k8s_openapi::jiff::Timestamp;
@@ -127,7 +127,7 @@ mod tests {
         let status = json!({"appliedHash": "hash", "drain": {"phase": phase}});
         let object = json!({"metadata": {"name": "node-a"}, "spec": spec, "status": status});
         let object: OVNChassisNode = serde_json::from_value(object).unwrap();
-        let entry = if is_reported { record(&object, None) } else { Some(NodeRecord::default()) };
+        let entry = if is_reported { entry(&object, None) } else { Some(NodeRecord::default()) };
         for _ in 0..9 {
             for (kind, step) in plan(&object, entry.as_ref(), jobs) {
                 let new = || Arc::new(job(&chassis(json!({})), &Default::default(), 300, kind, &"node-a".into()));

@@ -1,4 +1,4 @@
-//! Turns labels into settings, moves gateway traffic, deregisters and keeps status: the central half.
+//! The controller turns labels into settings, moves gateway traffic, deletes registrations and writes the status.
 //!
 //! ```text
 //! Node labels ─► chassis.rs ─► OVNChassisNode.spec: role, park, handover ─► node.rs ─► databases, settings for the agent
@@ -6,16 +6,15 @@
 //!                    └───────────────── status.drain: phase ◄─────────────────┘
 //! ```
 //!
-//! Two reconcilers, each a `kube::runtime::Controller`: [`chassis`] decides what concerns several nodes and renders what people
-//! read; [`node`] takes one node from phase to phase. [`world`] says what wakes them. They start once all caches are filled, and
-//! nothing is written without the lease.
+//! This file starts the two reconcilers and says what wakes them. `docs/architecture.md` describes the other files.
 
 pub mod admission;
 mod central;
 mod certificates;
 mod chassis;
+mod context;
 mod databases;
-pub(crate) mod facts;
+mod facts;
 pub mod gateway_ports;
 mod identity;
 mod jobs;
@@ -23,228 +22,278 @@ mod metrics;
 mod node;
 pub mod objects;
 pub mod phase;
-pub(crate) mod pods;
-pub(crate) mod reason;
 mod render;
+mod report;
 mod roll;
-mod say;
 mod settings;
-pub(crate) mod status;
-mod work;
-pub(crate) mod world;
+mod status;
 
-use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
-use futures::StreamExt;
-use k8s_openapi::api::core::v1::Pod;
-use kube::runtime::controller::{Action, Config};
-use kube::runtime::reflector::Store;
-use kube::runtime::{Controller, watcher};
-use kube::{Api, Client};
-use serde::de::DeserializeOwned;
+use anyhow::{Context as _, anyhow, ensure};
+use futures::FutureExt;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::{Api, Client, ResourceExt};
 use tokio::task::JoinSet;
 
-use crate::cluster::cache::Kept;
-use crate::cluster::events::Events;
+use crate::api::{NodePhase, OVNChassis, OVNChassisNode};
+use crate::cluster::call::retried;
 use crate::cluster::lease::{self, Claim, LeaseSettings};
-use crate::cluster::watch::{Absent, follow};
-use crate::cluster::{ClusterError, ObjectKey, call, connect, jobs as cluster_jobs};
-use crate::model::names::{
-    APP_NAME, COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, MANAGED_BY, MANAGED_BY_LABEL, NAME_LABEL,
-};
+use crate::cluster::watch::{Absent, Watches};
+use crate::cluster::{self, ApiServer, By, Cache, Events, ObjectKey, call, connect, nodes, pods};
+use crate::model::names::{self, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 use crate::ops::{self, Health, Metrics, Shutdown, chain};
 
+use context::Context;
+use databases::{Access, Change};
 pub use metrics::ControllerMetrics;
 use objects::OwnImage;
 pub use settings::ControllerArgs;
-use world::{Queue, World};
 
-/// Nodes that are looked at side by side; most of the time they wait for an answer.
+/// How many objects are reconciled at the same time. A pass mostly waits for answers.
 const NODES_AT_ONCE: u16 = 64;
 const CHASSIS_AT_ONCE: u16 = 8;
-
 /// Time that all tasks have to end.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Runs until told to stop, or until something makes it impossible to go on.
+/// Runs until a signal stops it, or the lease is lost.
 pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
     ops::telemetry::init(args.log_format);
-    let result = work(args).await;
-    if let Err(error) = &result {
-        ops::telemetry::say_last(&chain(error.as_ref()));
-    }
+    let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
+    let (mut tasks, claim, lease) = (JoinSet::new(), Claim::default(), args.lease());
+    let result = tokio::select! {
+        result = serve(args, &lease, &claim, &mut tasks) => result,
+        () = shutdown.requested() => Ok(()),
+    };
+    let result = result.inspect_err(|error| ops::telemetry::say_last(&chain(error.as_ref())));
+    tokio::time::timeout(GRACE, tasks.shutdown()).await.context("the tasks did not stop")?;
+    // Nothing is written any more, so the next leader need not wait.
+    lease::release(connect().await?, &lease, &claim).await;
     result
 }
 
-async fn work(args: ControllerArgs) -> anyhow::Result<()> {
-    let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
-    let (health, metrics) = (Health::default(), Metrics::default());
-    let counted = ControllerMetrics::register(&metrics);
+/// Starts all tasks. Returns the error of the first one that ends.
+async fn serve(
+    args: ControllerArgs,
+    lease: &LeaseSettings,
+    claim: &Claim,
+    tasks: &mut JoinSet<anyhow::Error>,
+) -> anyhow::Result<()> {
+    let (health, registry) = (Health::default(), Metrics::default());
+    let metrics = ControllerMetrics::register(&registry);
     health.set("api-server", Err("not reached yet".into()));
     health.set("watches", Err("the first lists are under way".into()));
     let listener = ops::http::bind(args.metrics_addr).await?;
-    let mut tasks = JoinSet::new();
-    spawn(&mut tasks, "health and metrics", ops::http::serve(listener, health.clone(), metrics));
+    tasks.spawn(ops::http::serve(listener, health.clone(), registry.clone()).map_into());
     let client = connect().await?;
-    let prepared = async {
-        let image = image(&client, &args).await?;
-        ensure!(
-            retried(|| cluster_jobs::keeps_managed_by(&client, &args.lease_namespace, &image.reference)).await?,
-            "this API server drops spec.managedBy of Jobs (Kubernetes before 1.32): it would start real pods for the \
-             controller's Jobs. Use Kubernetes 1.32 or later, or turn the feature gate JobManagedBy on"
-        );
-        Ok(image)
-    };
-    let image = tokio::select! {
-        image = prepared => image?,
-        () = shutdown.requested() => return Ok(()),
-    };
+    let image = own_image(&client, &args).await?;
+    ensure!(
+        retried(|| cluster::jobs::keeps_managed_by(&client, &args.lease_namespace, &image.reference)).await?,
+        "this API server drops spec.managedBy of Jobs (Kubernetes before 1.32): it would start real pods for the \
+         controller's Jobs. Use Kubernetes 1.32 or later, or turn the feature gate JobManagedBy on"
+    );
     health.set("api-server", Ok(()));
 
-    let claim = Claim::default();
-    // No load can cost us the lease: it has a connection of its own.
-    let lease_client = connect().await?;
-    let (events, later) = Events::new(client.clone(), &args.identity);
-    let world = World::new(client.clone(), args.clone(), image, claim.clone(), events, counted);
+    let (events, publisher) = Events::new(client.clone(), &args.identity);
+    let api = ApiServer::new(client.clone(), claim.clone(), metrics.requests.clone());
+    let ctx = Arc::new_cyclic(|ctx| context(ctx, args, image, api, events, &metrics));
+    let scraped = ctx.clone();
+    registry.on_scrape(move || metrics.set_gauges(&scraped));
+    tasks.spawn(publisher.map_into());
+    // The lease has its own connection, so no load can delay its renewal.
+    tasks.spawn(lease::lead(connect().await?, lease.clone(), claim.clone()));
+    tasks.spawn(watch_and_reconcile(client, ctx, health));
+    Err(tasks.join_next().await.context("no task runs")?.context("a task panicked")?)
+}
 
-    let lease = LeaseSettings {
-        namespace: args.lease_namespace.clone(),
-        name: args.lease_name.clone(),
-        identity: args.identity.clone(),
-        duration: Duration::from_secs(args.lease_duration_seconds),
-    };
-    spawn(&mut tasks, "events", later);
-    // A standby watches too, so that it takes over without a first list.
-    spawn(&mut tasks, "watches", watch_all(world.clone(), health));
-    spawn(&mut tasks, "lease", lease::lead(lease_client.clone(), lease.clone(), claim.clone()));
-    let of_chassis = (world.chassis.store(), world.chassis_queue.clone());
-    let of_nodes = (world.objects.store(), world.node_queue.clone());
-    let chassis = reconcile(world.clone(), of_chassis, CHASSIS_AT_ONCE, chassis::reconcile);
-    spawn(&mut tasks, "chassis reconciler", chassis);
-    spawn(&mut tasks, "node reconciler", reconcile(world.clone(), of_nodes, NODES_AT_ONCE, node::reconcile));
-    spawn(&mut tasks, "gauges", measure(world));
-    let result = tokio::select! {
-        Some(ended) = tasks.join_next() => Err(ended.unwrap_or_else(|panic| anyhow!("a task panicked: {panic}"))),
-        () = shutdown.requested() => Ok(()),
-    };
-    let stopped = tokio::time::timeout(GRACE, tasks.shutdown()).await;
-    if stopped.is_ok() {
-        // Nobody writes any more, so the next one need not wait.
-        lease::release(lease_client, &lease, &claim).await;
+/// The image of the controller's own pod, and how it is pulled. `--image` replaces its name.
+async fn own_image(client: &Client, args: &ControllerArgs) -> anyhow::Result<OwnImage> {
+    let mut image = None;
+    if let Ok(name) = std::env::var("POD_NAME") {
+        let api: Api<Pod> = Api::namespaced(client.clone(), &args.lease_namespace);
+        let pod = retried(|| call(format!("get Pod {}/{name}", args.lease_namespace), api.get(&name))).await?;
+        image = pod.spec.and_then(OwnImage::of_pod);
     }
-    result.and(stopped.with_context(|| format!("tasks did not stop within {} s", GRACE.as_secs())))
-}
-
-/// Starts what ends only with an error.
-fn spawn<E>(tasks: &mut JoinSet<anyhow::Error>, name: &'static str, work: impl Future<Output = E> + Send + 'static)
-where
-    E: Into<anyhow::Error>,
-{
-    tasks.spawn(async move { work.await.into().context(format!("task {name} failed")) });
-}
-
-/// Sets the gauges and forgets what is gone, every five seconds.
-async fn measure(world: Arc<World>) -> Infallible {
-    loop {
-        world.metrics.set(&world);
-        world.forget_gone();
-        tokio::time::sleep(Duration::from_secs(5)).await;
+    if let Some(reference) = &args.image {
+        image.get_or_insert_default().reference.clone_from(reference);
     }
+    image.context("the controller does not know its image: give --image, or set POD_NAME and POD_NAMESPACE")
 }
 
-/// Our own image and how it is pulled: as our own pod has it. `--image` replaces its name.
-async fn image(client: &Client, args: &ControllerArgs) -> anyhow::Result<OwnImage> {
-    let of_pod = match std::env::var("POD_NAME") {
-        Ok(name) => {
-            let api: Api<Pod> = Api::namespaced(client.clone(), &args.lease_namespace);
-            let pod = retried(|| call(format!("get Pod {}/{name}", args.lease_namespace), api.get(&name))).await?;
-            pod.spec.and_then(OwnImage::of_pod)
-        }
-        Err(_) => None,
-    };
-    match &args.image {
-        Some(image) => Ok(OwnImage { reference: image.clone(), ..of_pod.unwrap_or_default() }),
-        None => of_pod
-            .context("which image is ours is not known: give --image, or set POD_NAME and POD_NAMESPACE to this pod's"),
-    }
-}
-
-/// Tries again as long as that may help.
-async fn retried<T, F>(mut request: impl FnMut() -> F) -> Result<T, ClusterError>
-where
-    F: Future<Output = Result<T, ClusterError>>,
-{
-    let mut pause = Duration::from_millis(200);
-    loop {
-        match request().await {
-            Err(error) if error.is_retryable() => {
-                tracing::warn!(error = %chain(&error), "trying again");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(Duration::from_secs(5));
-            }
-            other => return other,
-        }
-    }
-}
-
-/// Keeps all caches current, for ever.
-async fn watch_all(world: Arc<World>, health: Health) -> Infallible {
-    let client = &world.client;
-    let ours = format!("{MANAGED_BY_LABEL}={MANAGED_BY}");
-    let pods = format!("{NAME_LABEL}={APP_NAME},{COMPONENT_LABEL} in ({COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER})");
-    let labelled = |selector: &str| watcher::Config::default().labels(selector);
-    let everything = watcher::Config::default;
-    let synced = async {
-        world.listed().await;
+/// Keeps the caches current, and runs the reconcilers once this process leads. A standby watches too, so it takes over at once.
+async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) -> anyhow::Error {
+    let ours = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
+    let components = format!("{} in ({COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER})", names::COMPONENT_LABEL);
+    let watches = Watches::new(client)
+        .with(&ctx.nodes, "", Absent::Wait)
+        .with(&ctx.chassis, "", Absent::Wait)
+        .with(&ctx.objects, "", Absent::Wait)
+        .with(&ctx.jobs, &ours, Absent::Wait)
+        .with(&ctx.pods, &format!("{}={},{components}", names::NAME_LABEL, names::APP_NAME), Absent::Wait)
+        .with(&ctx.config_maps, &ours, Absent::Wait)
+        .with(&ctx.daemon_sets, &ours, Absent::Wait)
+        .with(&ctx.centrals, "", Absent::IsEmpty)
+        .with(&ctx.certificate_requests, &ours, Absent::IsEmpty);
+    let reconcile = async {
         health.set("watches", Ok(()));
-        std::future::pending::<Infallible>().await
+        ctx.api.claim.won().await;
+        ctx.leads_since.get_or_init(Instant::now);
+        tokio::select! {
+            () = ctx.chassis_reconciler.run(ctx.clone(), &ctx.chassis, CHASSIS_AT_ONCE, |c, k, m| chassis::reconcile(c, k, m).boxed()) => {}
+            () = ctx.node_reconciler.run(ctx.clone(), &ctx.objects, NODES_AT_ONCE, |c, k, m| node::reconcile(c, k, m).boxed()) => {}
+        }
     };
-    tokio::select! {
-        never = synced => never,
-        never = follow(Api::all(client.clone()), everything(), &world.nodes, Absent::Wait) => never,
-        never = follow(Api::all(client.clone()), everything(), &world.chassis, Absent::Wait) => never,
-        never = follow(Api::all(client.clone()), everything(), &world.objects, Absent::Wait) => never,
-        never = follow(Api::all(client.clone()), labelled(&ours), &world.jobs, Absent::Wait) => never,
-        never = follow(Api::all(client.clone()), labelled(&pods), &world.pods, Absent::Wait) => never,
-        never = follow(Api::all(client.clone()), labelled(&ours), &world.config_maps, Absent::Wait) => never,
-        never = follow(Api::all(client.clone()), labelled(&ours), &world.daemon_sets, Absent::Wait) => never,
-        never = follow(Api::all(client.clone()), everything(), &world.centrals, Absent::IsEmpty) => never,
-        never = follow(Api::all(client.clone()), labelled(&ours), &world.certificate_requests, Absent::IsEmpty) => never,
+    // An object that is not listed yet must never look like a deleted one.
+    watches.when_synced(reconcile).await;
+    anyhow!("a reconciler ended")
+}
+
+/// Creates the caches, each with its index and with the function that wakes the reconcilers.
+fn context(
+    ctx: &Weak<Context>,
+    settings: ControllerArgs,
+    image: OwnImage,
+    api: ApiServer,
+    events: Events,
+    metrics: &ControllerMetrics,
+) -> Context {
+    let listener = ctx.clone();
+    Context {
+        nodes: cache(ctx, node_changed).trimmed(nodes::trim).indexed(|node| {
+            let machine = nodes::machine_of(node).map(By::Machine);
+            machine.into_iter().chain(nodes::internal_ip(node).map(By::Address)).collect()
+        }),
+        chassis: cache(ctx, chassis_changed),
+        objects: cache(ctx, object_changed).indexed(|object| {
+            vec![By::Node(object.name_any()), By::Owner(object.owner()), By::Id(object.spec.system_id.clone())]
+        }),
+        pods: cache(ctx, pod_changed).trimmed(pods::trim).indexed(|pod| {
+            let node = pods::node_name(pod).map(|name| By::Node(name.into()));
+            node.into_iter().chain(chassis_of(pod).map(By::Owner)).collect()
+        }),
+        jobs: cache(ctx, |ctx, job, _| ctx.node_reconciler.wake(beside(job, jobs::node_of(job)))),
+        certificate_requests: cache(ctx, |ctx, request, _| ctx.node_reconciler.wake(certificates::node_of(request))),
+        config_maps: cache(ctx, |ctx, map, _| ctx.chassis_reconciler.wake(chassis_of(map))),
+        daemon_sets: cache(ctx, |ctx, set, _| ctx.chassis_reconciler.wake(chassis_of(set))),
+        centrals: cache(ctx, |ctx, _, _| wake_all_chassis(ctx)),
+        database_listener: Arc::new(move |access, change| {
+            listener.upgrade().inspect(|ctx| database_changed(ctx, access, change));
+        }),
+        counters: metrics.counters.clone(),
+        settings,
+        image,
+        api,
+        events,
+        leads_since: Default::default(),
+        chassis_reconciler: Default::default(),
+        node_reconciler: Default::default(),
+        id_lock: Default::default(),
+        shared: Default::default(),
     }
 }
 
-/// Runs a reconciler for as long as this process leads. Returns only if it breaks.
-async fn reconcile<K, F>(
-    world: Arc<World>,
-    (objects, queue): (Store<K>, Arc<Queue>),
-    at_once: u16,
-    look: fn(Arc<K>, Arc<World>) -> F,
-) -> anyhow::Error
-where
-    K: Kept + DeserializeOwned + std::fmt::Debug + Send + Sync,
-    F: Future<Output = Action> + Send + 'static,
-{
-    world.claim.won().await;
-    // No decision on a view that is not complete: an object that is not listed yet is not a missing one.
-    world.listed().await;
-    world.leads_since.get_or_init(Instant::now);
-    tracing::info!(kind = %K::kind(&()), "leads, and has read everything");
-    Controller::for_stream(futures::stream::pending(), objects)
-        .with_config(Config::default().concurrency(at_once))
-        .reconcile_on(queue.clone().stream::<K>())
-        .run(
-            move |object, world| {
-                let queue = queue.clone();
-                async move { Ok(queue.reconcile(&ObjectKey::of(&*object), look(object, world)).await) }
-            },
-            |_, error: &Infallible, _| match *error {},
-            world,
-        )
-        // An error here means that the object was deleted.
-        .for_each(|_| futures::future::ready(()))
-        .await;
-    anyhow!("the reconciler ended")
+/// The old and the new state of an object. One is None if the object was created or deleted.
+type States<'a, K> = [Option<&'a K>; 2];
+
+/// Returns a cache that calls `changed` with the last known state of an object, and with both states.
+fn cache<K: cluster::cache::Kept>(ctx: &Weak<Context>, changed: fn(&Context, &K, States<K>)) -> Cache<K> {
+    let ctx = ctx.clone();
+    Cache::new(move |old, new| {
+        if let (Some(ctx), Some(object)) = (ctx.upgrade(), new.or(old)) {
+            changed(&ctx, object, [old, new]);
+        }
+    })
+}
+
+/// The key of another object in the same namespace.
+fn beside(object: &impl ResourceExt, name: Option<&str>) -> Option<ObjectKey> {
+    Some(ObjectKey::new(object.namespace()?, name?))
+}
+
+/// The OVNChassis that an object's labels name.
+fn chassis_of(object: &impl ResourceExt) -> Option<ObjectKey> {
+    beside(object, object.labels().get(names::INSTANCE_LABEL).map(String::as_str))
+}
+
+fn wake_all_chassis(ctx: &Context) {
+    ctx.chassis_reconciler.wake(ctx.chassis.all().iter().map(|chassis| ObjectKey::of(&**chassis)));
+}
+
+fn node_changed<'a>(ctx: &Context, node: &Node, [old, new]: States<'a, Node>) {
+    let relevant = |n: &'a Node| (n.uid(), n.labels(), n.annotations(), nodes::is_unschedulable(n), &n.status);
+    if old.map(relevant) != new.map(relevant) {
+        ctx.wake_nodes(By::Node(node.name_any()));
+        wake_all_chassis(ctx);
+    }
+    if new.is_none() {
+        // The same machine may wait for this system-id under a new name.
+        ctx.wake_nodes(By::Id(None));
+    }
+}
+
+fn chassis_changed(ctx: &Context, chassis: &OVNChassis, [old, new]: States<OVNChassis>) {
+    let key = ObjectKey::of(chassis);
+    let specification = |chassis: &OVNChassis| (chassis.uid(), chassis.metadata.generation, chassis.is_deleted());
+    match old.zip(new).filter(|(old, new)| specification(old) == specification(new)) {
+        // Phases and Jobs wait until the status shows their result.
+        Some((old, new)) => {
+            for (one, other) in [(old, new), (new, old)] {
+                let changed = one.shown().nodes.iter().filter(|entry| other.entry(&entry.name) != Some(entry));
+                ctx.node_reconciler.wake(changed.map(|entry| ObjectKey::new(&key.namespace, &entry.name)));
+            }
+        }
+        // The settings of its nodes may have changed, or their owner.
+        None => {
+            ctx.wake_nodes(By::Owner(key.clone()));
+            wake_all_chassis(ctx);
+            ctx.forget_deleted();
+        }
+    }
+    ctx.chassis_reconciler.wake([key]);
+}
+
+fn object_changed(ctx: &Context, object: &OVNChassisNode, states: States<OVNChassisNode>) {
+    let [old_id, new_id] = states.map(|object| object?.spec.system_id.as_ref());
+    if old_id.is_some() && old_id != new_id {
+        // Another node may wait for this system-id.
+        ctx.wake_nodes(By::Id(None));
+    }
+    if let [_, None] = states {
+        // Another OVNChassis may wait for this node.
+        wake_all_chassis(ctx);
+        ctx.forget_deleted();
+    }
+    ctx.node_reconciler.wake([ObjectKey::of(object)]);
+    ctx.chassis_reconciler.wake([object.owner()]);
+}
+
+fn pod_changed(ctx: &Context, pod: &Pod, _: States<Pod>) {
+    ctx.node_reconciler.wake(beside(pod, pods::node_name(pod)));
+    ctx.chassis_reconciler.wake(chassis_of(pod));
+}
+
+/// Wakes the nodes that the changed rows name, and the other candidates of a changed port.
+fn database_changed(ctx: &Context, access: &Access, change: Change) {
+    let users = ctx.shared.lock().clone();
+    for (key, shared) in users {
+        let Some(link) = shared.link.as_ref().filter(|link| link.access == *access) else { continue };
+        let (Change::Northbound(rows) | Change::Southbound(rows)) = &change else {
+            // An active node waits for no database.
+            let waiting = ctx.objects_of(&key).into_iter().filter(|object| object.phase() != NodePhase::Active);
+            ctx.node_reconciler.wake(waiting.map(|object| ObjectKey::of(&*object)));
+            ctx.chassis_reconciler.wake([key]);
+            continue;
+        };
+        let mut ids = rows.chassis.clone();
+        link.northbound.read(|index| ids.extend(rows.ports.iter().flat_map(|port| index.candidates_of(port))));
+        let nodes: Vec<_> = ids.iter().map(|id| ctx.objects.keys(&By::Id(Some(id.to_string())))).collect();
+        // A registration without a node may be that of a node that left, or one that a new node claims.
+        let is_foreign = matches!(change, Change::Southbound(_)) && nodes.iter().any(Vec::is_empty);
+        if is_foreign {
+            ctx.wake_nodes(By::Id(None));
+        }
+        ctx.node_reconciler.wake(nodes.into_iter().flatten());
+        ctx.chassis_reconciler.wake((is_foreign || shared.depends_on_databases).then_some(key));
+    }
 }

@@ -1,16 +1,16 @@
-//! How far a node is in a roll, and which of its standby pods may take over: pure.
+//! Decides how far a node is in a rollout, and which of its new pods may take over. Pure.
 //!
-//! Kubernetes counts a node as rolled as soon as its new pod is Ready and never looks at what happens after it took over.
-//! So a standby turns Ready only with a grant; [`super::admission`] decides whose turn it is. On one node one daemon set goes
-//! at a time, `ovs` first, so that what one hand-over waits for is not taken away by the other.
+//! A *standby* is a new pod that waits beside the old one. Kubernetes deletes the old pod as soon as the standby is Ready. So
+//! a standby becomes Ready only with a *grant*: its uid in `spec.handover.grants`. A node gets grants during its *turn*, and
+//! [`super::admission`] decides whose turn it is. On one node the DaemonSets go one after the other, `ovs` first.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::pods::{PodView, older_than, standbys};
 use crate::api::NodePhase;
+use crate::cluster::pods::{PodView, older_than, standbys};
 use crate::model::conditions::node::FLOW_RESTORE_OVERDUE;
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 
@@ -37,18 +37,17 @@ pub enum Health {
     Ready,
     #[default]
     NotReady,
-    /// It has not been ready for a while: it gets no better by itself, and a new pod may be the cure.
+    /// It has not been ready for [`PATIENCE`]. Only another new pod may help.
     Sick,
 }
 
 impl Health {
-    /// What the condition says. `read_since`: since when the Southbound can be read. While that is away no node is well, and no new
-    /// pod cures one.
+    /// Reads a condition. `read_since`: since when the Southbound can be read. Without it no daemon is ready, so none counts as sick.
     pub fn of(conditions: &[Condition], type_: &str, read_since: Option<Timestamp>, now: Timestamp) -> Self {
         let is_long_ago = |since: Timestamp| now.duration_since(since) >= PATIENCE;
         match conditions.iter().find(|condition| condition.type_ == type_) {
             Some(said) if said.status == "True" => Self::Ready,
-            // The node itself has waited for them: its clock may differ from ours.
+            // The agent has waited for the flows already.
             Some(said) if said.reason == FLOW_RESTORE_OVERDUE && read_since.is_some() => Self::Sick,
             Some(said) if is_long_ago(said.last_transition_time.0) && read_since.is_some_and(is_long_ago) => Self::Sick,
             _ => Self::NotReady,
@@ -72,7 +71,7 @@ pub struct RollingNode {
     pub ovs: Health,
     /// ovn-controller is connected.
     pub controller: Health,
-    /// The pod of the agent that says so; none for an agent outside a pod.
+    /// The uid of the pod whose agent reported both. None for an agent outside a pod.
     pub reported_by: Option<String>,
     /// Grants that its object carries now.
     pub granted: Vec<String>,
@@ -134,25 +133,24 @@ impl RollingNode {
     /// The standbys whose turn it is on this node. `southbound`: it can be read.
     fn next(&self, southbound: bool) -> impl Iterator<Item = &PodView> {
         let is_ready = move |pod: &PodView| match pod.is_ovs() {
-            // One of ovn-controller that was granted has begun: it comes to its end first.
+            // A hand-over of ovn-controller that has begun ends first.
             true => !self.is_under_way(COMPONENT_OVN_CONTROLLER),
-            // A datapath that was handed over is no reason to wait when it is sick in its own right. An ovn-controller that
-            // starts without the Southbound empties the tables when that is back, and nobody guards the traffic by then.
+            // An ovn-controller that starts without the Southbound clears the flows when it connects, and that loses packets.
             false => southbound && !self.standbys().any(PodView::is_ovs) && !self.is_under_way(COMPONENT_OVS),
         };
-        // A grant in advance would move the traffic away from a gateway for an image that never comes.
+        // The standby must run. Otherwise a gateway would be parked for an image that cannot be pulled.
         self.standbys().filter(move |pod| self.is_granted(pod) || pod.running && is_ready(pod))
     }
 
-    /// Whether a hand-over of this daemon set goes on: an old pod ends, or a granted pod waits for it or is not healthy yet. A sick
+    /// Whether a hand-over of this DaemonSet goes on: an old pod ends, or a granted pod waits for it or is not healthy yet. A sick
     /// daemon is not waited for if a new pod may be the cure.
     fn is_under_way(&self, component: &str) -> bool {
         let reported = if component == COMPONENT_OVS { self.ovs } else { self.controller };
-        // A sick datapath may be the fault of either daemon: a new one of the other kind may be the cure. An old ovn-controller
-        // gives it no flows while northd is newer (`ovn-match-northd-version`).
+        // A sick datapath may need the new ovn-controller. The old one installs no flows while northd is newer
+        // (`ovn-match-northd-version`).
         let may_be_cured = self.ovs == Health::Sick && reported != Health::NotReady;
         let is_well = (reported == Health::Ready || may_be_cured) && self.report_is_current();
-        // One that is sick and has a successor of its own in waiting is not waited for: that may be the cure.
+        // A pod that has a standby of its own is not waited for. The standby may be the corrected version.
         let is_replaced = self.standbys().any(|standby| standby.component == component);
         self.pods.iter().filter(|pod| pod.component == component).any(|pod| {
             let has_settled = pod.ready && is_well || is_replaced;
@@ -165,15 +163,14 @@ impl RollingNode {
         [self.ovs, self.controller] == [Health::Ready; 2]
     }
 
-    /// One pod of each daemon set runs, and the agent says so too. Pods that wait for the node's turn do not count before it.
+    /// One pod of each DaemonSet runs, and the agent says so too. Pods that wait for the node's turn do not count before it.
     pub fn is_settled(&self) -> bool {
         let waits = |pod: &PodView| !self.has_turn() && self.standbys().any(|standby| standby.uid == pod.uid);
         let is_alone = |pod: &PodView| pod.ready && !pod.ending && older_than(&self.pods, pod).next().is_none();
         self.report_is_current() && self.is_healthy() && self.pods.iter().all(|pod| waits(pod) || is_alone(pod))
     }
 
-    /// Whether a pod that stays wrote the agent's report: that of a pod that is gone, or about to go, says nothing about its
-    /// successor.
+    /// Whether the agent's report comes from a pod that stays. The old pod's report says nothing about the new one.
     fn report_is_current(&self) -> bool {
         let speaks = |uid: &String| self.pods.iter().any(|pod| pod.uid == *uid && !pod.ending);
         self.reported_by.as_ref().is_none_or(speaks)
@@ -186,13 +183,13 @@ pub fn wait_for_southbound<'a>(nodes: impl Iterator<Item = &'a RollingNode>) -> 
     nodes.filter(waits).map(|node| node.name.clone()).collect()
 }
 
-/// How many standbys of a daemon set cannot go on now and use up a place of `maxSurge`: Kubernetes makes no further one while
-/// that many are not Ready.
+/// Counts the standbys of a DaemonSet that cannot get a turn now. `maxSurge` grows by this number, so that Kubernetes creates
+/// standbys on other nodes.
 pub fn held_up(nodes: &[&RollingNode], component: &str) -> usize {
     let of_set = |pod: &&PodView| pod.component == component;
     let newest = revisions(nodes.iter().copied());
     let has_standby = |node: &RollingNode| node.standbys().any(|pod| of_set(&pod));
-    // The turn stays with a sick node until it is well, and what may cure it is a standby there.
+    // A sick node keeps its turn, so it needs the standby that may repair it.
     let lacks_cure = |node: &&RollingNode| {
         let is_old = |pod: &PodView| !newest.contains(pod.revision.as_str());
         let is_sick = [node.ovs, node.controller].contains(&Health::Sick);

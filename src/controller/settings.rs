@@ -1,9 +1,11 @@
 //! Flags and environment of `ovn-chassis controller`, parsed once.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use clap::Args;
 
+use crate::cluster::lease::LeaseSettings;
 use crate::ops::LogFormat;
 use crate::ovsdb::ServerNames;
 
@@ -31,9 +33,6 @@ pub struct ControllerArgs {
     /// Seconds that a Job may work.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(i64).range(1..=86_400))]
     pub job_deadline_seconds: i64,
-    /// Hours that a complete Job stays.
-    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(i64).range(1..=720))]
-    pub job_keep_hours: i64,
     /// Seconds that a drain waits for a silent agent, or for the gateway ports of a Node that is gone.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub dead_agent_wait_seconds: u64,
@@ -49,4 +48,15 @@ pub struct ControllerArgs {
     /// How log lines look.
     #[arg(long, default_value = "text")]
     pub log_format: LogFormat,
+}
+
+impl ControllerArgs {
+    pub(super) fn job_deadline(&self) -> Duration {
+        Duration::from_secs(self.job_deadline_seconds.unsigned_abs())
+    }
+
+    pub(super) fn lease(&self) -> LeaseSettings {
+        let Self { lease_namespace: namespace, lease_name: name, identity, .. } = self.clone();
+        LeaseSettings { namespace, name, identity, duration: Duration::from_secs(self.lease_duration_seconds) }
+    }
 }

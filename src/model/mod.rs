@@ -4,5 +4,7 @@ pub mod certificates;
 pub mod conditions;
 pub mod hash;
 pub mod ids;
+pub mod links;
 pub mod lists;
 pub mod names;
+pub mod reason;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context;
 use axum::Router;
@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use nix::libc::{EADDRNOTAVAIL, EAFNOSUPPORT};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use super::Metrics;
@@ -24,12 +25,12 @@ pub struct Health {
 impl Health {
     /// Sets the state of one part.
     pub fn set(&self, part: &'static str, state: Result<(), String>) {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner).insert(part, state);
+        self.parts.lock().insert(part, state);
     }
 
     /// Ready when every part is; else one line for each that is not.
     pub fn ready(&self) -> Result<(), String> {
-        let parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
+        let parts = self.parts.lock();
         let faults: Vec<String> =
             parts.iter().filter_map(|(part, state)| state.as_ref().err().map(|why| format!("{part}: {why}"))).collect();
         if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }

@@ -1,7 +1,8 @@
 //! The metrics that a process shows on `/metrics`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::{Metric, Registry};
@@ -18,12 +19,20 @@ pub struct Described {
 /// A registry that every part of a process adds its own metrics to. Cheap to clone.
 ///
 /// Label values must be bounded: kinds, reasons, names of objects. Never an error's text.
-#[derive(Clone, Debug, Default)]
-pub struct Metrics(Arc<Mutex<(Registry, Vec<Described>)>>);
+#[derive(Clone, Default)]
+pub struct Metrics(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    registry: Registry,
+    described: Vec<Described>,
+    update: Option<Box<dyn Fn() + Send>>,
+}
 
 impl Metrics {
-    fn held(&self) -> MutexGuard<'_, (Registry, Vec<Described>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Calls `update` before each scrape.
+    pub fn on_scrape(&self, update: impl Fn() + Send + 'static) {
+        self.0.lock().update = Some(Box::new(update));
     }
 
     /// Adds a metric and returns it. The name gets the prefix `ovn_chassis_`, a counter also the suffix `_total`.
@@ -31,23 +40,23 @@ impl Metrics {
         let name = format!("ovn_chassis_{name}");
         let kind = metric.metric_type().as_str().to_owned();
         let suffix = if kind == "counter" { "_total" } else { "" };
-        let mut held = self.held();
-        held.0.register(&name, help, metric.clone());
-        held.1.push(Described { name: name + suffix, kind, help });
+        let mut state = self.0.lock();
+        state.registry.register(&name, help, metric.clone());
+        state.described.push(Described { name: name + suffix, kind, help });
         metric
     }
 
     /// All metrics that were added, by name.
     pub fn described(&self) -> Vec<Described> {
-        let mut all = self.held().1.clone();
+        let mut all = self.0.lock().described.clone();
         all.sort();
         all
     }
 
     /// The text that Prometheus reads.
     pub fn render(&self) -> Result<String, std::fmt::Error> {
-        let mut text = String::new();
-        encode(&mut text, &self.held().0)?;
-        Ok(text)
+        let (state, mut text) = (self.0.lock(), String::new());
+        state.update.iter().for_each(|update| update());
+        encode(&mut text, &state.registry).map(|()| text)
     }
 }

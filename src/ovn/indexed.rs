@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::model::ids::SystemId;
-use crate::ovsdb::{Change, Client, ClientError, Followed, Row, Uuid, ValueError};
+use crate::ovsdb::{Change, Client, ClientError, Fault, Followed, Row, Status, Uuid, ValueError};
 
 /// Whom changes concern.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,30 +15,6 @@ pub struct Concerned {
     pub chassis: BTreeSet<SystemId>,
     /// Gateway ports, by their names in the Northbound.
     pub ports: BTreeSet<String>,
-}
-
-/// From one thing to several others.
-pub type Links<K, V> = BTreeMap<K, BTreeSet<V>>;
-
-/// Adds the link, or removes it if `is_linked` is false.
-pub fn set_link<K: Ord, V: Ord>(links: &mut Links<K, V>, from: K, to: V, is_linked: bool) {
-    if is_linked {
-        links.entry(from).or_default().insert(to);
-    } else if let Some(all) = links.get_mut(&from) {
-        all.remove(&to);
-        if all.is_empty() {
-            links.remove(&from);
-        }
-    }
-}
-
-/// Adds the entry, or removes it if `is_there` is false.
-pub fn set_entry<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: V, is_there: bool) {
-    if is_there {
-        entries.insert(key, value);
-    } else {
-        entries.remove(&key);
-    }
 }
 
 /// What an index is made of.
@@ -73,11 +49,14 @@ struct State<I> {
     is_current: bool,
 }
 
-/// Keeps an index current.
-pub struct Indexed<I>(watch::Receiver<State<I>>);
+/// A database, and an index that a monitor keeps current.
+pub struct Indexed<I> {
+    pub client: Client,
+    state: watch::Receiver<State<I>>,
+}
 
 impl<I: Index> Indexed<I> {
-    /// Follows the tables for as long as the client lives. `tell` runs after each change and must not block.
+    /// Follows the tables. `tell` runs after each change and must not block.
     pub fn follow(client: &Client, tell: impl Fn(Concerned) + Send + 'static) -> Result<Self, ClientError> {
         let (sender, state) = watch::channel(State { index: I::default(), is_current: false });
         let observer = move |news: Option<(&_, Vec<Change>)>| {
@@ -91,18 +70,40 @@ impl<I: Index> Indexed<I> {
             tell(concerned);
         };
         client.observe(I::tables(), Box::new(observer))?;
-        Ok(Self(state))
+        Ok(Self { client: client.clone(), state })
     }
 
     /// Reads the index; `None` while what the database holds is not known: never an old state.
     pub fn read<T>(&self, read: impl FnOnce(&I) -> T) -> Option<T> {
-        let state = self.0.borrow();
+        let state = self.state.borrow();
         state.is_current.then(|| read(&state.index))
+    }
+
+    /// Reads the index, or tells people why it cannot be read.
+    pub fn try_read<T>(&self, read: impl FnOnce(&I) -> T) -> Result<T, String> {
+        let why = || self.fault().unwrap_or_else(|| format!("the {} database has not been read yet", I::DATABASE));
+        self.read(read).ok_or_else(why)
+    }
+
+    /// Whether the index shows what the database holds.
+    pub fn is_synced(&self) -> bool {
+        self.state.borrow().is_current
+    }
+
+    /// Whether a server answers but cannot be used: its cluster has no leader, or it lags.
+    pub fn is_unfit(&self) -> bool {
+        matches!(&*self.client.status().borrow(), Status::Away { fault, .. } if matches!(**fault, Fault::Unfit(_)))
+    }
+
+    /// What is wrong with the connection, for people. None also before the first attempt has ended.
+    pub fn fault(&self) -> Option<String> {
+        let Status::Away { endpoint, fault } = self.client.status().borrow().clone() else { return None };
+        (!matches!(*fault, Fault::NotYet)).then(|| format!("{} database: {endpoint}: {fault}", I::DATABASE))
     }
 
     /// Waits until the index is known and `wanted` holds. Says whether it does.
     pub async fn until(&self, deadline: Duration, wanted: impl Fn(&I) -> bool) -> bool {
-        let mut state = self.0.clone();
+        let mut state = self.state.clone();
         let holds = state.wait_for(|state| state.is_current && wanted(&state.index));
         matches!(timeout(deadline, holds).await, Ok(Ok(_)))
     }

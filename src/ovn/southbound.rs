@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::indexed::{Concerned, Index, Links, set_entry, set_link};
+use super::indexed::{Concerned, Index};
 use super::{OvnError, commit, fetch_if_known};
 use crate::model::ids::SystemId;
+use crate::model::links::{Links, set_entry, set_link};
 use crate::ovsdb::{Client, Condition, Followed, Operation, Outcome, Row, Uuid, ValueError};
 
 /// A chassis that is registered.

@@ -62,6 +62,7 @@ spec:
       - effect: NoSchedule
         key: node-role.kubernetes.io/control-plane
         operator: Exists
+  ttlSecondsAfterFinished: 86400
 ---
 apiVersion: batch/v1
 kind: Job
@@ -126,6 +127,7 @@ spec:
       - effect: NoSchedule
         key: node-role.kubernetes.io/control-plane
         operator: Exists
+  ttlSecondsAfterFinished: 86400
 ---
 apiVersion: batch/v1
 kind: Job
@@ -190,3 +192,4 @@ spec:
       - effect: NoSchedule
         key: node-role.kubernetes.io/control-plane
         operator: Exists
+  ttlSecondsAfterFinished: 86400

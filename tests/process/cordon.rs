@@ -7,9 +7,11 @@ use serde_json::{Value, json};
 use crate::gateways::bind;
 use crate::harness::central::Shape;
 use crate::harness::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
+use crate::harness::proxy::Line;
 use crate::harness::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 use crate::harness::{until, until_true};
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
+use crate::row07_crashes::end_lease;
 use crate::turns::{set_ready, standby};
 
 const PARK: &str = "ovn.openstack.c5c3.io/park";
@@ -272,4 +274,40 @@ fn a_parked_gateway_whose_drain_is_held_stays_parked() {
     // A gateway that comes back does so after 15 seconds.
     std::thread::sleep(Duration::from_secs(18));
     assert_eq!(priorities(&world, &a), before);
+}
+
+/// The OVNChassis of a parked gateway is deleted. The next leader starts with these flags and cannot reach the Northbound.
+fn orphan_without_northbound(nodes: [&str; 2], flags: &[&str]) -> (World, String) {
+    let (mut world, [a, _]) = pair("orphan", nodes, json!({}));
+    annotate(&world, nodes[0], PARK, json!("true"));
+    wait_lowered(&world, &a);
+    world.controllers[0].kill();
+    world.central.northbound.set_lines(Line::Cut);
+    world.kube.delete(OVN_CHASSIS, &world.namespace, &world.chassis);
+    world.start_controller(flags, &[]);
+    end_lease(&world);
+    (world, a)
+}
+
+fn wait_deleted(world: &World) {
+    until_true("the OVNChassis to go", SOON, || {
+        world.kube.get(OVN_CHASSIS, &world.namespace, &world.chassis).is_none()
+    });
+}
+
+#[test]
+fn a_deletion_waits_for_the_northbound_to_restore_a_priority() {
+    let (world, a) = orphan_without_northbound(["restored-a", "restored-b"], &[]);
+    world.wait_said("MaintenanceReady", "True", "MaintenanceDeferred", &["restored-a", "waits for the Northbound"]);
+    world.central.northbound.set_lines(Line::Open);
+    wait_deleted(&world);
+    assert_eq!(priorities(&world, &a), [9]);
+}
+
+#[test]
+fn a_deletion_ends_with_a_warning_if_the_northbound_stays_away() {
+    let (world, a) = orphan_without_northbound(["lowered-a", "lowered-b"], &["--job-deadline-seconds", "2"]);
+    wait_deleted(&world);
+    let events = json!(world.events("GatewayPriorityNotRestored")).to_string();
+    assert!(events.contains(&a) && events.contains("ovn-chassis-priority"), "{events}");
 }

@@ -31,7 +31,6 @@ fn the_metrics_tell_of_a_drain_the_databases_and_the_certificate() {
         format!("ovn_chassis_controller_database_connected{{{of_chassis},database=\"OVN_Northbound\"}}"),
         format!("ovn_chassis_controller_database_connected{{{of_chassis},database=\"OVN_Southbound\"}}"),
     ];
-    // The gauges are set every 5 s.
     until("the drain in the metrics", SOON, || {
         let samples = samples(&world);
         match expected.iter().find(|name| samples.get(*name) != Some(&1.0)) {

@@ -58,6 +58,7 @@ fn row05(line: Line) {
     world.label("row05-a", &[(GATEWAY_LABEL, None)]);
     let job = world.wait_job("evacuate", "row05-a", "Failed");
     assert_eq!(job["spec"]["managedBy"], "ovn.openstack.c5c3.io/ovn-chassis");
+    assert!(job["spec"]["ttlSecondsAfterFinished"].is_null(), "a failed Job stays until somebody deletes it");
     let failed = crate::harness::kube_api::condition(&job, "Failed").unwrap();
     assert_eq!(failed["reason"], "DeadlineExceeded", "{failed}");
     let names_the_database = |text: &str| text.contains("127.0.0.1") || text.to_lowercase().contains("northbound");
@@ -98,7 +99,8 @@ fn row05(line: Line) {
     assert!(world.central.gateway_rows().contains(&id));
 
     world.kube.delete(JOB, &world.namespace, &world.job_name("evacuate", "row05-a"));
-    world.wait_job("evacuate", "row05-a", "Complete");
+    let job = world.wait_job("evacuate", "row05-a", "Complete");
+    assert_eq!(job["spec"]["ttlSecondsAfterFinished"], 24 * 3600);
     world.wait_evacuated("row05-a");
     assert!(world.central.gateway_rows().is_empty());
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");

@@ -28,6 +28,7 @@ pub fn job(chassis: &OVNChassis, image: &OwnImage, deadline_seconds: i64, kind: 
             "managedBy": JOB_MANAGED_BY,
             "backoffLimit": 0,
             "activeDeadlineSeconds": deadline_seconds,
+            "ttlSecondsAfterFinished": 24 * 3600,
             "parallelism": 1,
             "completions": 1,
             "template": {

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ids::SystemId;
-use crate::ovn::indexed::{Concerned, Index, Links, set_entry, set_link};
+use crate::model::links::{Links, set_entry, set_link};
+use crate::ovn::indexed::{Concerned, Index};
 use crate::ovsdb::{Condition, Datum, Followed, Row, Uuid, ValueError};
 
-use super::CANDIDATES;
 use super::priority::{ORIGINAL, Originals, RAISED, RAISED_FOR, parse_original, parse_raised};
-use super::view::{Candidate, GatewayPort, GatewayView};
+use super::view::{CANDIDATES, Candidate, GatewayPort, GatewayView};
 
 /// A candidate's row, with the notes that a move of priorities left on it.
 #[derive(Debug, Clone)]

@@ -12,19 +12,11 @@ pub use view::{Candidate, GatewayPort, GatewayView};
 
 use std::time::Duration;
 
-use priority::plan_forgetting;
+use priority::{changed, plan_forgetting};
+use view::CANDIDATES;
 
 use super::{OvnError, commit};
-use crate::model::ids::SystemId;
 use crate::ovsdb::{Client, Condition, Datum, Mutation, Operation};
-
-/// What it means that a transaction was refused.
-fn changed(chassis: &SystemId) -> String {
-    format!("gateway rows of chassis {chassis} or of those that stand in for it changed meanwhile")
-}
-
-/// Tables whose rows name a chassis as a candidate.
-const CANDIDATES: [&str; 2] = ["Gateway_Chassis", "HA_Chassis"];
 
 /// Removes a chassis from every port and group that names it, in one transaction. Returns the number of deleted rows. Call it even if
 /// the view shows no rows: the database then confirms that there are none.

@@ -9,8 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::view::{Candidate, GatewayPort, GatewayView};
-use super::{CANDIDATES, changed};
+use super::view::{CANDIDATES, Candidate, GatewayPort, GatewayView};
 use crate::model::ids::SystemId;
 use crate::ovn::{OvnError, commit};
 use crate::ovsdb::{Client, Condition, Datum, Mutation, Operation, Row, Uuid};
@@ -74,6 +73,11 @@ pub fn plan_lowering(
     let lowering = Lowering { chassis: chassis.clone(), own: view.own.clone(), kept, others };
     let is_change = lowering.lowered().next().is_some() || lowering.raised().next().is_some();
     (is_change && !lowering.others.is_empty()).then_some(lowering)
+}
+
+/// What it means that a transaction was refused.
+pub(super) fn changed(chassis: &SystemId) -> String {
+    format!("gateway rows of chassis {chassis} or of those that stand in for it changed meanwhile")
 }
 
 fn of_chassis(chassis: &SystemId) -> Condition {

@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::model::ids::SystemId;
 use crate::ovsdb::{Condition, Operation, Row, Uuid};
 
+/// Tables whose rows name a chassis as a candidate.
+pub(super) const CANDIDATES: [&str; 2] = ["Gateway_Chassis", "HA_Chassis"];
+
 /// A chassis that may carry a port's gateway duties; the highest priority that lives does.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Candidate {

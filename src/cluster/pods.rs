@@ -1,8 +1,8 @@
-//! The pods of the two DaemonSets, as Kubernetes shows them: pure.
+//! Reads the pods of the two DaemonSets. Pure.
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod, PodCondition, PodSpec};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
@@ -48,6 +48,25 @@ impl PodView {
     pub fn is_ovs(&self) -> bool {
         self.component == COMPONENT_OVS
     }
+}
+
+/// Drops the specification, except for the node and the images.
+pub fn trim(pod: &mut Pod) {
+    let PodSpec { containers, node_name, .. } = pod.spec.take().unwrap_or_default();
+    let containers = containers.into_iter().map(|c| Container { image: c.image, ..Container::default() }).collect();
+    pod.spec = Some(PodSpec { containers, node_name, ..PodSpec::default() });
+}
+
+pub fn node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref()
+}
+
+/// The image that all ready pods run, if it is the same one.
+pub fn common_image<'a>(pods: impl Iterator<Item = &'a Pod>) -> Option<String> {
+    let ready = pods.filter(|pod| is_ready(pod) && pod.metadata.deletion_timestamp.is_none());
+    let mut images = ready.filter_map(|pod| pod.spec.as_ref()?.containers.first()?.image.as_ref());
+    let first = images.next()?;
+    images.all(|image| image == first).then(|| first.clone())
 }
 
 fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
@@ -102,7 +121,7 @@ pub fn silent<'a>(pods: impl IntoIterator<Item = &'a Pod>, now: Timestamp) -> BT
     let has_agent = |pod: &&Pod| pod.labels().get(COMPONENT_LABEL).is_some_and(|component| component == COMPONENT_OVS);
     let mut last: BTreeMap<&str, (Timestamp, Timestamp, &str)> = BTreeMap::new();
     for pod in pods.into_iter().filter(has_agent) {
-        let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) else { continue };
+        let Some(node) = node_name(pod) else { continue };
         let since = not_ready_since(pod);
         let silent_from = since.checked_add(patience(pod)).unwrap_or(Timestamp::MAX);
         // The last one of each node counts.
@@ -142,7 +161,7 @@ fn cannot_start_because(pod: &Pod) -> Option<String> {
     let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
     let no_room = condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False");
     let why = containers.filter_map(why).next().or_else(|| no_room?.message.clone())?;
-    let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or("no node yet");
+    let node = node_name(pod).unwrap_or("no node yet");
     Some(format!("{node}: pod {} cannot start: {why}", pod.name_any()))
 }
 

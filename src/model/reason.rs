@@ -1,6 +1,6 @@
-//! Why a node is in its phase, in one word, and what each word means for `MaintenanceReady`.
+//! The values of `OVNChassisNode.status.drain.reason`, and what each means for `MaintenanceReady`.
 
-use crate::model::conditions::maintenance;
+use super::conditions::maintenance;
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident: $maintenance:ident,)*) => {
@@ -17,7 +17,10 @@ macro_rules! reasons {
             }
 
             pub fn parse(text: &str) -> Option<Self> {
-                [$(Self::$name,)*].into_iter().find(|reason| reason.as_str() == text)
+                match text {
+                    $(stringify!($name) => Some(Self::$name),)*
+                    _ => None,
+                }
             }
 
             /// The reason of `MaintenanceReady` that it leads to; the worst of all nodes' is shown.
