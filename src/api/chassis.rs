@@ -10,6 +10,7 @@ use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
+use strum::Display;
 
 /// A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 ///
@@ -168,6 +169,11 @@ impl OVNChassis {
             Some(gateway) if matches(&gateway.node_selector) => Role::Gateway,
             _ => Role::Chassis,
         }
+    }
+
+    /// Whether a cordon moves the traffic of a gateway away.
+    pub fn follows_cordon(&self) -> bool {
+        self.spec.drain.as_ref().is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways)
     }
 
     pub fn last_gateway(&self) -> Option<LastGateway> {
@@ -362,8 +368,9 @@ pub struct BridgeMapping {
 }
 
 /// Tunnel protocol between chassis.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum EncapType {
     #[default]
     Geneve,
@@ -371,8 +378,9 @@ pub enum EncapType {
 }
 
 /// Datapath of the bridges.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum DatapathType {
     #[default]
     System,
@@ -577,7 +585,7 @@ pub enum Role {
 
 /// How far a node has come.
 // Their order counts: phases are compared.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display)]
 pub enum NodePhase {
     /// The agent has not applied the node's first settings yet.
     #[default]
@@ -639,15 +647,3 @@ pub struct DepartedNode {
     #[serde(default, skip_serializing_if = "is_false")]
     pub returned: bool,
 }
-
-/// Writes an enum as JSON has it.
-macro_rules! display {
-    ($($name:ident)*) => {$(
-        impl std::fmt::Display for $name {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                self.serialize(f)
-            }
-        }
-    )*};
-}
-display!(EncapType DatapathType NodePhase);

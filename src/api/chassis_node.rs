@@ -127,7 +127,7 @@ impl OVNChassisNode {
 
     /// Why the node is in its phase. None if no reason is written yet, or only a newer version knows it.
     pub fn reason(&self) -> Option<Reason> {
-        Reason::parse(self.drain().reason.as_deref()?)
+        self.drain().reason.as_ref()?.parse().ok()
     }
 
     /// The conditions that the agent reported last.

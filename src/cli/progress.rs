@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use super::output::Stop;
 use crate::api::{
     DeletionPolicy, DepartedNode, DrainFailure, DrainReport, GatewayPorts, NodePhase, NodeRecord, OVNChassis,
-    OVNChassisNode, OnCordon, Role,
+    OVNChassisNode, Role,
 };
 use crate::cluster::ObjectKey;
-use crate::cluster::nodes::is_annotated;
+use crate::cluster::nodes::{is_annotated, is_unschedulable};
 use crate::model::lists::{count, some_of};
 use crate::model::names::{DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, PARK_ANNOTATION};
 use crate::model::reason::Reason;
@@ -39,7 +39,7 @@ impl View {
 
     /// The node's entry in the status of the OVNChassis.
     pub fn record(&self) -> Option<&NodeRecord> {
-        self.chassis.status.as_ref()?.nodes.iter().find(|record| record.name == self.name)
+        self.chassis.entry(&self.name)
     }
 
     /// The same, once it has left.
@@ -115,7 +115,7 @@ pub enum Goal {
 /// Job failure counts only if it belongs to the node's current role: the controller does not retry that Job.
 pub fn judge(goal: Goal, view: &View, before: &View, is_forced: bool) -> anyhow::Result<Option<String>> {
     let (name, drain, role) = (&view.name, view.drain(), view.role());
-    let reason = drain.reason.as_deref().and_then(Reason::parse);
+    let reason = view.object.as_ref().and_then(OVNChassisNode::reason);
     let said = describe(&drain);
     let refused = || Err(Stop::Refused(format!("{name}: {said}")).into());
     if is_done(goal, view, &drain) {
@@ -183,9 +183,7 @@ fn is_done(goal: Goal, view: &View, drain: &DrainReport) -> bool {
 }
 
 fn is_cordoned(view: &View) -> bool {
-    let follows = view.chassis.spec.drain.as_ref().is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways);
-    let spec = view.node.as_ref().and_then(|node| node.spec.as_ref());
-    follows && spec.and_then(|spec| spec.unschedulable) == Some(true)
+    view.node.as_ref().is_some_and(|node| view.chassis.follows_cordon() && is_unschedulable(node))
 }
 
 /// One line about a node: phase, bindings left, message.

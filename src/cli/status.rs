@@ -106,7 +106,7 @@ fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
     let mut problems: Vec<String> = silent.cloned().into_iter().collect();
     let conditions = object.conditions().iter().filter(|condition| condition.status != "True");
     problems.extend(conditions.map(|condition| format!("{}: {}", condition.reason, condition.message)));
-    let reason = drain.reason.as_deref().and_then(Reason::parse);
+    let reason = object.reason();
     if !matches!(reason, Some(Reason::AsDesired | Reason::NorthboundConfirmed)) {
         // A parked gateway needs no advice: no other gateway can take its remaining ports.
         let way_out = reason.filter(|_| drain.phase != Some(NodePhase::Parked)).and_then(way_out);

@@ -16,7 +16,7 @@ use super::identity::{Holder, Identity, identity};
 use super::jobs::{self, Jobs};
 use super::phase::Facts;
 use super::status::is_shown;
-use crate::api::{GatewayPorts, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OnCordon, Role};
+use crate::api::{GatewayPorts, LastGateway, NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::cluster::nodes::{is_annotated, is_unschedulable, machine_of};
 use crate::cluster::{By, NEVER, ObjectKey, call, pods};
 use crate::model::ids::{NodeName, SystemId};
@@ -338,8 +338,7 @@ pub fn address_taken(ctx: &Context, object: &OVNChassisNode) -> Option<(String, 
 
 /// Whether a person wants a node to be without gateway traffic: by the annotation `park`, or a cordon with `MoveGateways`.
 pub fn is_cordoned(chassis: &OVNChassis, node: &Node) -> bool {
-    let follows = chassis.spec.drain.as_ref().is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways);
-    follows && is_unschedulable(node) || is_annotated(node, PARK_ANNOTATION)
+    chassis.follows_cordon() && is_unschedulable(node) || is_annotated(node, PARK_ANNOTATION)
 }
 
 fn is_cordoned_gateway(ctx: &Context, object: &OVNChassisNode) -> bool {

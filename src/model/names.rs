@@ -4,7 +4,6 @@ use std::fmt;
 
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
-use serde::Serialize;
 
 use super::hash::hash8;
 use super::ids::NodeName;
@@ -108,8 +107,8 @@ impl ObjectKey {
 }
 
 /// The three pieces of work that have a Job as their handle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum JobKind {
     Apply,
     Evacuate,
@@ -118,12 +117,6 @@ pub enum JobKind {
 
 impl JobKind {
     pub const ALL: [JobKind; 3] = [JobKind::Apply, JobKind::Evacuate, JobKind::ChassisDel];
-}
-
-impl fmt::Display for JobKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
 }
 
 #[cfg(test)]
