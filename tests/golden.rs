@@ -271,7 +271,6 @@ fn objects_of_the_sample() {
             pull_secrets: ["registry".to_owned()].into(),
         },
         node_client_secret: Some("ovn-client".to_owned()),
-        stop_first: false,
         most_rolling: 1,
         held_up: Default::default(),
         api_server: None,

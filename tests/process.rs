@@ -23,8 +23,8 @@ mod certificates;
 mod chart;
 #[path = "process/cordon.rs"]
 mod cordon;
-#[path = "process/first_roll.rs"]
-mod first_roll;
+#[path = "process/foreign_daemon_set.rs"]
+mod foreign_daemon_set;
 #[path = "process/gateways.rs"]
 mod gateways;
 #[path = "process/history.rs"]

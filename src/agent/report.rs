@@ -1,8 +1,9 @@
 //! The node's status: written by server-side apply, under the agent's own name, and only when it says something new.
 
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use backon::BackoffBuilder;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource};
@@ -12,19 +13,14 @@ use tokio::sync::watch;
 use super::decide::Report;
 use super::metrics::{AgentMetrics, count};
 use crate::api::{MOST_CHARACTERS, OVNChassisNode, OVNChassisNodeStatus};
-use crate::cluster::call::now;
-use crate::cluster::{Cache, ClusterError, ObjectKey, call};
+use crate::cluster::call::{BACKOFF, now};
+use crate::cluster::{Cache, ObjectKey, Result, call};
 use crate::hook::lock::PodUid;
 use crate::model::conditions::set_condition;
 use crate::model::lists::cut;
 use crate::model::names::AGENT_FIELD_MANAGER;
 use crate::ops::chain;
 use crate::ops::one_thread::sleep_until;
-
-/// First pause after a failed report; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-/// Longest pause. A node whose API server is back is not to wait for long.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
 /// The status that the object should have, as far as it is the agent's: `None` when it has it already.
 ///
@@ -57,7 +53,7 @@ pub async fn keep_status(
     mut reports: watch::Receiver<Option<Report>>,
     metrics: &AgentMetrics,
 ) -> Infallible {
-    let mut pause = FIRST_PAUSE;
+    let mut pauses = BACKOFF.build();
     loop {
         let report = reports.borrow_and_update().clone();
         changed.mark_unchanged();
@@ -71,15 +67,15 @@ pub async fn keep_status(
             match write_status(&api, &key, &status).await {
                 Ok(answer) => {
                     count(&metrics.reports, true);
-                    pause = FIRST_PAUSE;
+                    pauses = BACKOFF.build();
                     cache.put(answer);
                 }
                 Err(error) if error.is_not_found() => tracing::debug!("{error}"),
                 Err(error) => {
                     count(&metrics.reports, false);
+                    let pause = pauses.next().unwrap_or_default();
                     tracing::warn!("cannot report: {}; trying again in {pause:?}", chain(&error));
                     retry = Some(Instant::now() + pause);
-                    pause = (pause * 2).min(LONGEST_PAUSE);
                 }
             }
         }
@@ -96,7 +92,7 @@ async fn write_status(
     api: &Api<OVNChassisNode>,
     key: &ObjectKey,
     status: &OVNChassisNodeStatus,
-) -> Result<OVNChassisNode, ClusterError> {
+) -> Result<OVNChassisNode> {
     let body = json!({
         "apiVersion": OVNChassisNode::api_version(&()),
         "kind": OVNChassisNode::kind(&()),

@@ -173,9 +173,8 @@ impl Worker<'_> {
         // Read from the files: `end_restarts` may not have published the latest step yet.
         [inputs.vswitchd_restart, inputs.controller_restart] =
             read_notes(self.node).map(|note| note.map(|note| note.phase));
-        let reported = object.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
         let found = inputs.database().map(|database| find_problems(database, &inputs.probes));
-        let lasts_at = found.and_then(|found| inputs.problems.update(found, reported, now));
+        let lasts_at = found.and_then(|found| inputs.problems.update(found, object.conditions(), now));
 
         let mut decision = decide(inputs);
         if let Some(record) = decision.record.take().filter(|_| may_act) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use derive_more::Display;
 use k8s_openapi::api::core::v1::{Node, ResourceRequirements, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -10,7 +11,6 @@ use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use strum::Display;
 
 /// A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 ///
@@ -274,7 +274,8 @@ pub struct NodeCertificates {
 }
 
 /// Names an issuer of cert-manager.
-#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{kind}.{group}/{name}")]
 pub struct IssuerRef {
     /// Its name. An `Issuer` is in the namespace of the OVNChassis.
     #[x_kube(validation = Rule::new(OBJECT_NAME)
@@ -296,13 +297,6 @@ fn default_issuer_kind() -> String {
 
 fn default_issuer_group() -> String {
     "cert-manager.io".to_owned()
-}
-
-/// As `kubectl get` takes it.
-impl std::fmt::Display for IssuerRef {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}.{}/{}", self.kind, self.group, self.name)
-    }
 }
 
 /// Which chassis are gateways.
@@ -370,7 +364,7 @@ pub struct BridgeMapping {
 /// Tunnel protocol between chassis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum EncapType {
     #[default]
     Geneve,
@@ -380,7 +374,7 @@ pub enum EncapType {
 /// Datapath of the bridges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum DatapathType {
     #[default]
     System,

@@ -49,7 +49,8 @@ pub fn started(now: Timestamp) -> Value {
 pub fn completed(job: &Job, now: Timestamp, message: &str) -> Value {
     let conditions =
         ["SuccessCriteriaMet", "Complete"].map(|type_| condition(type_, "CompletionsReached", message, now));
-    let (start, end) = (start_time(job, now), Time(now));
+    // The clock may have stepped back. The API server refuses an end before the start.
+    let (start, end) = (start_time(job, now), start_time(job, now).max(Time(now)));
     json!({ "status": { "startTime": start, "completionTime": end, "succeeded": 1, "conditions": conditions } })
 }
 

@@ -14,7 +14,7 @@ use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
 use tokio::sync::watch;
 
-use super::call::{ClusterError, call_within, now};
+use super::call::{ClusterError, Result, call_within, now};
 
 /// Which lease, and who asks.
 #[derive(Clone, Debug)]
@@ -147,12 +147,7 @@ struct Seen {
 
 /// Claims or renews the lease, unless another process holds it. Returns it as it is now. `known` is the lease as we wrote it
 /// last: it saves a read.
-async fn try_claim(
-    api: &Api<Lease>,
-    settings: &LeaseSettings,
-    known: Option<Lease>,
-    seen: &mut Seen,
-) -> Result<Lease, ClusterError> {
+async fn try_claim(api: &Api<Lease>, settings: &LeaseSettings, known: Option<Lease>, seen: &mut Seen) -> Result<Lease> {
     let (deadline, params) = (settings.own_trust() / 3, PostParams::default());
     let found = match known {
         Some(lease) => Some(lease),

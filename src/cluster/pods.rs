@@ -6,8 +6,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerS
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use crate::model::lists::{count, some_of};
-use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS, HAND_OVER, HAND_OVER_ANNOTATION};
+use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 
 /// How long a pod may be without readiness: its daemons restart, and what the agent says of that is better.
 const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
@@ -97,22 +96,6 @@ pub fn older_than<'a>(pods: &'a [PodView], pod: &'a PodView) -> impl Iterator<It
 /// Pods that wait behind an older one.
 pub fn standbys(pods: &[PodView]) -> impl Iterator<Item = &PodView> {
     pods.iter().filter(|pod| !pod.ending && !pod.ready && older_than(pods, pod).next().is_some())
-}
-
-/// What is said while pods are replaced whose daemons hold none of the locks that a standby waits for: an earlier version made
-/// them. No hand-over from them can work, so their roll stops them first.
-pub fn first_roll<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Option<String> {
-    let is_old = |pod: &&Pod| pod.annotations().get(HAND_OVER_ANNOTATION).map(String::as_str) != Some(HAND_OVER);
-    let mut names: Vec<_> = pods.into_iter().filter(is_old).map(ResourceExt::name_any).collect();
-    names.sort();
-    (!names.is_empty()).then(|| {
-        format!(
-            "the daemons of {} hold no locks ({}), so this roll stops each pod before its successor starts, and traffic of \
-             its node may pause for seconds; later rolls are hand-overs",
-            count(names.len(), "pod"),
-            some_of(&names)
-        )
-    })
 }
 
 /// Nodes on which no pod with an agent has been ready for a while, and what to say of them. Agents report changes only, so the

@@ -1,4 +1,4 @@
-//! What concerns several nodes at once: who may leave, who may give up the gateway role, whose pods are replaced next.
+//! Decides which nodes may leave, which may give up the gateway role, and whose pods are replaced next. Pure.
 //!
 //! The chassis reconciler asks [`admit`] and writes the answers into the nodes' specifications. From there on each node goes
 //! its way alone ([`super::phase`]). What was admitted once stays so until the labels take it back: a later pass never stops
@@ -12,7 +12,7 @@ use crate::api::Role;
 use crate::model::ids::SystemId;
 
 /// One node of an OVNChassis.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Node {
     /// Its system-id. A node without one has no gateway ports.
     pub id: Option<SystemId>,
@@ -79,7 +79,7 @@ pub fn admit(nodes: &[Node], limits: &Limits, judge: &dyn Fn(&SystemId) -> Optio
     let mut may_leave = may_leave(nodes, limits);
     let mut roll = Roll::of(nodes, limits);
     let gives_up = |node: &Node| node.role == Role::Gateway && node.asked < Role::Gateway && !node.is_gone;
-    // If several gateways give up the role within an hour, ports keep their last one: that looks like a mistake.
+    // Without a policy, a port's last gateway may go only if no other gateway gives up its role within the hour.
     let giving_up = limits.gave_up_lately + nodes.iter().filter(|node| gives_up(node)).count();
     let last_may_go = limits.may_drain_last_gateway.unwrap_or(giving_up <= 1);
     // Chassis that cannot take gateway ports over now, and those that are rolled.
@@ -173,19 +173,7 @@ pub(super) mod tests {
     use super::*;
 
     pub fn node(role: Role) -> Node {
-        Node {
-            id: None,
-            asked: role,
-            role,
-            is_gone: false,
-            is_replaced: false,
-            is_busy: false,
-            stays_parked: false,
-            is_forced: false,
-            must_park_first: role == Role::Gateway,
-            is_healthy: true,
-            stage: Stage::Old,
-        }
+        Node { asked: role, role, must_park_first: role == Role::Gateway, is_healthy: true, ..Node::default() }
     }
 
     /// A gateway whose label is gone.
@@ -230,14 +218,8 @@ pub(super) mod tests {
             node.asked = Role::None;
         }
         for _ in 0..100 {
-            let admitted = admit(&nodes, &limits, &nobodys);
-            let before = nodes.len();
-            nodes = nodes
-                .into_iter()
-                .zip(admitted)
-                .filter(|(_, admitted)| admitted.role != Role::None)
-                .map(|(node, _)| node)
-                .collect();
+            let (before, mut admitted) = (nodes.len(), admit(&nodes, &limits, &nobodys).into_iter());
+            nodes.retain(|_| admitted.next().unwrap().role != Role::None);
             limits.left_lately += before - nodes.len();
         }
         nodes.len()
@@ -253,10 +235,7 @@ pub(super) mod tests {
 
     #[test]
     fn who_leaves_already_counts_and_is_not_stopped() {
-        let mut nodes = vec![node(Role::Chassis); 8];
-        for node in &mut nodes {
-            node.asked = Role::None;
-        }
+        let mut nodes = vec![Node { asked: Role::None, ..node(Role::Chassis) }; 8];
         for node in &mut nodes[..3] {
             node.role = Role::None;
         }

@@ -54,9 +54,6 @@ pub struct Memory {
 pub async fn reconcile(ctx: &Context, chassis: Arc<OVNChassis>, memory: &mut Memory) -> Result<Duration> {
     let begun = Instant::now();
     let result = pass(ctx, &chassis, memory).await;
-    if let Some(error) = result.as_ref().err().filter(|error| error.is_refusal()) {
-        memory.render.faults.refusal = Some(error.to_string());
-    }
     // The OVNChassis may have been deleted during the pass.
     ctx.forget_deleted();
     tokio::time::sleep(begun.elapsed().min(LONGEST_REST)).await;
@@ -79,16 +76,12 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
     pass.read_members(&pods, memory);
     let owned_elsewhere = pass.find_new_nodes();
     let wait_for_southbound = pass.ask_southbound();
-    memory.render.faults.objects = match pass.write_specs().await {
-        Err(error) if error.is_refusal() => Some(error.to_string()),
-        result => result.map(|()| None)?,
-    };
+    memory.render.faults.objects = render::refusal(pass.write_specs().await)?;
     let (gone, nodes) = ctx.objects_of(&pass.key).into_iter().partition(|object| object.phase() == NodePhase::Gone);
     let facts = ChassisFacts {
         central: problem,
         client_secret: central.as_ref().and_then(|central| central.access.client_secret.clone()),
         not_listed: ctx.nodes.refusal(),
-        first_roll: pods::first_roll(pods.iter().map(|pod| &**pod)),
         silent: pods::silent(pods.iter().map(|pod| &**pod), call::now()),
         nodes,
         gone,
@@ -101,7 +94,6 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
     let daemon_sets = central.map(|central| RenderContext {
         image: ctx.image.clone(),
         node_client_secret: central.node_secret,
-        stop_first: facts.first_roll.is_some(),
         most_rolling: pass.most_rolling(),
         held_up: [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].map(|set| (set, roll::held_up(&rolling, set))).into(),
         api_server: ctx.settings.agent_api_server_host.clone().zip(ctx.settings.agent_api_server_port),
@@ -149,7 +141,7 @@ impl Pass<'_> {
         let healthy_since = std::mem::take(&mut memory.healthy_since);
         for object in &ctx.objects_of(&self.key) {
             let spec = &object.spec;
-            let health = |type_| Health::of(object.conditions(), type_, memory.southbound_since, now);
+            let health = |type_| Health::of(object.condition(type_), memory.southbound_since, now);
             let mut rolling = RollingNode {
                 name: spec.node_name.clone(),
                 pods: pods_on.remove(&Some(spec.node_name.as_str())).unwrap_or_default(),
@@ -306,7 +298,7 @@ impl Pass<'_> {
             is_gone: node.is_none(),
             is_replaced: node.is_none() && facts::is_replaced(self.ctx, object),
             is_busy: is_changing || spec.gateway && spec.role < Role::Gateway,
-            stays_parked: node.is_some_and(|node| facts::is_cordoned(self.chassis, node))
+            stays_parked: node.is_some_and(|node| facts::wants_parking(self.chassis, node))
                 || spec.role == Role::Gateway && !rolling.has_rested,
             is_forced: node.is_some_and(|node| is_annotated(node, names::FORCE_DRAIN_ANNOTATION)),
             must_park_first: rolling.needs_parking(),

@@ -61,6 +61,8 @@ pub struct Memory {
 pub struct PhaseMemory {
     /// The phase, and its beginning by the monotonic clock.
     began: Option<(NodePhase, Instant)>,
+    /// The last pass waited for others.
+    waited: bool,
     /// The deadline counts from here, because the phase waited for others until then.
     pub deadline_from: Option<Instant>,
     /// Why the last transaction failed.
@@ -113,16 +115,18 @@ pub struct Observation {
     pub moved: BTreeMap<String, usize>,
     /// Why the databases cannot be read.
     pub unreadable: Option<String>,
-    /// Why the node keeps a role that its labels took away. The outer None: this leader has not decided yet.
-    pub hold: Option<Option<Hold>>,
+    /// Why the node keeps a role that its labels took away.
+    pub hold: Option<Hold>,
+    /// This leader has run the admission. Until then `hold` is not known.
+    pub is_admitted: bool,
     /// See [`address_taken`].
     pub address_taken: Option<(String, SystemId)>,
     /// Why the node's certificate is not signed.
     pub lacks_certificate: Option<String>,
     /// A person wants the gateway to be without traffic.
-    pub is_cordoned: bool,
+    pub wants_parking: bool,
     /// The node waits for something that others are doing, so its deadline does not run.
-    pub waits_for_others: bool,
+    waits_for_others: bool,
     /// The time until the next pass, if no change comes first.
     pub again: Duration,
 }
@@ -149,10 +153,11 @@ pub fn observe(
         bindings: None,
         moved: BTreeMap::new(),
         unreadable: if shared.link.is_some() { shared.central.problem.clone() } else { Some(NO_ADDRESSES.into()) },
-        hold: shared.held.as_ref().map(|held| held.get(&object.spec.node_name).cloned()),
+        is_admitted: shared.held.is_some(),
+        hold: shared.held.as_ref().and_then(|held| held.get(&object.spec.node_name).cloned()),
         address_taken: address_taken(ctx, &object),
         lacks_certificate: None,
-        is_cordoned: is_cordoned_gateway(ctx, &object),
+        wants_parking: gateway_wants_parking(ctx, &object),
         waits_for_others: shared.central.problem.is_some()
             || shared.link.as_ref().is_none_or(|link| link.northbound.is_unfit() || link.southbound.is_unfit()),
         again: NEVER,
@@ -164,6 +169,9 @@ pub fn observe(
     seen.read_rows(memory);
     seen.read_objects(Duration::from_secs(ctx.settings.dead_agent_wait_seconds));
     seen.read_ports(ctx, memory);
+    if std::mem::replace(&mut memory.phase.waited, seen.waits_for_others) || seen.waits_for_others {
+        memory.phase.deadline_from = Some(Instant::now());
+    }
     seen
 }
 
@@ -174,7 +182,7 @@ impl Observation {
     }
 
     /// Whether `age` has reached `limit`. If not, it asks for another pass at that time.
-    pub fn has_lasted(&mut self, age: Duration, limit: Duration) -> bool {
+    pub fn due_or_requeue(&mut self, age: Duration, limit: Duration) -> bool {
         self.requeue(if age < limit { limit - age } else { NEVER });
         age >= limit
     }
@@ -194,7 +202,7 @@ impl Observation {
         (facts.gateway_rows, facts.is_lowered) = northbound.read(|nb| (nb.count(id), nb.is_lowered(id))).unzip();
         (facts.registration_rows, self.bindings) = southbound.read(|sb| (sb.count(id), sb.ports_on(id).len())).unzip();
 
-        // Rows that another writer puts back do not count during a pause that doubles, or after the last removal.
+        // Another writer may put rows back. They count as zero for 1 to 32 s between removals, and for an hour after the 16th.
         let Some(since) = memory.removals.last().map(Instant::elapsed) else { return };
         let pause = match memory.removals.len() {
             _ if since >= REMOVALS_FORGOTTEN => return memory.removals.clear(),
@@ -202,7 +210,7 @@ impl Observation {
             times if self.phase == NodePhase::Evacuated => Duration::from_secs(1 << (times - 1).min(5)),
             _ => return,
         };
-        if facts.gateway_rows > Some(0) && !self.has_lasted(since, pause) {
+        if facts.gateway_rows > Some(0) && !self.due_or_requeue(since, pause) {
             self.facts.gateway_rows = Some(0);
         }
     }
@@ -217,10 +225,10 @@ impl Observation {
         (facts.role, facts.must_park, facts.pods) = (spec.role, spec.park, self.pods.len());
         facts.is_gateway = spec.gateway || leaves && was_gateway || entry.is_some_and(|entry| entry.gateway);
         facts.applied = is_applied(object) || clears_flag && has_cleared_flag(object);
-        facts.is_reported = is_shown(object, entry);
+        facts.is_shown = is_shown(object, entry);
         facts.looks_evacuated = entry.is_some_and(|entry| entry.gateway_evacuated);
         let is_silent = self.node.is_none() || clears_flag && !facts.applied;
-        self.facts.is_lost = leaves && is_silent && self.has_lasted(self.age, patience);
+        self.facts.is_lost = leaves && is_silent && self.due_or_requeue(self.age, patience);
     }
 
     /// Sets the facts about the gateway ports, in the phases in which they have to move.
@@ -234,13 +242,14 @@ impl Observation {
             // A drain may follow. Its result says where the ports went, so they stay in memory.
             Parked => return memory.have_left = None,
             Pending | Active | ClearingFlag | Evacuated | Stopping | Deregistering | Gone => {
-                return (memory.moving, memory.have_left) = Default::default();
+                (memory.moving, memory.have_left) = Default::default();
+                return;
             }
         }
         for carrier in memory.moving.iter().filter_map(|port| link.southbound.read(|sb| sb.carrier(port).cloned())?) {
             *self.moved.entry(node_or_id(ctx, &carrier)).or_default() += 1;
         }
-        let mut ports = match ports_around(ctx, link, id, &memory.moving, self.is_cordoned) {
+        let mut ports = match ports_around(ctx, link, id, &memory.moving, self.wants_parking) {
             Ok(ports) => ports,
             Err(why) => return self.unreadable = Some(why),
         };
@@ -257,15 +266,15 @@ impl Observation {
         let age = memory.have_left.get_or_insert((have_left, Instant::now())).1.elapsed();
 
         let was_moved = self.facts.is_lowered == Some(true) || !memory.moving.is_empty();
-        let may_flap = have_left && was_moved && !self.has_lasted(age, STABLE);
+        let may_flap = have_left && was_moved && !self.due_or_requeue(age, STABLE);
         let would_return = keeps_role && ports.comes_back;
         self.facts.movable_ports = Some(ports.here.len().max(usize::from(may_flap || would_return)));
-        let must_lower = if have_left { would_return } else { !keeps_role || self.has_lasted(age, SETTLED) };
+        let must_lower = if have_left { would_return } else { !keeps_role || self.due_or_requeue(age, SETTLED) };
         self.facts.can_lower = must_lower && ports.lowering.is_some();
         // No event wakes this node when another chassis becomes available.
         if !have_left && ports.lowering.is_none() {
             self.requeue(POLL_DRAINING);
-        } else if self.is_cordoned && !ports.stranded.is_empty() {
+        } else if self.wants_parking && !ports.stranded.is_empty() {
             self.requeue(POLL_PARKED);
         }
         self.waits_for_others |= !ports.busy.is_empty();
@@ -303,8 +312,12 @@ pub fn is_replaced(ctx: &Context, object: &OVNChassisNode) -> bool {
 /// The node's system-id. None if it has none, or the same machine has taken it over under a new name.
 pub fn own_id(ctx: &Context, object: &OVNChassisNode) -> Option<SystemId> {
     let id = SystemId::parse(object.spec.system_id.as_deref()?).ok()?;
-    let is_this = |other: &Arc<OVNChassisNode>| ObjectKey::of(&**other) == ObjectKey::of(object);
-    (ctx.node_of(object).is_some() || ctx.objects_with_id(&id).iter().all(is_this)).then_some(id)
+    let outranks = |other: &Arc<OVNChassisNode>| {
+        let stays_longer =
+            ctx.node_of(object).is_none() || object.spec.role == Role::None && other.spec.role > Role::None;
+        other.metadata.uid != object.metadata.uid && stays_longer
+    };
+    (!ctx.objects_with_id(&id).iter().any(outranks)).then_some(id)
 }
 
 fn identity_of(ctx: &Context, object: &OVNChassisNode, node: Option<&Node>) -> Identity {
@@ -337,13 +350,13 @@ pub fn address_taken(ctx: &Context, object: &OVNChassisNode) -> Option<(String, 
 }
 
 /// Whether a person wants a node to be without gateway traffic: by the annotation `park`, or a cordon with `MoveGateways`.
-pub fn is_cordoned(chassis: &OVNChassis, node: &Node) -> bool {
+pub fn wants_parking(chassis: &OVNChassis, node: &Node) -> bool {
     chassis.follows_cordon() && is_unschedulable(node) || is_annotated(node, PARK_ANNOTATION)
 }
 
-fn is_cordoned_gateway(ctx: &Context, object: &OVNChassisNode) -> bool {
+fn gateway_wants_parking(ctx: &Context, object: &OVNChassisNode) -> bool {
     let both = ctx.chassis.get(&object.owner()).zip(ctx.node_of(object));
-    object.spec.role == Role::Gateway && both.is_some_and(|(chassis, node)| is_cordoned(&chassis, &node))
+    object.spec.role == Role::Gateway && both.is_some_and(|(chassis, node)| wants_parking(&chassis, &node))
 }
 
 /// The name of a chassis' node, or its system-id if it is no node of ours.
@@ -361,9 +374,9 @@ fn availability(ctx: &Context, id: &SystemId, yields: bool) -> Availability {
     let is_changing = spec.park || spec.handover.is_some() || spec.gateway && spec.role < Role::Gateway;
     let is_avoided = |node: Arc<Node>| is_unschedulable(&node) || is_annotated(&node, PARK_ANNOTATION);
     // A cordon may last for days, so nobody waits for its end.
-    let is_cordoned = spec.handover.is_none() && is_cordoned_gateway(ctx, &object);
+    let wants_parking = spec.handover.is_none() && gateway_wants_parking(ctx, &object);
     match phase {
-        NodePhase::MovingTraffic | NodePhase::Parked if is_cordoned => Availability::LastResort,
+        NodePhase::MovingTraffic | NodePhase::Parked if wants_parking => Availability::LastResort,
         NodePhase::MovingTraffic if yields => Availability::LastResort,
         _ if is_changing || !phase.is_steady() => Availability::Busy,
         // Its rows are removed again if somebody puts them back.
@@ -379,7 +392,7 @@ pub fn ports_around(
     link: &Link,
     chassis: &SystemId,
     moving: &BTreeSet<String>,
-    is_cordoned: bool,
+    wants_parking: bool,
 ) -> Result<PortsAround, String> {
     let here = link.southbound.try_read(|index| {
         let in_between = moving.iter().filter(|port| index.is_nowhere(port)).cloned();
@@ -394,7 +407,7 @@ pub fn ports_around(
     let networks_of = |id| link.southbound.read(|index| Some(index.registered(id)?.networks.clone())).flatten();
     let others = view.other_chassis().into_iter().filter_map(|id| {
         // Two gateways that move their ports at the same time must not wait for each other. The smaller id goes first.
-        let availability = availability(ctx, id, chassis < id && !is_cordoned);
+        let availability = availability(ctx, id, chassis < id && !wants_parking);
         Some((id.clone(), Other { availability, networks: networks_of(id)? }))
     });
     let others: BTreeMap<_, _> = others.collect();
@@ -403,7 +416,7 @@ pub fn ports_around(
     let lacks_one = |other: &Other| other.availability != Availability::Gone && !own.is_subset(&other.networks);
     let networks = if others.values().any(lacks_one) { link.networks() } else { Some(Arc::default()) };
     let networks = networks.ok_or("the physical networks of the gateway ports are being read")?;
-    Ok(gateway_ports::judge(&view, &networks, &here, &others, is_cordoned))
+    Ok(gateway_ports::judge(&view, &networks, &here, &others, wants_parking))
 }
 
 /// The gateway ports that a node carries, grouped by their successors. None while the databases cannot tell.

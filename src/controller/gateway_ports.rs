@@ -49,13 +49,13 @@ pub struct Other {
 /// Judges the ports around a chassis.
 ///
 /// `networks` says over which physical network a port reaches the outside. `here` are the ports that sit on the chassis, or have left it and
-/// arrived nowhere. `others` are the other candidates that are registered. `is_cordoned`: the ports move because of a cordon.
+/// arrived nowhere. `others` are the other candidates that are registered. `wants_parking`: a person cordoned or parked the chassis.
 pub fn judge(
     northbound: &GatewayView,
     networks: &PhysicalNetworks,
     here: &BTreeSet<String>,
     others: &BTreeMap<SystemId, Other>,
-    is_cordoned: bool,
+    wants_parking: bool,
 ) -> PortsAround {
     let chassis = &northbound.chassis;
     // The rows of candidates that lack a port's physical network. All ports of a group move together, so a successor needs the
@@ -71,7 +71,7 @@ pub fn judge(
     let can_take = |other: &Candidate| match availability(other) {
         Availability::Gone => false,
         // Two cordoned chassis would hand a port to each other for ever.
-        Availability::LastResort if is_cordoned => false,
+        Availability::LastResort if wants_parking => false,
         _ => !lacking.contains_key(&other.row),
     };
     let mut ports = PortsAround::default();
@@ -90,7 +90,7 @@ pub fn judge(
             };
             let is_ours = port.candidates.iter().any(|candidate| candidate.chassis == *chassis);
             // A cordon removes no rows, so it concerns only the ports that are here.
-            if is_ours && (!is_cordoned || is_here) {
+            if is_ours && (!wants_parking || is_here) {
                 ports.stranded.entry(why).or_default().push(port.name.clone());
             }
             continue;
@@ -167,7 +167,7 @@ mod tests {
     use rstest::rstest;
 
     /// `cordoned`, `busy` and `dead` are what they are called. `poor` has no bridge for the ports' physical network.
-    fn judge_ports(ports: &[&str], here: &[&str], is_cordoned: bool) -> PortsAround {
+    fn judge_ports(ports: &[&str], here: &[&str], wants_parking: bool) -> PortsAround {
         let northbound = view(ports);
         let other = |chassis: &SystemId| {
             let availability = match chassis.as_str() {
@@ -182,7 +182,7 @@ mod tests {
         let others = northbound.other_chassis().into_iter().map(other).collect();
         let routed = northbound.ports.iter().map(|port| (port.name.clone(), "physnet1".to_owned())).collect();
         let networks = PhysicalNetworks { routed, ..PhysicalNetworks::default() };
-        judge(&northbound, &networks, &here.iter().map(|port| port.to_string()).collect(), &others, is_cordoned)
+        judge(&northbound, &networks, &here.iter().map(|port| port.to_string()).collect(), &others, wants_parking)
     }
 
     /// What waits here and for whom, whose priority changes, what is left behind, and whether what has left comes back.

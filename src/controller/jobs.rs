@@ -11,8 +11,7 @@ use crate::api::{DrainFailure, NodePhase, NodeRecord, OVNChassisNode, Role};
 use crate::cluster::jobs::{JobPhase, phase};
 use crate::model::names::{JOB_MANAGED_BY, JobKind, NODE_ANNOTATION};
 
-/// Our Jobs with the names of a node's Jobs. They may belong to another node whose name has the same hash. Then this node is
-/// drained without Jobs.
+/// A node's Jobs, found by name. After a hash collision they may be another node's. Then this node is drained without Jobs.
 pub type Jobs = BTreeMap<JobKind, Arc<Job>>;
 
 /// The node that a Job is for; None if the Job is not ours.
@@ -35,12 +34,12 @@ enum Want {
     Complete,
 }
 
-/// What the Jobs of a node are to be, in the order of [`JobKind::ALL`].
+/// What the Jobs `apply`, `evacuate` and `chassis-del` are to be.
 fn wanted(phase: NodePhase, role: Role) -> [Want; 3] {
     use NodePhase::*;
     use Want::{Complete, Nothing, Running, Waiting};
     match phase {
-        // A role that is back, or never went: whoever waits for the next drain must not meet a Job of this one.
+        // A gateway has no Jobs. Whoever waits for its next drain must not meet those of an earlier one.
         _ if role == Role::Gateway => [Nothing, Nothing, Nothing],
         Pending | Active | Parked => [Nothing, Nothing, Nothing],
         MovingTraffic => [Waiting, Running, Nothing],

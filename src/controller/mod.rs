@@ -287,13 +287,14 @@ fn database_changed(ctx: &Context, access: &Access, change: Change) {
         };
         let mut ids = rows.chassis.clone();
         link.northbound.read(|index| ids.extend(rows.ports.iter().flat_map(|port| index.candidates_of(port))));
-        let nodes: Vec<_> = ids.iter().map(|id| ctx.objects.keys(&By::Id(Some(id.to_string())))).collect();
+        let nodes: Vec<_> = ids.iter().map(|id| ctx.objects_with_id(id)).collect();
         // A registration without a node may be that of a node that left, or one that a new node claims.
         let is_foreign = matches!(change, Change::Southbound(_)) && nodes.iter().any(Vec::is_empty);
         if is_foreign {
             ctx.wake_nodes(By::Id(None));
         }
-        ctx.node_reconciler.wake(nodes.into_iter().flatten());
-        ctx.chassis_reconciler.wake((is_foreign || shared.depends_on_databases).then_some(key));
+        ctx.node_reconciler.wake(nodes.iter().flatten().map(|object| ObjectKey::of(&**object)));
+        let is_concerned = shared.depends_on_databases && nodes.iter().flatten().any(|object| object.owner() == key);
+        ctx.chassis_reconciler.wake((is_foreign || is_concerned).then_some(key));
     }
 }

@@ -1,7 +1,7 @@
 //! Reconciles one node: read the facts, write the settings of its phase, ask [`phase::next`], do the work, store the phase.
 //!
-//! A pass ends after its first write, and the next pass reads the facts again. Every piece of work may be done twice, so a new
-//! leader reads the phase and goes on.
+//! A pass ends after the first step that writes, and the next pass reads the facts again. Every piece of work may be done
+//! twice, so a new leader reads the phase and goes on.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use kube::runtime::events::{Event, EventType};
+use kube::runtime::events::Event;
 use serde_json::json;
 
 use super::context::Context;
@@ -62,15 +62,14 @@ async fn pass(ctx: &Context, object: Arc<OVNChassisNode>, memory: &mut Memory) -
     let Some(chassis) = ctx.chassis.get(&object.owner()).filter(owns) else {
         return orphan(ctx, &object, memory).await;
     };
-    if object.metadata.deletion_timestamp.is_some() && object.phase().is_steady() && ctx.node_of(&object).is_some() {
-        // Somebody deleted the object by hand. The chassis reconciler creates a new one.
+    let is_deleted_by_hand = object.metadata.deletion_timestamp.is_some() && !chassis.is_deleted();
+    if is_deleted_by_hand && object.phase().is_steady() && ctx.node_of(&object).is_some() {
+        // The chassis reconciler creates a new one.
         return delete_object(ctx, &object).await;
     }
     let id_lock = if object.spec.system_id.is_none() { Some(ctx.id_lock.lock().await) } else { None };
     let mut pass = Pass { ctx, seen: facts::observe(ctx, chassis, object, memory), memory };
-    let has_written = pass.write_settings().await;
-    drop(id_lock);
-    let result = if let Ok(false) = has_written { pass.advance().await } else { has_written.map(|_| NOW) };
+    let result = pass.advance(id_lock).await;
     if let Some(refusal) = result.as_ref().err().filter(|error| error.needs_administrator()) {
         pass.report(Some(refusal)).await?;
     }
@@ -82,7 +81,8 @@ async fn orphan(ctx: &Context, object: &OVNChassisNode, memory: &mut Memory) -> 
     let since = *memory.orphaned_at.get_or_insert_with(Instant::now);
     ctx.api.claim.check("restore a gateway priority")?;
     if let Err(error) = restore_orphan(ctx, object).await {
-        if since.elapsed() < ctx.settings.job_deadline() {
+        let may_connect = ctx.link(&object.owner()).is_some() || ctx.chassis.get(&object.owner()).is_some();
+        if may_connect && since.elapsed() < ctx.settings.job_deadline() {
             return store(ctx, object, report::restoring(object)).await.map(|()| TRY_AGAIN);
         }
         let note = report::not_restored(object, &chain(&error));
@@ -149,7 +149,7 @@ impl Pass<'_> {
             let central = self.ctx.shared(&object.owner()).central.clone();
             spec.system_id = Some(id.to_string());
             spec.gateway = phase::announces_gateway(*phase, facts);
-            // Only an address that has worked replaces another one: a typo must not reach the nodes.
+            // The nodes keep their address until the controller has read the Southbound of the new central.
             spec.ovn_remote = central.proven_remote.or(spec.ovn_remote).or(central.ovn_remote);
             if central.authority.is_some() {
                 spec.certificate.get_or_insert_default().authority = central.authority;
@@ -165,8 +165,12 @@ impl Pass<'_> {
         Ok(true)
     }
 
-    /// Brings the other objects in line with the phase, then takes the step that [`phase::next`] chooses.
-    async fn advance(&mut self) -> Result<Duration> {
+    /// Brings the settings and the other objects in line with the phase, then takes the step that [`phase::next`] chooses.
+    async fn advance(&mut self, id_lock: Option<tokio::sync::MutexGuard<'_, ()>>) -> Result<Duration> {
+        if self.write_settings().await? {
+            return Ok(NOW);
+        }
+        drop(id_lock);
         if self.mark_node().await?
             || self.clear_failure().await?
             || self.sync_certificate().await?
@@ -175,7 +179,7 @@ impl Pass<'_> {
             return Ok(NOW);
         }
         let (name, phase) = (self.seen.name.clone(), self.seen.phase);
-        if phase == NodePhase::Gone && self.seen.facts.is_reported {
+        if phase == NodePhase::Gone && self.seen.facts.is_shown {
             return delete_object(self.ctx, &self.seen.object).await;
         }
         if self.seen.object.drain().failure.is_some() {
@@ -207,12 +211,12 @@ impl Pass<'_> {
                 link.lower_priority(lowering, deadline).await?;
                 step("priority-lowered");
                 let note = format!("gateway ports of node {name} move: its priority goes below the other chassis'");
-                self.publish(normal("GatewayPriorityLowered", &note)).await;
+                self.publish(normal("GatewayPriorityLowered", &note));
             }
             Work::RestorePriority => {
                 link.restore_priority(id, deadline).await?;
                 step("priority-restored");
-                self.publish(normal("GatewayPriorityRestored", &format!("node {name} has its priority back"))).await;
+                self.publish(normal("GatewayPriorityRestored", &format!("node {name} has its priority back")));
             }
             Work::RemoveGatewayRows => {
                 let is_evacuation = self.seen.phase == NodePhase::RemovingRows;
@@ -234,15 +238,15 @@ impl Pass<'_> {
                 self.memory.phase.is_confirmed = true;
                 self.memory.phase.rows += rows;
                 let note = format!("{rows} Southbound rows of node {name} ({id}) deleted");
-                self.publish(normal("ChassisDeregistered", &note)).await;
+                self.publish(normal("ChassisDeregistered", &note));
             }
         }
         Ok(())
     }
 
-    /// Publishes the events of a new phase, then stores it. A crash between the two loses no warning.
+    /// Publishes the events of a new phase, then stores it.
     async fn enter(&mut self, next: NodePhase) -> Result<()> {
-        let Observation { name, phase, object, age, .. } = &self.seen;
+        let Observation { name, phase, object, chassis, age, .. } = &self.seen;
         tracing::info!(node = %name, from = %phase, to = %next, "enters a phase");
         let mut pins = Vec::new();
         if let (NodePhase::Evacuated, Some(link), Some(id)) = (next, &self.seen.link, &self.seen.id) {
@@ -253,9 +257,13 @@ impl Pass<'_> {
         }
         let (drain, events) = report::entering(&self.seen, self.memory, next, &pins);
         for event in events {
-            self.publish(event).await;
+            match event.reason.as_str() {
+                // This one must survive a crash. Once the rows are gone, nobody can name the ports.
+                report::PORTS_WITHOUT_GATEWAY => self.ctx.events.publish(&reference(&**chassis), &event).await,
+                _ => self.publish(event),
+            }
         }
-        self.store(drain).await?;
+        store(self.ctx, &self.seen.object, drain).await?;
         step("phase-stored");
         self.ctx.counters.phases.get_or_create(&[("phase", phase.to_string())]).observe(age.as_secs_f64());
         if !phase.is_evacuating() {
@@ -269,9 +277,6 @@ impl Pass<'_> {
 
     /// Reports what the node waits for, or marks the drain as failed if the phase has passed its deadline.
     async fn wait(&mut self) -> Result<Duration> {
-        if self.seen.waits_for_others {
-            self.memory.phase.deadline_from = Some(Instant::now());
-        }
         if let Some(job) = jobs::running(&self.seen.object, &self.seen.jobs) {
             let led = self.ctx.leads_since.get().map(Instant::elapsed).unwrap_or_default();
             let left = self.time_left().max(NEW_LEADER.saturating_sub(led));
@@ -280,12 +285,13 @@ impl Pass<'_> {
             if is_final || left.is_zero() {
                 let reason = if is_final { "WorkRefused" } else { "DeadlineExceeded" };
                 // The next pass makes the Job fail.
-                return self.store(report::failing(&self.seen, self.memory, job, reason)).await.map(|()| NOW);
+                let drain = report::failing(&self.seen, self.memory, job, reason);
+                return store(self.ctx, &self.seen.object, drain).await.map(|()| NOW);
             }
             self.seen.requeue(left);
         }
         let may_last = matches!(self.seen.phase, NodePhase::Active | NodePhase::Parked | NodePhase::Evacuated);
-        if may_last || self.seen.has_lasted(self.seen.age, BRIEF) {
+        if may_last || self.seen.due_or_requeue(self.seen.age, BRIEF) {
             self.report(None).await?;
         }
         Ok(self.seen.again)
@@ -306,7 +312,7 @@ impl Pass<'_> {
             return Ok(false);
         }
         let last_transition_time = Some(Time(*now));
-        self.store(DrainReport { failure: None, last_transition_time, ..object.drain().clone() }).await?;
+        store(self.ctx, object, DrainReport { failure: None, last_transition_time, ..object.drain().clone() }).await?;
         (self.memory.phase.deadline_from, self.memory.phase.last_error) = (Some(Instant::now()), None);
         Ok(true)
     }
@@ -316,7 +322,7 @@ impl Pass<'_> {
         let Some(mut drain) = report::waiting(&self.seen, self.memory, refusal) else { return Ok(()) };
         if !self.seen.object.spec.gateway && !self.seen.object.has_gateway_flag() {
             drain.gateway_ports.clear();
-        } else if self.memory.ports_at.is_none_or(|at| self.seen.has_lasted(at.elapsed(), PORTS_PERIOD)) {
+        } else if self.memory.ports_at.is_none_or(|at| self.seen.due_or_requeue(at.elapsed(), PORTS_PERIOD)) {
             // The successors change with the health of other nodes, and that does not wake this node.
             let ports = facts::gateway_ports(self.ctx, &self.seen);
             self.seen.requeue(if ports.is_some() { PORTS_PERIOD } else { PORTS_UNKNOWN });
@@ -324,19 +330,11 @@ impl Pass<'_> {
                 (drain.gateway_ports, self.memory.ports_at) = (ports, Some(Instant::now()));
             }
         }
-        self.store(drain).await
-    }
-
-    async fn store(&self, drain: DrainReport) -> Result<()> {
         store(self.ctx, &self.seen.object, drain).await
     }
 
-    /// Publishes an event about the OVNChassis. Only a warning is waited for.
-    async fn publish(&self, event: Event) {
-        match event.type_ {
-            EventType::Warning => self.ctx.events.publish(&reference(&*self.seen.chassis), &event).await,
-            EventType::Normal => self.ctx.events.publish_later(reference(&*self.seen.chassis), event),
-        }
+    fn publish(&self, event: Event) {
+        self.ctx.events.publish_later(reference(&*self.seen.chassis), event);
     }
 
     /// Keeps the owner label and the system-id on the Node for as long as its pods are needed.
@@ -422,7 +420,7 @@ impl Pass<'_> {
         }
         let note = report::job_failed(failure, &self.seen.name);
         tracing::warn!("{note}");
-        self.publish(warning("ChassisMaintenanceJobFailed", &note)).await;
+        self.ctx.events.publish(&reference(&*self.seen.chassis), &warning("ChassisMaintenanceJobFailed", &note)).await;
         api.patch(jobs, job, failed(job, self.seen.now, &failure.reason, &failure.message)).await
     }
 }

@@ -11,8 +11,8 @@
 //!                                             └─► Deregistering ──► Gone      the node leaves
 //! ```
 //!
-//! `Evacuated` is where a former gateway stays that remains a chassis. When the labels ask for the earlier role again, the node goes back: by way of
-//! `Parked` as long as it runs, by way of `Pending` once its pods end.
+//! A former gateway that remains a chassis stays in `Evacuated`. If the gateway label returns before `Stopping`, the node goes to
+//! `Parked`. If the chassis label returns in `Stopping` or `Deregistering`, it goes to `Pending`.
 //!
 //! What concerns several nodes at once is decided before, when the chassis reconciler writes `spec.role` and `spec.park`: whether a last gateway may go,
 //! how many nodes may leave together, whose turn it is in a roll.
@@ -30,10 +30,10 @@ pub struct Facts {
     pub is_gateway: bool,
     /// The agent has applied the settings that belong to this phase (see [`announces_gateway`]).
     pub applied: bool,
-    /// The node leaves, its Node is gone or its agent is silent, and the phase has lasted for `--dead-agent-wait-seconds`: nobody waits for it any more.
+    /// The node leaves and is not waited for any more: its Node is deleted, or its agent does not answer in `ClearingFlag`.
     pub is_lost: bool,
     /// The status of the OVNChassis shows the node as it is now.
-    pub is_reported: bool,
+    pub is_shown: bool,
     /// The status (still) calls the node evacuated.
     pub looks_evacuated: bool,
     /// Pods of the two DaemonSets that are still on the node.
@@ -49,7 +49,7 @@ pub struct Facts {
     /// A cordoned gateway gets no ports from another cordoned one.
     pub can_lower: bool,
     /// Gateway ports that still have to move. Ports that no other chassis can take do not count.
-    /// Zero means that none has been here for a second: a binding may flap.
+    /// It stays at least 1 while a port may still come back, for example because its binding flaps.
     pub movable_ports: Option<usize>,
     /// Southbound rows (`Chassis`, `Chassis_Private`) of the chassis. A node without a system-id has none.
     pub registration_rows: Option<usize>,
@@ -125,21 +125,21 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
         RemovingRows => match facts.gateway_rows {
             Some(rows) if rows > 0 || !facts.is_confirmed => Do(Work::RemoveGatewayRows),
             // The status shows `gateway: true` first. One write then turns that off and `gatewayEvacuated` on.
-            Some(_) if !facts.is_reported => Wait("the status to show the gateway role"),
+            Some(_) if !facts.is_shown => Wait("the status to show the gateway role"),
             Some(_) if facts.movable_ports == Some(0) || facts.is_lost => Enter(Evacuated),
             Some(_) => OTHER_GATEWAYS,
             None => NORTHBOUND,
         },
 
         // Whoever waits for the drain must be able to see its result before the node disappears.
-        Evacuated if leaves && facts.is_reported => Enter(Stopping),
+        Evacuated if leaves && facts.is_shown => Enter(Stopping),
         // Another writer of the Northbound put rows back.
         Evacuated if facts.gateway_rows.is_some_and(|rows| rows > 0) => Do(Work::RemoveGatewayRows),
         Evacuated => Wait("a change"),
 
         Stopping | Deregistering if !leaves => Enter(Pending),
         Stopping if facts.pods > 0 => Wait("the node's pods to end"),
-        Stopping if !facts.is_reported => Wait("the status to show that the node leaves"),
+        Stopping if !facts.is_shown => Wait("the status to show that the node leaves"),
         Stopping => Enter(Deregistering),
 
         Deregistering if facts.pods > 0 => Enter(Stopping),
@@ -150,14 +150,14 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
             (Some(0), None) => SOUTHBOUND,
             (Some(_), _) => Do(Work::RemoveGatewayRows),
         },
-        Gone => Wait("its object to be deleted"),
+        Gone => Wait("the status to drop the node; then its object is deleted"),
     }
 }
 
 /// Whether the node's settings announce it as a gateway. The node reconciler writes them before it asks [`next`]; from `Stopping` on it writes none.
 pub fn announces_gateway(phase: Phase, facts: &Facts) -> bool {
     match phase {
-        // Only `ClearingFlag` takes the flag away. It comes back once nobody can read any more that the node is evacuated.
+        // Only `ClearingFlag` takes the flag away. It is set again only after the status has cleared `gatewayEvacuated`.
         Phase::Pending | Phase::Active | Phase::Parked => {
             facts.is_gateway || (facts.role == Role::Gateway && !facts.looks_evacuated)
         }
@@ -232,18 +232,18 @@ mod tests {
                     assert_eq!((facts.gateway_rows, facts.movable_ports), (Some(0), Some(0)));
                 }
                 Phase::Stopping if self.phase == Phase::Evacuated => {
-                    assert!(facts.is_reported, "somebody waits to read it")
+                    assert!(facts.is_shown, "somebody waits to read it")
                 }
                 Phase::Stopping if self.phase <= Phase::Active => {
                     assert_eq!(facts.gateway_rows, Some(0), "its ports move before its pods end")
                 }
-                Phase::Deregistering => assert!(facts.pods == 0 && facts.is_reported),
+                Phase::Deregistering => assert!(facts.pods == 0 && facts.is_shown),
                 Phase::Gone => assert_eq!((facts.gateway_rows, facts.registration_rows), (Some(0), Some(0))),
                 Phase::Active => assert_eq!(facts.is_lowered, Some(false), "its traffic would not come back"),
                 _ => {}
             }
             self.phase = phase;
-            (self.facts.is_reported, self.facts.is_confirmed) = (false, false);
+            (self.facts.is_shown, self.facts.is_confirmed) = (false, false);
         }
 
         fn observe(&mut self) {
@@ -257,7 +257,7 @@ mod tests {
         /// Agent, pods, CMS and status writer, while the controller has nothing to do.
         fn others_act(&mut self) {
             let facts = &mut self.facts;
-            facts.is_reported = true;
+            facts.is_shown = true;
             facts.looks_evacuated = self.phase >= Phase::Evacuated;
             let runs = self.phase < Phase::Stopping && !facts.is_lost;
             facts.pods = if runs { 2 } else { 0 };

@@ -37,7 +37,6 @@ pub struct Memory {
     written: Option<(Instant, Duration)>,
     /// Since when they are out of date.
     stale_since: Option<Instant>,
-    is_first_roll: bool,
     events_read_at: Option<Instant>,
 }
 
@@ -52,23 +51,23 @@ pub async fn render(
     let before = memory.faults.clone();
     let mut output = Output { ctx, chassis, key: ObjectKey::of(chassis), facts, memory };
     let again = output.write_status().await?;
-    output.apply(&access::agent_service_account(chassis), None).await?;
-    output.apply(&access::agent_role_binding(chassis), None).await?;
+    let account = refusal(output.apply(&access::agent_service_account(chassis), None).await)?;
+    output.memory.faults.account = account.or(refusal(output.apply(&access::agent_role_binding(chassis), None).await)?);
     if let Some(sets) = daemon_sets {
         output.apply_daemon_set(OVS_READY, daemon_sets::ovs_daemon_set(chassis, &sets)).await?;
         output.apply_daemon_set(CONTROLLER_READY, daemon_sets::ovn_controller_daemon_set(chassis, &sets)).await?;
     }
-    let lacks_pods = output.read_refused_pods().await?;
-    let was_first_roll = std::mem::replace(&mut memory.is_first_roll, facts.first_roll.is_some());
-    if let Some(note) = facts.first_roll.as_ref().filter(|_| !was_first_roll) {
-        ctx.events.publish_later(reference(chassis), warning("FirstRollStopsFirst", note));
-    }
-    memory.faults.refusal = None;
+    let lacks_pods = output.read_refused_pods().await;
     Ok(match &memory.faults {
-        faults if *faults != before => NOW,
+        faults if *faults != before => again.min(SOON),
         faults if *faults != Faults::default() || lacks_pods => again.min(WHILE_REFUSED),
         _ => again,
     })
+}
+
+/// Turns a refusal of the API server into a text for the status. A refused request must not stop the rest of a pass.
+pub fn refusal<T>(result: Result<T>) -> Result<Option<String>> {
+    result.map(|_| None).or_else(|error| if error.is_refusal() { Ok(Some(error.to_string())) } else { Err(error) })
 }
 
 struct Output<'a> {
@@ -99,13 +98,9 @@ impl Output<'_> {
             return Ok(delay);
         }
         let begun = Instant::now();
-        let fault = match self.write_config_map(live.as_deref(), map).await {
-            Err(error) if error.is_refusal() => Some(error.to_string()),
-            other => other?,
-        };
-        // The text of a refusal may differ each time. The first one stays.
-        if fault.is_some() != self.memory.faults.config_map.is_some() {
-            self.memory.faults.config_map = fault;
+        let fault = self.write_config_map(live.as_deref(), map).await.or_else(|error| refusal::<()>(Err(error)))?;
+        if fault.is_some() != std::mem::replace(&mut self.memory.faults.config_map, fault).is_some() {
+            // The status has to be rendered again.
             return Ok(NOW);
         }
         if let Some(patch) = difference(before, &status) {
@@ -202,7 +197,7 @@ impl Output<'_> {
     }
 
     /// Reads why Kubernetes creates no pods (a quota, a webhook). Only the DaemonSet's events say it. Returns whether pods are missing.
-    async fn read_refused_pods(&mut self) -> Result<bool> {
+    async fn read_refused_pods(&mut self) -> bool {
         let lacking = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].map(|component| {
             let set = self.ctx.daemon_sets.get(&ObjectKey::new(&self.key.namespace, self.key.named(component)))?;
             let status = set.status.as_ref()?;
@@ -210,21 +205,22 @@ impl Output<'_> {
         });
         let lacks_pods = lacking.iter().any(Option::is_some);
         if lacks_pods && self.memory.events_read_at.is_some_and(|at| at.elapsed() < WHILE_REFUSED) {
-            return Ok(true);
+            return true;
         }
         let mut refused = Vec::new();
         for set in lacking.iter().flatten() {
             self.memory.events_read_at = Some(Instant::now());
             let (key, uid) = (ObjectKey::of(&**set), set.uid().unwrap_or_default());
-            let events = self.ctx.api.list(&key, &format!("involvedObject.uid={uid},reason=FailedCreate")).await?;
-            let last = events.into_iter().max_by_key(|event: &Event| event.last_timestamp.clone());
+            let events = self.ctx.api.list(&key, &format!("involvedObject.uid={uid},reason=FailedCreate")).await;
+            let events = events.inspect_err(|error| tracing::warn!(%error, "cannot tell why pods are missing"));
+            let last = events.into_iter().flatten().max_by_key(|event: &Event| event.last_timestamp.clone());
             // A newer pod shows that the cause is gone.
             let pods = self.facts.pods.iter().filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid));
             let last = last.filter(|last| last.last_timestamp >= pods.filter_map(|pod| pod.creation_timestamp()).max());
             refused.extend(last.and_then(|event| event.message).map(|why| format!("DaemonSet {}: {why}", key.name)));
         }
         self.memory.faults.pods = refused;
-        Ok(lacks_pods)
+        lacks_pods
     }
 }
 

@@ -21,8 +21,9 @@ use crate::ovn::northbound::priority::ORIGINAL;
 
 /// Most ports that a report names.
 const MOST_PORTS: usize = 64;
-/// The beginning of the message about rows that come back.
-const PUT_BACK: &str = "gateway rows that somebody put back were removed ";
+/// In `Evacuated`, this separates what the drain left behind from later news.
+const SINCE: &str = "since the drain: ";
+pub const PORTS_WITHOUT_GATEWAY: &str = "PortsWithoutGateway";
 
 /// Cuts a report to the limits of the CRD.
 pub fn bounded(mut drain: DrainReport) -> DrainReport {
@@ -51,7 +52,7 @@ pub fn entering(seen: &Observation, memory: &Memory, next: NodePhase, pins: &[St
     let ports = seen.ports.clone().filter(|_| cuts_ports_off).unwrap_or_default();
     let ports = if seen.facts.is_lost { ports.given_up() } else { ports };
     if !ports.stranded.is_empty() {
-        events.push(warning("PortsWithoutGateway", &format!("draining node {name}: {}", ports.say_stranded())));
+        events.push(warning(PORTS_WITHOUT_GATEWAY, &format!("draining node {name}: {}", ports.say_stranded())));
         drain.ports.extend(ports.stranded_names());
         drain.ports.sort();
         drain.ports.dedup();
@@ -82,8 +83,9 @@ pub fn entering(seen: &Observation, memory: &Memory, next: NodePhase, pins: &[St
         RemovingRows | Stopping | Deregistering | Gone => {}
     }
     drain.result = Some(result.join(", "));
-    if matches!(seen.hold, Some(Some(_))) || keeps_old_hold(seen) {
-        DrainReport { reason: drain.reason, message: drain.message, ports: drain.ports, .. } = before.clone();
+    if seen.hold.is_some() || keeps_old_hold(seen) {
+        let held = before.clone();
+        (drain.reason, drain.message, drain.ports) = (held.reason, held.message, held.ports);
     }
     (drain, events)
 }
@@ -91,7 +93,7 @@ pub fn entering(seen: &Observation, memory: &Memory, next: NodePhase, pins: &[St
 /// An earlier leader held the node, and this one has not decided yet. The reason has to stay: the hourly limits depend on it.
 fn keeps_old_hold(seen: &Observation) -> bool {
     use Reason::{LastGateway, SuccessorBusy, TooManyLeave};
-    seen.hold.is_none() && matches!(seen.object.reason(), Some(TooManyLeave | LastGateway | SuccessorBusy))
+    !seen.is_admitted && matches!(seen.object.reason(), Some(TooManyLeave | LastGateway | SuccessorBusy))
 }
 
 /// The report of a node that stays in its phase. None if the stored one has to stay.
@@ -112,7 +114,7 @@ pub fn waiting(seen: &Observation, memory: &Memory, refusal: Option<&ClusterErro
         }
         (None, None) => in_phase(seen, memory, &mut drain.ports),
     };
-    if let Some(hold) = seen.hold.clone().flatten().filter(|_| reason != Reason::JobFailed) {
+    if let Some(hold) = seen.hold.clone().filter(|_| reason != Reason::JobFailed) {
         // A held gateway takes part in rollouts like any other.
         let rollout = if reason == Reason::RollingGateway { message } else { String::new() };
         (reason, message, drain.ports) = held(hold);
@@ -134,7 +136,7 @@ fn usual_reason(phase: NodePhase, seen: &Observation) -> Reason {
     match phase {
         Pending => Reason::SettingsChanged,
         Active => Reason::AsDesired,
-        MovingTraffic | Parked if seen.is_cordoned => Reason::Parked,
+        MovingTraffic | Parked if seen.wants_parking => Reason::Parked,
         MovingTraffic if seen.facts.role != Role::Gateway => Reason::MovingTraffic,
         MovingTraffic | Parked => Reason::RollingGateway,
         ClearingFlag => Reason::GatewayFlag,
@@ -168,11 +170,11 @@ fn in_phase(seen: &Observation, memory: &Memory, named: &mut Vec<String>) -> (Re
             let last: Vec<_> = ports.last_resort.iter().map(ToString::to_string).collect();
             join(&[&text, &list("only chassis that are cordoned or drained are left to take some", &last), &tried])
         }
-        (Parked, None) if seen.is_cordoned && !unreadable.is_empty() => {
+        (Parked, None) if seen.wants_parking && !unreadable.is_empty() => {
             reason = Reason::DatabaseNotSynced;
             format!("cannot tell which gateway ports are still here: {unreadable}")
         }
-        (Parked, ports) if seen.is_cordoned => {
+        (Parked, ports) if seen.wants_parking => {
             *named = ports.iter().flat_map(|ports| ports.stranded_names()).collect();
             reason = if named.is_empty() { reason } else { Reason::PortsStay };
             let rest = list(&format!(", all but {} that no other gateway can take", count(named.len(), "port")), named);
@@ -218,18 +220,19 @@ fn settings(seen: &Observation) -> (Reason, String) {
     }
 }
 
-/// Keeps the message that the phase began with, and adds how often rows came back since.
+/// Keeps the message that the phase began with, and adds what has gone wrong since.
 fn evacuated(seen: &Observation, removals: usize) -> (Reason, String) {
     let before = seen.object.drain().message.as_deref().unwrap_or_default();
-    let first = before.split(PUT_BACK).next().unwrap_or_default().trim_end_matches("; ");
-    let message = join(&[first, &format!("{PUT_BACK}{}", count(removals, "time"))]);
-    let advice =
-        "and are left now; stop what puts them there, then give the node its gateway label and take it away again";
-    match removals {
-        0 => (Reason::NorthboundConfirmed, first.into()),
-        MOST_REMOVALS.. => (Reason::RowsComeBack, format!("{message} {advice}")),
-        _ => (Reason::NorthboundConfirmed, message),
-    }
+    let first = before.split(SINCE).next().unwrap_or_default().trim_end_matches("; ");
+    let removed = format!("gateway rows that somebody put back were removed {}", count(removals, "time"));
+    let advice = "stop what puts them there, then give the node its gateway label and take it away again";
+    let (reason, news) = match (removals, settings(seen)) {
+        (MOST_REMOVALS.., _) => (Reason::RowsComeBack, format!("{removed} and are left now; {advice}")),
+        (_, fault @ (Reason::TunnelAddressTaken | Reason::CertificateNotSigned, _)) => fault,
+        (1.., _) => (Reason::NorthboundConfirmed, removed),
+        _ => return (Reason::NorthboundConfirmed, first.into()),
+    };
+    (reason, join(&[first, &format!("{SINCE}{news}")]))
 }
 
 /// Reason, message and ports of a node that keeps a role which its labels took away.

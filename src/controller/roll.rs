@@ -19,9 +19,10 @@ use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 const PATIENCE: SignedDuration = SignedDuration::from_secs(15);
 
 /// How far the node is in a roll.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
     /// No new pod can take over now. Without a rollout this is every node.
+    #[default]
     Old,
     /// New pods run beside the old ones and wait for their turn.
     Waiting,
@@ -43,9 +44,9 @@ pub enum Health {
 
 impl Health {
     /// Reads a condition. `read_since`: since when the Southbound can be read. Without it no daemon is ready, so none counts as sick.
-    pub fn of(conditions: &[Condition], type_: &str, read_since: Option<Timestamp>, now: Timestamp) -> Self {
+    pub fn of(condition: Option<&Condition>, read_since: Option<Timestamp>, now: Timestamp) -> Self {
         let is_long_ago = |since: Timestamp| now.duration_since(since) >= PATIENCE;
-        match conditions.iter().find(|condition| condition.type_ == type_) {
+        match condition {
             Some(said) if said.status == "True" => Self::Ready,
             // The agent has waited for the flows already.
             Some(said) if said.reason == FLOW_RESTORE_OVERDUE && read_since.is_some() => Self::Sick,
@@ -209,15 +210,8 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     fn pod(uid: &str, component: &str, ready: bool, at: i64) -> PodView {
-        PodView {
-            uid: uid.into(),
-            component: component.into(),
-            running: true,
-            ready,
-            ending: false,
-            created: Some(Timestamp::new(at, 0).unwrap()),
-            revision: String::new(),
-        }
+        let (uid, component, created) = (uid.into(), component.into(), Timestamp::new(at, 0).ok());
+        PodView { uid, component, running: true, ready, ending: false, created, revision: String::new() }
     }
 
     fn node(name: &str, pods: Vec<PodView>, granted: &[&str]) -> RollingNode {
@@ -368,7 +362,7 @@ mod tests {
             let (type_, status, reason) = ("OVSReady".into(), status.into(), "NotConnected".into());
             let (message, last_transition_time) = (String::new(), Time(at(100)));
             let said = Condition { type_, status, reason, message, observed_generation: None, last_transition_time };
-            Health::of(&[said], "OVSReady", read_since.map(at), at(now))
+            Health::of(Some(&said), read_since.map(at), at(now))
         };
         assert_eq!([health("False", Some(0), 114), health("False", Some(0), 115)], [Health::NotReady, Health::Sick]);
         assert_eq!(health("True", Some(0), 115), Health::Ready);

@@ -41,8 +41,6 @@ pub struct ChassisFacts {
     pub not_listed: Option<String>,
     /// Nodes whose new ovn-controller waits for the Southbound.
     pub wait_for_southbound: Vec<String>,
-    /// See [`pods::first_roll`].
-    pub first_roll: Option<String>,
     /// See [`pods::silent`].
     pub silent: BTreeMap<String, String>,
 }
@@ -56,8 +54,8 @@ pub struct Faults {
     /// By the type of the condition that shows the fault.
     pub daemon_sets: BTreeMap<&'static str, String>,
     pub pods: Vec<String>,
-    /// Anything else.
-    pub refusal: Option<String>,
+    /// The ServiceAccount and the RoleBinding of the agents.
+    pub account: Option<String>,
 }
 
 /// The entry of a node in `status.nodes`. `old` is the stored one. A node that is `Gone` has none.
@@ -107,7 +105,9 @@ pub fn departed(
         };
         all.extend((node.phase() == NodePhase::Gone).then(|| (name, known.unwrap_or_else(new))));
     }
-    let mut all: Vec<_> = all.into_values().filter(|node| node.returned || node.time.0 > now - REMEMBERED).collect();
+    // The limits count these entries, so none expires while a limit holds a node.
+    let holds = facts.nodes.iter().any(|n| matches!(n.reason(), Some(Reason::TooManyLeave | Reason::LastGateway)));
+    let mut all: Vec<_> = all.into_values().filter(|d| holds || d.returned || d.time.0 > now - REMEMBERED).collect();
     // The API server keeps whole seconds.
     all.sort_by_key(|node| node.time.0.as_second());
     all.split_off(all.len().saturating_sub(MOST_DEPARTED))
@@ -227,13 +227,12 @@ impl ChassisFacts {
     fn maintenance_ready(&self, faults: &Faults, departed: &[DepartedNode]) -> Verdict {
         use maintenance::{DEFERRED, ERROR, IDLE, JOB_FAILED, RUNNING};
         let mut all: Vec<Explanation> = self.nodes.iter().filter_map(|node| maintenance_of(node)).collect();
-        all.extend(self.first_roll.clone().map(|text| (RUNNING, text)));
         if !self.wait_for_southbound.is_empty() {
             let what = "the roll of ovn-controller waits until the Southbound database can be read";
             all.push((DEFERRED, format!("{what}: {}", some_of(&self.wait_for_southbound))));
         }
         all.extend(departed.iter().filter(|node| node.returned).map(|node| (DEFERRED, say_returned(node))));
-        let refusals = faults.refusal.iter().chain(faults.daemon_sets.values()).chain(&faults.pods);
+        let refusals = faults.account.iter().chain(faults.daemon_sets.values()).chain(&faults.pods);
         all.extend(refusals.map(|text| (ERROR, text.clone())));
         let occurs = |reason: &&str| all.iter().any(|(other, _)| other == reason);
         let worst = [ERROR, JOB_FAILED, RUNNING, DEFERRED].into_iter().find(occurs).unwrap_or(IDLE);

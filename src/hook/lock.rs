@@ -43,14 +43,8 @@ fn io(action: &'static str, path: &Path) -> impl FnOnce(Error) -> LockError {
 }
 
 /// The uid of a pod, safe as a file name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub struct PodUid(String);
-
-impl std::fmt::Display for PodUid {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 impl std::str::FromStr for PodUid {
     type Err = String;

@@ -1,56 +1,46 @@
 //! One type per kind of id, so that a node's name never stands where a system-id belongs.
 
-use std::fmt;
 use std::ops::Range;
 
+use derive_more::{Display, From};
 use serde::Serialize;
 
 use super::hash::sha256_hex;
 use super::lists::cut;
 
-macro_rules! id {
-    ($(#[$doc:meta])* $name:ident) => {
-        $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-        pub struct $name(String);
+/// The name of a Kubernetes Node: a DNS subdomain of up to 253 characters.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Display, From)]
+#[from(&str)]
+pub struct NodeName(String);
 
-        impl $name {
-            /// Wraps a text that is known to be one.
-            pub fn new(text: impl Into<String>) -> Self {
-                Self(text.into())
-            }
+impl NodeName {
+    /// Wraps a text that is known to be valid.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
+    }
 
-            pub fn as_str(&self) -> &str {
-                &self.0
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
-            }
-        }
-
-        impl From<&str> for $name {
-            fn from(text: &str) -> Self {
-                Self(text.to_owned())
-            }
-        }
-    };
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
 }
 
-id!(
-    /// The name of a Kubernetes Node: a DNS subdomain of up to 253 characters.
-    NodeName
-);
-id!(
-    /// What OVN calls a chassis' `system-id` and the Southbound database `Chassis.name`.
-    SystemId
-);
+/// What OVN calls a chassis' `system-id` and the Southbound database `Chassis.name`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Display, From)]
+#[from(&str)]
+pub struct SystemId(String);
 
 impl SystemId {
     /// Longest id that is accepted; OVN sets no limit, an OpenFlow or ConfigMap line should have one.
     pub const MAX_LEN: usize = 253;
+
+    /// Wraps a text that is known to be valid.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
 
     /// Parses an id that a node brought along, or says why it cannot be one.
     ///

@@ -30,10 +30,6 @@ pub const DRAINED_LABELS_ANNOTATION: &str = "ovn.openstack.c5c3.io/drained-label
 pub const NODE_ANNOTATION: &str = "ovn.openstack.c5c3.io/node";
 /// On a failed Job: gateway ports that are still on the node, or that have no gateway left.
 pub const PORTS_ANNOTATION: &str = "ovn.openstack.c5c3.io/ports-without-gateway";
-/// On a pod of the DaemonSets: its daemons hold the locks that a standby waits for, by these rules.
-pub const HAND_OVER_ANNOTATION: &str = "ovn.openstack.c5c3.io/hand-over";
-/// The rules that this version goes by. Another number here makes the next roll stop the old pods first.
-pub const HAND_OVER: &str = "1";
 /// On an OVNChassis and on an OVNChassisNode: held until our labels, rows and objects are gone.
 pub const FINALIZER: &str = "ovn.openstack.c5c3.io/ovn-chassis";
 /// `spec.managedBy` of our Jobs: Kubernetes' own Job controller leaves them alone.

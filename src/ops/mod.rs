@@ -16,15 +16,11 @@ pub use telemetry::LogFormat;
 /// An error with its sources, in one line.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
         // Some libraries repeat their source in their own text.
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
+        if !text.contains(&cause.to_string()) {
+            text = format!("{text}: {cause}");
         }
-        source = cause.source();
     }
     text
 }

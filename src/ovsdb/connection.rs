@@ -67,22 +67,14 @@ impl Settings {
 }
 
 /// What the connection is doing.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Display)]
 pub enum Status {
     /// The server is usable. `synced` is true when all monitors are up to date.
+    #[display("connected to {endpoint}{}", if *synced { "" } else { ", reading its contents" })]
     Connected { endpoint: String, synced: bool },
     /// There is no connection. The fields describe the last attempt.
+    #[display("{endpoint}: {fault}")]
     Away { endpoint: String, fault: Arc<Fault> },
-}
-
-impl std::fmt::Display for Status {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Connected { endpoint, synced: true } => write!(f, "connected to {endpoint}"),
-            Self::Connected { endpoint, .. } => write!(f, "connected to {endpoint}, reading its contents"),
-            Self::Away { endpoint, fault } => write!(f, "{endpoint}: {fault}"),
-        }
-    }
 }
 
 pub(super) enum Command {

@@ -25,7 +25,6 @@ spec:
     metadata:
       annotations:
         kubectl.kubernetes.io/default-container: ovs-vswitchd
-        ovn.openstack.c5c3.io/hand-over: "1"
       labels:
         app.kubernetes.io/component: ovs
         app.kubernetes.io/instance: controlplane-chassis
@@ -366,7 +365,6 @@ spec:
     metadata:
       annotations:
         kubectl.kubernetes.io/default-container: ovn-controller
-        ovn.openstack.c5c3.io/hand-over: "1"
       labels:
         app.kubernetes.io/component: ovn-controller
         app.kubernetes.io/instance: controlplane-chassis

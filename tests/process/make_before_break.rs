@@ -554,4 +554,5 @@ fn field47_a_clock_that_steps_back_delays_no_drain() {
     bind(&world, "lr0-p0", "other");
     std::fs::write(&stepped, "").unwrap();
     world.wait_evacuated("field47-a");
+    world.wait_job("evacuate", "field47-a", "Complete");
 }

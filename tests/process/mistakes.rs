@@ -40,8 +40,8 @@ fn field46_a_typo_in_the_selector_takes_a_quarter_of_the_nodes_at_most() {
         let left = world.central.chassis_names().len();
         if left == 9 { Ok(()) } else { Err(left) }
     });
-    // Nobody notices for hours.
-    let long_ago = k8s_openapi::jiff::Timestamp::now() - k8s_openapi::jiff::SignedDuration::from_hours(2);
+    // Nobody notices for days.
+    let long_ago = k8s_openapi::jiff::Timestamp::now() - k8s_openapi::jiff::SignedDuration::from_hours(48);
     until("the status to take the time", SOON, || {
         let mut departed = world.chassis_object()["status"]["departed"].clone();
         let Some(all) = departed.as_array_mut().filter(|all| all.len() == 3) else { return Err(departed) };

@@ -181,6 +181,17 @@ fn field52_two_nodes_with_one_tunnel_address_are_told_apart() {
     world.wait_condition("NodesReady", "True", "");
 }
 
+#[test]
+fn field52_a_former_gateway_says_that_its_tunnel_address_is_taken() {
+    let world = World::ready("field52-former", Shape::default().without_northd(), &["former-a"], &["former-a"]);
+    world.label("former-a", &[(crate::harness::world::GATEWAY_LABEL, None)]);
+    world.wait_evacuated("former-a");
+    world.central.sbctl(&["chassis-add", "leftover", "geneve", &world.node("former-a").encap_ip]);
+    world.wait_said("NodesReady", "False", "TunnelAddressTaken", &["former-a", "chassis-del leftover"]);
+    world.central.sbctl(&["chassis-del", "leftover"]);
+    world.wait_condition("NodesReady", "True", "");
+}
+
 fn node_info(machine: &str) -> Value {
     let empty =
         ["architecture", "bootID", "containerRuntimeVersion", "kernelVersion", "kubeProxyVersion", "kubeletVersion"];

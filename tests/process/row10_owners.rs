@@ -145,3 +145,21 @@ fn deleting_an_ovnchassis_with_the_drain_policy_lets_each_node_leave_first() {
     assert!(world.central.chassis_names().is_empty());
     assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
 }
+
+/// With `--cascade=foreground`, the garbage collector deletes the objects of the nodes at once.
+#[test]
+fn the_drain_policy_holds_when_the_objects_are_deleted_with_their_ovnchassis() {
+    let mut world = World::ready("cascade", Shape::default().without_northd(), &["cascade-a"], &["cascade-a"]);
+    world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, json!({"spec": {"deletionPolicy": "Drain"}}));
+    let id = world.recorded_system_id("cascade-a");
+    world.central.seed_chassis(&[&id]);
+    world.seed_gateway_ports("lr0", 1, &[(&id, 2)]);
+    world.controllers[0].kill();
+    world.kube.delete(OVN_CHASSIS, &world.namespace, &world.chassis);
+    world.kube.delete(crate::harness::kube_api::OVN_CHASSIS_NODE, &world.namespace, "cascade-a");
+    world.start_controller(&[], &[]);
+    crate::row07_crashes::end_lease(&world);
+    until_true("the OVNChassis to go", SOON, || world.chassis_object().is_null());
+    assert!(world.central.chassis_names().is_empty() && world.central.gateway_rows().is_empty());
+    assert_eq!(world.owner_label("cascade-a"), None);
+}

@@ -14,9 +14,7 @@ use serde_json::{Value, json};
 
 use super::{RenderContext, labels, manifest, metadata, selector_labels};
 use crate::api::{DEFAULT_SOCKET_GROUP, DatapathType, OVNChassis, UpdateStrategyType};
-use crate::model::names::{
-    COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, HAND_OVER, HAND_OVER_ANNOTATION, OWNER_LABEL, ObjectKey,
-};
+use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, OWNER_LABEL, ObjectKey};
 
 /// Where an init container puts our binary if the daemons have an image of their own (`spec.image`), which need not hold it.
 const BINARY_FOLDER: &str = "/opt/ovn-chassis";
@@ -104,10 +102,8 @@ impl Pods<'_> {
             |path| json!({ "name": volume_name(path), "hostPath": { "path": path, "type": "DirectoryOrCreate" } }),
         );
         let (installer, binary) = chassis.spec.image.is_some().then(|| self.installer()).unzip();
-        let annotations = json!({
-            "kubectl.kubernetes.io/default-container": daemons.last().map(|daemon| &daemon["name"]),
-            HAND_OVER_ANNOTATION: HAND_OVER,
-        });
+        let main = daemons.last().map(|daemon| &daemon["name"]);
+        let annotations = json!({ "kubectl.kubernetes.io/default-container": main });
         let pod = json!({
             "hostNetwork": true,
             // The node's resolver: cluster DNS may sit behind this very datapath, and a node that boots while the API server is
@@ -146,7 +142,7 @@ impl Pods<'_> {
             return json!({ "type": "OnDelete" });
         }
         // Two netdev datapaths would need their huge pages and their cards twice.
-        let how = if self.context.stop_first || self.chassis.spec.datapath_type == DatapathType::Netdev {
+        let how = if self.chassis.spec.datapath_type == DatapathType::Netdev {
             json!({ "maxSurge": 0, "maxUnavailable": strategy.max_unavailable.unwrap_or(IntOrString::Int(1)) })
         } else {
             let held_up = self.context.held_up.get(component).copied().unwrap_or_default();
@@ -321,7 +317,6 @@ mod tests {
             (json!({}), RenderContext { most_rolling: 4, ..context() }, how(4, 0)),
             (json!({"updateStrategy": {"type": "OnDelete"}}), context(), json!({"type": "OnDelete"})),
             (json!({"datapathType": "netdev"}), context(), how(0, 1)),
-            (json!({}), RenderContext { stop_first: true, ..context() }, how(0, 1)),
             (json!({}), RenderContext { held_up, ..context() }, how(3, 0)),
             (json!({"datapathType": "netdev", "updateStrategy": {"maxUnavailable": 2}}), context(), how(0, 2)),
         ] {

@@ -31,9 +31,6 @@ pub struct RenderContext {
     pub image: OwnImage,
     /// Secret with the nodes' client certificate; none where the Southbound database is reached by `tcp:`.
     pub node_client_secret: Option<String>,
-    /// Roll by stopping the old pods first although the specification asks for nothing of the kind: the daemons on the
-    /// nodes hold no locks (another operator's), so no successor could wait for them.
-    pub stop_first: bool,
     /// How many nodes may hand over at the same time.
     pub most_rolling: usize,
     /// How many standbys of each component wait for more than their turn: Kubernetes may make as many others.

@@ -24,8 +24,6 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     let mut spec = OVNChassisNodeSpec {
         bridge_mappings: settings.bridge_mappings,
         encap_type: settings.encap_type,
-        // Where networks are named, the agent does not need it: a change of it would be one for nothing.
-        node_ip: spec.node_ip.filter(|_| settings.encap_cidrs.is_empty()),
         encap_cidrs: settings.encap_cidrs,
         availability_zones: settings.availability_zones,
         external_ids: ovs.external_ids,
@@ -50,6 +48,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         role: Role::default(),
         park: false,
         machine: None,
+        node_ip: spec.node_ip.clone().filter(|_| spec.encap_cidrs.is_empty()),
         handover: None,
         certificate: None,
         config_hash: String::new(),

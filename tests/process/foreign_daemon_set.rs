@@ -1,8 +1,8 @@
-//! Daemons that were there before ours hold no locks: their roll stops them first, and a DaemonSet that is not ours is left alone and named.
+//! A DaemonSet that is not ours is left alone and named.
 use serde_json::{Value, json};
 
 use crate::harness::central::Shape;
-use crate::harness::kube_api::{self, DAEMON_SET, POD};
+use crate::harness::kube_api::DAEMON_SET;
 use crate::harness::until;
 use crate::harness::world::{SOON, World};
 
@@ -10,56 +10,6 @@ fn rolling(world: &World, suffix: &str) -> Value {
     let name = format!("{}-{suffix}", world.chassis);
     let set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap_or(Value::Null);
     set["spec"]["updateStrategy"]["rollingUpdate"].clone()
-}
-
-fn wait_rolling(world: &World, wanted: &Value) {
-    for suffix in ["ovs", "ovn-controller"] {
-        until(&format!("DaemonSet {suffix} to roll with {wanted}"), SOON, || {
-            let found = rolling(world, suffix);
-            if found == *wanted { Ok(()) } else { Err(found.to_string()) }
-        });
-    }
-}
-
-fn maintenance(world: &World) -> Value {
-    kube_api::condition(&world.chassis_object(), "MaintenanceReady").cloned().unwrap_or_default()
-}
-
-#[test]
-fn the_first_roll_stops_pods_that_hold_no_locks_and_the_next_one_is_a_hand_over() {
-    let world = World::ready("first-roll", Shape::default().without_northd(), &["first-roll-a"], &[]);
-    let hand_over = json!({"maxSurge": 1, "maxUnavailable": 0});
-    wait_rolling(&world, &hand_over);
-    // As an earlier version's DaemonSet would have left it.
-    let pods = ["ovs", "ovn-controller"].map(|s| world.add_daemon_pod("first-roll-a", s));
-    for pod in &pods {
-        let gone = json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/hand-over": null}}});
-        world.kube.merge(POD, &world.namespace, pod, gone);
-    }
-    wait_rolling(&world, &json!({"maxSurge": 0, "maxUnavailable": 1}));
-    world.wait_condition("MaintenanceReady", "True", "MaintenanceRunning");
-    until("the condition to name both pods", SOON, || {
-        let message = maintenance(&world)["message"].to_string();
-        if pods.iter().all(|pod| message.contains(pod)) { Ok(()) } else { Err(message) }
-    });
-    until("the event", SOON, || if world.events("FirstRollStopsFirst").is_empty() { Err("none") } else { Ok(()) });
-
-    // One of the two is replaced: the other one still cannot be handed over from.
-    world.end_pod(&pods[0]);
-    let successor = world.add_daemon_pod("first-roll-a", "ovs");
-    until("the condition to name the last one alone", SOON, || {
-        let message = maintenance(&world)["message"].to_string();
-        if message.contains(&pods[1]) && !message.contains(&pods[0]) && !message.contains(&successor) {
-            Ok(())
-        } else {
-            Err(message)
-        }
-    });
-    assert_eq!(rolling(&world, "ovs")["maxSurge"], json!(0));
-    world.end_pod(&pods[1]);
-    world.add_daemon_pod("first-roll-a", "ovn-controller");
-    wait_rolling(&world, &hand_over);
-    world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
 #[test]
