@@ -50,13 +50,15 @@ pub struct Memory {
     southbound_since: Option<Timestamp>,
 }
 
-/// Runs one pass, then rests for as long as it took. Changes during the rest share the next pass.
+/// Runs one pass. If it wrote no status, it then rests for as long as it took, so that many changes share the next pass.
 pub async fn reconcile(ctx: &Context, chassis: Arc<OVNChassis>, memory: &mut Memory) -> Result<Duration> {
     let begun = Instant::now();
     let result = pass(ctx, &chassis, memory).await;
     // The OVNChassis may have been deleted during the pass.
     ctx.forget_deleted();
-    tokio::time::sleep(begun.elapsed().min(LONGEST_REST)).await;
+    if memory.render.written.is_none_or(|(at, _)| at < begun) {
+        tokio::time::sleep(begun.elapsed().min(LONGEST_REST)).await;
+    }
     result
 }
 
@@ -77,6 +79,8 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
     let owned_elsewhere = pass.find_new_nodes();
     let wait_for_southbound = pass.ask_southbound();
     memory.render.faults.objects = render::refusal(pass.write_specs().await)?;
+    // The woken nodes may be queued on this thread. They go before the rendering.
+    tokio::task::yield_now().await;
     let (gone, nodes) = ctx.objects_of(&pass.key).into_iter().partition(|object| object.phase() == NodePhase::Gone);
     let facts = ChassisFacts {
         central: problem,

@@ -312,12 +312,10 @@ pub fn is_replaced(ctx: &Context, object: &OVNChassisNode) -> bool {
 /// The node's system-id. None if it has none, or the same machine has taken it over under a new name.
 pub fn own_id(ctx: &Context, object: &OVNChassisNode) -> Option<SystemId> {
     let id = SystemId::parse(object.spec.system_id.as_deref()?).ok()?;
-    let outranks = |other: &Arc<OVNChassisNode>| {
-        let stays_longer =
-            ctx.node_of(object).is_none() || object.spec.role == Role::None && other.spec.role > Role::None;
-        other.metadata.uid != object.metadata.uid && stays_longer
-    };
-    (!ctx.objects_with_id(&id).iter().any(outranks)).then_some(id)
+    let is_gone = ctx.node_of(object).is_none();
+    let outlasts =
+        |other: &Arc<OVNChassisNode>| other.uid() != object.uid() && (is_gone || other.spec.role > Role::None);
+    (!is_gone && object.spec.role > Role::None || !ctx.objects_with_id(&id).iter().any(outlasts)).then_some(id)
 }
 
 fn identity_of(ctx: &Context, object: &OVNChassisNode, node: Option<&Node>) -> Identity {

@@ -1,6 +1,6 @@
 //! Writes the output of an OVNChassis: the ConfigMap, the status, the agents' account and the DaemonSets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -33,8 +33,8 @@ pub struct Memory {
     pub faults: Faults,
     /// What was applied last, by kind and name: the text and the generation that came of it.
     applied: BTreeMap<String, (String, Option<i64>)>,
-    /// When ConfigMap and status were written last, and how long that took.
-    written: Option<(Instant, Duration)>,
+    /// When the last write of ConfigMap and status began, and how long it took.
+    pub written: Option<(Instant, Duration)>,
     /// Since when they are out of date.
     stale_since: Option<Instant>,
     events_read_at: Option<Instant>,
@@ -83,22 +83,21 @@ impl Output<'_> {
     async fn write_status(&mut self) -> Result<Duration> {
         let (ctx, before, status) = (self.ctx, self.chassis.shown(), self.status());
         let live = ctx.config_maps.get(&ObjectKey::new(&self.key.namespace, self.key.named("nodes")));
-        let map = nodes_config_map(self.chassis, self.facts.nodes.iter().map(|node| &node.spec));
-        let is_map_due = match (&self.memory.faults.config_map, &live, &map) {
-            (Some(_), ..) => self.memory.written.is_none_or(|(at, _)| at.elapsed() >= WHILE_REFUSED),
-            (None, Some(live), Ok(map)) => !has_same_data(live, map),
-            _ => true,
+        let map = || nodes_config_map(self.chassis, self.facts.nodes.iter().map(|node| &node.spec));
+        let is_map_due = || match self.memory.faults.config_map {
+            Some(_) => self.memory.written.is_none_or(|(at, _)| at.elapsed() >= WHILE_REFUSED),
+            None => live.as_ref().zip(map().ok()).is_none_or(|(live, map)| !has_same_data(live, &map)),
         };
-        if status == *before && !is_map_due {
+        if status == *before && !is_map_due() {
             self.memory.stale_since = None;
             return Ok(NEVER);
         }
-        let delay = self.delay(!before.nodes.iter().map(drain_state).eq(status.nodes.iter().map(drain_state)));
+        let delay = self.delay(before, &status);
         if !delay.is_zero() {
             return Ok(delay);
         }
         let begun = Instant::now();
-        let fault = self.write_config_map(live.as_deref(), map).await.or_else(|error| refusal::<()>(Err(error)))?;
+        let fault = self.write_config_map(live.as_deref(), map()).await.or_else(|error| refusal::<()>(Err(error)))?;
         if fault.is_some() != std::mem::replace(&mut self.memory.faults.config_map, fault).is_some() {
             // The status has to be rendered again.
             return Ok(NOW);
@@ -112,7 +111,7 @@ impl Output<'_> {
             let event = warning("DepartedChassisReturned", &status::say_returned(node));
             ctx.events.publish_later(reference(self.chassis), event);
         }
-        (self.memory.written, self.memory.stale_since) = (Some((Instant::now(), begun.elapsed())), None);
+        (self.memory.written, self.memory.stale_since) = (Some((begun, begun.elapsed())), None);
         Ok(NEVER)
     }
 
@@ -127,13 +126,15 @@ impl Output<'_> {
         status::status(self.chassis, self.facts, &self.memory.faults, departed, now)
     }
 
-    /// How long a change has to wait. A large status takes long to write, so it is written less often.
-    fn delay(&mut self, is_awaited: bool) -> Duration {
+    /// How long a change has to wait. The drain of one node goes first. Other changes leave the API server time between writes.
+    fn delay(&mut self, old: &OVNChassisStatus, new: &OVNChassisStatus) -> Duration {
+        let [old, new] = [old, new].map(|status| status.nodes.iter().map(drain_state).collect::<BTreeSet<_>>());
         let stale = self.memory.stale_since.get_or_insert_with(Instant::now).elapsed();
-        let (idle, took) = self.memory.written.map_or((NEVER, NOW), |(at, took)| (at.elapsed(), took));
-        match is_awaited {
-            true => SOON.max(took).saturating_sub(idle),
-            false => (took * 4).saturating_sub(idle).max(LATER.saturating_sub(stale)),
+        let (since, took) = self.memory.written.map_or((NEVER, NOW), |(at, took)| (at.elapsed(), took));
+        match old.difference(&new).count().max(new.difference(&old).count()) {
+            0 => (took * 5).saturating_sub(since).max(LATER.saturating_sub(stale)),
+            1 => SOON.saturating_sub(since),
+            _ => SOON.max(took * 3).saturating_sub(since),
         }
     }
 
