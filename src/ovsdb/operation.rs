@@ -37,6 +37,10 @@ impl Mutation {
         Self(column.to_owned(), "insert", value.into())
     }
 
+    pub fn add(column: &str, number: i64) -> Self {
+        Self(column.to_owned(), "+=", number.into())
+    }
+
     /// Takes elements, pairs or keys away.
     pub fn delete(column: &str, value: impl Into<Datum>) -> Self {
         Self(column.to_owned(), "delete", value.into())

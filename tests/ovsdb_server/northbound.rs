@@ -166,7 +166,7 @@ async fn field24_a_row_added_after_the_look_refuses_the_commit_and_the_next_look
     assert!(matches!(refused, OvnError::Changed { .. }), "{refused}");
     assert_eq!(server.dump(), before, "a refused evacuation wrote");
     // Nor is a view believed that shows nothing.
-    let nothing = GatewayView { chassis: gw1(), own: vec![], ports: vec![] };
+    let nothing = GatewayView { chassis: gw1(), own: vec![], references: vec![], ports: vec![] };
     let refused = commit_evacuation(&client, &nothing, &[], PATIENCE).await.unwrap_err();
     assert!(matches!(refused, OvnError::Changed { .. }), "{refused}");
     assert_eq!(evacuate(&client, &gw1()).await.unwrap(), 6);

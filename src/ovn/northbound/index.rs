@@ -143,9 +143,10 @@ impl GatewayIndex {
     pub fn view(&self, chassis: &SystemId, named: &BTreeSet<String>) -> GatewayView {
         let rows = linked(&self.rows_of, chassis).filter_map(|row| self.rows.get(&row));
         let own: Vec<Candidate> = rows.map(|row| row.candidate.clone()).collect();
-        let direct = own.iter().flat_map(|row| linked(&self.held_by, &row.row));
+        let to = |row: Candidate| linked(&self.held_by, &row.row).map(move |holder| (holder, row.clone()));
+        let references: Vec<_> = own.iter().cloned().flat_map(to).collect();
         let mut holders: BTreeSet<Uuid> =
-            direct.flat_map(|holder| linked(&self.held_by, &holder).chain([holder])).collect();
+            references.iter().flat_map(|(holder, _)| linked(&self.held_by, holder).chain([*holder])).collect();
         holders.extend(named.iter().flat_map(|name| linked(&self.ports_named, name)));
         let port = |uuid| {
             let name = self.holders.get(&uuid)?.port.clone()?;
@@ -153,7 +154,7 @@ impl GatewayIndex {
         };
         let mut ports: Vec<GatewayPort> = holders.into_iter().filter_map(port).collect();
         ports.sort_by(|a, b| a.name.cmp(&b.name).then(a.uuid.cmp(&b.uuid)));
-        GatewayView { chassis: chassis.clone(), own, ports }
+        GatewayView { chassis: chassis.clone(), own, references, ports }
     }
 }
 

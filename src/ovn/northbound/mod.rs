@@ -16,7 +16,7 @@ use priority::{changed, plan_forgetting};
 use view::CANDIDATES;
 
 use super::{OvnError, commit};
-use crate::ovsdb::{Client, Condition, Datum, Mutation, Operation};
+use crate::ovsdb::{Client, Condition, Mutation, Operation};
 
 /// Removes a chassis from every port and group that names it, in one transaction. Returns the number of deleted rows. Call it even if
 /// the view shows no rows: the database then confirms that there are none.
@@ -28,9 +28,6 @@ use crate::ovsdb::{Client, Condition, Datum, Mutation, Operation};
 /// - Somebody removes a row after we looked. There is nothing left to delete.
 /// - Rows of other chassis match neither the references nor the id.
 ///
-/// The references go by one `mutate` over all ports that have any: the server touches, and tells its monitors of, only
-/// the rows that change. Deleting by id, not by a list of rows, keeps the request at half its size.
-///
 /// `guards` are `wait` operations on what else the decision relied on; if one does not hold, nothing is done.
 pub async fn commit_evacuation(
     client: &Client,
@@ -39,14 +36,12 @@ pub async fn commit_evacuation(
     deadline: Duration,
 ) -> Result<u64, OvnError> {
     let mut plan = guards.to_vec();
-    for (holder, column, in_group) in
-        [("Logical_Router_Port", "gateway_chassis", false), ("HA_Chassis_Group", "ha_chassis", true)]
-    {
-        let rows = Datum::set(view.own.iter().filter(|row| row.in_group == in_group).map(|row| row.row));
-        if !rows.is_empty() {
-            let has_any = vec![Condition::differs(column, Datum::empty())];
-            plan.push(Operation::mutate(holder, has_any, vec![Mutation::delete(column, rows)]));
-        }
+    // One operation for each reference. A single one over all ports makes the server copy each of them.
+    for (holder, row) in &view.references {
+        let (table, column) =
+            if row.in_group { ("HA_Chassis_Group", "ha_chassis") } else { ("Logical_Router_Port", "gateway_chassis") };
+        let removal = vec![Mutation::delete(column, row.row)];
+        plan.push(Operation::mutate(table, vec![Condition::equals("_uuid", *holder)], removal));
     }
     // Both tables even if we saw rows in one only: rows that appeared meanwhile must refuse the commit, not outlive it.
     for table in CANDIDATES {

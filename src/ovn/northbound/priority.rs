@@ -122,19 +122,14 @@ impl Lowering {
             let seen = Row::new().with("chassis_name", other.chassis.as_str()).with("priority", other.priority);
             plan.push(Operation::guard(other.table(), other.as_condition(), &["chassis_name", "priority"], vec![seen]));
         }
-        // By the priority, not row by row: a chassis has a thousand rows and a handful of priorities.
-        for (table, priority) in self.lowered().map(|row| (row.table(), row.priority)).collect::<BTreeSet<_>>() {
-            let mut rows = vec![of_chassis(&self.chassis), Condition::equals("priority", priority)];
-            let same = self.own.iter().filter(|row| (row.table(), row.priority) == (table, priority));
-            let kept = same.filter(|row| self.kept.contains(&row.row));
-            rows.extend(kept.map(|row| Condition::differs("_uuid", row.row)));
-            plan.push(Operation::mutate(table, rows.clone(), note(&[(ORIGINAL, &priority.to_string())])));
-            plan.push(Operation::update(table, rows, Row::new().with("priority", LOWEST)));
-        }
+        // Row by row: the server finds a row by its UUID at once, and scans the table for any other condition.
+        let mut set = |row: &Candidate, to: i64, notes: &[(&str, &str)]| {
+            let changes = [note(notes), vec![Mutation::add("priority", to - row.priority)]].concat();
+            plan.push(Operation::mutate(row.table(), row.as_condition(), changes));
+        };
+        self.lowered().for_each(|row| set(row, LOWEST, &[(ORIGINAL, &row.priority.to_string())]));
         for (other, to) in self.raised() {
-            let notes = [(RAISED, &*format!("{} to {to}", other.priority)), (RAISED_FOR, self.chassis.as_str())];
-            plan.push(Operation::mutate(other.table(), other.as_condition(), note(&notes)));
-            plan.push(Operation::update(other.table(), other.as_condition(), Row::new().with("priority", *to)));
+            set(other, *to, &[(RAISED, &format!("{} to {to}", other.priority)), (RAISED_FOR, self.chassis.as_str())]);
         }
         plan.push(Operation::comment(format!("ovn-chassis: priority of {} goes below the others'", self.chassis)));
         plan
@@ -274,9 +269,8 @@ mod tests {
         let lowering = plan_lowering(&view(&["gw1 3, poor 2", "gw1 3, gw2 0"]), may_take, |_| true).unwrap();
         let operations = lowering.operations();
         let names: Vec<&str> = operations.iter().map(Operation::name).collect();
-        assert_eq!(names, ["wait", "wait", "wait", "mutate", "update", "mutate", "update", "comment"]);
-        let but_first = json!(Condition::differs("_uuid", lowering.own[0].row));
-        assert!(operations[3..5].iter().all(|operation| json!(operation)["where"][2] == but_first), "{operations:?}");
+        assert_eq!(names, ["wait", "wait", "wait", "mutate", "mutate", "comment"]);
+        assert_eq!(json!(operations[3])["where"], json!(lowering.own[1].as_condition()));
     }
 
     #[test]

@@ -78,6 +78,8 @@ pub struct GatewayView {
     pub chassis: SystemId,
     /// The rows that name the chassis.
     pub own: Vec<Candidate>,
+    /// The ports and groups that refer to these rows.
+    pub references: Vec<(Uuid, Candidate)>,
     pub ports: Vec<GatewayPort>,
 }
 
@@ -123,7 +125,7 @@ pub(crate) mod tests {
             GatewayPort::new(Uuid::from_u128(1000 + number as u128), format!("lrp-{number}"), candidates)
         };
         let ports = ports.iter().enumerate().map(port).collect();
-        GatewayView { chassis: "gw1".into(), own: own.into_iter().collect(), ports }
+        GatewayView { chassis: "gw1".into(), own: own.into_iter().collect(), references: vec![], ports }
     }
 
     #[test]
