@@ -64,7 +64,7 @@ impl Reconciler {
             let keys = std::mem::take(&mut *this.woken.lock());
             Some((stream::iter(keys), this))
         });
-        let memories: Arc<Mutex<BTreeMap<ObjectKey, (M, Option<ExponentialBackoff>)>>> = Arc::default();
+        let memories = Arc::new(Mutex::new(BTreeMap::<ObjectKey, (M, Option<ExponentialBackoff>)>::new()));
         let reconcile = |object: Arc<K>, ctx: Arc<C>| {
             let (key, memories, store) = (ObjectKey::of(&*object), memories.clone(), cache.store());
             CURRENT.scope((self.clone(), key.clone()), async move {

@@ -79,7 +79,7 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
     let owned_elsewhere = pass.find_new_nodes();
     let wait_for_southbound = pass.ask_southbound();
     memory.render.faults.objects = render::refusal(pass.write_specs().await)?;
-    // The woken nodes may be queued on this thread. They go before the rendering.
+    // The tasks of the woken nodes may wait for this thread. Let them run before the rendering.
     tokio::task::yield_now().await;
     let (gone, nodes) = ctx.objects_of(&pass.key).into_iter().partition(|object| object.phase() == NodePhase::Gone);
     let facts = ChassisFacts {

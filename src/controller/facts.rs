@@ -61,7 +61,7 @@ pub struct Memory {
 pub struct PhaseMemory {
     /// The phase, and its beginning by the monotonic clock.
     began: Option<(NodePhase, Instant)>,
-    /// The last pass waited for others.
+    /// The last pass waited for others, so the time since then does not count either.
     waited: bool,
     /// The deadline counts from here, because the phase waited for others until then.
     pub deadline_from: Option<Instant>,
@@ -202,7 +202,7 @@ impl Observation {
         (facts.gateway_rows, facts.is_lowered) = northbound.read(|nb| (nb.count(id), nb.is_lowered(id))).unzip();
         (facts.registration_rows, self.bindings) = southbound.read(|sb| (sb.count(id), sb.ports_on(id).len())).unzip();
 
-        // Another writer may put rows back. They count as zero for 1 to 32 s between removals, and for an hour after the 16th.
+        // Another writer may put rows back. To back off, they count as zero for a while after each removal.
         let Some(since) = memory.removals.last().map(Instant::elapsed) else { return };
         let pause = match memory.removals.len() {
             _ if since >= REMOVALS_FORGOTTEN => return memory.removals.clear(),
@@ -309,7 +309,7 @@ pub fn is_replaced(ctx: &Context, object: &OVNChassisNode) -> bool {
         && (successors.any(|other| other.spec.system_id.is_some()) || object.spec.node_ip.iter().any(is_taken))
 }
 
-/// The node's system-id. None if it has none, or the same machine has taken it over under a new name.
+/// The node's system-id. None if it has none, or if it leaves and another node has taken the id over.
 pub fn own_id(ctx: &Context, object: &OVNChassisNode) -> Option<SystemId> {
     let id = SystemId::parse(object.spec.system_id.as_deref()?).ok()?;
     let is_gone = ctx.node_of(object).is_none();

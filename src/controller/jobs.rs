@@ -39,7 +39,7 @@ fn wanted(phase: NodePhase, role: Role) -> [Want; 3] {
     use NodePhase::*;
     use Want::{Complete, Nothing, Running, Waiting};
     match phase {
-        // A gateway has no Jobs. Whoever waits for its next drain must not meet those of an earlier one.
+        // The node keeps its role, or has it back. Old Jobs go, so that nobody mistakes them for those of the next drain.
         _ if role == Role::Gateway => [Nothing, Nothing, Nothing],
         Pending | Active | Parked => [Nothing, Nothing, Nothing],
         MovingTraffic => [Waiting, Running, Nothing],

@@ -71,6 +71,10 @@ async fn pass(ctx: &Context, object: Arc<OVNChassisNode>, memory: &mut Memory) -
     let mut pass = Pass { ctx, seen: facts::observe(ctx, chassis, object, memory), memory };
     let result = pass.advance(id_lock).await;
     if let Some(refusal) = result.as_ref().err().filter(|error| error.needs_administrator()) {
+        // A namespace that is being deleted takes no Jobs, so no drain can run in it.
+        if pass.seen.chassis.is_deleted() && refusal.to_string().contains("because it is being terminated") {
+            return orphan(ctx, &pass.seen.object, pass.memory).await;
+        }
         pass.report(Some(refusal)).await?;
     }
     result
@@ -149,7 +153,7 @@ impl Pass<'_> {
             let central = self.ctx.shared(&object.owner()).central.clone();
             spec.system_id = Some(id.to_string());
             spec.gateway = phase::announces_gateway(*phase, facts);
-            // The nodes keep their address until the controller has read the Southbound of the new central.
+            // The nodes keep their `ovn-remote` until the controller has read the Southbound of the new central.
             spec.ovn_remote = central.proven_remote.or(spec.ovn_remote).or(central.ovn_remote);
             if central.authority.is_some() {
                 spec.certificate.get_or_insert_default().authority = central.authority;

@@ -52,7 +52,9 @@ pub async fn render(
     let mut output = Output { ctx, chassis, key: ObjectKey::of(chassis), facts, memory };
     let again = output.write_status().await?;
     let account = refusal(output.apply(&access::agent_service_account(chassis), None).await)?;
-    output.memory.faults.account = account.or(refusal(output.apply(&access::agent_role_binding(chassis), None).await)?);
+    let binding = refusal(output.apply(&access::agent_role_binding(chassis), None).await)?;
+    // The text of a refusal may differ each time. The first one stays.
+    output.memory.faults.account = account.or(binding).map(|text| before.account.clone().unwrap_or(text));
     if let Some(sets) = daemon_sets {
         output.apply_daemon_set(OVS_READY, daemon_sets::ovs_daemon_set(chassis, &sets)).await?;
         output.apply_daemon_set(CONTROLLER_READY, daemon_sets::ovn_controller_daemon_set(chassis, &sets)).await?;
@@ -126,7 +128,7 @@ impl Output<'_> {
         status::status(self.chassis, self.facts, &self.memory.faults, departed, now)
     }
 
-    /// How long a change has to wait. The drain of one node goes first. Other changes leave the API server time between writes.
+    /// How long a write waits, by the number of nodes whose drain state changed. `took * 3` keeps two thirds of the time free of writes.
     fn delay(&mut self, old: &OVNChassisStatus, new: &OVNChassisStatus) -> Duration {
         let [old, new] = [old, new].map(|status| status.nodes.iter().map(drain_state).collect::<BTreeSet<_>>());
         let stale = self.memory.stale_since.get_or_insert_with(Instant::now).elapsed();
@@ -214,7 +216,8 @@ impl Output<'_> {
             let (key, uid) = (ObjectKey::of(&**set), set.uid().unwrap_or_default());
             let events = self.ctx.api.list(&key, &format!("involvedObject.uid={uid},reason=FailedCreate")).await;
             let events = events.inspect_err(|error| tracing::warn!(%error, "cannot tell why pods are missing"));
-            let last = events.into_iter().flatten().max_by_key(|event: &Event| event.last_timestamp.clone());
+            let Ok(events) = events else { return true };
+            let last = events.into_iter().max_by_key(|event: &Event| event.last_timestamp.clone());
             // A newer pod shows that the cause is gone.
             let pods = self.facts.pods.iter().filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid));
             let last = last.filter(|last| last.last_timestamp >= pods.filter_map(|pod| pod.creation_timestamp()).max());

@@ -21,7 +21,7 @@ use crate::ovn::northbound::priority::ORIGINAL;
 
 /// Most ports that a report names.
 const MOST_PORTS: usize = 64;
-/// In `Evacuated`, this separates what the drain left behind from later news.
+/// Divides the message of `Evacuated`. The part before it is written once, when the phase begins.
 const SINCE: &str = "since the drain: ";
 pub const PORTS_WITHOUT_GATEWAY: &str = "PortsWithoutGateway";
 

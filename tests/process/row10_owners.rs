@@ -163,3 +163,13 @@ fn the_drain_policy_holds_when_the_objects_are_deleted_with_their_ovnchassis() {
     assert!(world.central.chassis_names().is_empty() && world.central.gateway_rows().is_empty());
     assert_eq!(world.owner_label("cascade-a"), None);
 }
+
+#[test]
+fn the_drain_policy_does_not_block_the_deletion_of_the_namespace() {
+    let world = World::ready("terminating", Shape::default().without_northd(), &["ending-a"], &["ending-a"]);
+    world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, json!({"spec": {"deletionPolicy": "Drain"}}));
+    world.kube.delete(crate::harness::kube_api::NAMESPACE, "", &world.namespace);
+    world.kube.delete(OVN_CHASSIS, &world.namespace, &world.chassis);
+    until_true("the OVNChassis to go", SOON, || world.chassis_object().is_null());
+    assert_eq!(world.owner_label("ending-a"), None);
+}
