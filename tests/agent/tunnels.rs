@@ -18,9 +18,10 @@ fn a_tunnel_that_forwarded_before_a_restart_is_waited_for_and_named_until_its_se
         node.vsctl(&[&["add-br", bridge, "--"], &port[..]].concat());
     }
     let control = node.ovs_rundir.join("ovs-vswitchd.ctl").display().to_string();
-    until("the session is up", SOON, || {
-        let shown = run(std::process::Command::new("ovs-appctl").args(["-t", &control, "bfd/show", "near"]), SOON)?;
-        if shown.contains("Local Session State: up") { Ok(()) } else { Err(shown) }
+    // One end is up a packet before the other.
+    until("both ends of the session to be up", SOON, || {
+        let shown = run(std::process::Command::new("ovs-appctl").args(["-t", &control, "bfd/show"]), SOON)?;
+        if shown.matches("Local Session State: up").count() == 2 { Ok(()) } else { Err(shown) }
     });
 
     stage.stop_vswitchd(&pod, vswitchd);
