@@ -7,7 +7,12 @@
 //! [`agent`], [`hook`] and [`controller`], [`cli`]. `tests/layers.rs` holds them to it.
 
 // A panic is never the answer to bad input: what ships has no unwrap, expect or indexing.
-#![warn(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, clippy::panic)]
+#![warn(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic
+)]
 
 pub mod agent;
 pub mod api;

@@ -5,7 +5,10 @@ use clap::Parser;
 fn main() -> std::process::ExitCode {
     // One line for a person, whatever RUST_BACKTRACE says.
     ovn_chassis::cli::run(ovn_chassis::cli::Cli::parse()).unwrap_or_else(|error| {
-        if error.downcast_ref::<std::io::Error>().is_some_and(|e| e.kind() == std::io::ErrorKind::BrokenPipe) {
+        if error
+            .downcast_ref::<std::io::Error>()
+            .is_some_and(|e| e.kind() == std::io::ErrorKind::BrokenPipe)
+        {
             // The reader closed the pipe, as `head` does.
             return std::process::ExitCode::SUCCESS;
         }

@@ -1,5 +1,10 @@
 //! Generated files are what the code makes of them today. Rewrite them all: `UPDATE_GOLDEN=1 cargo test --test golden`.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    reason = "a test fails by panicking"
+)]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +15,9 @@ use assert_cmd::cargo::cargo_bin_cmd;
 use ovn_chassis::agent::metrics::AgentMetrics;
 use ovn_chassis::api::{OVNChassis, OVNChassisNodeSpec, Role};
 use ovn_chassis::controller::ControllerMetrics;
-use ovn_chassis::controller::objects::{OwnImage, RenderContext, access, daemon_sets, jobs, node, nodes_view};
+use ovn_chassis::controller::objects::{
+    OwnImage, RenderContext, access, daemon_sets, jobs, node, nodes_view,
+};
 use ovn_chassis::model::ids::NodeName;
 use ovn_chassis::model::names::JobKind;
 use ovn_chassis::ops::Metrics;
@@ -54,7 +61,10 @@ fn golden(path: &str, content: &str) {
     if committed == content {
         return;
     }
-    let differing = committed.lines().zip(content.lines()).position(|(a, b)| a != b);
+    let differing = committed
+        .lines()
+        .zip(content.lines())
+        .position(|(a, b)| a != b);
     let line = differing.unwrap_or(committed.lines().count().min(content.lines().count()));
     panic!(
         "{path} is not what the code makes of it, from line {} on:\n  committed: {}\n  now:       {}\n\
@@ -67,13 +77,25 @@ fn golden(path: &str, content: &str) {
 
 fn output_of(arguments: &[&str]) -> String {
     // An environment of its own: clap shows the values of variables that a flag can also come from.
-    let output = cargo_bin_cmd!("ovn-chassis").args(arguments).env_clear().env("COLUMNS", "100").output().unwrap();
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = cargo_bin_cmd!("ovn-chassis")
+        .args(arguments)
+        .env_clear()
+        .env("COLUMNS", "100")
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{arguments:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
 fn yaml(objects: &[impl Serialize]) -> String {
-    objects.iter().map(|o| format!("---\n{}", serde_saphyr::to_string(o).unwrap())).collect()
+    objects
+        .iter()
+        .map(|o| format!("---\n{}", serde_saphyr::to_string(o).unwrap()))
+        .collect()
 }
 
 #[test]
@@ -91,10 +113,19 @@ fn crds_are_those_of_the_rust_types() {
 fn what_chassis_need_is_kept_by_helm_and_uses_no_values() {
     for file in files(&root().join(KEPT), "yaml") {
         let text = fs::read_to_string(&file).unwrap();
-        assert!(!text.contains("{{"), "{}: kustomize applies it as it is", file.display());
+        assert!(
+            !text.contains("{{"),
+            "{}: kustomize applies it as it is",
+            file.display()
+        );
         for object in serde_saphyr::from_multiple::<serde_json::Value>(&text).unwrap() {
             let kept = object["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep";
-            assert!(kept || object["kind"] == "Kustomization", "{} {}", file.display(), object["kind"]);
+            assert!(
+                kept || object["kind"] == "Kustomization",
+                "{} {}",
+                file.display(),
+                object["kind"]
+            );
         }
     }
 }
@@ -104,23 +135,43 @@ fn what_chassis_need_is_kept_by_helm_and_uses_no_values() {
 #[ignore = "needs helm: `make golden` and the process level run it"]
 fn manifests_are_what_the_chart_renders() {
     let mut helm = Command::new(binaries::helm());
-    helm.args(["template", "ovn-chassis", "chart", "--namespace", "ovn-chassis-system"]);
+    helm.args([
+        "template",
+        "ovn-chassis",
+        "chart",
+        "--namespace",
+        "ovn-chassis-system",
+    ]);
     let output = helm.current_dir(root()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let rendered = String::from_utf8(output.stdout).unwrap();
     let mut rendered_files = BTreeMap::<&str, String>::new();
-    for document in rendered.split("---\n# Source: ovn-chassis/templates/").skip(1) {
+    for document in rendered
+        .split("---\n# Source: ovn-chassis/templates/")
+        .skip(1)
+    {
         let (file, text) = document.split_once('\n').unwrap();
-        rendered_files.entry(file).or_default().push_str(&format!("---\n{}\n", text.trim_end()));
+        rendered_files
+            .entry(file)
+            .or_default()
+            .push_str(&format!("---\n{}\n", text.trim_end()));
     }
-    let (kept, others): (BTreeMap<_, _>, _) =
-        rendered_files.into_iter().partition(|(file, _)| file.starts_with("kept/"));
+    let (kept, others): (BTreeMap<_, _>, _) = rendered_files
+        .into_iter()
+        .partition(|(file, _)| file.starts_with("kept/"));
     for (file, text) in &others {
         golden(&format!("manifests/base/{file}"), text);
     }
     for (folder, count) in [("manifests/base", others.len()), (KEPT, kept.len())] {
         let text = fs::read_to_string(root().join(folder).join("kustomization.yaml")).unwrap();
-        let listed = serde_saphyr::from_str::<serde_json::Value>(&text).unwrap()["resources"].as_array().unwrap().len();
+        let listed = serde_saphyr::from_str::<serde_json::Value>(&text).unwrap()["resources"]
+            .as_array()
+            .unwrap()
+            .len();
         let there = files(&root().join(folder), "yaml").len() - 1;
         assert_eq!(
             [listed, there],
@@ -134,22 +185,37 @@ fn manifests_are_what_the_chart_renders() {
 fn the_chart_has_the_version_of_the_binary() {
     let text = fs::read_to_string(root().join("chart/Chart.yaml")).unwrap();
     let chart: serde_json::Value = serde_saphyr::from_str(&text).unwrap();
-    assert_eq!([&chart["version"], &chart["appVersion"]], [env!("CARGO_PKG_VERSION"); 2]);
+    assert_eq!(
+        [&chart["version"], &chart["appVersion"]],
+        [env!("CARGO_PKG_VERSION"); 2]
+    );
 }
 
 /// Subcommands as `--help` lists them, `path` being those that lead there.
 fn subcommands(help: &str) -> Vec<String> {
-    let Some(list) = help.split("Commands:\n").nth(1) else { return Vec::new() };
-    let names =
-        list.lines().take_while(|l| !l.trim().is_empty()).filter(|l| l.starts_with("  ") && !l.starts_with("   "));
-    names.filter_map(|l| l.split_whitespace().next()).filter(|n| *n != "help").map(str::to_owned).collect()
+    let Some(list) = help.split("Commands:\n").nth(1) else {
+        return Vec::new();
+    };
+    let names = list
+        .lines()
+        .take_while(|l| !l.trim().is_empty())
+        .filter(|l| l.starts_with("  ") && !l.starts_with("   "));
+    names
+        .filter_map(|l| l.split_whitespace().next())
+        .filter(|n| *n != "help")
+        .map(str::to_owned)
+        .collect()
 }
 
 fn collect_help(path: &[String], into: &mut String) {
     let mut arguments: Vec<&str> = path.iter().map(String::as_str).collect();
     arguments.push("--help");
     let help = output_of(&arguments);
-    into.push_str(&format!("## ovn-chassis {}\n\n```\n{}\n```\n\n", arguments.join(" "), help.trim_end()));
+    into.push_str(&format!(
+        "## ovn-chassis {}\n\n```\n{}\n```\n\n",
+        arguments.join(" "),
+        help.trim_end()
+    ));
     for name in subcommands(&help) {
         let mut deeper = path.to_vec();
         deeper.push(name);
@@ -162,9 +228,15 @@ fn help_of_every_subcommand() {
     let mut text = "# Commands\n\nGenerated from the binary's own `--help`.\n\n".to_owned();
     collect_help(&[], &mut text);
     for expected in ["ovn-chassis crd --help", "ovn-chassis say --help"] {
-        assert!(text.contains(expected), "{expected} was not found: the reader of subcommands is broken");
+        assert!(
+            text.contains(expected),
+            "{expected} was not found: the reader of subcommands is broken"
+        );
     }
-    golden("docs/reference/commands.md", &format!("{}\n", text.trim_end()));
+    golden(
+        "docs/reference/commands.md",
+        &format!("{}\n", text.trim_end()),
+    );
 }
 
 /// Rules of every role that is installed, one line each.
@@ -177,8 +249,17 @@ fn table_of_rights() {
     for (_, object) in manifests() {
         for rule in object["rules"].as_array().into_iter().flatten() {
             let cell = |key: &str| {
-                let words: Vec<_> = rule[key].as_array().into_iter().flatten().filter_map(|w| w.as_str()).collect();
-                words.iter().map(|w| if w.is_empty() { "core" } else { w }).collect::<Vec<_>>().join(", ")
+                let words: Vec<_> = rule[key]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|w| w.as_str())
+                    .collect();
+                words
+                    .iter()
+                    .map(|w| if w.is_empty() { "core" } else { w })
+                    .collect::<Vec<_>>()
+                    .join(", ")
             };
             rows += 1;
             text.push_str(&format!(
@@ -213,12 +294,20 @@ fn agents_may_read_their_objects_and_write_their_status_and_nothing_else() {
 /// Every object that is installed, with the file that it is in.
 fn manifests() -> Vec<(PathBuf, serde_json::Value)> {
     let mut objects = Vec::new();
-    let mut files = [files(&root().join("manifests"), "yaml"), files(&root().join(KEPT), "yaml")].concat();
+    let mut files = [
+        files(&root().join("manifests"), "yaml"),
+        files(&root().join(KEPT), "yaml"),
+    ]
+    .concat();
     files.sort();
     for file in files {
         let text = fs::read_to_string(&file).unwrap();
         let documents = serde_saphyr::from_multiple::<serde_json::Value>(&text).unwrap();
-        objects.extend(documents.into_iter().map(|document| (file.clone(), document)));
+        objects.extend(
+            documents
+                .into_iter()
+                .map(|document| (file.clone(), document)),
+        );
     }
     objects
 }
@@ -228,19 +317,39 @@ fn manifests() -> Vec<(PathBuf, serde_json::Value)> {
 fn nobody_gets_a_right_to_write_unless_an_administrator_binds_it() {
     let (mut roles, mut bindings) = (0, 0);
     for (file, object) in manifests() {
-        let what = format!("{} {} in {}", object["kind"], object["metadata"]["name"], file.display());
+        let what = format!(
+            "{} {} in {}",
+            object["kind"],
+            object["metadata"]["name"],
+            file.display()
+        );
         let kind = object["kind"].as_str().unwrap_or_default();
         if kind.ends_with("Role") {
             roles += 1;
             let labels = object["metadata"]["labels"].as_object().unwrap();
-            let joins: Vec<_> = labels.keys().filter(|key| key.starts_with("rbac.authorization.k8s.io/")).collect();
+            let joins: Vec<_> = labels
+                .keys()
+                .filter(|key| key.starts_with("rbac.authorization.k8s.io/"))
+                .collect();
             if joins.is_empty() {
                 continue;
             }
-            assert_eq!(joins, ["rbac.authorization.k8s.io/aggregate-to-view"], "{what}");
+            assert_eq!(
+                joins,
+                ["rbac.authorization.k8s.io/aggregate-to-view"],
+                "{what}"
+            );
             for rule in object["rules"].as_array().unwrap() {
-                assert_eq!(rule["apiGroups"], serde_json::json!(["ovn.openstack.c5c3.io"]), "{what}");
-                assert_eq!(rule["verbs"], serde_json::json!(["get", "list", "watch"]), "{what}");
+                assert_eq!(
+                    rule["apiGroups"],
+                    serde_json::json!(["ovn.openstack.c5c3.io"]),
+                    "{what}"
+                );
+                assert_eq!(
+                    rule["verbs"],
+                    serde_json::json!(["get", "list", "watch"]),
+                    "{what}"
+                );
             }
         } else if kind.ends_with("RoleBinding") {
             bindings += 1;
@@ -250,7 +359,10 @@ fn nobody_gets_a_right_to_write_unless_an_administrator_binds_it() {
             assert_eq!(object["subjects"], controller, "{what}");
         }
     }
-    assert!(roles > 4 && bindings > 2, "{roles} roles and {bindings} bindings: the reader is broken");
+    assert!(
+        roles > 4 && bindings > 2,
+        "{roles} roles and {bindings} bindings: the reader is broken"
+    );
 }
 
 /// The sample, with an uid as an API server would give it.
@@ -293,11 +405,24 @@ fn objects_of_the_sample() {
         ]),
     );
     golden("tests/golden/node.yaml", &yaml(&[&node]));
-    golden("tests/golden/nodes-view.yaml", &yaml(&[nodes_view::nodes_config_map(&chassis, [&node.spec]).unwrap()]));
-    golden("tests/golden/jobs.yaml", &yaml(&JobKind::ALL.map(|k| jobs::job(&chassis, &context.image, 300, k, &name))));
+    golden(
+        "tests/golden/nodes-view.yaml",
+        &yaml(&[nodes_view::nodes_config_map(&chassis, [&node.spec]).unwrap()]),
+    );
+    golden(
+        "tests/golden/jobs.yaml",
+        &yaml(&JobKind::ALL.map(|k| jobs::job(&chassis, &context.image, 300, k, &name))),
+    );
     let mut live = jobs::job(&chassis, &context.image, 300, JobKind::Evacuate, &name);
     live.metadata.uid = Some("00000000-0000-4000-8000-000000000002".to_owned());
-    golden("tests/golden/cause-pod.yaml", &yaml(&[jobs::cause_pod(&live, &context.image, "Northbound out of reach")]));
+    golden(
+        "tests/golden/cause-pod.yaml",
+        &yaml(&[jobs::cause_pod(
+            &live,
+            &context.image,
+            "Northbound out of reach",
+        )]),
+    );
     golden(
         "tests/golden/access.yaml",
         &format!(
@@ -320,9 +445,12 @@ fn type_of(schema: &serde_json::Value) -> String {
             format!("map of {}", type_of(&schema["additionalProperties"]))
         }
         _ => match schema["enum"].as_array() {
-            Some(values) => {
-                values.iter().filter_map(|v| v.as_str()).map(|v| format!("`{v}`")).collect::<Vec<_>>().join(", ")
-            }
+            Some(values) => values
+                .iter()
+                .filter_map(|v| v.as_str())
+                .map(|v| format!("`{v}`"))
+                .collect::<Vec<_>>()
+                .join(", "),
             None => kind.to_owned(),
         },
     }
@@ -330,18 +458,38 @@ fn type_of(schema: &serde_json::Value) -> String {
 
 /// One line per field below `path`. Kubernetes' own types are left to Kubernetes' own reference.
 fn fields(path: &str, schema: &serde_json::Value, into: &mut String) {
-    let required: Vec<_> = schema["required"].as_array().into_iter().flatten().filter_map(|r| r.as_str()).collect();
+    let required: Vec<_> = schema["required"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|r| r.as_str())
+        .collect();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-        let inner = if field["type"] == "array" { &field["items"] } else { field };
-        let suffix = if field["type"] == "array" && inner["properties"].is_object() { "[]" } else { "" };
+        let inner = if field["type"] == "array" {
+            &field["items"]
+        } else {
+            field
+        };
+        let suffix = if field["type"] == "array" && inner["properties"].is_object() {
+            "[]"
+        } else {
+            ""
+        };
         let path = format!("{path}.{name}{suffix}");
-        let text = field["description"].as_str().unwrap_or_default().replace('\n', " ").replace('|', "\\|");
+        let text = field["description"]
+            .as_str()
+            .unwrap_or_default()
+            .replace('\n', " ")
+            .replace('|', "\\|");
         let extra = match &field["default"] {
             serde_json::Value::Null if required.contains(&name.as_str()) => "required".to_owned(),
             serde_json::Value::Null => String::new(),
             value => format!("`{}`", value.to_string().trim_matches('"')),
         };
-        into.push_str(&format!("| `{path}` | {} | {extra} | {text} |\n", type_of(field)));
+        into.push_str(&format!(
+            "| `{path}` | {} | {extra} | {text} |\n",
+            type_of(field)
+        ));
         if !["resources", "tolerations", "conditions"].contains(&name.as_str()) {
             fields(&path, inner, into);
         }
@@ -350,7 +498,8 @@ fn fields(path: &str, schema: &serde_json::Value, into: &mut String) {
 
 #[test]
 fn reference_of_fields() {
-    let mut text = "# Fields\n\nGenerated from the Rust types; `kubectl explain` shows the same.\n".to_owned();
+    let mut text =
+        "# Fields\n\nGenerated from the Rust types; `kubectl explain` shows the same.\n".to_owned();
     for crd in ovn_chassis::api::crds() {
         let crd = serde_json::to_value(crd).unwrap();
         let version = &crd["spec"]["versions"][0];
@@ -362,10 +511,17 @@ fn reference_of_fields() {
             crd["spec"]["names"]["shortNames"][0].as_str().unwrap(),
         ));
         for part in ["spec", "status"] {
-            fields(part, &version["schema"]["openAPIV3Schema"]["properties"][part], &mut text);
+            fields(
+                part,
+                &version["schema"]["openAPIV3Schema"]["properties"][part],
+                &mut text,
+            );
         }
     }
-    assert!(text.contains("`spec.gateway.nodeSelector`") && text.contains("`status.nodes[].gatewayEvacuated`"));
+    assert!(
+        text.contains("`spec.gateway.nodeSelector`")
+            && text.contains("`status.nodes[].gatewayEvacuated`")
+    );
     golden("docs/reference/fields.md", &text);
 }
 
@@ -382,7 +538,10 @@ fn list_of_metrics() {
                     | metric | kind | |\n| --- | --- | --- |\n"
         .to_owned();
     for metric in metrics() {
-        text.push_str(&format!("| `{}` | {} | {} |\n", metric.name, metric.kind, metric.help));
+        text.push_str(&format!(
+            "| `{}` | {} | {} |\n",
+            metric.name, metric.kind, metric.help
+        ));
     }
     golden("docs/reference/metrics.md", &text);
 }
@@ -390,12 +549,16 @@ fn list_of_metrics() {
 /// The heading as GitHub and others make an anchor of it.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().to_lowercase();
-    kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c)).map(|c| if c == ' ' { '-' } else { c }).collect()
+    kept.chars()
+        .filter(|c| c.is_alphanumeric() || " -_".contains(*c))
+        .map(|c| if c == ' ' { '-' } else { c })
+        .collect()
 }
 
 fn has_heading(page: &Path, wanted: &str) -> bool {
     let text = fs::read_to_string(page).unwrap();
-    text.lines().any(|line| line.starts_with('#') && anchor(line.trim_start_matches('#')) == wanted)
+    text.lines()
+        .any(|line| line.starts_with('#') && anchor(line.trim_start_matches('#')) == wanted)
 }
 
 #[test]
@@ -404,40 +567,68 @@ fn alerts_and_dashboard_ask_for_metrics_that_exist_and_name_headings_that_exist(
     let (mut asked, mut named) = (0, 0);
     for file in ["chart/files/alerts.yaml", "chart/files/dashboard.json"] {
         let text = fs::read_to_string(root().join(file)).unwrap();
-        for word in
-            text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|w| w.starts_with("ovn_chassis_"))
+        for word in text
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .filter(|w| w.starts_with("ovn_chassis_"))
         {
             let is_it = |metric: &Described| match metric.kind.as_str() {
-                "histogram" => {
-                    word.strip_prefix(&metric.name).is_some_and(|rest| ["_bucket", "_sum", "_count"].contains(&rest))
-                }
+                "histogram" => word
+                    .strip_prefix(&metric.name)
+                    .is_some_and(|rest| ["_bucket", "_sum", "_count"].contains(&rest)),
                 _ => metric.name == word,
             };
-            assert!(metrics.iter().any(is_it), "{file} asks for {word}, which nobody shows");
+            assert!(
+                metrics.iter().any(is_it),
+                "{file} asks for {word}, which nobody shows"
+            );
             asked += 1;
         }
-        for runbook in text.lines().filter_map(|line| line.trim().strip_prefix("runbook: ")) {
+        for runbook in text
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("runbook: "))
+        {
             let (page, heading) = runbook.split_once('#').unwrap();
-            assert!(has_heading(&root().join(page), heading), "{runbook}: there is no such heading");
+            assert!(
+                has_heading(&root().join(page), heading),
+                "{runbook}: there is no such heading"
+            );
             named += 1;
         }
     }
-    assert!(asked > 20 && named > 5, "{asked} metrics and {named} headings were found: the reader is broken");
+    assert!(
+        asked > 20 && named > 5,
+        "{asked} metrics and {named} headings were found: the reader is broken"
+    );
 }
 
 /// Each link between the pages leads to a file, and to a heading of it.
 #[test]
 fn links_lead_somewhere() {
     let mut pages = files(&root().join("docs"), "md");
-    pages.extend(["README.md", "hooks/README.md", "tests/lab/README.md"].map(|page| root().join(page)));
+    pages.extend(
+        ["README.md", "hooks/README.md", "tests/lab/README.md"].map(|page| root().join(page)),
+    );
     let mut links = 0;
     for page in &pages {
         let text = fs::read_to_string(page).unwrap();
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|l| !l.contains(':')) {
+        for link in text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split(')').next())
+            .filter(|l| !l.contains(':'))
+        {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
+            let target = if file.is_empty() {
+                page.clone()
+            } else {
+                page.parent().unwrap().join(file)
+            };
             assert!(target.exists(), "{}: {link} is not there", page.display());
-            assert!(heading.is_empty() || has_heading(&target, heading), "{}: {link}: no such heading", page.display());
+            assert!(
+                heading.is_empty() || has_heading(&target, heading),
+                "{}: {link}: no such heading",
+                page.display()
+            );
             links += 1;
         }
     }

@@ -14,9 +14,29 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("cluster", &["model", "api"]),
     ("ops", &["model"]),
     ("hook", &["model", "ovs", "ops"]),
-    ("agent", &["model", "api", "ovsdb", "ovs", "cluster", "ops", "hook"]),
-    ("controller", &["model", "api", "ovsdb", "ovn", "cluster", "ops"]),
-    ("cli", &["model", "api", "ovsdb", "ovn", "ovs", "cluster", "ops", "hook", "agent", "controller"]),
+    (
+        "agent",
+        &["model", "api", "ovsdb", "ovs", "cluster", "ops", "hook"],
+    ),
+    (
+        "controller",
+        &["model", "api", "ovsdb", "ovn", "cluster", "ops"],
+    ),
+    (
+        "cli",
+        &[
+            "model",
+            "api",
+            "ovsdb",
+            "ovn",
+            "ovs",
+            "cluster",
+            "ops",
+            "hook",
+            "agent",
+            "controller",
+        ],
+    ),
 ];
 
 /// What files that decide must not name: they are pure.
@@ -53,7 +73,10 @@ fn shipped(text: &str) -> &str {
 /// All paths in a piece of code. `a::{b, c::d}` gives `a::b` and `a::c::d`.
 fn paths(code: &str) -> Vec<String> {
     let (mut found, mut groups, mut word) = (Vec::new(), Vec::new(), String::new());
-    for c in code.lines().filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| line.chars().chain([' ']))
+    for c in code
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .flat_map(|line| line.chars().chain([' ']))
     {
         if c.is_alphanumeric() || "_:".contains(c) || c == '*' && word.ends_with("::") {
             word.push(c);
@@ -73,19 +96,42 @@ struct Modules(BTreeMap<String, String>);
 
 impl Modules {
     fn read() -> Self {
-        let (src, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), Vec::new());
-        ALLOWED.iter().for_each(|(layer, _)| rust_files(&src.join(layer), &mut files));
+        let (src, mut files) = (
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
+            Vec::new(),
+        );
+        ALLOWED
+            .iter()
+            .for_each(|(layer, _)| rust_files(&src.join(layer), &mut files));
         let module = |file: &PathBuf| {
-            let name = file.strip_prefix(&src).unwrap().to_str().unwrap().trim_end_matches(".rs");
-            let text = fs::read_to_string(file).unwrap().replace("#[cfg(test)]\nmod tests;", "");
-            (name.trim_end_matches("/mod").replace('/', "::"), shipped(&text).to_owned())
+            let name = file
+                .strip_prefix(&src)
+                .unwrap()
+                .to_str()
+                .unwrap()
+                .trim_end_matches(".rs");
+            let text = fs::read_to_string(file)
+                .unwrap()
+                .replace("#[cfg(test)]\nmod tests;", "");
+            (
+                name.trim_end_matches("/mod").replace('/', "::"),
+                shipped(&text).to_owned(),
+            )
         };
-        Self(files.iter().filter(|file| !file.ends_with("tests.rs")).map(module).collect())
+        Self(
+            files
+                .iter()
+                .filter(|file| !file.ends_with("tests.rs"))
+                .map(module)
+                .collect(),
+        )
     }
 
     /// The paths that a module re-exports, and all other paths in it.
     fn paths_of(&self, module: &str) -> [Vec<String>; 2] {
-        let (exports, rest): (Vec<_>, Vec<_>) = self.0[module].split(";\n").partition(|part| part.contains("pub use "));
+        let (exports, rest): (Vec<_>, Vec<_>) = self.0[module]
+            .split(";\n")
+            .partition(|part| part.contains("pub use "));
         [exports, rest].map(|parts| paths(&parts.join("\n")))
     }
 
@@ -96,7 +142,10 @@ impl Modules {
             let child = format!("{at}::{name}").trim_start_matches("::").to_owned();
             at = match name {
                 "crate" => String::new(),
-                "super" => at.rsplit_once("::").map_or("", |(parent, _)| parent).to_owned(),
+                "super" => at
+                    .rsplit_once("::")
+                    .map_or("", |(parent, _)| parent)
+                    .to_owned(),
                 _ if self.0.contains_key(&child) => child,
                 _ if at == module => break,
                 _ => return self.export(&at, name).unwrap_or(at),
@@ -107,23 +156,43 @@ impl Modules {
 
     fn export(&self, module: &str, name: &str) -> Option<String> {
         let defines = |from: &String| {
-            ["struct", "enum", "const"].iter().any(|kind| self.0[from].contains(&format!("pub {kind} {name}")))
+            ["struct", "enum", "const"]
+                .iter()
+                .any(|kind| self.0[from].contains(&format!("pub {kind} {name}")))
         };
-        self.paths_of(module)[0].iter().find_map(|path| match path.rsplit_once("::")? {
-            (from, "*") => Some(self.resolve(module, from)).filter(defines),
-            (_, last) => (last == name).then(|| self.resolve(module, path)),
-        })
+        self.paths_of(module)[0]
+            .iter()
+            .find_map(|path| match path.rsplit_once("::")? {
+                (from, "*") => Some(self.resolve(module, from)).filter(defines),
+                (_, last) => (last == name).then(|| self.resolve(module, path)),
+            })
     }
 
     /// The other modules that each module uses.
     fn imports(&self) -> BTreeMap<&str, BTreeSet<String>> {
         let used = |module: &String| {
             let [_, paths] = self.paths_of(module);
-            paths.iter().map(|path| self.resolve(module, path)).filter(|other| other != module).collect()
+            paths
+                .iter()
+                .map(|path| self.resolve(module, path))
+                .filter(|other| other != module)
+                .collect()
         };
-        let all: BTreeMap<_, BTreeSet<_>> = self.0.keys().map(|module| (module.as_str(), used(module))).collect();
-        for known in ["controller::phase", "api::chassis_node", "model::names", "cluster::patch"] {
-            assert!(all["controller::node"].contains(known), "the reader of imports misses {known}");
+        let all: BTreeMap<_, BTreeSet<_>> = self
+            .0
+            .keys()
+            .map(|module| (module.as_str(), used(module)))
+            .collect();
+        for known in [
+            "controller::phase",
+            "api::chassis_node",
+            "model::names",
+            "cluster::patch",
+        ] {
+            assert!(
+                all["controller::node"].contains(known),
+                "the reader of imports misses {known}"
+            );
         }
         all
     }
@@ -133,9 +202,15 @@ impl Modules {
 fn each_layer_uses_only_those_before_it() {
     let layer_of = |module: &str| module.split("::").next().unwrap().to_owned();
     for (module, imports) in Modules::read().imports() {
-        let (layer, allowed) = ALLOWED.iter().find(|(layer, _)| *layer == layer_of(module)).unwrap();
+        let (layer, allowed) = ALLOWED
+            .iter()
+            .find(|(layer, _)| *layer == layer_of(module))
+            .unwrap();
         for used in imports.iter().map(|other| layer_of(other)) {
-            assert!(used == *layer || allowed.contains(&used.as_str()), "{module} must not use {used}");
+            assert!(
+                used == *layer || allowed.contains(&used.as_str()),
+                "{module} must not use {used}"
+            );
         }
     }
 }
@@ -155,8 +230,16 @@ fn no_files_import_each_other_in_a_circle() {
 }
 
 /// The controller's files that decide.
-const PURE: &[&str] =
-    &["phase.rs", "admission.rs", "roll.rs", "identity.rs", "gateway_ports.rs", "status.rs", "jobs.rs", "report.rs"];
+const PURE: &[&str] = &[
+    "phase.rs",
+    "admission.rs",
+    "roll.rs",
+    "identity.rs",
+    "gateway_ports.rs",
+    "status.rs",
+    "jobs.rs",
+    "report.rs",
+];
 
 #[test]
 fn what_decides_is_pure() {
@@ -165,14 +248,20 @@ fn what_decides_is_pure() {
     rust_files(&src, &mut files);
     let deciding: Vec<_> = files
         .into_iter()
-        .filter(|f| f.components().any(|c| c.as_os_str().to_string_lossy().trim_end_matches(".rs") == "decide"))
+        .filter(|f| {
+            f.components()
+                .any(|c| c.as_os_str().to_string_lossy().trim_end_matches(".rs") == "decide")
+        })
         .chain(PURE.iter().map(|file| src.join("controller").join(file)))
         .collect();
     let mut faults = Vec::new();
     for file in &deciding {
         let text = fs::read_to_string(file).unwrap();
         for word in IMPURE {
-            if shipped(&text).lines().any(|l| !l.trim_start().starts_with("//") && l.contains(word)) {
+            if shipped(&text)
+                .lines()
+                .any(|l| !l.trim_start().starts_with("//") && l.contains(word))
+            {
                 faults.push(format!("{}: names {word}", file.display()));
             }
         }

@@ -41,23 +41,44 @@ impl Folder {
     pub fn keep(&self, spec: &OVNChassisNodeSpec, now: Timestamp) -> Option<Kept> {
         let (wanted, id) = (spec.certificate.as_ref()?, spec.system_id.as_deref()?);
         Some(self.bring_to(wanted, id, now).unwrap_or_else(|error| {
-            let message = format!("the node's certificate cannot be kept in {}: {error}", self.0.display());
+            let message = format!(
+                "the node's certificate cannot be kept in {}: {error}",
+                self.0.display()
+            );
             let (type_, reason) = (node::CERTIFICATE_READY, "CertificateNotWritten");
-            Kept { condition: ConditionSpec { type_, status: false, reason, message }, request: None }
+            Kept {
+                condition: ConditionSpec {
+                    type_,
+                    status: false,
+                    reason,
+                    message,
+                },
+                request: None,
+            }
         }))
     }
 
     fn bring_to(&self, wanted: &NodeCertificate, id: &str, now: Timestamp) -> io::Result<Kept> {
-        if let Some(authority) = wanted.authority.as_ref().filter(|text| self.read("ca.crt").as_ref() != Some(*text)) {
+        if let Some(authority) = wanted
+            .authority
+            .as_ref()
+            .filter(|text| self.read("ca.crt").as_ref() != Some(*text))
+        {
             self.write("ca.crt", authority)?;
         }
         let mut next = self.next(id);
-        let signed = wanted.signed.as_deref().and_then(|pem| Some((pem, Certificate::parse(pem)?)));
+        let signed = wanted
+            .signed
+            .as_deref()
+            .and_then(|pem| Some((pem, Certificate::parse(pem)?)));
         if let (Some(waiting), Some((pem, signed))) = (&next, signed)
             && signed.public_key == waiting.public_key
             && signed.name == id
         {
-            self.write("tls.key", &format!("{}\n{}{pem}", wanted.issuer, waiting.key))?;
+            self.write(
+                "tls.key",
+                &format!("{}\n{}{pem}", wanted.issuer, waiting.key),
+            )?;
             fs::remove_file(self.0.join("next"))?;
             tracing::info!("the certificate of {id} is valid until {}", signed.until);
             next = None;
@@ -68,17 +89,26 @@ impl Folder {
             tracing::info!("asking {} for a certificate of {id}", wanted.issuer);
         }
         let condition = judge_certificate(held.as_ref(), wanted, next.is_some(), now);
-        Ok(Kept { condition, request: next.map(|next| next.request) })
+        Ok(Kept {
+            condition,
+            request: next.map(|next| next.request),
+        })
     }
 
     /// The certificate in use. One for another system-id is removed: ovn-controller would register under it in vain.
     fn held(&self, id: &str) -> io::Result<Option<Held>> {
-        let Some(text) = self.read("tls.key") else { return Ok(None) };
+        let Some(text) = self.read("tls.key") else {
+            return Ok(None);
+        };
         let path = self.0.join("tls.key");
         let since = Timestamp::try_from(fs::metadata(&path)?.modified()?).unwrap_or_default();
         let issuer = text.lines().next().unwrap_or_default().to_owned();
         match Certificate::parse(&text).filter(|certificate| certificate.name == id) {
-            Some(certificate) => Ok(Some(Held { certificate, issuer, since })),
+            Some(certificate) => Ok(Some(Held {
+                certificate,
+                issuer,
+                since,
+            })),
             None => fs::remove_file(path).map(|()| None),
         }
     }
@@ -87,7 +117,11 @@ impl Folder {
         let text = self.read("next")?;
         let (key, request) = text.split_at_checked(text.find("-----BEGIN CERTIFICATE REQUEST")?)?;
         let public_key = parse_request(request, id).ok()?;
-        Some(Next { key: key.to_owned(), request: request.to_owned(), public_key })
+        Some(Next {
+            key: key.to_owned(),
+            request: request.to_owned(),
+            public_key,
+        })
     }
 
     /// Makes a key, and a request for its certificate.
@@ -100,7 +134,8 @@ impl Folder {
         });
         let (key, request) = made.map_err(io::Error::other)?;
         self.write("next", &format!("{key}{request}"))?;
-        self.next(id).ok_or_else(|| io::Error::other("the request that was made cannot be read"))
+        self.next(id)
+            .ok_or_else(|| io::Error::other("the request that was made cannot be read"))
     }
 
     fn read(&self, name: &str) -> Option<String> {
@@ -116,7 +151,12 @@ impl Folder {
         }
         let fresh = self.0.join(format!(".{name}"));
         let _ = fs::remove_file(&fresh);
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?.write_all(text.as_bytes())?;
+        OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&fresh)?
+            .write_all(text.as_bytes())?;
         fs::rename(&fresh, self.0.join(name))
     }
 }
@@ -127,19 +167,30 @@ mod tests {
     use rcgen::{BasicConstraints, IsCa, Issuer};
 
     fn spec(id: &str, signed: Option<String>) -> OVNChassisNodeSpec {
-        let certificate =
-            NodeCertificate { issuer: "nodes".into(), authority: Some("the databases' CA".into()), signed };
-        OVNChassisNodeSpec { system_id: Some(id.into()), certificate: Some(certificate), ..Default::default() }
+        let certificate = NodeCertificate {
+            issuer: "nodes".into(),
+            authority: Some("the databases' CA".into()),
+            signed,
+        };
+        OVNChassisNodeSpec {
+            system_id: Some(id.into()),
+            certificate: Some(certificate),
+            ..Default::default()
+        }
     }
 
     /// What an issuer makes of the request that waits in the folder.
     fn sign(folder: &Folder, id: &str) -> String {
-        let (mut authority, mut params) = (CertificateParams::default(), CertificateParams::default());
+        let (mut authority, mut params) =
+            (CertificateParams::default(), CertificateParams::default());
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, id);
         let key = KeyPair::from_pem(&folder.next(id).unwrap().key).unwrap();
-        params.signed_by(&key, &Issuer::new(authority, KeyPair::generate().unwrap())).unwrap().pem()
+        params
+            .signed_by(&key, &Issuer::new(authority, KeyPair::generate().unwrap()))
+            .unwrap()
+            .pem()
     }
 
     #[test]
@@ -148,12 +199,18 @@ mod tests {
         let (folder, now) = (Folder(home.path().join("tls")), Timestamp::now());
         assert!(folder.keep(&OVNChassisNodeSpec::default(), now).is_none());
         let first = folder.keep(&spec("id-a", None), now).unwrap();
-        assert!(!first.condition.status && parse_request(first.request.as_ref().unwrap(), "id-a").is_ok());
+        assert!(
+            !first.condition.status
+                && parse_request(first.request.as_ref().unwrap(), "id-a").is_ok()
+        );
         // Another agent goes on with the same request; a certificate for another key changes nothing.
         let other = Folder(home.path().join("other"));
         other.keep(&spec("id-a", None), now);
         for signed in [None, Some(sign(&other, "id-a")), Some("nonsense".into())] {
-            assert_eq!(folder.keep(&spec("id-a", signed), now).unwrap().request, first.request);
+            assert_eq!(
+                folder.keep(&spec("id-a", signed), now).unwrap().request,
+                first.request
+            );
         }
 
         let signed = spec("id-a", Some(sign(&folder, "id-a")));
@@ -163,7 +220,10 @@ mod tests {
         }
         let text = folder.read("tls.crt").unwrap();
         assert!(text.contains("PRIVATE KEY") && text.contains("BEGIN CERTIFICATE"));
-        assert_eq!((folder.read("tls.key"), folder.read("next")), (Some(text), None));
+        assert_eq!(
+            (folder.read("tls.key"), folder.read("next")),
+            (Some(text), None)
+        );
         assert_eq!(folder.read("ca.crt").as_deref(), Some("the databases' CA"));
 
         // A certificate for an earlier system-id is not used.

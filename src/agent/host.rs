@@ -24,12 +24,23 @@ pub struct Address {
 /// The addresses of this node. Those with a host prefix come last: they may be virtual, and move to another node.
 pub fn read_addresses() -> Vec<Address> {
     let ip = |address: SockaddrStorage| {
-        let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
+        let v4 = address
+            .as_sockaddr_in()
+            .map(|address| IpAddr::V4(address.ip()));
+        v4.or_else(|| {
+            address
+                .as_sockaddr_in6()
+                .map(|address| IpAddr::V6(address.ip()))
+        })
     };
     let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| {
         let is_alone = interface.netmask.and_then(ip).is_some_and(is_of_one_host);
-        Some(Address { ip: ip(interface.address?)?, device: interface.interface_name, mtu: None, is_alone })
+        Some(Address {
+            ip: ip(interface.address?)?,
+            device: interface.interface_name,
+            mtu: None,
+            is_alone,
+        })
     });
     let mut addresses = in_order(addresses.collect());
     for address in &mut addresses {
@@ -57,7 +68,10 @@ fn is_of_one_host(mask: IpAddr) -> bool {
 
 /// Those of [`MODULES`] that the kernel has not loaded.
 pub fn read_missing_modules() -> Vec<&'static str> {
-    MODULES.into_iter().filter(|module| !Path::new("/sys/module").join(module).exists()).collect()
+    MODULES
+        .into_iter()
+        .filter(|module| !Path::new("/sys/module").join(module).exists())
+        .collect()
 }
 
 #[cfg(test)]
@@ -67,7 +81,12 @@ pub mod tests {
     /// An address on `eth1`; `/32` makes it one without a network.
     pub fn address(text: &str) -> Address {
         let ip = text.trim_end_matches("/32").parse().unwrap();
-        Address { ip, device: "eth1".into(), mtu: None, is_alone: text.ends_with("/32") }
+        Address {
+            ip,
+            device: "eth1".into(),
+            mtu: None,
+            is_alone: text.ends_with("/32"),
+        }
     }
 
     #[test]
@@ -79,15 +98,24 @@ pub mod tests {
             ("2001:db8::100", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"),
             ("2001:db8::11", "ffff:ffff:ffff:ffff::"),
         ];
-        let given = given.map(|(ip, mask)| Address { is_alone: is_of_one_host(mask.parse().unwrap()), ..address(ip) });
+        let given = given.map(|(ip, mask)| Address {
+            is_alone: is_of_one_host(mask.parse().unwrap()),
+            ..address(ip)
+        });
         let found = in_order(given.to_vec());
         let found: Vec<String> = found.iter().map(|address| address.ip.to_string()).collect();
-        assert_eq!(found, ["10.20.0.11", "2001:db8::11", "10.20.0.100", "2001:db8::100"]);
+        assert_eq!(
+            found,
+            ["10.20.0.11", "2001:db8::11", "10.20.0.100", "2001:db8::100"]
+        );
     }
 
     #[test]
     fn the_loopback_device_is_read_with_its_mtu() {
-        let loopback = read_addresses().into_iter().find(|address| address.ip.is_loopback()).unwrap();
+        let loopback = read_addresses()
+            .into_iter()
+            .find(|address| address.ip.is_loopback())
+            .unwrap();
         assert_eq!(loopback.device, "lo");
         assert!(loopback.mtu.is_some_and(|mtu| mtu >= 1500), "{loopback:?}");
     }

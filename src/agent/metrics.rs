@@ -22,22 +22,42 @@ impl AgentMetrics {
     /// Adds them to what the process shows.
     pub fn register(metrics: &Metrics) -> Self {
         Self {
-            writes: metrics.add("agent_database_writes", "Changes of the local database", Family::default()),
-            reports: metrics.add("agent_status_reports", "Writes of the OVNChassisNode's status", Family::default()),
-            repairs: metrics.add("agent_repairs", "Settings set back after a change on the node", Counter::default()),
-            conditions: metrics.add("agent_condition", "1 while the condition is true", Family::default()),
+            writes: metrics.add(
+                "agent_database_writes",
+                "Changes of the local database",
+                Family::default(),
+            ),
+            reports: metrics.add(
+                "agent_status_reports",
+                "Writes of the OVNChassisNode's status",
+                Family::default(),
+            ),
+            repairs: metrics.add(
+                "agent_repairs",
+                "Settings set back after a change on the node",
+                Counter::default(),
+            ),
+            conditions: metrics.add(
+                "agent_condition",
+                "1 while the condition is true",
+                Family::default(),
+            ),
         }
     }
 
     /// Shows the conditions of a report.
     pub(super) fn show(&self, report: &Report) {
         for condition in &report.conditions {
-            self.conditions.get_or_create(&[("condition", condition.type_)]).set(i64::from(condition.status));
+            self.conditions
+                .get_or_create(&[("condition", condition.type_)])
+                .set(i64::from(condition.status));
         }
     }
 }
 
 /// Counts one try.
 pub(super) fn count(tries: &Family<Label, Counter>, is_done: bool) {
-    tries.get_or_create(&[("outcome", if is_done { "Done" } else { "Failed" })]).inc();
+    tries
+        .get_or_create(&[("outcome", if is_done { "Done" } else { "Failed" })])
+        .inc();
 }

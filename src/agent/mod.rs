@@ -55,10 +55,17 @@ pub fn run(args: AgentArgs) -> ExitCode {
 
 /// Works while this pod holds the claim, and stands by otherwise.
 async fn run_for_ever(args: &AgentArgs) -> anyhow::Result<Infallible> {
-    let node = Node { dirs: args.dirs(), folder: RunFolder::at(&args.run_dir) };
+    let node = Node {
+        dirs: args.dirs(),
+        folder: RunFolder::at(&args.run_dir),
+    };
     // Shows the other pods that this one has a living process.
     let _alive = node.folder.join(&args.pod_uid)?;
-    let claim = Claim::new(node.folder.clone(), Daemon::OvsdbServer, args.pod_uid.clone());
+    let claim = Claim::new(
+        node.folder.clone(),
+        Daemon::OvsdbServer,
+        args.pod_uid.clone(),
+    );
     let changes = Changes::of(&node.folder);
     let lost = async || {
         while claim.is_own()? {

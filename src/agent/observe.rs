@@ -21,7 +21,8 @@ use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{
-    Client, Condition, Datum, Endpoints, Followed, Operation, Outcome, Replica, Row, Settings, ValueError, View,
+    Client, Condition, Datum, Endpoints, Followed, Operation, Outcome, Replica, Row, Settings,
+    ValueError, View,
 };
 
 /// Longest wait for one answer of a daemon.
@@ -87,15 +88,24 @@ pub struct BrokenInterface {
 impl LocalDatabase {
     /// Reads a view. A database without its one row is a database without settings.
     pub fn parse(replica: &Replica) -> Result<Self, ValueError> {
-        let mut database = Self { integration_bridge: INTEGRATION_BRIDGE.to_owned(), ..Self::default() };
+        let mut database = Self {
+            integration_bridge: INTEGRATION_BRIDGE.to_owned(),
+            ..Self::default()
+        };
         if let Some((id, row)) = replica.table("Open_vSwitch").iter().next() {
-            let owned = |map: Vec<(&str, &str)>| map.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+            let owned = |map: Vec<(&str, &str)>| {
+                map.into_iter()
+                    .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                    .collect()
+            };
             database.id = id.to_string();
             database.external_ids = owned(row.text_map("external_ids")?);
             database.other_config = owned(row.text_map("other_config")?);
-            let is_for_the_next_boot = row.map_entry("external_ids", SET_BY_OVN_CONTROLLER)? == Some("true");
-            database.flow_restore_wait =
-                row.map_entry("other_config", "flow-restore-wait")? == Some("true") && !is_for_the_next_boot;
+            let is_for_the_next_boot =
+                row.map_entry("external_ids", SET_BY_OVN_CONTROLLER)? == Some("true");
+            database.flow_restore_wait = row.map_entry("other_config", "flow-restore-wait")?
+                == Some("true")
+                && !is_for_the_next_boot;
             database.ovs_version = row.optional_text("ovs_version")?.map(str::to_owned);
             database.changes = row.integer("next_cfg")?;
             database.integration_bridge = integration_bridge(row).to_owned();
@@ -109,34 +119,56 @@ impl LocalDatabase {
 
     /// The physical networks of this node and their bridges.
     pub fn bridge_mappings(&self) -> impl Iterator<Item = (&str, &str)> {
-        let mappings = self.external_ids.get("ovn-bridge-mappings").map(String::as_str).unwrap_or_default();
-        mappings.split(',').filter_map(|mapping| mapping.trim().split_once(':'))
+        let mappings = self
+            .external_ids
+            .get("ovn-bridge-mappings")
+            .map(String::as_str)
+            .unwrap_or_default();
+        mappings
+            .split(',')
+            .filter_map(|mapping| mapping.trim().split_once(':'))
     }
 
     fn parse_bridge(&mut self, replica: &Replica, row: &Row) -> Result<(), ValueError> {
         let bridge = row.text("name")?;
-        self.bridges.insert(bridge.to_owned(), row.text("datapath_type")?.to_owned());
+        self.bridges
+            .insert(bridge.to_owned(), row.text("datapath_type")?.to_owned());
         self.lacks_datapath |= row.text("datapath_version")?.is_empty();
         self.without_ports.insert(bridge.to_owned());
         let is_mapped = self.bridge_mappings().any(|(_, mapped)| mapped == bridge);
-        for port in row.uuids("ports")?.into_iter().filter_map(|id| replica.row("Port", id)) {
+        for port in row
+            .uuids("ports")?
+            .into_iter()
+            .filter_map(|id| replica.row("Port", id))
+        {
             let (name, ids) = (port.text("name")?, port.text_map("external_ids")?);
             let interfaces = port.uuids("interfaces")?;
-            let interfaces: Vec<&Row> = interfaces.iter().filter_map(|id| replica.row("Interface", *id)).collect();
+            let interfaces: Vec<&Row> = interfaces
+                .iter()
+                .filter_map(|id| replica.row("Interface", *id))
+                .collect();
             self.has_physical_network |= ids.iter().any(|(key, _)| *key == "ovn-localnet-port");
             let is_ovns = ids.iter().any(|(key, _)| key.starts_with("ovn-"));
             if name != bridge && bridge != self.integration_bridge && !is_ovns {
                 self.without_ports.remove(bridge);
-                self.ports.insert(name.to_owned(), describe_port(bridge, port, &interfaces)?);
+                self.ports
+                    .insert(name.to_owned(), describe_port(bridge, port, &interfaces)?);
             }
             for row in interfaces {
                 let (name, kind) = (row.text("name")?, row.text("type")?);
-                let matters = is_mapped || name == bridge || matches!(kind, "geneve" | "vxlan" | "stt");
+                let matters =
+                    is_mapped || name == bridge || matches!(kind, "geneve" | "vxlan" | "stt");
                 let is_workloads = row.map_entry("external_ids", "iface-id")?.is_some();
                 let error = row.optional_text("error")?.unwrap_or_default();
                 if matters && !is_workloads && !error.is_empty() {
-                    let [name, kind, bridge, error] = [name, kind, bridge, error].map(str::to_owned);
-                    self.broken.push(BrokenInterface { name, kind, bridge, error });
+                    let [name, kind, bridge, error] =
+                        [name, kind, bridge, error].map(str::to_owned);
+                    self.broken.push(BrokenInterface {
+                        name,
+                        kind,
+                        bridge,
+                        error,
+                    });
                 }
             }
         }
@@ -156,17 +188,27 @@ fn describe_port(bridge: &str, port: &Row, interfaces: &[&Row]) -> Result<String
     details.push(("interfaces", members.join(" ")));
     for column in ["tag", "trunks", "bond_mode", "lacp"] {
         if let Some(Datum::Set(atoms)) = port.get(column) {
-            let values = atoms.iter().map(|atom| serde_json::json!(atom).to_string().trim_matches('"').to_owned());
+            let values = atoms.iter().map(|atom| {
+                serde_json::json!(atom)
+                    .to_string()
+                    .trim_matches('"')
+                    .to_owned()
+            });
             details.push((column, values.collect::<Vec<_>>().join(" ")));
         }
     }
     let details = details.iter().filter(|(_, values)| !values.is_empty());
-    Ok(details.fold(bridge.to_owned(), |text, (what, values)| format!("{text}, {what} {values}")))
+    Ok(details.fold(bridge.to_owned(), |text, (what, values)| {
+        format!("{text}, {what} {values}")
+    }))
 }
 
 /// Connects to the local database and starts the monitor.
 pub async fn follow_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> {
-    let endpoints = dirs.db_remote().parse().context("the local database's socket")?;
+    let endpoints = dirs
+        .db_remote()
+        .parse()
+        .context("the local database's socket")?;
     let mut settings = Settings::new(endpoints, "Open_vSwitch");
     settings.frame_limit = FRAME_LIMIT;
     settings.backoff_most = RECONNECT_MOST;
@@ -175,14 +217,30 @@ pub async fn follow_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> {
     // This skips workload interfaces. They have external_ids, and there may be thousands.
     let without_ids = Condition::equals("external_ids", Datum::Map(Vec::new()));
     interfaces.any_of = vec![Condition::differs("error", Datum::empty()), without_ids];
-    let ports = ["name", "interfaces", "external_ids", "tag", "trunks", "bond_mode", "lacp"];
+    let ports = [
+        "name",
+        "interfaces",
+        "external_ids",
+        "tag",
+        "trunks",
+        "bond_mode",
+        "lacp",
+    ];
     let tables = [
-        ("Open_vSwitch", Followed::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"])),
-        ("Bridge", Followed::columns(&["name", "datapath_type", "datapath_version", "ports"])),
+        (
+            "Open_vSwitch",
+            Followed::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]),
+        ),
+        (
+            "Bridge",
+            Followed::columns(&["name", "datapath_type", "datapath_version", "ports"]),
+        ),
         ("Port", Followed::columns(&ports)),
         ("Interface", interfaces),
     ];
-    let tables = tables.map(|(table, followed)| (table.to_owned(), followed)).into();
+    let tables = tables
+        .map(|(table, followed)| (table.to_owned(), followed))
+        .into();
     let view = client.follow(tables).await.context("the local database")?;
     Ok((client, view))
 }
@@ -202,7 +260,10 @@ impl Workloads {
     fn parse<'a>(interfaces: impl Iterator<Item = &'a Row>) -> Result<Self, ValueError> {
         let mut workloads = Self::default();
         for row in interfaces {
-            let has = |key| row.map_entry("external_ids", key).map(|value| value.is_some());
+            let has = |key| {
+                row.map_entry("external_ids", key)
+                    .map(|value| value.is_some())
+            };
             let (mtu, is_ovns) = (row.optional_integer("mtu")?, has("iface-id")?);
             if is_ovns && has("attached-mac")? {
                 workloads.count = workloads.count.saturating_add(1);
@@ -218,8 +279,16 @@ impl Workloads {
 }
 
 /// Counts the virtual machines on this node again after a change of the database, with a pause between two counts.
-pub async fn count_workloads(database: &Client, mut view: View, probes: &watch::Sender<Probes>) -> Infallible {
-    let interfaces = [Operation::select("Interface", Vec::new(), &["name", "type", "mtu", "external_ids"])];
+pub async fn count_workloads(
+    database: &Client,
+    mut view: View,
+    probes: &watch::Sender<Probes>,
+) -> Infallible {
+    let interfaces = [Operation::select(
+        "Interface",
+        Vec::new(),
+        &["name", "type", "mtu", "external_ids"],
+    )];
     loop {
         // Err: the database is away, and changes when it is back.
         if let Ok(outcomes) = database.transact(&interfaces, ANSWER_BOUND).await {
@@ -311,7 +380,14 @@ pub async fn probe_daemons(
         restarts.mark_unchanged();
         let mut probes = publish.borrow().clone();
         let (status, version);
-        (probes.vswitchd, status, version, probes.schemas, probes.tunnels_on_their_way, probes.foreign) = tokio::join!(
+        (
+            probes.vswitchd,
+            status,
+            version,
+            probes.schemas,
+            probes.tunnels_on_their_way,
+            probes.foreign,
+        ) = tokio::join!(
             ask_version(Daemon::OvsVswitchd, dirs),
             Daemon::OvnController.ask(dirs, "connection-status", ANSWER_BOUND),
             ask_version(Daemon::OvnController, dirs),
@@ -319,8 +395,13 @@ pub async fn probe_daemons(
             node.tunnels_on_their_way(),
             look_for_foreign(node, &probes)
         );
-        (probes.ovn_controller, probes.ovn_version) = (status.map_err(|error| error.to_string()), version.ok());
-        if probes.ovn_controller.as_ref().is_ok_and(|status| status != "connected") {
+        (probes.ovn_controller, probes.ovn_version) =
+            (status.map_err(|error| error.to_string()), version.ok());
+        if probes
+            .ovn_controller
+            .as_ref()
+            .is_ok_and(|status| status != "connected")
+        {
             if tried.get_or_insert_with(Instant::now).elapsed() >= TRY_SOUTHBOUND_EVERY {
                 probes.southbound = try_southbound(&view).await;
                 tried = Some(Instant::now());
@@ -331,7 +412,11 @@ pub async fn probe_daemons(
         }
         probes.addresses = read_addresses();
         probes.missing_modules = read_missing_modules();
-        let pause = if probes.all_well() { PROBE_EVERY } else { PROBE_EVERY_WHILE_NOT_WELL };
+        let pause = if probes.all_well() {
+            PROBE_EVERY
+        } else {
+            PROBE_EVERY_WHILE_NOT_WELL
+        };
         publish.send_if_modified(|last| {
             // `count_workloads` may have updated this during the probe.
             probes.workloads = last.workloads;
@@ -349,10 +434,21 @@ pub async fn probe_daemons(
 async fn try_southbound(view: &View) -> Option<String> {
     let replica = view.current()?;
     let settings = replica.table("Open_vSwitch").values().next()?;
-    let remote: Endpoints = settings.map_entry("external_ids", "ovn-remote").ok()??.parse().ok()?;
+    let remote: Endpoints = settings
+        .map_entry("external_ids", "ovn-remote")
+        .ok()??
+        .parse()
+        .ok()?;
     let tries = remote.iter().map(|endpoint| async move {
-        let (Endpoint::Tcp { host, port } | Endpoint::Ssl { host, port }) = endpoint else { return None };
-        match timeout(TRY_SOUTHBOUND_FOR, TcpStream::connect((host.as_str(), *port))).await {
+        let (Endpoint::Tcp { host, port } | Endpoint::Ssl { host, port }) = endpoint else {
+            return None;
+        };
+        match timeout(
+            TRY_SOUTHBOUND_FOR,
+            TcpStream::connect((host.as_str(), *port)),
+        )
+        .await
+        {
             Ok(Ok(_)) => None,
             Ok(Err(error)) => Some(format!("{endpoint} ({error})")),
             Err(_) => Some(format!("{endpoint} (no answer)")),
@@ -376,13 +472,20 @@ async fn look_for_foreign(node: &Node, before: &Probes) -> Option<String> {
 }
 
 async fn ask_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, String> {
-    let answer = daemon.ask(dirs, "version", ANSWER_BOUND).await.map_err(|error| error.to_string())?;
+    let answer = daemon
+        .ask(dirs, "version", ANSWER_BOUND)
+        .await
+        .map_err(|error| error.to_string())?;
     parse_version(&answer).ok_or_else(|| "its version is empty".to_owned())
 }
 
 /// "ovn-controller 23.03.1" or "ovs-vswitchd (Open vSwitch) 3.1.0", and more lines: the last word of the first.
 fn parse_version(text: &str) -> Option<String> {
-    text.lines().next()?.split_whitespace().next_back().map(str::to_owned)
+    text.lines()
+        .next()?
+        .split_whitespace()
+        .next_back()
+        .map(str::to_owned)
 }
 
 /// Returns the schema versions of the database and of the image. They are read once: only a new image changes them, and a new
@@ -391,9 +494,16 @@ async fn read_schemas(dirs: &RunDirs, before: &Probes) -> Option<[String; 2]> {
     if before.schemas.is_some() {
         return before.schemas.clone();
     }
-    let image = run(Command::new("ovsdb-tool").arg("schema-version"), ANSWER_BOUND).await.ok()?;
+    let image = run(
+        Command::new("ovsdb-tool").arg("schema-version"),
+        ANSWER_BOUND,
+    )
+    .await
+    .ok()?;
     let ask = ["get-schema-version", &dirs.db_remote(), "Open_vSwitch"];
-    let database = run(Command::new("ovsdb-client").args(ask), ANSWER_BOUND).await.ok()?;
+    let database = run(Command::new("ovsdb-client").args(ask), ANSWER_BOUND)
+        .await
+        .ok()?;
     Some([database, image].map(|version| version.trim().to_owned()))
 }
 
@@ -403,8 +513,14 @@ mod tests {
 
     #[test]
     fn versions_are_the_last_word_of_the_first_line() {
-        assert_eq!(parse_version("ovn-controller 23.03.1\nOpen vSwitch Library 3.1.0\n").as_deref(), Some("23.03.1"));
-        assert_eq!(parse_version("ovs-vswitchd (Open vSwitch) 3.1.0").as_deref(), Some("3.1.0"));
+        assert_eq!(
+            parse_version("ovn-controller 23.03.1\nOpen vSwitch Library 3.1.0\n").as_deref(),
+            Some("23.03.1")
+        );
+        assert_eq!(
+            parse_version("ovs-vswitchd (Open vSwitch) 3.1.0").as_deref(),
+            Some("3.1.0")
+        );
         assert_eq!(parse_version(""), None);
     }
 

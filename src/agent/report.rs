@@ -38,8 +38,15 @@ pub fn plan_status(
         set_condition(&mut conditions, condition, Some(report.generation), now);
     }
     let reported_by = Some(pod.to_string());
-    let status = within_limits(OVNChassisNodeStatus { conditions, reported_by, ..report.status.clone() });
-    let agents_part = OVNChassisNodeStatus { drain: None, ..found };
+    let status = within_limits(OVNChassisNodeStatus {
+        conditions,
+        reported_by,
+        ..report.status.clone()
+    });
+    let agents_part = OVNChassisNodeStatus {
+        drain: None,
+        ..found
+    };
     (agents_part != status).then_some(status)
 }
 
@@ -74,7 +81,10 @@ pub async fn keep_status(
                 Err(error) => {
                     count(&metrics.reports, false);
                     let pause = pauses.next().unwrap_or_default();
-                    tracing::warn!("cannot report: {}; trying again in {pause:?}", chain(&error));
+                    tracing::warn!(
+                        "cannot report: {}; trying again in {pause:?}",
+                        chain(&error)
+                    );
                     retry = Some(Instant::now() + pause);
                 }
             }
@@ -101,7 +111,11 @@ async fn write_status(
     });
     let parameters = PatchParams::apply(AGENT_FIELD_MANAGER).force();
     let what = format!("status of OVNChassisNode {key}");
-    call(what, api.patch_status(&key.name, &parameters, &Patch::Apply(&body))).await
+    call(
+        what,
+        api.patch_status(&key.name, &parameters, &Patch::Apply(&body)),
+    )
+    .await
 }
 
 /// The API server refuses a report with a longer text, and with it everything else that it says.
@@ -132,9 +146,21 @@ mod tests {
     }
 
     fn report(status: bool, message: &str) -> Report {
-        let conditions = vec![ConditionSpec { type_: "Applied", status, reason: "Applied", message: message.into() }];
+        let conditions = vec![ConditionSpec {
+            type_: "Applied",
+            status,
+            reason: "Applied",
+            message: message.into(),
+        }];
         let applied_hash = status.then(|| "h".to_owned());
-        Report { status: OVNChassisNodeStatus { applied_hash, ..Default::default() }, conditions, generation: 3 }
+        Report {
+            status: OVNChassisNodeStatus {
+                applied_hash,
+                ..Default::default()
+            },
+            conditions,
+            generation: 3,
+        }
     }
 
     /// What the pod `uid` has to write at this second.
@@ -154,12 +180,26 @@ mod tests {
         let by_another_pod = plan(report(true, "m"), "b", Some(&first), 20).unwrap();
         assert_eq!(by_another_pod.reported_by.as_deref(), Some("b"));
         // Somebody else wrote into our part.
-        let forged = OVNChassisNodeStatus { applied_hash: Some("forged".into()), ..first.clone() };
-        assert_eq!(plan(report(true, "m"), "a", Some(&forged), 20), Some(first.clone()));
+        let forged = OVNChassisNodeStatus {
+            applied_hash: Some("forged".into()),
+            ..first.clone()
+        };
+        assert_eq!(
+            plan(report(true, "m"), "a", Some(&forged), 20),
+            Some(first.clone())
+        );
         // The controller's part is neither compared nor written.
-        let drained = OVNChassisNodeStatus { drain: Some(DrainReport::default()), ..first };
+        let drained = OVNChassisNodeStatus {
+            drain: Some(DrainReport::default()),
+            ..first
+        };
         assert_eq!(plan(report(true, "m"), "a", Some(&drained), 20), None);
-        assert_eq!(plan(report(false, "m"), "a", Some(&drained), 20).unwrap().drain, None);
+        assert_eq!(
+            plan(report(false, "m"), "a", Some(&drained), 20)
+                .unwrap()
+                .drain,
+            None
+        );
     }
 
     #[test]

@@ -19,36 +19,72 @@ pub struct AgentArgs {
     #[arg(long, env = "POD_NAMESPACE", value_name = "NAMESPACE")]
     pub(super) namespace: String,
     /// Address that other chassis send their tunnel packets to, unless the node's settings name one
-    #[arg(long, env = "HOST_IP", default_value = "", hide_default_value = true, value_name = "IP")]
+    #[arg(
+        long,
+        env = "HOST_IP",
+        default_value = "",
+        hide_default_value = true,
+        value_name = "IP"
+    )]
     pub(super) encap_ip: String,
     /// This pod's metadata.uid
     #[arg(long, env = "POD_UID", value_name = "UID")]
     pub(super) pod_uid: PodUid,
     /// Sockets and pid files of Open vSwitch
-    #[arg(long, env = "OVS_RUNDIR", default_value = "/run/openvswitch", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "OVS_RUNDIR",
+        default_value = "/run/openvswitch",
+        value_name = "DIR"
+    )]
     pub(super) ovs_rundir: PathBuf,
     /// Socket and pid file of ovn-controller
-    #[arg(long, env = "OVN_RUNDIR", default_value = "/run/ovn", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "OVN_RUNDIR",
+        default_value = "/run/ovn",
+        value_name = "DIR"
+    )]
     pub(super) ovn_rundir: PathBuf,
     /// Folder of conf.db, system-id.conf and the agent's own ovn-chassis.json; without it no system-id.conf is read
     #[arg(long, env = "OVS_DBDIR", value_name = "DIR")]
     pub(super) db_dir: Option<PathBuf>,
     /// Claims, locks and grants of this node
-    #[arg(long, env = "OVN_CHASSIS_RUN_DIR", default_value = "/run/ovn-chassis", value_name = "DIR")]
+    #[arg(
+        long,
+        env = "OVN_CHASSIS_RUN_DIR",
+        default_value = "/run/ovn-chassis",
+        value_name = "DIR"
+    )]
     pub(super) run_dir: PathBuf,
     /// Where /healthz, /readyz and /metrics are served once this pod is the active one
-    #[arg(long, env = "OVN_CHASSIS_AGENT_METRICS_ADDR", default_value = "[::]:9478", value_name = "IP:PORT")]
+    #[arg(
+        long,
+        env = "OVN_CHASSIS_AGENT_METRICS_ADDR",
+        default_value = "[::]:9478",
+        value_name = "IP:PORT"
+    )]
     pub(super) metrics_addr: SocketAddr,
 }
 
 impl AgentArgs {
     pub(super) fn dirs(&self) -> RunDirs {
-        let database = self.db_dir.clone().unwrap_or_else(|| PathBuf::from("/etc/openvswitch"));
-        RunDirs { ovs: self.ovs_rundir.clone(), ovn: self.ovn_rundir.clone(), database }
+        let database = self
+            .db_dir
+            .clone()
+            .unwrap_or_else(|| PathBuf::from("/etc/openvswitch"));
+        RunDirs {
+            ovs: self.ovs_rundir.clone(),
+            ovn: self.ovn_rundir.clone(),
+            database,
+        }
     }
 
     /// What the agent remembers of the database.
     pub(super) fn record_file(&self) -> PathBuf {
-        self.db_dir.as_ref().unwrap_or(&self.run_dir).join("ovn-chassis.json")
+        self.db_dir
+            .as_ref()
+            .unwrap_or(&self.run_dir)
+            .join("ovn-chassis.json")
     }
 }

@@ -73,11 +73,20 @@ async fn turn(
     notes: Notes,
     memory: &mut Memory,
 ) -> Option<Duration> {
-    let seen = view.current().and_then(|replica| LocalDatabase::parse(&replica).ok());
+    let seen = view
+        .current()
+        .and_then(|replica| LocalDatabase::parse(&replica).ok());
     let flag = seen.as_ref().map(|database| database.flow_restore_wait);
     // A daemon that is told to end has nothing in flight.
-    let [vswitchd, controller] = notes.map(|note| note.filter(|restart| restart.phase != Phase::Stopping));
-    let mut facts = Facts { now: uptime(), flag, vswitchd, controller, ..Facts::default() };
+    let [vswitchd, controller] =
+        notes.map(|note| note.filter(|restart| restart.phase != Phase::Stopping));
+    let mut facts = Facts {
+        now: uptime(),
+        flag,
+        vswitchd,
+        controller,
+        ..Facts::default()
+    };
     if !is_worth_a_look(&facts) || !claim.is_own().unwrap_or(false) {
         *memory = Memory::default();
         return None;
@@ -86,17 +95,32 @@ async fn turn(
     memory.note(&facts);
     let looks_at_flows = is_time_for_flows(&facts, memory);
     if looks_at_flows {
-        let bridge = seen.map_or(datapath::INTEGRATION_BRIDGE.to_owned(), |database| database.integration_bridge);
+        let bridge = seen.map_or(datapath::INTEGRATION_BRIDGE.to_owned(), |database| {
+            database.integration_bridge
+        });
         // Err: the flows cannot be looked at now.
-        facts.oldest_flow = datapath::find_oldest_flow(&node.dirs, &bridge).await.ok().flatten();
+        facts.oldest_flow = datapath::find_oldest_flow(&node.dirs, &bridge)
+            .await
+            .ok()
+            .flatten();
         // Flow ages refer to the time of the dump. On a busy machine that is well after the start of this poll.
         facts.now = uptime();
     }
     if let Some(why) = judge_flag(&facts, memory) {
-        say("flow-restore-wait", why, node.release_flows(why != Why::FlowsAreIn).await, &facts);
+        say(
+            "flow-restore-wait",
+            why,
+            node.release_flows(why != Why::FlowsAreIn).await,
+            &facts,
+        );
     }
     if let Some(why) = judge_arrival(&facts, memory) {
-        say("ovn-controller's start", why, node.flows_arrived(why == Why::Overdue).await, &facts);
+        say(
+            "ovn-controller's start",
+            why,
+            node.flows_arrived(why == Why::Overdue).await,
+            &facts,
+        );
     }
     Some(match looks_at_flows {
         _ if is_only_late(&facts) => LOOK_EVERY_WHILE_LATE,
@@ -106,7 +130,10 @@ async fn turn(
 }
 
 async fn ask(node: &Node, database: &Client, facts: &mut Facts) {
-    facts.controller_runs = node.folder.is_running(Daemon::OvnController).unwrap_or(false);
+    facts.controller_runs = node
+        .folder
+        .is_running(Daemon::OvnController)
+        .unwrap_or(false);
     let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
     let (status, rules, awaited) = tokio::join!(
         Daemon::OvnController.ask(&node.dirs, "connection-status", ANSWER_BOUND),
@@ -119,10 +146,15 @@ async fn ask(node: &Node, database: &Client, facts: &mut Facts) {
 }
 
 fn say(what: &str, why: Why, result: anyhow::Result<()>, facts: &Facts) {
-    let rules = facts.rules.map_or_else(|| "an unknown number of".to_owned(), |rules| rules.to_string());
+    let rules = facts.rules.map_or_else(
+        || "an unknown number of".to_owned(),
+        |rules| rules.to_string(),
+    );
     match result {
         Ok(()) if why == Why::Overdue => {
-            tracing::warn!("{what} is overdue: the flows are not complete; ovs-vswitchd has {rules} rules");
+            tracing::warn!(
+                "{what} is overdue: the flows are not complete; ovs-vswitchd has {rules} rules"
+            );
         }
         Ok(()) => tracing::info!("{what} is over ({why:?}); ovs-vswitchd has {rules} rules"),
         Err(error) => tracing::error!("{what} cannot be ended: {error}"),

@@ -18,7 +18,9 @@ use super::decide::record::Record;
 use super::decide::{Decision, Inputs, Report, decide};
 use super::host::read_addresses;
 use super::metrics::{AgentMetrics, count};
-use super::observe::{LocalDatabase, Probes, count_workloads, follow_database, probe_daemons, read_system_id_file};
+use super::observe::{
+    LocalDatabase, Probes, count_workloads, follow_database, probe_daemons, read_system_id_file,
+};
 use super::report::keep_status;
 use super::settings::AgentArgs;
 use super::warm_restart::{end_restarts, read_notes};
@@ -63,7 +65,10 @@ pub async fn work(
     let key = ObjectKey::new(&args.namespace, &args.node_name);
     let (object_changes, object_changed) = watch::channel(());
     let cache = Cache::<OVNChassisNode>::new(move |_, _| object_changes.send_replace(()));
-    let publish_probes = watch::Sender::new(Probes { addresses: read_addresses(), ..Probes::default() });
+    let publish_probes = watch::Sender::new(Probes {
+        addresses: read_addresses(),
+        ..Probes::default()
+    });
     let (host_ip, record) = (args.encap_ip.clone(), read_record(&args.record_file()));
     let (restart_steps, restarts) = watch::channel(());
     let (publish_report, reports) = watch::channel(None);
@@ -80,13 +85,19 @@ pub async fn work(
         probes: publish_probes.subscribe(),
         restarts: restarts.clone(),
         publish_report,
-        inputs: Inputs { host_ip, record, ..Inputs::default() },
+        inputs: Inputs {
+            host_ip,
+            record,
+            ..Inputs::default()
+        },
         is_record_written: true,
         pace: Pace::default(),
         written: None,
         away_since: None,
     };
-    let only_this_node = watcher::Config::default().fields(&format!("metadata.name={}", args.node_name)).page_size(1);
+    let only_this_node = watcher::Config::default()
+        .fields(&format!("metadata.name={}", args.node_name))
+        .page_size(1);
     tokio::select! {
         never = follow(api.clone(), only_this_node, &cache, Absent::Wait) => match never {},
         never = keep_status(api, key, &args.pod_uid, &cache, object_changed, reports, metrics) => match never {},
@@ -125,7 +136,11 @@ impl Worker<'_> {
     async fn run(mut self) -> anyhow::Result<Infallible> {
         // The first report needs probe results. Err: a daemon hangs, and the settings do not wait for it.
         let not_asked = Probes::default().vswitchd;
-        let _ = timeout(FIRST_ANSWERS_WITHIN, self.probes.wait_for(|probes| probes.vswitchd != not_asked)).await;
+        let _ = timeout(
+            FIRST_ANSWERS_WITHIN,
+            self.probes.wait_for(|probes| probes.vswitchd != not_asked),
+        )
+        .await;
         loop {
             let wake = self.turn().await?;
             // The senders of these channels live as long as this loop: there are no errors.
@@ -146,48 +161,78 @@ impl Worker<'_> {
         self.restarts.mark_unchanged();
         self.look(now);
         let Some(object) = self.cache.get(&self.key) else {
-            let state =
-                if self.cache.is_synced() { "there is no OVNChassisNode for this node" } else { "not read yet" };
+            let state = if self.cache.is_synced() {
+                "there is no OVNChassisNode for this node"
+            } else {
+                "not read yet"
+            };
             self.health.set("specification", Err(state.to_owned()));
             return Ok(None);
         };
         self.health.set("specification", Ok(()));
         let may_act = self.claim.is_own()?;
         // The readiness probes of standby pods read the grants from the run folder.
-        let grants: Vec<&String> = object.spec.handover.iter().flat_map(|handover| &handover.grants).collect();
-        let pods: Vec<PodUid> = grants.iter().filter_map(|grant| grant.parse().ok()).collect();
+        let grants: Vec<&String> = object
+            .spec
+            .handover
+            .iter()
+            .flat_map(|handover| &handover.grants)
+            .collect();
+        let pods: Vec<PodUid> = grants
+            .iter()
+            .filter_map(|grant| grant.parse().ok())
+            .collect();
         if may_act && self.node.folder.write_grants(&pods)? {
             tracing::info!("pods that may take over: {grants:?}");
         }
         let record_file = self.args.record_file();
         let inputs = &mut self.inputs;
-        if let Some(record) = inputs.record.as_mut().filter(|record| !record.lost.is_empty() && !record_file.exists()) {
+        if let Some(record) = inputs
+            .record
+            .as_mut()
+            .filter(|record| !record.lost.is_empty() && !record_file.exists())
+        {
             record.forget_lost();
             self.is_record_written = false;
         }
         inputs.object = (*object).clone();
         inputs.probes = self.probes.borrow_and_update().clone();
         let database_folder = self.args.db_dir.as_ref();
-        inputs.system_id_file = database_folder.and_then(|_| read_system_id_file(&self.node.dirs.system_id_conf()));
-        inputs.certificate = certificate::Folder(self.args.run_dir.join("tls")).keep(&object.spec, call::now());
+        inputs.system_id_file =
+            database_folder.and_then(|_| read_system_id_file(&self.node.dirs.system_id_conf()));
+        inputs.certificate =
+            certificate::Folder(self.args.run_dir.join("tls")).keep(&object.spec, call::now());
         // Read from the files: `end_restarts` may not have published the latest step yet.
         [inputs.vswitchd_restart, inputs.controller_restart] =
             read_notes(self.node).map(|note| note.map(|note| note.phase));
-        let found = inputs.database().map(|database| find_problems(database, &inputs.probes));
-        let lasts_at = found.and_then(|found| inputs.problems.update(found, object.conditions(), now));
+        let found = inputs
+            .database()
+            .map(|database| find_problems(database, &inputs.probes));
+        let lasts_at =
+            found.and_then(|found| inputs.problems.update(found, object.conditions(), now));
 
         let mut decision = decide(inputs);
         if let Some(record) = decision.record.take().filter(|_| may_act) {
             (inputs.record, self.is_record_written) = (Some(record), false);
         }
-        if let Some(record) = inputs.record.as_ref().filter(|_| may_act && !self.is_record_written) {
+        if let Some(record) = inputs
+            .record
+            .as_ref()
+            .filter(|_| may_act && !self.is_record_written)
+        {
             // The record comes first. Without it, our settings would look like those of an earlier installation.
             self.is_record_written = write_record(&record_file, record);
         }
-        let has_lost = inputs.record.as_ref().is_some_and(|record| !record.lost.is_empty());
+        let has_lost = inputs
+            .record
+            .as_ref()
+            .is_some_and(|record| !record.lost.is_empty());
         let wakes = [
             lasts_at,
-            inputs.certificate.as_ref().map(|_| now + certificate::LOOK_EVERY),
+            inputs
+                .certificate
+                .as_ref()
+                .map(|_| now + certificate::LOOK_EVERY),
             (has_lost || !self.is_record_written).then(|| now + RECORD_EVERY),
             self.carry_out(decision, now).await,
         ];
@@ -196,14 +241,26 @@ impl Worker<'_> {
 
     /// Reads the local database. If it is away, notes since when and why.
     fn look(&mut self, now: Instant) {
-        let found = match self.view.current().map(|replica| LocalDatabase::parse(&replica)) {
+        let found = match self
+            .view
+            .current()
+            .map(|replica| LocalDatabase::parse(&replica))
+        {
             Some(found) => found.map_err(|error| format!("its contents make no sense: {error}")),
-            None => Err(format!("no connection to {}", self.node.dirs.db_socket().display())),
+            None => Err(format!(
+                "no connection to {}",
+                self.node.dirs.db_socket().display()
+            )),
         };
         self.inputs.away = found.as_ref().err().cloned();
         self.inputs.seen = found.ok().or(self.inputs.seen.take());
-        self.health.set("database", self.inputs.away.clone().map_or(Ok(()), Err));
-        self.away_since = self.inputs.away.as_ref().map(|_| self.away_since.unwrap_or(now));
+        self.health
+            .set("database", self.inputs.away.clone().map_or(Ok(()), Err));
+        self.away_since = self
+            .inputs
+            .away
+            .as_ref()
+            .map(|_| self.away_since.unwrap_or(now));
     }
 
     /// Writes the change if one is due, and reports otherwise. Returns when to requeue.
@@ -213,7 +270,10 @@ impl Worker<'_> {
             self.written = None;
             self.inputs.remember(&decision);
             // A short outage is only a restart of ovsdb-server.
-            let news_at = self.away_since.map(|since| since + AWAY_IS_NEWS).filter(|at| now < *at);
+            let news_at = self
+                .away_since
+                .map(|since| since + AWAY_IS_NEWS)
+                .filter(|at| now < *at);
             if news_at.is_none() {
                 self.send(decision.report);
             }
@@ -239,7 +299,9 @@ impl Worker<'_> {
         }
         let milliseconds = (done - now).as_millis();
         if decision.is_repair {
-            tracing::warn!("drift repaired, set back after a change on the node: {change} ({milliseconds} ms)");
+            tracing::warn!(
+                "drift repaired, set back after a change on the node: {change} ({milliseconds} ms)"
+            );
             self.metrics.repairs.inc();
         } else {
             tracing::info!("written: {change} ({milliseconds} ms)");
@@ -274,7 +336,8 @@ impl Worker<'_> {
 
     fn send(&self, report: Report) {
         self.metrics.show(&report);
-        self.publish_report.send_if_modified(|current| current.replace(report.clone()).as_ref() != Some(&report));
+        self.publish_report
+            .send_if_modified(|current| current.replace(report.clone()).as_ref() != Some(&report));
     }
 }
 
@@ -288,12 +351,16 @@ struct Pace {
 impl Pace {
     /// The time to wait for, if it is too early for a write.
     fn wait_until(&self, now: Instant) -> Option<Instant> {
-        self.last.map(|(last, pause)| last + pause).filter(|until| *until > now)
+        self.last
+            .map(|(last, pause)| last + pause)
+            .filter(|until| *until > now)
     }
 
     /// Notes a write.
     fn note(&mut self, now: Instant, succeeded: bool, is_repair: bool) {
-        let before = self.last.filter(|(last, _)| now.duration_since(*last) < CALM);
+        let before = self
+            .last
+            .filter(|(last, _)| now.duration_since(*last) < CALM);
         let pause = match before {
             Some((_, pause)) => (pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
             // The first repair is free.
@@ -335,7 +402,8 @@ mod tests {
             let mut pace = Pace::default();
             let mut after = |at: Instant, succeeded, is_repair| {
                 pace.note(at, succeeded, is_repair);
-                pace.wait_until(at).map_or(Duration::ZERO, |until| until - at)
+                pace.wait_until(at)
+                    .map_or(Duration::ZERO, |until| until - at)
             };
             assert_eq!(after(now, succeeded, true), first);
             assert_eq!(after(now, succeeded, true), (first * 2).max(FIRST_PAUSE));

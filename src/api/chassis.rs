@@ -162,7 +162,10 @@ impl OVNChassis {
     /// The role that the labels of a node ask for. Values must be equal: an empty one does not match `true`.
     pub fn role_of(&self, node: &Node) -> Role {
         let matches = |selector: &BTreeMap<String, String>| {
-            !selector.is_empty() && selector.iter().all(|(key, value)| node.labels().get(key) == Some(value))
+            !selector.is_empty()
+                && selector
+                    .iter()
+                    .all(|(key, value)| node.labels().get(key) == Some(value))
         };
         match &self.spec.gateway {
             _ if self.is_deleted() || !matches(&self.spec.node_selector) => Role::None,
@@ -173,7 +176,10 @@ impl OVNChassis {
 
     /// Whether a cordon moves the traffic of a gateway away.
     pub fn follows_cordon(&self) -> bool {
-        self.spec.drain.as_ref().is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways)
+        self.spec
+            .drain
+            .as_ref()
+            .is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways)
     }
 
     pub fn last_gateway(&self) -> Option<LastGateway> {
@@ -189,7 +195,11 @@ impl OVNChassis {
     /// The entry of a node in `status.nodes`.
     pub fn entry(&self, node: &str) -> Option<&NodeRecord> {
         let entries = &self.shown().nodes;
-        entries.get(entries.binary_search_by(|entry| entry.name.as_str().cmp(node)).ok()?)
+        entries.get(
+            entries
+                .binary_search_by(|entry| entry.name.as_str().cmp(node))
+                .ok()?,
+        )
     }
 }
 
@@ -362,7 +372,9 @@ pub struct BridgeMapping {
 }
 
 /// Tunnel protocol between chassis.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display,
+)]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
 pub enum EncapType {
@@ -372,7 +384,9 @@ pub enum EncapType {
 }
 
 /// Datapath of the bridges.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display,
+)]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
 pub enum DatapathType {
@@ -447,7 +461,11 @@ pub struct OvsSettings {
     /// More keys for `external_ids` in the `Open_vSwitch` table of each node, such as `ovn-monitor-all: "true"` (ovn-controller(8)).
     /// What must differ between nodes, such as `ovn-chassis-mac-mappings`, takes a key for each: `KEY-SYSTEM_ID`. A key that
     /// leaves this map leaves the nodes.
-    #[serde(rename = "externalIDs", default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        rename = "externalIDs",
+        default,
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     #[x_kube(validation = Rule::new(SETTING_KEYS)
         .message("spec.ovs.externalIDs must have keys of 1 to 128 letters, digits, '_', '.' and '-'"))]
     #[x_kube(validation = Rule::new("!self.exists(k, k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings|bridge-datapath-type|cms-options)(-|$)'))")
@@ -568,7 +586,9 @@ pub struct NodeRecord {
 }
 
 /// What the labels ask a node to be, as far as it may happen now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 pub enum Role {
     /// No chassis (any more).
     None,
@@ -579,7 +599,20 @@ pub enum Role {
 
 /// How far a node has come.
 // Their order counts: phases are compared.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, Display)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    Display,
+)]
 pub enum NodePhase {
     /// The agent has not applied the node's first settings yet.
     #[default]
@@ -612,7 +645,10 @@ impl NodePhase {
 
     /// Whether the node is losing its gateway duties.
     pub fn is_evacuating(self) -> bool {
-        matches!(self, Self::MovingTraffic | Self::ClearingFlag | Self::RemovingRows)
+        matches!(
+            self,
+            Self::MovingTraffic | Self::ClearingFlag | Self::RemovingRows
+        )
     }
 }
 

@@ -82,7 +82,11 @@ pub struct OVNChassisNodeSpec {
     #[schemars(length(max = 16))]
     pub availability_zones: Vec<String>,
     /// More keys of `external_ids`.
-    #[serde(rename = "externalIDs", default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        rename = "externalIDs",
+        default,
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     pub external_ids: BTreeMap<String, String>,
     /// More keys of `other_config`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -112,13 +116,19 @@ pub struct OVNChassisNodeSpec {
 impl OVNChassisNode {
     /// The key of its OVNChassis.
     pub fn owner(&self) -> ObjectKey {
-        ObjectKey::new(self.metadata.namespace.clone().unwrap_or_default(), &self.spec.chassis_name)
+        ObjectKey::new(
+            self.metadata.namespace.clone().unwrap_or_default(),
+            &self.spec.chassis_name,
+        )
     }
 
     /// `status.drain`. It is empty until the controller has written it.
     pub fn drain(&self) -> &DrainReport {
         static EMPTY: LazyLock<DrainReport> = LazyLock::new(DrainReport::default);
-        self.status.as_ref().and_then(|status| status.drain.as_ref()).unwrap_or(&EMPTY)
+        self.status
+            .as_ref()
+            .and_then(|status| status.drain.as_ref())
+            .unwrap_or(&EMPTY)
     }
 
     pub fn phase(&self) -> NodePhase {
@@ -132,11 +142,15 @@ impl OVNChassisNode {
 
     /// The conditions that the agent reported last.
     pub fn conditions(&self) -> &[Condition] {
-        self.status.as_ref().map_or(&[], |status| &status.conditions)
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.conditions)
     }
 
     pub fn condition(&self, type_: &str) -> Option<&Condition> {
-        self.conditions().iter().find(|condition| condition.type_ == type_)
+        self.conditions()
+            .iter()
+            .find(|condition| condition.type_ == type_)
     }
 
     /// What the node's own database holds. None before the agent's first report.
@@ -151,12 +165,17 @@ impl OVNChassisNode {
 
     /// Whether the agent has applied settings with the current hash.
     pub fn has_settings(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| status.applied_hash.as_ref() == Some(&self.spec.config_hash))
+        self.status
+            .as_ref()
+            .is_some_and(|status| status.applied_hash.as_ref() == Some(&self.spec.config_hash))
     }
 
     /// Whether the agent reports that the daemons run with the current settings.
     pub fn is_ready(&self) -> bool {
-        let is_true = |type_| self.condition(type_).is_some_and(|condition| condition.status == "True");
+        let is_true = |type_| {
+            self.condition(type_)
+                .is_some_and(|condition| condition.status == "True")
+        };
         self.has_settings() && is_true(OVS_READY) && is_true(CONTROLLER_READY)
     }
 }

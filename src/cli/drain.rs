@@ -63,30 +63,67 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<()> {
     for view in &views {
         let is_drained = plan(view, &args.label, args.gateway_only)?.is_empty();
         if args.dry_run {
-            let (moves, cut_off) = (moves(view, args.gateway_only, &views), cut_off(view, args.gateway_only));
+            let (moves, cut_off) = (
+                moves(view, args.gateway_only, &views),
+                cut_off(view, args.gateway_only),
+            );
             let nothing = is_drained || moves.is_empty() && cut_off.is_empty();
-            tell(&format!("{}:{}", view.name, if nothing { " nothing to move, nothing to cut off" } else { "" }));
-            moves.iter().for_each(|line| tell(&format!("  moves: {line}")));
-            cut_off.iter().for_each(|line| tell(&format!("  cut off: {line}")));
+            tell(&format!(
+                "{}:{}",
+                view.name,
+                if nothing {
+                    " nothing to move, nothing to cut off"
+                } else {
+                    ""
+                }
+            ));
+            moves
+                .iter()
+                .for_each(|line| tell(&format!("  moves: {line}")));
+            cut_off
+                .iter()
+                .for_each(|line| tell(&format!("  cut off: {line}")));
         }
     }
     if args.dry_run {
         return Ok(());
     }
     check(&views, &args)?;
-    let departed = views.iter().flat_map(|view| view.chassis.status.iter().flat_map(|status| &status.departed));
-    let ages = departed.filter(|node| node.gateway).map(|node| now().duration_since(node.time.0));
-    let left = ages.min().map(|age| WRITTEN.saturating_sub(age.try_into().unwrap_or_default())).unwrap_or_default();
-    let others = RefCell::new(Others { told_at: Instant::now() + left, under_way: BTreeMap::new() });
-    work.run(&views, args.parallel.into(), "undrain", |view: View| drain(&work, &args, &others, view.name)).await
+    let departed = views.iter().flat_map(|view| {
+        view.chassis
+            .status
+            .iter()
+            .flat_map(|status| &status.departed)
+    });
+    let ages = departed
+        .filter(|node| node.gateway)
+        .map(|node| now().duration_since(node.time.0));
+    let left = ages
+        .min()
+        .map(|age| WRITTEN.saturating_sub(age.try_into().unwrap_or_default()))
+        .unwrap_or_default();
+    let others = RefCell::new(Others {
+        told_at: Instant::now() + left,
+        under_way: BTreeMap::new(),
+    });
+    work.run(&views, args.parallel.into(), "undrain", |view: View| {
+        drain(&work, &args, &others, view.name)
+    })
+    .await
 }
 
 /// Fails if the drain would cut something off. With `--force`, it prints what is cut off.
 fn check(views: &[View], args: &DrainArgs) -> Result<(), Stop> {
-    let lines = |view| cut_off(view, args.gateway_only).into_iter().map(move |line| format!("{}: {line}", view.name));
+    let lines = |view| {
+        cut_off(view, args.gateway_only)
+            .into_iter()
+            .map(move |line| format!("{}: {line}", view.name))
+    };
     let cut_off: Vec<String> = views.iter().flat_map(lines).collect();
     if args.force {
-        cut_off.iter().for_each(|line| tell(&format!("cut off: {line}")));
+        cut_off
+            .iter()
+            .for_each(|line| tell(&format!("cut off: {line}")));
     } else if !cut_off.is_empty() {
         let lines = cut_off.join("\n  ");
         return Err(Stop::Refused(format!(
@@ -96,11 +133,19 @@ fn check(views: &[View], args: &DrainArgs) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn drain(work: &Work, args: &DrainArgs, others: &RefCell<Others>, name: String) -> anyhow::Result<()> {
+async fn drain(
+    work: &Work,
+    args: &DrainArgs,
+    others: &RefCell<Others>,
+    name: String,
+) -> anyhow::Result<()> {
     let mut view = work.cluster.look(&name).await?;
     let is_gateway = view.role() == Role::Gateway;
     if is_gateway && !args.force && others.borrow().concern(&view) {
-        work.show(&name, "waits until it is known who would take its gateway ports over now");
+        work.show(
+            &name,
+            "waits until it is known who would take its gateway ports over now",
+        );
     }
     while is_gateway && !args.force && others.borrow().concern(&view) {
         if work.has_failed() {
@@ -112,19 +157,30 @@ async fn drain(work: &Work, args: &DrainArgs, others: &RefCell<Others>, name: St
     }
     let steps = plan(&view, &args.label, args.gateway_only)?;
     if steps.is_empty() {
-        tell(&format!("{name}: {}", nothing_to_do(&view, args.gateway_only)?));
+        tell(&format!(
+            "{name}: {}",
+            nothing_to_do(&view, args.gateway_only)?
+        ));
         return Ok(());
     }
     if !args.force {
         check(std::slice::from_ref(&view), args)?;
     }
     if is_gateway {
-        others.borrow_mut().under_way.insert(name.clone(), view.drain().gateway_ports);
+        others
+            .borrow_mut()
+            .under_way
+            .insert(name.clone(), view.drain().gateway_ports);
     }
     for step in steps {
         let (taken, back) = take(&view, &step.labels, args.force);
         if !step.labels.is_empty() || args.force {
-            work.mark(&mut view, taken, &format!("labels taken away: {}", step.labels.join(", "))).await?;
+            work.mark(
+                &mut view,
+                taken,
+                &format!("labels taken away: {}", step.labels.join(", ")),
+            )
+            .await?;
         }
         if let Err(error) = work.follow(&mut view, step.goal, args.force).await {
             if matches!(error.downcast_ref(), Some(Stop::Refused(_))) {
@@ -151,13 +207,26 @@ fn done(goal: Goal, view: &View) -> String {
     if goal == Goal::Evacuated {
         let drain = view.drain();
         // Ports that have no gateway now, and what else was left alone.
-        let left = drain.message.filter(|_| drain.phase == Some(NodePhase::Evacuated));
+        let left = drain
+            .message
+            .filter(|_| drain.phase == Some(NodePhase::Evacuated));
         let left = left.map(|left| format!(". {left}")).unwrap_or_default();
         return with_result("gateway duties are evacuated", drain.result) + &left;
     }
-    let gone = with_result("deregistered and forgotten", view.departed().and_then(|node| node.result.clone()));
-    let bridges = view.chassis.spec.bridge_mappings.iter().map(|mapping| format!(", {}", mapping.bridge));
-    format!("{gone}. On the host stay /etc/openvswitch/conf.db and the bridges br-int{}", bridges.collect::<String>())
+    let gone = with_result(
+        "deregistered and forgotten",
+        view.departed().and_then(|node| node.result.clone()),
+    );
+    let bridges = view
+        .chassis
+        .spec
+        .bridge_mappings
+        .iter()
+        .map(|mapping| format!(", {}", mapping.bridge));
+    format!(
+        "{gone}. On the host stay /etc/openvswitch/conf.db and the bridges br-int{}",
+        bridges.collect::<String>()
+    )
 }
 
 /// Explains why a node needs no drain.
@@ -176,7 +245,10 @@ fn nothing_to_do(view: &View, gateway_only: bool) -> anyhow::Result<String> {
     }
     let drain = view.drain();
     if gateway_only && drain.gateway_evacuated {
-        return Ok(with_result("its gateway duties are evacuated already", drain.result));
+        return Ok(with_result(
+            "its gateway duties are evacuated already",
+            drain.result,
+        ));
     }
     let role = if gateway_only { "gateway" } else { "chassis" };
     Ok(format!("is no {role} of OVNChassis {owner}, nothing to do"))

@@ -41,18 +41,28 @@ impl Work {
     }
 
     fn new(cluster: Cluster, timeout: Duration) -> Self {
-        Self { cluster, timeout, last: RefCell::default(), first_error: RefCell::default() }
+        Self {
+            cluster,
+            timeout,
+            last: RefCell::default(),
+            first_error: RefCell::default(),
+        }
     }
 
     /// Records and prints a node's result.
     pub fn say(&self, node: &str, line: &str) {
-        self.last.borrow_mut().insert(node.to_owned(), line.to_owned());
+        self.last
+            .borrow_mut()
+            .insert(node.to_owned(), line.to_owned());
         tell(&format!("{node}: {line}"));
     }
 
     /// Records a node's progress, and prints it on a terminal if it is new.
     pub fn progress(&self, node: &str, line: &str) {
-        let before = self.last.borrow_mut().insert(node.to_owned(), line.to_owned());
+        let before = self
+            .last
+            .borrow_mut()
+            .insert(node.to_owned(), line.to_owned());
         if before.as_deref() != Some(line) {
             self.show(node, line);
         }
@@ -71,15 +81,25 @@ impl Work {
     }
 
     /// Changes labels and annotations of the Node. `line` says what that does.
-    pub async fn mark(&self, view: &mut View, metadata: Value, line: &str) -> Result<(), ClusterError> {
+    pub async fn mark(
+        &self,
+        view: &mut View,
+        metadata: Value,
+        line: &str,
+    ) -> Result<(), ClusterError> {
         // Record the line first: an interrupted call may have changed the Node.
-        let before = self.last.borrow_mut().insert(view.name.clone(), line.to_owned());
+        let before = self
+            .last
+            .borrow_mut()
+            .insert(view.name.clone(), line.to_owned());
         let result = self.cluster.mark(view, metadata).await;
         match &result {
             Ok(()) => self.show(&view.name, line),
             Err(error) if error.is_refusal() => {
                 self.forget(&view.name);
-                self.last.borrow_mut().extend(before.map(|line| (view.name.clone(), line)));
+                self.last
+                    .borrow_mut()
+                    .extend(before.map(|line| (view.name.clone(), line)));
             }
             Err(_) => {}
         }
@@ -101,7 +121,13 @@ impl Work {
         work: impl AsyncFn(View) -> Result<()>,
     ) -> Result<()> {
         let one = async |view: &View| {
-            let late = || Stop::TimeOver(format!("{}: not done after {} s", view.name, self.timeout.as_secs()));
+            let late = || {
+                Stop::TimeOver(format!(
+                    "{}: not done after {} s",
+                    view.name,
+                    self.timeout.as_secs()
+                ))
+            };
             let result = tokio::time::timeout(self.timeout, work(view.clone())).await;
             if let Err(error) = result.unwrap_or_else(|_| Err(late().into())) {
                 if parallel > 1 {
@@ -111,7 +137,9 @@ impl Work {
                 self.first_error.borrow_mut().get_or_insert(error);
             }
         };
-        let all = stream::iter(views).take_while(|_| ready(!self.has_failed())).for_each_concurrent(parallel, one);
+        let all = stream::iter(views)
+            .take_while(|_| ready(!self.has_failed()))
+            .for_each_concurrent(parallel, one);
         let shutdown = Shutdown::on_signals().context("cannot wait for signals")?;
         let result = tokio::select! {
             () = all => self.first_error.take().map_or(Ok(()), Err),
@@ -127,9 +155,15 @@ impl Work {
     fn explain(&self, views: &[View], back: &str) {
         let last = self.last.borrow();
         for View { name, .. } in views {
-            tell(&format!("{name}: {}", last.get(name).map_or("unchanged", String::as_str)));
+            tell(&format!(
+                "{name}: {}",
+                last.get(name).map_or("unchanged", String::as_str)
+            ));
         }
-        let begun = views.iter().map(|view| view.name.as_str()).filter(|name| last.contains_key(*name));
+        let begun = views
+            .iter()
+            .map(|view| view.name.as_str())
+            .filter(|name| last.contains_key(*name));
         let nodes = begun.collect::<Vec<_>>().join(" ");
         if !nodes.is_empty() {
             let flags = self.cluster.target.flags();
@@ -186,8 +220,17 @@ mod tests {
     #[tokio::test]
     async fn an_error_ends_no_other_node_and_begins_none() {
         let client = kube::Client::new(axum::Router::new(), "ns");
-        let work = Work::new(Cluster { client, target: Default::default() }, Duration::MAX);
-        let views = ["0", "1", "2"].map(|name| View { name: name.into(), ..view(&[], json!({}), Value::Null) });
+        let work = Work::new(
+            Cluster {
+                client,
+                target: Default::default(),
+            },
+            Duration::MAX,
+        );
+        let views = ["0", "1", "2"].map(|name| View {
+            name: name.into(),
+            ..view(&[], json!({}), Value::Null)
+        });
         let ended = RefCell::new(Vec::new());
         let fail = async |view: View| {
             for _ in 0..=view.name.parse().unwrap() {
@@ -196,7 +239,13 @@ mod tests {
             ended.borrow_mut().push(view.name.clone());
             bail!(view.name)
         };
-        assert_eq!(work.run(&views, 2, "undo", fail).await.unwrap_err().to_string(), "0");
+        assert_eq!(
+            work.run(&views, 2, "undo", fail)
+                .await
+                .unwrap_err()
+                .to_string(),
+            "0"
+        );
         assert_eq!(*ended.borrow(), ["0", "1"]);
     }
 }

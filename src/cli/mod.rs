@@ -91,11 +91,15 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 }
 
 fn wait_for(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    tokio::runtime::Runtime::new().context("cannot start the asynchronous runtime")?.block_on(command)
+    tokio::runtime::Runtime::new()
+        .context("cannot start the asynchronous runtime")?
+        .block_on(command)
 }
 
 fn print(text: &[u8]) -> anyhow::Result<()> {
-    std::io::stdout().write_all(text).context("cannot write to standard output")
+    std::io::stdout()
+        .write_all(text)
+        .context("cannot write to standard output")
 }
 
 fn completion(shell: clap_complete::Shell) -> Vec<u8> {
@@ -106,7 +110,8 @@ fn completion(shell: clap_complete::Shell) -> Vec<u8> {
 
 /// The CustomResourceDefinitions as a YAML stream.
 fn crds() -> anyhow::Result<String> {
-    let documents = crate::api::crds().map(|crd| Ok(format!("---\n{}", serde_saphyr::to_string(&crd)?)));
+    let documents =
+        crate::api::crds().map(|crd| Ok(format!("---\n{}", serde_saphyr::to_string(&crd)?)));
     documents.into_iter().collect()
 }
 
@@ -116,7 +121,10 @@ mod tests {
 
     #[test]
     fn a_text_to_say_may_begin_with_a_dash() {
-        let typed = Cli::try_parse_from(["ovn-chassis", "say", "--", "--evil $(x)\nsecond line"]).unwrap();
-        assert!(matches!(typed.command, Command::Say { text } if text == ["--evil $(x)\nsecond line"]));
+        let typed =
+            Cli::try_parse_from(["ovn-chassis", "say", "--", "--evil $(x)\nsecond line"]).unwrap();
+        assert!(
+            matches!(typed.command, Command::Say { text } if text == ["--evil $(x)\nsecond line"])
+        );
     }
 }

@@ -12,10 +12,18 @@ pub fn tell(line: &str) {
 pub fn table<'a>(header: impl IntoIterator<Item = &'a str>, rows: &[Vec<String>]) -> Vec<String> {
     let header: Vec<String> = header.into_iter().map(str::to_owned).collect();
     let all = || std::iter::once(&header).chain(rows);
-    let width = |column: usize| all().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+    let width = |column: usize| {
+        all()
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count())
+            .max()
+    };
     let widths: Vec<usize> = (0..header.len()).filter_map(width).collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  "));
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
         cells.collect::<String>().trim_end().to_owned()
     };
     all().map(line).collect()

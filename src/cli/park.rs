@@ -13,7 +13,10 @@ use crate::model::names::PARK_ANNOTATION;
 pub async fn run(args: NodeArgs, is_parked: bool) -> anyhow::Result<()> {
     let (work, views) = Work::find(&args).await?;
     let back = if is_parked { "unpark" } else { "park" };
-    work.run(&views, views.len(), back, |view| park(&work, view, is_parked)).await
+    work.run(&views, views.len(), back, |view| {
+        park(&work, view, is_parked)
+    })
+    .await
 }
 
 async fn park(work: &Work, mut view: View, is_parked: bool) -> anyhow::Result<()> {
@@ -32,8 +35,16 @@ async fn park(work: &Work, mut view: View, is_parked: bool) -> anyhow::Result<()
         return Ok(());
     }
     let (goal, begun, done) = match is_parked {
-        true => (Goal::Parked, "its gateway traffic moves away", "its gateway traffic is on other gateways"),
-        false => (Goal::Unparked, "its gateway traffic comes back", "it is the gateway that it was before"),
+        true => (
+            Goal::Parked,
+            "its gateway traffic moves away",
+            "its gateway traffic is on other gateways",
+        ),
+        false => (
+            Goal::Unparked,
+            "its gateway traffic comes back",
+            "it is the gateway that it was before",
+        ),
     };
     work.mark(&mut view, annotation, begun).await?;
     work.follow(&mut view, goal, false).await?;

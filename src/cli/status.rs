@@ -70,7 +70,8 @@ struct Row {
 /// Prints every node, and fails if one is not ready.
 pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
-    let changes = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default()).default_backoff();
+    let changes =
+        watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default()).default_backoff();
     let mut changes = pin!(changes.touched_objects());
     let mut printed = BTreeSet::new();
     loop {
@@ -80,7 +81,10 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
         let pods = ListParams::default().labels(&format!("{COMPONENT_LABEL}={COMPONENT_OVS}"));
         let pods: Vec<Pod> = list(&cluster.api(), &pods).await.unwrap_or_default();
         let silent = silent(&pods, now());
-        let rows: Vec<Row> = objects.iter().map(|object| row(object, silent.get(&object.spec.node_name))).collect();
+        let rows: Vec<Row> = objects
+            .iter()
+            .map(|object| row(object, silent.get(&object.spec.node_name)))
+            .collect();
         let lines = match args.output {
             Some(Output::Json) => vec![serde_json::to_string_pretty(&rows)?],
             other => render(&chassis, &rows, other.is_some()),
@@ -90,7 +94,10 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
         }
         printed = lines.into_iter().collect();
         if !args.watch {
-            let broken = rows.iter().filter(|row| !row.ready && row.role != Role::None).count();
+            let broken = rows
+                .iter()
+                .filter(|row| !row.ready && row.role != Role::None)
+                .count();
             ensure!(broken == 0, "{} not ready", count(broken, "node"));
             return Ok(());
         }
@@ -102,15 +109,33 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
 }
 
 fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
-    let (spec, status, drain) = (&object.spec, object.status.clone().unwrap_or_default(), object.drain());
+    let (spec, status, drain) = (
+        &object.spec,
+        object.status.clone().unwrap_or_default(),
+        object.drain(),
+    );
     let mut problems: Vec<String> = silent.cloned().into_iter().collect();
-    let conditions = object.conditions().iter().filter(|condition| condition.status != "True");
-    problems.extend(conditions.map(|condition| format!("{}: {}", condition.reason, condition.message)));
+    let conditions = object
+        .conditions()
+        .iter()
+        .filter(|condition| condition.status != "True");
+    problems
+        .extend(conditions.map(|condition| format!("{}: {}", condition.reason, condition.message)));
     let reason = object.reason();
-    if !matches!(reason, Some(Reason::AsDesired | Reason::NorthboundConfirmed)) {
+    if !matches!(
+        reason,
+        Some(Reason::AsDesired | Reason::NorthboundConfirmed)
+    ) {
         // A parked gateway needs no advice: no other gateway can take its remaining ports.
-        let way_out = reason.filter(|_| drain.phase != Some(NodePhase::Parked)).and_then(way_out);
-        problems.push(describe(drain) + &way_out.map(|way_out| format!("; {way_out}")).unwrap_or_default());
+        let way_out = reason
+            .filter(|_| drain.phase != Some(NodePhase::Parked))
+            .and_then(way_out);
+        problems.push(
+            describe(drain)
+                + &way_out
+                    .map(|way_out| format!("; {way_out}"))
+                    .unwrap_or_default(),
+        );
     }
     let versions = status.versions.unwrap_or_default();
     Row {
@@ -151,9 +176,15 @@ fn render(chassis: &[OVNChassis], rows: &[Row], is_wide: bool) -> Vec<String> {
     for chassis in chassis {
         let status = chassis.status.clone().unwrap_or_default();
         let (ready, all) = (status.number_ready, status.desired_number_scheduled);
-        lines.push(format!("OVNChassis {}: {ready} of {all} nodes ready", ObjectKey::of(chassis)));
+        lines.push(format!(
+            "OVNChassis {}: {ready} of {all} nodes ready",
+            ObjectKey::of(chassis)
+        ));
         // The other conditions sum up what is said of the nodes.
-        let own = status.conditions.iter().filter(|c| [CENTRAL_READY, MAINTENANCE_READY].contains(&c.type_.as_str()));
+        let own = status
+            .conditions
+            .iter()
+            .filter(|c| [CENTRAL_READY, MAINTENANCE_READY].contains(&c.type_.as_str()));
         let own = own.filter(|condition| !condition.message.is_empty());
         lines.extend(own.map(|condition| format!("  {}: {}", condition.reason, condition.message)));
     }
@@ -179,15 +210,36 @@ fn render(chassis: &[OVNChassis], rows: &[Row], is_wide: bool) -> Vec<String> {
             row.chassis.clone(),
         ]
     });
-    let header =
-        ["NODE", "ROLE", "PHASE", "READY", "PORTS", "VMS", "TUNNEL ADDRESS", "OVS", "OVN", "SYSTEM-ID", "CHASSIS"];
+    let header = [
+        "NODE",
+        "ROLE",
+        "PHASE",
+        "READY",
+        "PORTS",
+        "VMS",
+        "TUNNEL ADDRESS",
+        "OVS",
+        "OVN",
+        "SYSTEM-ID",
+        "CHASSIS",
+    ];
     let shown = if is_wide { header.len() } else { 4 };
     let mut table = table(header.into_iter().take(shown), &cells.collect::<Vec<_>>()).into_iter();
     lines.extend(table.next());
     let is_coloured = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let is_red = |row: &Row| is_coloured && !row.ready;
-    lines.extend(table.zip(rows).map(|(line, row)| if is_red(row) { format!("\x1b[31m{line}\x1b[0m") } else { line }));
-    lines.extend(rows.iter().flat_map(|row| row.problems.iter().map(|problem| format!("{}: {problem}", row.node))));
+    lines.extend(table.zip(rows).map(|(line, row)| {
+        if is_red(row) {
+            format!("\x1b[31m{line}\x1b[0m")
+        } else {
+            line
+        }
+    }));
+    lines.extend(rows.iter().flat_map(|row| {
+        row.problems
+            .iter()
+            .map(|problem| format!("{}: {problem}", row.node))
+    }));
     lines
 }
 
@@ -201,7 +253,10 @@ mod tests {
     fn a_node_that_is_not_fine_says_why_and_the_way_out() {
         let condition = |kind: &str, status: &str| json!({"type": kind, "status": status, "reason": "Stopped", "message": "start it", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let object = |controller: &str, reason: &str| {
-            let conditions = [condition("OVSReady", "True"), condition("ControllerReady", controller)];
+            let conditions = [
+                condition("OVSReady", "True"),
+                condition("ControllerReady", controller),
+            ];
             let drain = json!({"phase": "Active", "reason": reason});
             let status = json!({"appliedHash": "", "conditions": conditions, "drain": drain});
             view(&[], json!({}), status).object.unwrap()
@@ -210,13 +265,23 @@ mod tests {
         assert!(fine.ready && fine.problems.is_empty(), "{fine:?}");
         let broken = row(&object("False", "DatabaseNotSynced"), None);
         assert!(!broken.ready);
-        assert_eq!(broken.problems, ["Stopped: start it", "Active; mend the database's cluster"]);
-        let off = row(&object("True", "AsDesired"), Some(&"pod p has not been ready".to_owned()));
+        assert_eq!(
+            broken.problems,
+            ["Stopped: start it", "Active; mend the database's cluster"]
+        );
+        let off = row(
+            &object("True", "AsDesired"),
+            Some(&"pod p has not been ready".to_owned()),
+        );
         assert_eq!((off.ready, off.problems.len()), (false, 1));
         let lines = render(&[], &[fine, broken], false);
         assert_eq!(
             lines[..3],
-            ["NODE  ROLE     PHASE   READY", "a     chassis  Active  yes", "a     chassis  Active  no"]
+            [
+                "NODE  ROLE     PHASE   READY",
+                "a     chassis  Active  yes",
+                "a     chassis  Active  no"
+            ]
         );
     }
 }

@@ -33,7 +33,12 @@ pub struct ApiServer {
 
 impl ApiServer {
     pub fn new(client: Client, claim: Claim, requests: Requests) -> Self {
-        Self { client, claim, permits: Semaphore::new(MOST_REQUESTS), requests }
+        Self {
+            client,
+            claim,
+            permits: Semaphore::new(MOST_REQUESTS),
+            requests,
+        }
     }
 
     fn api<K: Namespaced>(&self, key: &ObjectKey) -> Api<K> {
@@ -67,37 +72,74 @@ impl ApiServer {
 
     /// Returns None if the object does not exist.
     pub async fn get<K: Namespaced>(&self, key: &ObjectKey) -> Result<Option<K>> {
-        self.send::<K, _>("get", key, self.api(key).get_opt(&key.name)).await
+        self.send::<K, _>("get", key, self.api(key).get_opt(&key.name))
+            .await
     }
 
     /// Lists the objects that match a field selector, in the namespace of `about`.
     pub async fn list<K: Namespaced>(&self, about: &ObjectKey, fields: &str) -> Result<Vec<K>> {
-        Ok(self.send::<K, _>("list", about, self.api(about).list(&ListParams::default().fields(fields))).await?.items)
+        Ok(self
+            .send::<K, _>(
+                "list",
+                about,
+                self.api(about).list(&ListParams::default().fields(fields)),
+            )
+            .await?
+            .items)
     }
 
     pub async fn create<K: Namespaced>(&self, object: &K) -> Result<K> {
         let key = ObjectKey::of(object);
-        self.send::<K, _>("create", &key, self.api(&key).create(&PostParams::default(), object)).await
+        self.send::<K, _>(
+            "create",
+            &key,
+            self.api(&key).create(&PostParams::default(), object),
+        )
+        .await
     }
 
     /// Server-side apply. It takes the fields over from other managers.
     pub async fn apply<K: Namespaced>(&self, object: &K) -> Result<K> {
-        let (key, params) = (ObjectKey::of(object), PatchParams::apply(CONTROLLER_FIELD_MANAGER).force());
-        self.send::<K, _>("apply", &key, self.api(&key).patch(&key.name, &params, &Patch::Apply(object))).await
+        let (key, params) = (
+            ObjectKey::of(object),
+            PatchParams::apply(CONTROLLER_FIELD_MANAGER).force(),
+        );
+        self.send::<K, _>(
+            "apply",
+            &key,
+            self.api(&key)
+                .patch(&key.name, &params, &Patch::Apply(object)),
+        )
+        .await
     }
 
     /// Sends a merge patch, on condition that the object has not changed since it was read. A patch of `status` goes to that
     /// subresource. Afterwards the cache holds the newest state, also after a conflict.
-    pub async fn patch<K: Namespaced>(&self, cache: &Cache<K>, object: &K, mut patch: Value) -> Result<()> {
+    pub async fn patch<K: Namespaced>(
+        &self,
+        cache: &Cache<K>,
+        object: &K,
+        mut patch: Value,
+    ) -> Result<()> {
         let (key, is_status) = (ObjectKey::of(object), patch.get("status").is_some());
         if let Some(body) = patch.as_object_mut() {
-            body.entry("metadata").or_insert_with(|| json!({}))["resourceVersion"] = json!(object.resource_version());
+            body.entry("metadata").or_insert_with(|| json!({}))["resourceVersion"] =
+                json!(object.resource_version());
         }
-        let params = PatchParams { field_manager: Some(CONTROLLER_FIELD_MANAGER.into()), ..PatchParams::default() };
+        let params = PatchParams {
+            field_manager: Some(CONTROLLER_FIELD_MANAGER.into()),
+            ..PatchParams::default()
+        };
         let (api, patch) = (self.api(&key), Patch::Merge(patch));
         let written = match is_status {
-            true => self.send::<K, _>("change", &key, api.patch_status(&key.name, &params, &patch)).await,
-            false => self.send::<K, _>("change", &key, api.patch(&key.name, &params, &patch)).await,
+            true => {
+                self.send::<K, _>("change", &key, api.patch_status(&key.name, &params, &patch))
+                    .await
+            }
+            false => {
+                self.send::<K, _>("change", &key, api.patch(&key.name, &params, &patch))
+                    .await
+            }
         };
         let (newest, result) = match written {
             Ok(newest) => (Some(newest), Ok(())),
@@ -111,17 +153,40 @@ impl ApiServer {
     }
 
     /// Changes labels and annotations of a Node. It sets no condition, because kubelet changes a Node all the time.
-    pub async fn patch_node(&self, cache: &Cache<Node>, node: &Node, metadata: Value) -> Result<()> {
+    pub async fn patch_node(
+        &self,
+        cache: &Cache<Node>,
+        node: &Node,
+        metadata: Value,
+    ) -> Result<()> {
         let (api, key) = (Api::all(self.client.clone()), ObjectKey::of(node));
-        let (params, patch) = (PatchParams::default(), Patch::Merge(json!({ "metadata": metadata })));
-        self.send::<Node, _>("change", &key, api.patch(&key.name, &params, &patch)).await.map(|node| cache.put(node))
+        let (params, patch) = (
+            PatchParams::default(),
+            Patch::Merge(json!({ "metadata": metadata })),
+        );
+        self.send::<Node, _>("change", &key, api.patch(&key.name, &params, &patch))
+            .await
+            .map(|node| cache.put(node))
     }
 
     /// Deletes the object with this uid. It is no error if the object is gone already.
     pub async fn delete<K: Namespaced>(&self, cache: &Cache<K>, object: &K) -> Result<()> {
-        let same = Preconditions { uid: Some(object.uid().unwrap_or_default()), resource_version: None };
-        let (key, params) = (ObjectKey::of(object), DeleteParams::background().preconditions(same));
-        match self.send::<K, _>("delete", &key, self.api::<K>(&key).delete(&key.name, &params)).await {
+        let same = Preconditions {
+            uid: Some(object.uid().unwrap_or_default()),
+            resource_version: None,
+        };
+        let (key, params) = (
+            ObjectKey::of(object),
+            DeleteParams::background().preconditions(same),
+        );
+        match self
+            .send::<K, _>(
+                "delete",
+                &key,
+                self.api::<K>(&key).delete(&key.name, &params),
+            )
+            .await
+        {
             Err(error) if !error.is_outdated() => return Err(error),
             _ => cache.remove_deleted(object),
         }

@@ -19,8 +19,14 @@ use crate::model::links::{Links, set_link};
 use crate::model::names::ObjectKey;
 
 /// A kind that can be kept.
-pub trait Kept: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static {}
-impl<K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static> Kept for K {}
+pub trait Kept:
+    Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
+{
+}
+impl<K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static> Kept
+    for K
+{
+}
 
 /// Called after each change with what was and what is.
 type OnChange<K> = Box<dyn Fn(Option<&K>, Option<&K>) + Send + Sync>;
@@ -60,7 +66,10 @@ struct State<K: Kept> {
 
 /// Resource versions are numbers that grow in every API server there is; one that is not counts as new.
 fn version<K: Resource>(object: &K) -> u64 {
-    object.resource_version().and_then(|v| v.parse().ok()).unwrap_or(u64::MAX)
+    object
+        .resource_version()
+        .and_then(|v| v.parse().ok())
+        .unwrap_or(u64::MAX)
 }
 
 /// What is gone, by uid, and the version up to which it stays so: an object that only left the watch's selector comes back
@@ -86,8 +95,12 @@ impl Tombstones {
     }
 
     fn cover<K: Resource>(&self, object: &K) -> bool {
-        let Some(uid) = &object.meta().uid else { return false };
-        [&self.recent, &self.older].iter().any(|gone| gone.get(uid).is_some_and(|last| version(object) <= *last))
+        let Some(uid) = &object.meta().uid else {
+            return false;
+        };
+        [&self.recent, &self.older]
+            .iter()
+            .any(|gone| gone.get(uid).is_some_and(|last| version(object) <= *last))
     }
 }
 
@@ -98,9 +111,22 @@ impl<K: Kept> Cache<K> {
         // Readers do not wait for the store: whether the first list is complete is told by `synced`.
         writer.apply_watcher_event(&Event::InitDone);
         let store = writer.as_reader();
-        let state = State { writer, index: Links::new(), gone: Tombstones::default(), listed: None, refusal: None };
+        let state = State {
+            writer,
+            index: Links::new(),
+            gone: Tombstones::default(),
+            listed: None,
+            refusal: None,
+        };
         let (synced, on_change) = (watch::Sender::new(false), Box::new(on_change));
-        Self { store, state: Mutex::new(state), synced, trim: |_| {}, index_by: |_| Vec::new(), on_change }
+        Self {
+            store,
+            state: Mutex::new(state),
+            synced,
+            trim: |_| {},
+            index_by: |_| Vec::new(),
+            on_change,
+        }
     }
 
     /// Keeps only what `trim` leaves of each object.
@@ -121,12 +147,26 @@ impl<K: Kept> Cache<K> {
 
     /// The names of the objects that the index finds, sorted.
     pub fn keys(&self, by: &By) -> Vec<ObjectKey> {
-        self.state.lock().index.get(by).into_iter().flatten().cloned().collect()
+        self.state
+            .lock()
+            .index
+            .get(by)
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// The objects that the index finds, sorted by name.
     pub fn find(&self, by: &By) -> Vec<Arc<K>> {
-        self.state.lock().index.get(by).into_iter().flatten().filter_map(|key| self.get(key)).collect()
+        self.state
+            .lock()
+            .index
+            .get(by)
+            .into_iter()
+            .flatten()
+            .filter_map(|key| self.get(key))
+            .collect()
     }
 
     /// What a `kube::runtime::Controller` reads.
@@ -173,10 +213,15 @@ impl<K: Kept> Cache<K> {
             listed.insert(key.clone());
         }
         let old = self.get(&key);
-        if state.gone.cover(&object) || old.as_ref().is_some_and(|old| version(&**old) >= version(&object)) {
+        if state.gone.cover(&object)
+            || old
+                .as_ref()
+                .is_some_and(|old| version(&**old) >= version(&object))
+        {
             return;
         }
-        old.iter().for_each(|old| self.set_index(&mut state, old, false));
+        old.iter()
+            .for_each(|old| self.set_index(&mut state, old, false));
         self.set_index(&mut state, &object, true);
         state.writer.apply_watcher_event(&Event::Apply(object));
         let new = self.get(&key);
@@ -189,7 +234,9 @@ impl<K: Kept> Cache<K> {
         let mut state = self.state.lock();
         state.gone.add(object.meta().uid.as_ref(), version(object));
         // Already there again, and we know the newer one.
-        let old = self.get(&ObjectKey::of(object)).filter(|old| version(&**old) <= version(object));
+        let old = self
+            .get(&ObjectKey::of(object))
+            .filter(|old| version(&**old) <= version(object));
         self.forget(state, old.into_iter().collect());
     }
 
@@ -198,14 +245,18 @@ impl<K: Kept> Cache<K> {
         let mut state = self.state.lock();
         let uid = object.meta().uid.as_ref();
         state.gone.add(uid, u64::MAX);
-        let old = self.get(&ObjectKey::of(object)).filter(|old| old.meta().uid.as_ref() == uid);
+        let old = self
+            .get(&ObjectKey::of(object))
+            .filter(|old| old.meta().uid.as_ref() == uid);
         self.forget(state, old.into_iter().collect());
     }
 
     fn forget(&self, mut state: MutexGuard<'_, State<K>>, gone: Vec<Arc<K>>) {
         for old in &gone {
             self.set_index(&mut state, old, false);
-            state.writer.apply_watcher_event(&Event::Delete((**old).clone()));
+            state
+                .writer
+                .apply_watcher_event(&Event::Delete((**old).clone()));
         }
         drop(state);
         for old in &gone {
@@ -224,7 +275,8 @@ impl<K: Kept> Cache<K> {
         let listed = state.listed.take().unwrap_or_default();
         let mut gone = self.all();
         gone.retain(|object| !listed.contains(&ObjectKey::of(&**object)));
-        gone.iter().for_each(|old| state.gone.add(old.meta().uid.as_ref(), version(&**old)));
+        gone.iter()
+            .for_each(|old| state.gone.add(old.meta().uid.as_ref(), version(&**old)));
         self.forget(state, gone);
         self.synced.send_replace(true);
     }
@@ -245,7 +297,11 @@ mod tests {
     }
 
     fn seen(cache: &Cache<ConfigMap>) -> Vec<(String, u64)> {
-        cache.all().iter().map(|o| (o.name_any(), version(&**o))).collect()
+        cache
+            .all()
+            .iter()
+            .map(|o| (o.name_any(), version(&**o)))
+            .collect()
     }
 
     #[test]
@@ -258,9 +314,12 @@ mod tests {
 
     #[test]
     fn the_index_follows_changes_and_deletions() {
-        let cache = Cache::new(|_, _| {}).indexed(|map: &ConfigMap| vec![By::Id(map.resource_version())]);
+        let cache =
+            Cache::new(|_, _| {}).indexed(|map: &ConfigMap| vec![By::Id(map.resource_version())]);
         let found = || ["7", "8"].map(|version| cache.keys(&By::Id(Some(version.into()))).len());
-        [7, 8, 7].into_iter().for_each(|version| cache.put(object("a", "1", version)));
+        [7, 8, 7]
+            .into_iter()
+            .for_each(|version| cache.put(object("a", "1", version)));
         assert_eq!(found(), [0, 1]);
         cache.remove(&object("a", "1", 9));
         assert_eq!(found(), [0, 0]);
@@ -314,7 +373,9 @@ mod tests {
         let most = 2 * Tombstones::MOST;
         (0..=most).for_each(|uid| gone.add(Some(&uid.to_string()), 1));
         assert!(gone.recent.len() + gone.older.len() <= most);
-        assert!(!gone.cover(&object("a", "0", 1)) && gone.cover(&object("a", &most.to_string(), 1)));
+        assert!(
+            !gone.cover(&object("a", "0", 1)) && gone.cover(&object("a", &most.to_string(), 1))
+        );
     }
 
     #[test]

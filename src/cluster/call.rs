@@ -9,8 +9,10 @@ use k8s_openapi::jiff::Timestamp;
 pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The pauses between attempts: they double up to [`LONGEST_PAUSE`].
-pub const BACKOFF: ExponentialBuilder =
-    ExponentialBuilder::new().with_min_delay(FIRST_PAUSE).with_max_delay(LONGEST_PAUSE).without_max_times();
+pub const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(FIRST_PAUSE)
+    .with_max_delay(LONGEST_PAUSE)
+    .without_max_times();
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
@@ -34,9 +36,16 @@ pub enum ClusterError {
     #[error("{what}: refused: {message}")]
     Invalid { what: String, message: String },
     #[error("{what}: the API server answered {code}: {message}")]
-    Status { what: String, code: u16, message: String },
+    Status {
+        what: String,
+        code: u16,
+        message: String,
+    },
     #[error("{what}: cannot talk to the API server")]
-    Unreachable { what: String, source: Box<kube::Error> },
+    Unreachable {
+        what: String,
+        source: Box<kube::Error>,
+    },
     #[error("{what}: not sent, because this process does not lead (any more)")]
     NotLeading { what: String },
 }
@@ -74,25 +83,44 @@ impl ClusterError {
     fn from_kube(what: String, error: kube::Error) -> Self {
         let status = match error {
             kube::Error::Api(status) => status,
-            other => return Self::Unreachable { what, source: Box::new(other) },
+            other => {
+                return Self::Unreachable {
+                    what,
+                    source: Box::new(other),
+                };
+            }
         };
         // What expired is said with the time of the request: the same refusal must read the same.
-        let message = status.message.split(": current time ").next().unwrap_or_default().to_owned();
+        let message = status
+            .message
+            .split(": current time ")
+            .next()
+            .unwrap_or_default()
+            .to_owned();
         match (status.code, status.reason.as_str()) {
             (404, _) => Self::NotFound { what },
             (409, "AlreadyExists") => Self::AlreadyExists { what },
             (409, _) => Self::Conflict { what },
             (401 | 403, _) => Self::Forbidden { what, message },
             // A webhook that is down answers nobody: somebody has to mend or remove it.
-            (500, _) if message.contains("failed calling webhook") => Self::Forbidden { what, message },
+            (500, _) if message.contains("failed calling webhook") => {
+                Self::Forbidden { what, message }
+            }
             (400 | 413 | 422, _) => Self::Invalid { what, message },
-            (code, _) => Self::Status { what, code, message },
+            (code, _) => Self::Status {
+                what,
+                code,
+                message,
+            },
         }
     }
 }
 
 /// Waits for one call, at most [`CALL_DEADLINE`].
-pub async fn call<T>(what: impl Into<String>, request: impl Future<Output = kube::Result<T>>) -> Result<T> {
+pub async fn call<T>(
+    what: impl Into<String>,
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<T> {
     call_within(CALL_DEADLINE, what, request).await
 }
 
@@ -105,14 +133,22 @@ pub async fn call_within<T>(
     match tokio::time::timeout(deadline, request).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(ClusterError::from_kube(what.into(), error)),
-        Err(_) => Err(ClusterError::Timeout { what: what.into(), after: deadline }),
+        Err(_) => Err(ClusterError::Timeout {
+            what: what.into(),
+            after: deadline,
+        }),
     }
 }
 
 /// Repeats a call for as long as that may help.
 pub async fn retried<T, F: Future<Output = Result<T>>>(call: impl FnMut() -> F) -> Result<T> {
-    let warn = |error: &ClusterError, _| tracing::warn!(error = error as &dyn std::error::Error, "trying again");
-    call.retry(BACKOFF).when(ClusterError::is_retryable).notify(warn).await
+    let warn = |error: &ClusterError, _| {
+        tracing::warn!(error = error as &dyn std::error::Error, "trying again")
+    };
+    call.retry(BACKOFF)
+        .when(ClusterError::is_retryable)
+        .notify(warn)
+        .await
 }
 
 /// The wall clock, for timestamps in objects.

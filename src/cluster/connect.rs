@@ -18,13 +18,23 @@ pub async fn connect() -> Result<Client, ClusterError> {
 }
 
 /// Connects as a person asks for it: by another kubeconfig, or by another context than the current one.
-pub async fn connect_to(kubeconfig: Option<&Path>, context: Option<String>) -> Result<Client, ClusterError> {
+pub async fn connect_to(
+    kubeconfig: Option<&Path>,
+    context: Option<String>,
+) -> Result<Client, ClusterError> {
     let config = if kubeconfig.is_none() && context.is_none() {
         Config::infer().await.map_err(unusable)?
     } else {
-        let file = kubeconfig.map_or_else(Kubeconfig::read, Kubeconfig::read_from).map_err(unusable)?;
-        let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
-        Config::from_custom_kubeconfig(file, &options).await.map_err(unusable)?
+        let file = kubeconfig
+            .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
+            .map_err(unusable)?;
+        let options = KubeConfigOptions {
+            context,
+            ..KubeConfigOptions::default()
+        };
+        Config::from_custom_kubeconfig(file, &options)
+            .await
+            .map_err(unusable)?
     };
     client(config, KUBES_WATCH_SECONDS)
 }

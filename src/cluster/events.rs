@@ -15,11 +15,20 @@ use crate::model::lists::cut;
 
 pub fn normal(reason: &str, note: &str) -> Event {
     let note = Some(cut(note, MAX_NOTE));
-    Event { type_: EventType::Normal, reason: reason.into(), action: "Maintenance".into(), note, secondary: None }
+    Event {
+        type_: EventType::Normal,
+        reason: reason.into(),
+        action: "Maintenance".into(),
+        note,
+        secondary: None,
+    }
 }
 
 pub fn warning(reason: &str, note: &str) -> Event {
-    Event { type_: EventType::Warning, ..normal(reason, note) }
+    Event {
+        type_: EventType::Warning,
+        ..normal(reason, note)
+    }
 }
 
 /// Publishes events; equal ones within a few minutes become one with a counter.
@@ -42,9 +51,17 @@ const MAX_NOTE: usize = 1000;
 impl Events {
     /// The returned future publishes what [`Events::publish_later`] takes. The caller has to run it.
     pub fn new(client: Client, instance: &str) -> (Self, impl Future<Output = Infallible> + use<>) {
-        let reporter = Reporter { controller: "ovn-chassis-controller".into(), instance: Some(instance.to_owned()) };
+        let reporter = Reporter {
+            controller: "ovn-chassis-controller".into(),
+            instance: Some(instance.to_owned()),
+        };
         let (later, mut queue) = mpsc::channel(MOST);
-        let events = Self { client, reporter, recorders: Arc::default(), later };
+        let events = Self {
+            client,
+            reporter,
+            recorders: Arc::default(),
+            later,
+        };
         let publisher = events.clone();
         let publish_all = async move {
             while let Some((about, event)) = queue.recv().await {
@@ -75,7 +92,12 @@ impl Events {
     /// Publishes one event about an object. A failure is logged: no work may depend on an event.
     pub async fn publish(&self, about: &ObjectReference, event: &Event) {
         let recorder = self.recorder(event.note.as_deref().unwrap_or_default());
-        if let Err(error) = call(format!("publish event {}", event.reason), recorder.publish(event, about)).await {
+        if let Err(error) = call(
+            format!("publish event {}", event.reason),
+            recorder.publish(event, about),
+        )
+        .await
+        {
             tracing::warn!(?error, "event not published");
         }
     }
@@ -83,7 +105,10 @@ impl Events {
 
 /// Refers to an object in its present state.
 pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
-    ObjectReference { resource_version: object.resource_version(), ..object.object_ref(&()) }
+    ObjectReference {
+        resource_version: object.resource_version(),
+        ..object.object_ref(&())
+    }
 }
 
 #[cfg(test)]
@@ -94,7 +119,8 @@ mod tests {
     fn api_server(seen: Arc<Mutex<Vec<String>>>) -> Client {
         let answer = async move |method: axum::http::Method, body: String| {
             let event: serde_json::Value = serde_json::from_str(&body).unwrap();
-            seen.lock().push(format!("{method} {}", event["note"].as_str().unwrap()));
+            seen.lock()
+                .push(format!("{method} {}", event["note"].as_str().unwrap()));
             body
         };
         Client::new(axum::Router::new().fallback(answer), "ns")
@@ -104,10 +130,23 @@ mod tests {
     async fn of_two_events_with_one_reason_each_keeps_its_words() {
         let seen = Arc::default();
         let (events, _later) = Events::new(api_server(Arc::clone(&seen)), "test");
-        let about = ObjectReference { name: Some("c".into()), namespace: Some("ns".into()), ..Default::default() };
+        let about = ObjectReference {
+            name: Some("c".into()),
+            namespace: Some("ns".into()),
+            ..Default::default()
+        };
         for note in ["node a: port 1", "node b: port 2", "node a: port 1"] {
-            events.publish(&about, &warning("PortsWithoutGateway", note)).await;
+            events
+                .publish(&about, &warning("PortsWithoutGateway", note))
+                .await;
         }
-        assert_eq!(*seen.lock(), ["POST node a: port 1", "POST node b: port 2", "PATCH node a: port 1"]);
+        assert_eq!(
+            *seen.lock(),
+            [
+                "POST node a: port 1",
+                "POST node b: port 2",
+                "PATCH node a: port 1"
+            ]
+        );
     }
 }

@@ -26,14 +26,26 @@ pub enum JobPhase {
 /// Reads a Job's status.
 pub fn phase(job: &Job) -> JobPhase {
     let condition = |type_: &str| {
-        let mut all = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let mut all = job
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten());
         all.find(|condition| condition.type_ == type_ && condition.status == "True")
     };
     if condition("Failed").is_some() {
         JobPhase::Failed
     } else if let Some(complete) = condition("Complete") {
-        JobPhase::Complete(complete.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0))
-    } else if job.status.as_ref().is_some_and(|status| status.start_time.is_some()) {
+        JobPhase::Complete(
+            complete
+                .last_transition_time
+                .as_ref()
+                .map_or(Timestamp::UNIX_EPOCH, |time| time.0),
+        )
+    } else if job
+        .status
+        .as_ref()
+        .is_some_and(|status| status.start_time.is_some())
+    {
         JobPhase::Started
     } else {
         JobPhase::Waiting
@@ -47,8 +59,8 @@ pub fn started(now: Timestamp) -> Value {
 
 /// The patch that says that the work is done.
 pub fn completed(job: &Job, now: Timestamp, message: &str) -> Value {
-    let conditions =
-        ["SuccessCriteriaMet", "Complete"].map(|type_| condition(type_, "CompletionsReached", message, now));
+    let conditions = ["SuccessCriteriaMet", "Complete"]
+        .map(|type_| condition(type_, "CompletionsReached", message, now));
     // The clock may have stepped back. The API server refuses an end before the start.
     let (start, end) = (start_time(job, now), start_time(job, now).max(Time(now)));
     json!({ "status": { "startTime": start, "completionTime": end, "succeeded": 1, "conditions": conditions } })
@@ -56,12 +68,16 @@ pub fn completed(job: &Job, now: Timestamp, message: &str) -> Value {
 
 /// The patch that says that the work failed, and why.
 pub fn failed(job: &Job, now: Timestamp, reason: &str, message: &str) -> Value {
-    let conditions = ["FailureTarget", "Failed"].map(|type_| condition(type_, reason, message, now));
+    let conditions =
+        ["FailureTarget", "Failed"].map(|type_| condition(type_, reason, message, now));
     json!({ "status": { "startTime": start_time(job, now), "failed": 1, "conditions": conditions } })
 }
 
 fn start_time(job: &Job, now: Timestamp) -> Time {
-    job.status.as_ref().and_then(|s| s.start_time.clone()).unwrap_or(Time(now))
+    job.status
+        .as_ref()
+        .and_then(|s| s.start_time.clone())
+        .unwrap_or(Time(now))
 }
 
 fn condition(type_: &str, reason: &str, message: &str, now: Timestamp) -> Value {
@@ -78,15 +94,48 @@ fn condition(type_: &str, reason: &str, message: &str, now: Timestamp) -> Value 
 /// Asks the API server, by a dry run, whether it keeps `spec.managedBy`.
 ///
 /// One that drops it (before Kubernetes 1.32) would start a real pod for each of our Jobs.
-pub async fn keeps_managed_by(client: &Client, namespace: &str, image: &str) -> Result<bool, ClusterError> {
-    let container = Container { name: "never".into(), image: Some(image.into()), ..Container::default() };
-    let pod = PodSpec { restart_policy: Some("Never".into()), containers: vec![container], ..PodSpec::default() };
-    let template = PodTemplateSpec { spec: Some(pod), ..PodTemplateSpec::default() };
-    let spec = JobSpec { managed_by: Some(JOB_MANAGED_BY.into()), template, ..JobSpec::default() };
-    let metadata = ObjectMeta { name: Some("ovn-chassis-managed-by-check".into()), ..ObjectMeta::default() };
+pub async fn keeps_managed_by(
+    client: &Client,
+    namespace: &str,
+    image: &str,
+) -> Result<bool, ClusterError> {
+    let container = Container {
+        name: "never".into(),
+        image: Some(image.into()),
+        ..Container::default()
+    };
+    let pod = PodSpec {
+        restart_policy: Some("Never".into()),
+        containers: vec![container],
+        ..PodSpec::default()
+    };
+    let template = PodTemplateSpec {
+        spec: Some(pod),
+        ..PodTemplateSpec::default()
+    };
+    let spec = JobSpec {
+        managed_by: Some(JOB_MANAGED_BY.into()),
+        template,
+        ..JobSpec::default()
+    };
+    let metadata = ObjectMeta {
+        name: Some("ovn-chassis-managed-by-check".into()),
+        ..ObjectMeta::default()
+    };
     let api: Api<Job> = Api::namespaced(client.clone(), namespace);
-    let params = PostParams { dry_run: true, ..PostParams::default() };
-    let job = Job { metadata, spec: Some(spec), status: None };
-    let answer = call(format!("create Job (dry run) in {namespace}"), api.create(&params, &job)).await?;
+    let params = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
+    let job = Job {
+        metadata,
+        spec: Some(spec),
+        status: None,
+    };
+    let answer = call(
+        format!("create Job (dry run) in {namespace}"),
+        api.create(&params, &job),
+    )
+    .await?;
     Ok(answer.spec.and_then(|s| s.managed_by).as_deref() == Some(JOB_MANAGED_BY))
 }

@@ -37,7 +37,10 @@ impl LeaseSettings {
 
     /// Whether the lease names this process as its holder.
     fn is_held(&self, lease: &Lease) -> bool {
-        lease.spec.as_ref().is_some_and(|spec| spec.holder_identity.as_ref() == Some(&self.identity))
+        lease
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.holder_identity.as_ref() == Some(&self.identity))
     }
 
     fn what(&self, verb: &str) -> String {
@@ -58,12 +61,20 @@ impl Claim {
 
     /// Whether the claim still stands.
     pub fn is_held(&self) -> bool {
-        self.until.borrow().is_some_and(|until| Instant::now() < until)
+        self.until
+            .borrow()
+            .is_some_and(|until| Instant::now() < until)
     }
 
     /// Refuses a write without a claim.
     pub fn check(&self, what: &str) -> Result<(), ClusterError> {
-        if self.is_held() { Ok(()) } else { Err(ClusterError::NotLeading { what: what.to_owned() }) }
+        if self.is_held() {
+            Ok(())
+        } else {
+            Err(ClusterError::NotLeading {
+                what: what.to_owned(),
+            })
+        }
     }
 
     /// Returns once the claim is won.
@@ -76,7 +87,10 @@ impl Claim {
 /// Waits for the lease, holds it, and returns only when it is lost.
 pub async fn lead(client: Client, settings: LeaseSettings, claim: Claim) -> anyhow::Error {
     let api: Api<Lease> = Api::namespaced(client, &settings.namespace);
-    let mut seen = Seen { version: None, since: Instant::now() };
+    let mut seen = Seen {
+        version: None,
+        since: Instant::now(),
+    };
     let mut written = None;
     let mut trusted_until = None;
     let mut reported = String::new();
@@ -95,7 +109,10 @@ pub async fn lead(client: Client, settings: LeaseSettings, claim: Claim) -> anyh
                 claim.set(trusted_until);
             }
             Ok(lease) => {
-                let holder = lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default();
+                let holder = lease
+                    .spec
+                    .and_then(|spec| spec.holder_identity)
+                    .unwrap_or_default();
                 if trusted_until.is_some() {
                     claim.set(None);
                     return anyhow!("the lease {} is held by {holder:?} now", settings.name);
@@ -105,10 +122,18 @@ pub async fn lead(client: Client, settings: LeaseSettings, claim: Claim) -> anyh
                     reported = holder;
                 }
             }
-            Err(ClusterError::Conflict { .. } | ClusterError::NotFound { .. }) if is_known => continue,
-            Err(error) if trusted_until.is_some_and(|until| Instant::now() + settings.retry() >= until) => {
+            Err(ClusterError::Conflict { .. } | ClusterError::NotFound { .. }) if is_known => {
+                continue;
+            }
+            Err(error)
+                if trusted_until
+                    .is_some_and(|until| Instant::now() + settings.retry() >= until) =>
+            {
                 claim.set(None);
-                let lost = format!("the lease {} could not be renewed in time and is given up", settings.name);
+                let lost = format!(
+                    "the lease {} could not be renewed in time and is given up",
+                    settings.name
+                );
                 return anyhow::Error::new(error).context(lost);
             }
             Err(error) => tracing::warn!(%error, "cannot claim or renew the lease; trying again"),
@@ -126,7 +151,8 @@ pub async fn release(client: Client, settings: &LeaseSettings, claim: &Claim) {
     let api: Api<Lease> = Api::namespaced(client, &settings.namespace);
     let (deadline, params) = (Duration::from_secs(2), PostParams::default());
     let released = async {
-        let mut lease = call_within(deadline, settings.what("get"), api.get(&settings.name)).await?;
+        let mut lease =
+            call_within(deadline, settings.what("get"), api.get(&settings.name)).await?;
         if settings.is_held(&lease) {
             lease.spec.get_or_insert_default().holder_identity = None;
             let write = api.replace(&settings.name, &params, &lease);
@@ -147,28 +173,59 @@ struct Seen {
 
 /// Claims or renews the lease, unless another process holds it. Returns it as it is now. `known` is the lease as we wrote it
 /// last: it saves a read.
-async fn try_claim(api: &Api<Lease>, settings: &LeaseSettings, known: Option<Lease>, seen: &mut Seen) -> Result<Lease> {
+async fn try_claim(
+    api: &Api<Lease>,
+    settings: &LeaseSettings,
+    known: Option<Lease>,
+    seen: &mut Seen,
+) -> Result<Lease> {
     let (deadline, params) = (settings.own_trust() / 3, PostParams::default());
     let found = match known {
         Some(lease) => Some(lease),
         None => call_within(deadline, settings.what("get"), api.get_opt(&settings.name)).await?,
     };
     let Some(mut lease) = found else {
-        let metadata = ObjectMeta { name: Some(settings.name.clone()), ..ObjectMeta::default() };
-        let lease = Lease { metadata, spec: Some(claimed(settings, LeaseSpec::default())) };
-        return call_within(deadline, settings.what("create"), api.create(&params, &lease)).await;
+        let metadata = ObjectMeta {
+            name: Some(settings.name.clone()),
+            ..ObjectMeta::default()
+        };
+        let lease = Lease {
+            metadata,
+            spec: Some(claimed(settings, LeaseSpec::default())),
+        };
+        return call_within(
+            deadline,
+            settings.what("create"),
+            api.create(&params, &lease),
+        )
+        .await;
     };
     if seen.version != lease.metadata.resource_version {
-        *seen = Seen { version: lease.metadata.resource_version.clone(), since: Instant::now() };
+        *seen = Seen {
+            version: lease.metadata.resource_version.clone(),
+            since: Instant::now(),
+        };
     }
     let spec = lease.spec.clone().unwrap_or_default();
-    let is_free = spec.holder_identity.as_deref().unwrap_or_default().is_empty();
-    let lasts = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(15);
+    let is_free = spec
+        .holder_identity
+        .as_deref()
+        .unwrap_or_default()
+        .is_empty();
+    let lasts = spec
+        .lease_duration_seconds
+        .and_then(|seconds| u64::try_from(seconds).ok())
+        .unwrap_or(15);
     if !is_free && !settings.is_held(&lease) && seen.since.elapsed() < Duration::from_secs(lasts) {
         return Ok(lease);
     }
     lease.spec = Some(claimed(settings, spec));
-    call_within(deadline, settings.what("claim"), api.replace(&settings.name, &params, &lease)).await
+    call_within(
+        deadline,
+        settings.what("claim"),
+        api.replace(&settings.name, &params, &lease),
+    )
+    .await
 }
 
 /// What the lease says once it is ours.
@@ -178,9 +235,17 @@ fn claimed(settings: &LeaseSettings, before: LeaseSpec) -> LeaseSpec {
     LeaseSpec {
         holder_identity: Some(settings.identity.clone()),
         lease_duration_seconds: i32::try_from(settings.duration.as_secs()).ok(),
-        acquire_time: before.acquire_time.filter(|_| was_ours).or_else(|| Some(time.clone())),
+        acquire_time: before
+            .acquire_time
+            .filter(|_| was_ours)
+            .or_else(|| Some(time.clone())),
         renew_time: Some(time),
-        lease_transitions: Some(before.lease_transitions.unwrap_or(0).saturating_add(i32::from(!was_ours))),
+        lease_transitions: Some(
+            before
+                .lease_transitions
+                .unwrap_or(0)
+                .saturating_add(i32::from(!was_ours)),
+        ),
         ..LeaseSpec::default()
     }
 }
@@ -197,7 +262,10 @@ mod tests {
         assert!(claim.check("patch Node a").is_ok());
         claim.set(Some(Instant::now()));
         let error = claim.check("patch Node a").unwrap_err();
-        assert_eq!(error.to_string(), "patch Node a: not sent, because this process does not lead (any more)");
+        assert_eq!(
+            error.to_string(),
+            "patch Node a: not sent, because this process does not lead (any more)"
+        );
     }
 
     #[test]

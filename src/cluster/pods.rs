@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod, PodCondition, PodSpec};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerStateTerminated, ContainerStatus, Pod, PodCondition, PodSpec,
+};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
@@ -34,12 +36,20 @@ impl PodView {
     pub fn of(pod: &Pod) -> Self {
         Self {
             uid: pod.uid().unwrap_or_default(),
-            component: pod.labels().get(COMPONENT_LABEL).cloned().unwrap_or_default(),
+            component: pod
+                .labels()
+                .get(COMPONENT_LABEL)
+                .cloned()
+                .unwrap_or_default(),
             running: all_containers_run(pod),
             ready: is_ready(pod),
             ending: pod.metadata.deletion_timestamp.is_some(),
             created: pod.metadata.creation_timestamp.as_ref().map(|t| t.0),
-            revision: pod.labels().get("controller-revision-hash").cloned().unwrap_or_default(),
+            revision: pod
+                .labels()
+                .get("controller-revision-hash")
+                .cloned()
+                .unwrap_or_default(),
         }
     }
 
@@ -51,9 +61,23 @@ impl PodView {
 
 /// Drops the specification, except for the node and the images.
 pub fn trim(pod: &mut Pod) {
-    let PodSpec { containers, node_name, .. } = pod.spec.take().unwrap_or_default();
-    let containers = containers.into_iter().map(|c| Container { image: c.image, ..Container::default() }).collect();
-    pod.spec = Some(PodSpec { containers, node_name, ..PodSpec::default() });
+    let PodSpec {
+        containers,
+        node_name,
+        ..
+    } = pod.spec.take().unwrap_or_default();
+    let containers = containers
+        .into_iter()
+        .map(|c| Container {
+            image: c.image,
+            ..Container::default()
+        })
+        .collect();
+    pod.spec = Some(PodSpec {
+        containers,
+        node_name,
+        ..PodSpec::default()
+    });
 }
 
 pub fn node_name(pod: &Pod) -> Option<&str> {
@@ -69,7 +93,12 @@ pub fn common_image<'a>(pods: impl Iterator<Item = &'a Pod>) -> Option<String> {
 }
 
 fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == type_)
+    pod.status
+        .as_ref()?
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == type_)
 }
 
 pub fn is_ready(pod: &Pod) -> bool {
@@ -77,31 +106,54 @@ pub fn is_ready(pod: &Pod) -> bool {
 }
 
 fn all_containers_run(pod: &Pod) -> bool {
-    let containers = pod.spec.as_ref().map(|s| s.containers.len()).unwrap_or_default();
-    let said = pod.status.as_ref().and_then(|s| s.container_statuses.as_deref()).unwrap_or_default();
-    let run = said.iter().filter(|c| c.state.as_ref().is_some_and(|s| s.running.is_some()));
+    let containers = pod
+        .spec
+        .as_ref()
+        .map(|s| s.containers.len())
+        .unwrap_or_default();
+    let said = pod
+        .status
+        .as_ref()
+        .and_then(|s| s.container_statuses.as_deref())
+        .unwrap_or_default();
+    let run = said
+        .iter()
+        .filter(|c| c.state.as_ref().is_some_and(|s| s.running.is_some()));
     containers > 0 && run.count() == containers
 }
 
 /// Whether a pod has ended for good: its processes are gone, only the object is left.
 pub fn is_over(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"))
+    matches!(
+        pod.status.as_ref().and_then(|s| s.phase.as_deref()),
+        Some("Succeeded" | "Failed")
+    )
 }
 
 /// Pods of the same set that were there before this one.
 pub fn older_than<'a>(pods: &'a [PodView], pod: &'a PodView) -> impl Iterator<Item = &'a PodView> {
-    pods.iter().filter(move |o| o.component == pod.component && (o.created, &o.uid) < (pod.created, &pod.uid))
+    pods.iter().filter(move |o| {
+        o.component == pod.component && (o.created, &o.uid) < (pod.created, &pod.uid)
+    })
 }
 
 /// Pods that wait behind an older one.
 pub fn standbys(pods: &[PodView]) -> impl Iterator<Item = &PodView> {
-    pods.iter().filter(|pod| !pod.ending && !pod.ready && older_than(pods, pod).next().is_some())
+    pods.iter()
+        .filter(|pod| !pod.ending && !pod.ready && older_than(pods, pod).next().is_some())
 }
 
 /// Nodes on which no pod with an agent has been ready for a while, and what to say of them. Agents report changes only, so the
 /// last report of a node that is switched off would count for ever.
-pub fn silent<'a>(pods: impl IntoIterator<Item = &'a Pod>, now: Timestamp) -> BTreeMap<String, String> {
-    let has_agent = |pod: &&Pod| pod.labels().get(COMPONENT_LABEL).is_some_and(|component| component == COMPONENT_OVS);
+pub fn silent<'a>(
+    pods: impl IntoIterator<Item = &'a Pod>,
+    now: Timestamp,
+) -> BTreeMap<String, String> {
+    let has_agent = |pod: &&Pod| {
+        pod.labels()
+            .get(COMPONENT_LABEL)
+            .is_some_and(|component| component == COMPONENT_OVS)
+    };
     let mut last: BTreeMap<&str, (Timestamp, Timestamp, &str)> = BTreeMap::new();
     for pod in pods.into_iter().filter(has_agent) {
         let Some(node) = node_name(pod) else { continue };
@@ -109,53 +161,98 @@ pub fn silent<'a>(pods: impl IntoIterator<Item = &'a Pod>, now: Timestamp) -> BT
         let silent_from = since.checked_add(patience(pod)).unwrap_or(Timestamp::MAX);
         // The last one of each node counts.
         let of_node = last.entry(node).or_default();
-        *of_node = (silent_from, since, pod.metadata.name.as_deref().unwrap_or_default()).max(*of_node);
+        *of_node = (
+            silent_from,
+            since,
+            pod.metadata.name.as_deref().unwrap_or_default(),
+        )
+            .max(*of_node);
     }
     last.retain(|_, (silent_from, ..)| *silent_from <= now);
     let silent = last.into_iter();
     silent
-        .map(|(node, (_, since, pod))| (node.to_owned(), format!("pod {pod} has not been ready since {since}")))
+        .map(|(node, (_, since, pod))| {
+            (
+                node.to_owned(),
+                format!("pod {pod} has not been ready since {since}"),
+            )
+        })
         .collect()
 }
 
 fn patience(pod: &Pod) -> SignedDuration {
-    let mut containers = pod.status.iter().filter_map(|s| s.container_statuses.as_ref()).flatten();
-    let awaits_probe = |c: &ContainerStatus| !c.ready && c.state.as_ref().is_some_and(|state| state.running.is_some());
-    if containers.any(awaits_probe) { UNTIL_PROBED } else { PATIENCE }
+    let mut containers = pod
+        .status
+        .iter()
+        .filter_map(|s| s.container_statuses.as_ref())
+        .flatten();
+    let awaits_probe = |c: &ContainerStatus| {
+        !c.ready
+            && c.state
+                .as_ref()
+                .is_some_and(|state| state.running.is_some())
+    };
+    if containers.any(awaits_probe) {
+        UNTIL_PROBED
+    } else {
+        PATIENCE
+    }
 }
 
 /// Since when a pod is not Ready. `Timestamp::MAX`: it is Ready.
 fn not_ready_since(pod: &Pod) -> Timestamp {
     let ready = condition(pod, "Ready");
-    let since = ready.and_then(|c| c.last_transition_time.as_ref()).or(pod.metadata.creation_timestamp.as_ref());
-    since.filter(|_| ready.is_none_or(|c| c.status != "True")).map_or(Timestamp::MAX, |time| time.0)
+    let since = ready
+        .and_then(|c| c.last_transition_time.as_ref())
+        .or(pod.metadata.creation_timestamp.as_ref());
+    since
+        .filter(|_| ready.is_none_or(|c| c.status != "True"))
+        .map_or(Timestamp::MAX, |time| time.0)
 }
 
 /// One line for each pod with a container that cannot start, with what kubelet says of it: a roll stops there.
 pub fn cannot_start<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Vec<String> {
-    let mut lines: Vec<_> =
-        pods.into_iter().filter(|p| p.metadata.deletion_timestamp.is_none()).filter_map(cannot_start_because).collect();
+    let mut lines: Vec<_> = pods
+        .into_iter()
+        .filter(|p| p.metadata.deletion_timestamp.is_none())
+        .filter_map(cannot_start_because)
+        .collect();
     lines.sort();
     lines
 }
 
 fn cannot_start_because(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
-    let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    let containers = status
+        .init_container_statuses
+        .iter()
+        .chain(&status.container_statuses)
+        .flatten();
     let no_room = condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False");
-    let why = containers.filter_map(why).next().or_else(|| no_room?.message.clone())?;
+    let why = containers
+        .filter_map(why)
+        .next()
+        .or_else(|| no_room?.message.clone())?;
     let node = node_name(pod).unwrap_or("no node yet");
-    Some(format!("{node}: pod {} cannot start: {why}", pod.name_any()))
+    Some(format!(
+        "{node}: pod {} cannot start: {why}",
+        pod.name_any()
+    ))
 }
 
 fn why(container: &ContainerStatus) -> Option<String> {
     let state = container.state.as_ref()?;
-    let last = state.terminated.as_ref().or_else(|| container.last_state.as_ref()?.terminated.as_ref());
+    let last = state
+        .terminated
+        .as_ref()
+        .or_else(|| container.last_state.as_ref()?.terminated.as_ref());
     let reason = match &state.waiting {
         Some(waiting) => waiting.reason.as_deref()?,
         // Between two back-offs it runs for a moment: that is still a crash loop. One restart is no loop yet, and a standby that
         // waits is not ready either.
-        None if !container.ready && container.restart_count > 1 && last.is_some_and(ended_soon) => "CrashLoopBackOff",
+        None if !container.ready && container.restart_count > 1 && last.is_some_and(ended_soon) => {
+            "CrashLoopBackOff"
+        }
         None => return None,
     };
     let mut text = match reason {
@@ -163,13 +260,20 @@ fn why(container: &ContainerStatus) -> Option<String> {
         "ContainerCreating" | "PodInitializing" => return None,
         // It tries and rests in turns; both are the same trouble.
         "ErrImagePull" | "ImagePullBackOff" => {
-            return Some(format!("the image {} cannot be pulled; see spec.image", container.image));
+            return Some(format!(
+                "the image {} cannot be pulled; see spec.image",
+                container.image
+            ));
         }
         _ => format!("container {} is in {reason}", container.name),
     };
     if let Some(last) = last {
         text.push_str(&format!(", ended last with exit code {}", last.exit_code));
-        let said = last.message.as_deref().map(str::trim).filter(|said| !said.is_empty());
+        let said = last
+            .message
+            .as_deref()
+            .map(str::trim)
+            .filter(|said| !said.is_empty());
         text.extend(said.map(|said| format!(": {said}")));
     }
     Some(text)
@@ -177,7 +281,8 @@ fn why(container: &ContainerStatus) -> Option<String> {
 
 fn ended_soon(last: &ContainerStateTerminated) -> bool {
     let times = last.started_at.as_ref().zip(last.finished_at.as_ref());
-    last.exit_code != 0 && times.is_some_and(|(from, to)| to.0.as_second() - from.0.as_second() < SHORT_SECONDS)
+    last.exit_code != 0
+        && times.is_some_and(|(from, to)| to.0.as_second() - from.0.as_second() < SHORT_SECONDS)
 }
 
 #[cfg(test)]
@@ -188,32 +293,56 @@ mod tests {
     fn pod(name: &str, status: Value) -> Pod {
         let metadata = json!({"name": name, "labels": {COMPONENT_LABEL: COMPONENT_OVS}});
         let spec = json!({"nodeName": "node-c", "containers": []});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
+        serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status}))
+            .unwrap()
     }
 
     fn agent(name: &str, ready: &str, second: i64) -> Pod {
         let since = Timestamp::from_second(second).unwrap();
-        pod(name, json!({"conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]}))
+        pod(
+            name,
+            json!({"conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]}),
+        )
     }
 
     fn said(pods: &[Pod]) -> Vec<String> {
-        silent(pods, Timestamp::from_second(100).unwrap()).into_values().collect()
+        silent(pods, Timestamp::from_second(100).unwrap())
+            .into_values()
+            .collect()
     }
 
     #[test]
     fn a_node_is_silent_once_none_of_its_pods_has_been_ready_for_a_while() {
         let lines = said(&[agent("a", "False", 10), agent("b", "False", 60)]);
-        assert_eq!(lines, ["pod b has not been ready since 1970-01-01T00:01:00Z"]);
+        assert_eq!(
+            lines,
+            ["pod b has not been ready since 1970-01-01T00:01:00Z"]
+        );
         let mut probed = agent("a", "False", 30);
         let container = json!({"name": "d", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"running": {}}});
-        probed.status.as_mut().unwrap().container_statuses = Some(vec![serde_json::from_value(container).unwrap()]);
-        assert!(said(&[probed]).is_empty(), "kubelet was restarted a minute ago");
+        probed.status.as_mut().unwrap().container_statuses =
+            Some(vec![serde_json::from_value(container).unwrap()]);
+        assert!(
+            said(&[probed]).is_empty(),
+            "kubelet was restarted a minute ago"
+        );
         let mut controller = agent("c", "False", 10);
-        controller.labels_mut().insert(COMPONENT_LABEL.into(), "ovn-controller".into());
+        controller
+            .labels_mut()
+            .insert(COMPONENT_LABEL.into(), "ovn-controller".into());
         for (pods, why) in [
-            (vec![agent("a", "False", 10), agent("b", "False", 80)], "b had its last chance a moment ago"),
-            (vec![agent("a", "False", 10), agent("b", "True", 10)], "b is ready"),
-            (vec![agent("b", "True", 10), agent("a", "False", 10)], "b is ready, and comes first"),
+            (
+                vec![agent("a", "False", 10), agent("b", "False", 80)],
+                "b had its last chance a moment ago",
+            ),
+            (
+                vec![agent("a", "False", 10), agent("b", "True", 10)],
+                "b is ready",
+            ),
+            (
+                vec![agent("b", "True", 10), agent("a", "False", 10)],
+                "b is ready, and comes first",
+            ),
             (vec![controller], "the agent speaks for it"),
         ] {
             assert!(said(&pods).is_empty(), "{why}");
@@ -234,9 +363,13 @@ mod tests {
         let with = |state: &Value| json!({"containerStatuses": container(state, &Value::Null)});
         let mut pulls = with(&waiting("PodInitializing"));
         pulls["initContainerStatuses"] = container(&waiting("ImagePullBackOff"), &Value::Null);
-        let no_room = json!({"type": "PodScheduled", "status": "False", "message": "Too many pods."});
+        let no_room =
+            json!({"type": "PodScheduled", "status": "False", "message": "Too many pods."});
         let pods = [
-            pod("b", json!({"containerStatuses": container(&waiting("CrashLoopBackOff"), &last)})),
+            pod(
+                "b",
+                json!({"containerStatuses": container(&waiting("CrashLoopBackOff"), &last)}),
+            ),
             pod("a", pulls),
             pod("a2", with(&waiting("ErrImagePull"))),
             pod("starts", with(&waiting("ContainerCreating"))),
@@ -258,7 +391,8 @@ mod tests {
     #[test]
     fn a_daemon_that_ends_again_and_again_is_named_while_it_runs_too() {
         let ended = |at: &str, code| json!({"terminated": {"exitCode": code, "startedAt": "2026-01-01T00:00:00Z", "finishedAt": at}});
-        let say = |containers: Value| cannot_start(&[pod("a", json!({"containerStatuses": containers}))]);
+        let say =
+            |containers: Value| cannot_start(&[pod("a", json!({"containerStatuses": containers}))]);
         let running = json!({"running": {"startedAt": "2026-01-02T00:00:00Z"}});
         let soon = ended("2026-01-01T00:00:03Z", 1);
         let rests = say(container(&waiting("CrashLoopBackOff"), &soon));
@@ -269,7 +403,11 @@ mod tests {
         once[0]["restartCount"] = json!(1);
         // Killed after a day, or told to end: it has only been started again.
         let killed = container(&running, &ended("2026-01-02T00:00:00Z", 137));
-        for well in [once, killed, container(&running, &ended("2026-01-01T00:00:03Z", 0))] {
+        for well in [
+            once,
+            killed,
+            container(&running, &ended("2026-01-01T00:00:03Z", 0)),
+        ] {
             assert!(say(well.clone()).is_empty(), "{well}");
         }
     }

@@ -24,7 +24,8 @@ pub const NEVER: Duration = Duration::MAX;
 const LONGEST_REFUSAL: Duration = Duration::from_secs(30);
 
 /// Reconciles an object `K`, with a context `C` and the object's memory `M`. Returns the time until the next pass.
-pub type Reconcile<C, K, M> = for<'a> fn(&'a C, Arc<K>, &'a mut M) -> BoxFuture<'a, Result<Duration>>;
+pub type Reconcile<C, K, M> =
+    for<'a> fn(&'a C, Arc<K>, &'a mut M) -> BoxFuture<'a, Result<Duration>>;
 
 tokio::task_local! {
     /// The reconciler and the object of the pass that runs.
@@ -41,9 +42,12 @@ pub struct Reconciler {
 impl Reconciler {
     /// Asks for a pass over these objects. It never blocks. The writes of a pass do not wake its own object.
     pub fn wake(&self, keys: impl IntoIterator<Item = ObjectKey>) {
-        let own = CURRENT.try_with(|(reconciler, key)| std::ptr::eq(&**reconciler, self).then(|| key.clone()));
+        let own = CURRENT
+            .try_with(|(reconciler, key)| std::ptr::eq(&**reconciler, self).then(|| key.clone()));
         let own = own.unwrap_or_default();
-        self.woken.lock().extend(keys.into_iter().filter(|key| Some(key) != own.as_ref()));
+        self.woken
+            .lock()
+            .extend(keys.into_iter().filter(|key| Some(key) != own.as_ref()));
         self.changed.notify_one();
     }
 
@@ -64,7 +68,10 @@ impl Reconciler {
             let keys = std::mem::take(&mut *this.woken.lock());
             Some((stream::iter(keys), this))
         });
-        let memories = Arc::new(Mutex::new(BTreeMap::<ObjectKey, (M, Option<ExponentialBackoff>)>::new()));
+        let memories = Arc::new(Mutex::new(BTreeMap::<
+            ObjectKey,
+            (M, Option<ExponentialBackoff>),
+        >::new()));
         let reconcile = |object: Arc<K>, ctx: Arc<C>| {
             let (key, memories, store) = (ObjectKey::of(&*object), memories.clone(), cache.store());
             CURRENT.scope((self.clone(), key.clone()), async move {
@@ -75,7 +82,11 @@ impl Reconciler {
                 if store.get(&key.reference()).is_some() {
                     memories.lock().insert(key, (memory, backoff));
                 }
-                Ok(if again == NEVER { Action::await_change() } else { Action::requeue(again) })
+                Ok(if again == NEVER {
+                    Action::await_change()
+                } else {
+                    Action::requeue(again)
+                })
             })
         };
         let results = Controller::for_stream(stream::pending(), cache.store())
@@ -84,7 +95,10 @@ impl Reconciler {
             .run(reconcile, |_, never: &Infallible, _| match *never {}, ctx);
         let forget_deleted = |result| {
             if let Err(Error::ObjectNotFound(deleted)) = result {
-                memories.lock().remove(&ObjectKey::new(deleted.namespace.unwrap_or_default(), deleted.name));
+                memories.lock().remove(&ObjectKey::new(
+                    deleted.namespace.unwrap_or_default(),
+                    deleted.name,
+                ));
             }
             ready(())
         };
@@ -92,15 +106,23 @@ impl Reconciler {
     }
 }
 
-fn requeue_after(key: &ObjectKey, result: Result<Duration>, backoff: &mut Option<ExponentialBackoff>) -> Duration {
+fn requeue_after(
+    key: &ObjectKey,
+    result: Result<Duration>,
+    backoff: &mut Option<ExponentialBackoff>,
+) -> Duration {
     match result.inspect(|_| *backoff = None) {
         Ok(again) => again,
         // Somebody else wrote. The cache holds the new state.
         Err(ClusterError::Conflict { .. }) => NOW,
         Err(error) => {
             tracing::warn!(object = %key, error = &error as &dyn std::error::Error, "trying again");
-            let pause = backoff.get_or_insert_with(|| BACKOFF.with_max_delay(LONGEST_REFUSAL).build()).next();
-            pause.filter(|pause| *pause < LONGEST_PAUSE || error.needs_administrator()).unwrap_or(LONGEST_PAUSE)
+            let pause = backoff
+                .get_or_insert_with(|| BACKOFF.with_max_delay(LONGEST_REFUSAL).build())
+                .next();
+            pause
+                .filter(|pause| *pause < LONGEST_PAUSE || error.needs_administrator())
+                .unwrap_or(LONGEST_PAUSE)
         }
     }
 }

@@ -24,7 +24,12 @@ pub enum Absent {
 pub const WATCH_SECONDS: u32 = 60;
 
 /// Follows full objects of one kind.
-pub async fn follow<K: Kept>(api: Api<K>, config: watcher::Config, cache: &Cache<K>, absent: Absent) -> Infallible {
+pub async fn follow<K: Kept>(
+    api: Api<K>,
+    config: watcher::Config,
+    cache: &Cache<K>,
+    absent: Absent,
+) -> Infallible {
     feed(watcher(api, config.timeout(WATCH_SECONDS)), cache, absent).await
 }
 
@@ -37,13 +42,22 @@ pub struct Watches<'a> {
 
 impl<'a> Watches<'a> {
     pub fn new(client: Client) -> Self {
-        Self { client, watches: Vec::new(), synced: Vec::new() }
+        Self {
+            client,
+            watches: Vec::new(),
+            synced: Vec::new(),
+        }
     }
 
     /// Adds a watch of the objects that match a label selector.
     pub fn with<K: Kept>(mut self, cache: &'a Cache<K>, labels: &str, absent: Absent) -> Self {
         let config = watcher::Config::default().labels(labels);
-        self.watches.push(Box::pin(follow(Api::all(self.client.clone()), config, cache, absent)));
+        self.watches.push(Box::pin(follow(
+            Api::all(self.client.clone()),
+            config,
+            cache,
+            absent,
+        )));
         self.synced.push(Box::pin(cache.synced()));
         self
     }
@@ -84,7 +98,8 @@ async fn feed<K: Kept>(
                 let (code, pause) = (code(&error), pauses.next().unwrap_or_default());
                 let refusal = matches!(code, Some(401 | 403)).then(|| error.to_string());
                 let is_absent = absent == Absent::IsEmpty && code == Some(404);
-                if is_absent || absent == Absent::IsEmpty && refusal.is_some() && !cache.is_synced() {
+                if is_absent || absent == Absent::IsEmpty && refusal.is_some() && !cache.is_synced()
+                {
                     cache.list_begins();
                     cache.list_ends();
                 }
@@ -122,22 +137,33 @@ mod tests {
 
     fn refused() -> watcher::Result<Event<ConfigMap>> {
         let status = Status::failure("configmaps is forbidden", "Forbidden").with_code(403);
-        Err(watcher::Error::InitialListFailed(kube::Error::Api(status.boxed())))
+        Err(watcher::Error::InitialListFailed(kube::Error::Api(
+            status.boxed(),
+        )))
     }
 
     /// As far as it comes without waiting.
-    fn feed_now(events: Vec<watcher::Result<Event<ConfigMap>>>, cache: &Cache<ConfigMap>, absent: Absent) {
+    fn feed_now(
+        events: Vec<watcher::Result<Event<ConfigMap>>>,
+        cache: &Cache<ConfigMap>,
+        absent: Absent,
+    ) {
         let events = futures::stream::iter(events).chain(futures::stream::pending());
         let _ = feed(events, cache, absent).now_or_never();
     }
 
     #[tokio::test]
-    async fn objects_that_may_not_be_read_hold_nobody_up_who_can_do_without_and_the_reason_is_known() {
+    async fn objects_that_may_not_be_read_hold_nobody_up_who_can_do_without_and_the_reason_is_known()
+     {
         for (absent, goes_on) in [(Absent::IsEmpty, true), (Absent::Wait, false)] {
             let cache = Cache::new(|_, _| {});
             feed_now(vec![refused()], &cache, absent);
             assert_eq!(cache.is_synced(), goes_on);
-            assert!(cache.refusal().is_some_and(|why| why.contains("configmaps is forbidden")));
+            assert!(
+                cache
+                    .refusal()
+                    .is_some_and(|why| why.contains("configmaps is forbidden"))
+            );
             feed_now(vec![Ok(Event::Init), Ok(Event::InitDone)], &cache, absent);
             assert_eq!(cache.refusal(), None);
         }
@@ -149,14 +175,30 @@ mod tests {
         let requests = Cell::new(0);
         let missing = || {
             requests.set(requests.get() + 1);
-            let status = Status::failure("the server could not find the requested resource", "NotFound").with_code(404);
-            [Ok(Event::Init), Err(watcher::Error::InitialListFailed(kube::Error::Api(status.boxed())))]
+            let status = Status::failure(
+                "the server could not find the requested resource",
+                "NotFound",
+            )
+            .with_code(404);
+            [
+                Ok(Event::Init),
+                Err(watcher::Error::InitialListFailed(kube::Error::Api(
+                    status.boxed(),
+                ))),
+            ]
         };
         let events = futures::stream::iter(std::iter::repeat_with(missing).flatten());
         let cache = Cache::<ConfigMap>::new(|_, _| {});
-        let second = tokio::time::timeout(Duration::from_secs(1), feed(events, &cache, Absent::IsEmpty));
+        let second = tokio::time::timeout(
+            Duration::from_secs(1),
+            feed(events, &cache, Absent::IsEmpty),
+        );
         assert!(second.await.is_err());
         // After 0, 0.1, 0.3 and 0.7 seconds.
-        assert!((1..=4).contains(&requests.get()), "{} requests within a second", requests.get());
+        assert!(
+            (1..=4).contains(&requests.get()),
+            "{} requests within a second",
+            requests.get()
+        );
     }
 }

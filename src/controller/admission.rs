@@ -74,18 +74,35 @@ pub struct Admitted {
 
 /// Decides for all nodes of an OVNChassis, in their order. `judge` says who could take the gateway ports of a chassis over; None
 /// while that cannot be told. It is asked only about the few gateways for which it matters.
-pub fn admit(nodes: &[Node], limits: &Limits, judge: &dyn Fn(&SystemId) -> Option<PortsAround>) -> Vec<Admitted> {
-    let ports = |node: &Node| node.id.as_ref().map_or_else(|| Some(PortsAround::default()), judge);
+pub fn admit(
+    nodes: &[Node],
+    limits: &Limits,
+    judge: &dyn Fn(&SystemId) -> Option<PortsAround>,
+) -> Vec<Admitted> {
+    let ports = |node: &Node| {
+        node.id
+            .as_ref()
+            .map_or_else(|| Some(PortsAround::default()), judge)
+    };
     let mut may_leave = may_leave(nodes, limits);
     let mut roll = Roll::of(nodes, limits);
-    let gives_up = |node: &Node| node.role == Role::Gateway && node.asked < Role::Gateway && !node.is_gone;
+    let gives_up =
+        |node: &Node| node.role == Role::Gateway && node.asked < Role::Gateway && !node.is_gone;
     // Without a policy, a port's last gateway may go only if no other gateway gives up its role within the hour.
     let giving_up = limits.gave_up_lately + nodes.iter().filter(|node| gives_up(node)).count();
     let last_may_go = limits.may_drain_last_gateway.unwrap_or(giving_up <= 1);
     // Chassis that cannot take gateway ports over now, and those that are rolled.
-    let mut busy: BTreeSet<_> = nodes.iter().filter(|node| node.is_busy).filter_map(|node| node.id.as_ref()).collect();
+    let mut busy: BTreeSet<_> = nodes
+        .iter()
+        .filter(|node| node.is_busy)
+        .filter_map(|node| node.id.as_ref())
+        .collect();
     let is_rolling = |node: &&Node| node.stage == Stage::TakingOver;
-    let mut rolling: BTreeSet<_> = nodes.iter().filter(is_rolling).filter_map(|node| node.id.as_ref()).collect();
+    let mut rolling: BTreeSet<_> = nodes
+        .iter()
+        .filter(is_rolling)
+        .filter_map(|node| node.id.as_ref())
+        .collect();
 
     let mut admitted = Vec::with_capacity(nodes.len());
     for node in nodes {
@@ -94,7 +111,10 @@ pub fn admit(nodes: &[Node], limits: &Limits, judge: &dyn Fn(&SystemId) -> Optio
             let ports = ports(node);
             hold = ports.as_ref().and_then(|ports| wait_for(ports, &busy));
             let stranded = ports.map(|ports| ports.stranded_names());
-            if stranded.as_ref().is_none_or(|names| !names.is_empty()) && !last_may_go && !node.is_forced {
+            if stranded.as_ref().is_none_or(|names| !names.is_empty())
+                && !last_may_go
+                && !node.is_forced
+            {
                 hold = Some(Hold::LastGateway(stranded.unwrap_or_default()));
             }
         }
@@ -103,9 +123,14 @@ pub fn admit(nodes: &[Node], limits: &Limits, judge: &dyn Fn(&SystemId) -> Optio
             hold = (may_leave == 0 && !node.is_forced).then_some(Hold::TooManyLeave);
             may_leave = may_leave.saturating_sub(1);
         }
-        let role = if hold.is_some() { node.role } else { node.asked };
+        let role = if hold.is_some() {
+            node.role
+        } else {
+            node.asked
+        };
         // No gateway is rolled while its only successors are drained or rolled: they would wait for each other.
-        let has_successor = || ports(node).is_none_or(|ports| wait_for(&ports, &(&busy | &rolling)).is_none());
+        let has_successor =
+            || ports(node).is_none_or(|ports| wait_for(&ports, &(&busy | &rolling)).is_none());
         let may_take_over = roll.admit(node, has_successor);
         if role < node.role {
             busy.extend(&node.id);
@@ -113,24 +138,39 @@ pub fn admit(nodes: &[Node], limits: &Limits, judge: &dyn Fn(&SystemId) -> Optio
         if may_take_over {
             rolling.extend(&node.id);
         }
-        let must_park = role == Role::Gateway && node.stays_parked || may_take_over && node.must_park_first;
-        admitted.push(Admitted { role, must_park, may_take_over, hold });
+        let must_park =
+            role == Role::Gateway && node.stays_parked || may_take_over && node.must_park_first;
+        admitted.push(Admitted {
+            role,
+            must_park,
+            may_take_over,
+            hold,
+        });
     }
     admitted
 }
 
 /// Holds a gateway if some of its ports have only `busy` successors.
 fn wait_for(ports: &PortsAround, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
-    let waiting = || ports.successors.iter().filter(|(_, successors)| successors.iter().all(|id| busy.contains(id)));
+    let waiting = || {
+        ports
+            .successors
+            .iter()
+            .filter(|(_, successors)| successors.iter().all(|id| busy.contains(id)))
+    };
     let names: Vec<String> = waiting().map(|(port, _)| port.clone()).collect();
-    (!names.is_empty()).then(|| Hold::Successors(names, waiting().flat_map(|(_, of)| of.clone()).collect()))
+    (!names.is_empty())
+        .then(|| Hold::Successors(names, waiting().flat_map(|(_, of)| of.clone()).collect()))
 }
 
 /// How many more nodes may leave: a quarter of all within an hour, or three.
 fn may_leave(nodes: &[Node], limits: &Limits) -> usize {
     let counted = || nodes.iter().filter(|node| !node.is_replaced);
-    let allowed = ((counted().count() + limits.left_lately) / 4).max(3).max(limits.allow_leaving);
-    let gone_or_going = limits.left_lately + counted().filter(|node| node.role == Role::None).count();
+    let allowed = ((counted().count() + limits.left_lately) / 4)
+        .max(3)
+        .max(limits.allow_leaving);
+    let gone_or_going =
+        limits.left_lately + counted().filter(|node| node.role == Role::None).count();
     allowed.saturating_sub(gone_or_going)
 }
 
@@ -147,9 +187,13 @@ impl Roll {
         let updated = nodes.iter().filter(|node| node.stage == Stage::New).count();
         let rolling = nodes.iter().filter(|node| node.stage == Stage::TakingOver);
         Self {
-            still_allowed: updated.clamp(1, limits.most_rolling.max(1)).saturating_sub(rolling.clone().count()),
+            still_allowed: updated
+                .clamp(1, limits.most_rolling.max(1))
+                .saturating_sub(rolling.clone().count()),
             gateway_is_rolling: rolling.clone().any(|node| node.must_park_first),
-            healthy_ones_wait: nodes.iter().any(|node| node.stage == Stage::Waiting && node.is_healthy),
+            healthy_ones_wait: nodes
+                .iter()
+                .any(|node| node.stage == Stage::Waiting && node.is_healthy),
         }
     }
 
@@ -173,12 +217,22 @@ pub(super) mod tests {
     use super::*;
 
     pub fn node(role: Role) -> Node {
-        Node { asked: role, role, must_park_first: role == Role::Gateway, is_healthy: true, ..Node::default() }
+        Node {
+            asked: role,
+            role,
+            must_park_first: role == Role::Gateway,
+            is_healthy: true,
+            ..Node::default()
+        }
     }
 
     /// A gateway whose label is gone.
     fn asked_to_go(id: &str) -> Node {
-        Node { id: Some(id.into()), asked: Role::Chassis, ..node(Role::Gateway) }
+        Node {
+            id: Some(id.into()),
+            asked: Role::Chassis,
+            ..node(Role::Gateway)
+        }
     }
 
     fn nobodys(_: &SystemId) -> Option<PortsAround> {
@@ -193,7 +247,9 @@ pub(super) mod tests {
     fn taken_by(successors: Vec<SystemId>) -> Option<PortsAround> {
         let mut ports = PortsAround::default();
         if successors.is_empty() {
-            ports.stranded.insert("without any gateway".into(), vec!["port".into()]);
+            ports
+                .stranded
+                .insert("without any gateway".into(), vec!["port".into()]);
         } else {
             ports.successors.insert("port".into(), successors);
         }
@@ -201,7 +257,11 @@ pub(super) mod tests {
     }
 
     fn each_others(id: &SystemId) -> Option<PortsAround> {
-        taken_by(vec![if id.as_str() == "a" { "b".into() } else { "a".into() }])
+        taken_by(vec![if id.as_str() == "a" {
+            "b".into()
+        } else {
+            "a".into()
+        }])
     }
 
     fn roles(admitted: &[Admitted]) -> Vec<Role> {
@@ -209,7 +269,13 @@ pub(super) mod tests {
     }
 
     pub fn limits() -> Limits {
-        Limits { left_lately: 0, gave_up_lately: 0, allow_leaving: 0, may_drain_last_gateway: None, most_rolling: 4 }
+        Limits {
+            left_lately: 0,
+            gave_up_lately: 0,
+            allow_leaving: 0,
+            may_drain_last_gateway: None,
+            most_rolling: 4,
+        }
     }
 
     /// Looks again and again, as if whoever may leave were gone at once. Says how many are left.
@@ -218,7 +284,8 @@ pub(super) mod tests {
             node.asked = Role::None;
         }
         for _ in 0..100 {
-            let (before, mut admitted) = (nodes.len(), admit(&nodes, &limits, &nobodys).into_iter());
+            let (before, mut admitted) =
+                (nodes.len(), admit(&nodes, &limits, &nobodys).into_iter());
             nodes.retain(|_| admitted.next().unwrap().role != Role::None);
             limits.left_lately += before - nodes.len();
         }
@@ -227,34 +294,73 @@ pub(super) mod tests {
 
     #[test]
     fn a_typo_costs_a_quarter_of_the_nodes_or_three() {
-        assert_eq!(left_after_a_typo(vec![node(Role::Chassis); 100], limits()), 75);
+        assert_eq!(
+            left_after_a_typo(vec![node(Role::Chassis); 100], limits()),
+            75
+        );
         assert_eq!(left_after_a_typo(vec![node(Role::Chassis); 5], limits()), 2);
         assert_eq!(left_after_a_typo(vec![node(Role::Chassis); 3], limits()), 0);
-        assert_eq!(left_after_a_typo(vec![node(Role::Chassis); 100], Limits { allow_leaving: 90, ..limits() }), 10);
+        assert_eq!(
+            left_after_a_typo(
+                vec![node(Role::Chassis); 100],
+                Limits {
+                    allow_leaving: 90,
+                    ..limits()
+                }
+            ),
+            10
+        );
     }
 
     #[test]
     fn who_leaves_already_counts_and_is_not_stopped() {
-        let mut nodes = vec![Node { asked: Role::None, ..node(Role::Chassis) }; 8];
+        let mut nodes = vec![
+            Node {
+                asked: Role::None,
+                ..node(Role::Chassis)
+            };
+            8
+        ];
         for node in &mut nodes[..3] {
             node.role = Role::None;
         }
         let roles = roles(&admit(&nodes, &limits(), &nobodys));
-        assert_eq!((&roles[..3], &roles[3..]), (&[Role::None; 3][..], &[Role::Chassis; 5][..]));
+        assert_eq!(
+            (&roles[..3], &roles[3..]),
+            (&[Role::None; 3][..], &[Role::Chassis; 5][..])
+        );
     }
 
     #[test]
     fn a_replaced_node_leaves_at_once_and_does_not_count() {
-        let mut nodes = vec![Node { asked: Role::None, ..node(Role::Chassis) }; 5];
+        let mut nodes = vec![
+            Node {
+                asked: Role::None,
+                ..node(Role::Chassis)
+            };
+            5
+        ];
         (nodes[4].is_gone, nodes[4].is_replaced) = (true, true);
         let roles = roles(&admit(&nodes, &limits(), &nobodys));
-        assert_eq!(roles, [Role::None, Role::None, Role::None, Role::Chassis, Role::None]);
+        assert_eq!(
+            roles,
+            [
+                Role::None,
+                Role::None,
+                Role::None,
+                Role::Chassis,
+                Role::None
+            ]
+        );
     }
 
     #[test]
     fn a_single_last_gateway_may_go_and_several_may_not() {
         let role = |nodes: &[Node], policy| {
-            let limits = Limits { may_drain_last_gateway: policy, ..limits() };
+            let limits = Limits {
+                may_drain_last_gateway: policy,
+                ..limits()
+            };
             admit(nodes, &limits, &unknown)[0].role
         };
         let two = ["a", "b"].map(asked_to_go);
@@ -262,8 +368,15 @@ pub(super) mod tests {
         assert_eq!(role(&two[..1], Some(false)), Role::Gateway);
         assert_eq!(role(&two, None), Role::Gateway);
         assert_eq!(role(&two, Some(true)), Role::Chassis);
-        let gone = two.map(|node| Node { is_gone: true, ..node });
-        assert_eq!(role(&gone, Some(false)), Role::Chassis, "nothing is left to hold on to");
+        let gone = two.map(|node| Node {
+            is_gone: true,
+            ..node
+        });
+        assert_eq!(
+            role(&gone, Some(false)),
+            Role::Chassis,
+            "nothing is left to hold on to"
+        );
     }
 
     #[test]
@@ -271,18 +384,35 @@ pub(super) mod tests {
         let mut nodes = ["a", "b"].map(asked_to_go);
         let admitted = admit(&nodes, &limits(), &each_others);
         assert_eq!(roles(&admitted), [Role::Chassis, Role::Gateway]);
-        assert_eq!(admitted[1].hold, Some(Hold::Successors(vec!["port".into()], ["a".into()].into())));
+        assert_eq!(
+            admitted[1].hold,
+            Some(Hold::Successors(vec!["port".into()], ["a".into()].into()))
+        );
         (nodes[0].role, nodes[0].is_busy) = (Role::Chassis, true);
-        assert_eq!(roles(&admit(&nodes, &limits(), &each_others)), [Role::Chassis, Role::Gateway]);
+        assert_eq!(
+            roles(&admit(&nodes, &limits(), &each_others)),
+            [Role::Chassis, Role::Gateway]
+        );
         // The first one is out: nobody is left for the second.
-        assert_eq!(roles(&admit(&nodes, &limits(), &nobodys)), [Role::Chassis, Role::Chassis]);
+        assert_eq!(
+            roles(&admit(&nodes, &limits(), &nobodys)),
+            [Role::Chassis, Role::Chassis]
+        );
     }
 
     #[test]
     fn a_gateway_is_not_rolled_while_its_only_successor_is_drained_or_rolled() {
         let [drained, other] = ["a", "b"].map(asked_to_go);
-        let waits = Node { asked: Role::Gateway, stage: Stage::Waiting, ..other };
-        let rolled = Node { asked: Role::Gateway, stage: Stage::TakingOver, ..drained.clone() };
+        let waits = Node {
+            asked: Role::Gateway,
+            stage: Stage::Waiting,
+            ..other
+        };
+        let rolled = Node {
+            asked: Role::Gateway,
+            stage: Stage::TakingOver,
+            ..drained.clone()
+        };
         for successor in [drained, rolled] {
             assert!(!admit(&[successor, waits.clone()], &limits(), &each_others)[1].may_take_over);
         }
@@ -290,17 +420,33 @@ pub(super) mod tests {
 
     #[test]
     fn a_gateway_is_parked_for_a_person_without_a_roll() {
-        let parked = Node { stays_parked: true, ..node(Role::Gateway) };
+        let parked = Node {
+            stays_parked: true,
+            ..node(Role::Gateway)
+        };
         assert!(admit(&[parked], &limits(), &nobodys)[0].must_park);
     }
 
     #[test]
     fn an_administrator_drains_a_last_gateway_and_more_nodes_than_look_right() {
-        let forced = Node { is_forced: true, ..asked_to_go("a") };
-        let policy = Limits { may_drain_last_gateway: Some(false), ..limits() };
+        let forced = Node {
+            is_forced: true,
+            ..asked_to_go("a")
+        };
+        let policy = Limits {
+            may_drain_last_gateway: Some(false),
+            ..limits()
+        };
         assert_eq!(roles(&admit(&[forced], &policy, &unknown)), [Role::Chassis]);
-        let forced = Node { asked: Role::None, is_forced: true, ..node(Role::Chassis) };
-        assert_eq!(roles(&admit(&vec![forced; 9], &limits(), &nobodys)), [Role::None; 9]);
+        let forced = Node {
+            asked: Role::None,
+            is_forced: true,
+            ..node(Role::Chassis)
+        };
+        assert_eq!(
+            roles(&admit(&vec![forced; 9], &limits(), &nobodys)),
+            [Role::None; 9]
+        );
     }
 
     /// How many take over in each wave, until all have the new pods.
@@ -312,10 +458,19 @@ pub(super) mod tests {
         while nodes.iter().any(|node| node.stage == Stage::Waiting) {
             let admitted = admit(&nodes, &limits(), &nobodys);
             for (node, admitted) in nodes.iter_mut().zip(&admitted) {
-                node.stage = if admitted.may_take_over { Stage::TakingOver } else { node.stage };
+                node.stage = if admitted.may_take_over {
+                    Stage::TakingOver
+                } else {
+                    node.stage
+                };
             }
-            let again = admit(&nodes, &limits(), &nobodys).iter().filter(|admitted| admitted.may_take_over).count();
-            let wave = nodes.iter_mut().filter(|node| node.stage == Stage::TakingOver);
+            let again = admit(&nodes, &limits(), &nobodys)
+                .iter()
+                .filter(|admitted| admitted.may_take_over)
+                .count();
+            let wave = nodes
+                .iter_mut()
+                .filter(|node| node.stage == Stage::TakingOver);
             let size = wave.map(|node| node.stage = Stage::New).count();
             assert_eq!(size, again, "a second look lets nobody else in");
             waves.push(size);
@@ -339,14 +494,39 @@ pub(super) mod tests {
                 [true, false],
                 "a new version that fails at once reaches no other",
             ),
-            (vec![TakingOver, Waiting, New, New, New, New], true, [true, true], "a single failure later stops nobody"),
-            (vec![Waiting, Waiting], false, [false, true], "one that was not healthy before goes last"),
-            (vec![Waiting, New], false, [true, false], "and is not forgotten"),
+            (
+                vec![TakingOver, Waiting, New, New, New, New],
+                true,
+                [true, true],
+                "a single failure later stops nobody",
+            ),
+            (
+                vec![Waiting, Waiting],
+                false,
+                [false, true],
+                "one that was not healthy before goes last",
+            ),
+            (
+                vec![Waiting, New],
+                false,
+                [true, false],
+                "and is not forgotten",
+            ),
         ] {
-            let mut nodes: Vec<_> = stages.into_iter().map(|stage| Node { stage, ..node(Role::Chassis) }).collect();
+            let mut nodes: Vec<_> = stages
+                .into_iter()
+                .map(|stage| Node {
+                    stage,
+                    ..node(Role::Chassis)
+                })
+                .collect();
             nodes[0].is_healthy = is_healthy;
             let admitted = admit(&nodes, &limits(), &nobodys);
-            assert_eq!([admitted[0].may_take_over, admitted[1].may_take_over], wanted, "{why}");
+            assert_eq!(
+                [admitted[0].may_take_over, admitted[1].may_take_over],
+                wanted,
+                "{why}"
+            );
         }
     }
 
@@ -357,13 +537,22 @@ pub(super) mod tests {
         for _ in 0..10 {
             let gateways = nodes.iter().filter(|node| node.role == Role::Gateway);
             let ids: Vec<SystemId> = gateways.filter_map(|node| node.id.clone()).collect();
-            let others = |id: &SystemId| taken_by(ids.iter().filter(|other| *other != id).cloned().collect());
+            let others = |id: &SystemId| {
+                taken_by(ids.iter().filter(|other| *other != id).cloned().collect())
+            };
             let admitted = admit(&nodes, &limits, &others);
             for (node, admitted) in nodes.iter_mut().zip(admitted) {
-                limits.gave_up_lately += usize::from(node.role == Role::Gateway && admitted.role < Role::Gateway);
+                limits.gave_up_lately +=
+                    usize::from(node.role == Role::Gateway && admitted.role < Role::Gateway);
                 node.role = admitted.role;
             }
         }
-        assert_eq!(nodes.iter().filter(|node| node.role == Role::Gateway).count(), 1);
+        assert_eq!(
+            nodes
+                .iter()
+                .filter(|node| node.role == Role::Gateway)
+                .count(),
+            1
+        );
     }
 }

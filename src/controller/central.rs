@@ -30,22 +30,42 @@ pub struct Central {
 }
 
 /// Reads the addresses from the OVNChassis itself, or from its OVNCentral. `refusal`: why no OVNCentral can be read.
-fn resolve(chassis: &OVNChassis, central: Option<&OVNCentral>, refusal: Option<String>) -> Result<Central, Problem> {
+fn resolve(
+    chassis: &OVNChassis,
+    central: Option<&OVNCentral>,
+    refusal: Option<String>,
+) -> Result<Central, Problem> {
     let (found, [of_northbound, of_southbound, of_remote]) = match &chassis.spec.central {
         Some(inline) => {
             let fields = ["northbound", "southbound", "southboundForNodes"];
-            (inline.clone(), fields.map(|field| format!("spec.central.{field}")))
+            (
+                inline.clone(),
+                fields.map(|field| format!("spec.central.{field}")),
+            )
         }
         None => {
             // The CRD asks for exactly one of the two.
-            let name = chassis.spec.central_ref.as_ref().map(|r| r.name.as_str()).unwrap_or_default();
+            let name = chassis
+                .spec
+                .central_ref
+                .as_ref()
+                .map(|r| r.name.as_str())
+                .unwrap_or_default();
             let remote = "relayAddress or status.southbound.dbAddress";
-            let fields = ["northbound.internalDbAddress", "southbound.internalDbAddress", remote];
-            (published(name, central, refusal)?, fields.map(|field| format!("status.{field} of OVNCentral {name}")))
+            let fields = [
+                "northbound.internalDbAddress",
+                "southbound.internalDbAddress",
+                remote,
+            ];
+            (
+                published(name, central, refusal)?,
+                fields.map(|field| format!("status.{field} of OVNCentral {name}")),
+            )
         }
     };
     let endpoints = |field: String, text: &str| -> Result<Endpoints, Problem> {
-        text.parse().map_err(|error| ("AddressInvalid", format!("{field} is {text:?}: {error}")))
+        text.parse()
+            .map_err(|error| ("AddressInvalid", format!("{field} is {text:?}: {error}")))
     };
     let northbound = endpoints(of_northbound, &found.northbound)?;
     let southbound = endpoints(of_southbound, &found.southbound)?;
@@ -54,18 +74,36 @@ fn resolve(chassis: &OVNChassis, central: Option<&OVNCentral>, refusal: Option<S
     let (uses_tls, client_secret) = (ovn_remote.contains("ssl:"), found.client_secret_name);
     let has_own = chassis.spec.node_certificates.is_some();
     if has_own && !uses_tls {
-        let message =
-            format!("spec.nodeCertificates needs an ssl: address of the Southbound for the nodes, not {ovn_remote}");
+        let message = format!(
+            "spec.nodeCertificates needs an ssl: address of the Southbound for the nodes, not {ovn_remote}"
+        );
         return Err(("AddressInvalid", message));
     }
-    let shared = chassis.spec.node_client_secret_name.as_ref().or(client_secret.as_ref());
+    let shared = chassis
+        .spec
+        .node_client_secret_name
+        .as_ref()
+        .or(client_secret.as_ref());
     let node_secret = shared.filter(|_| uses_tls && !has_own).cloned();
-    let access = Access { northbound, southbound, client_secret, namespace: ObjectKey::of(chassis).namespace };
-    Ok(Central { access, ovn_remote, node_secret })
+    let access = Access {
+        northbound,
+        southbound,
+        client_secret,
+        namespace: ObjectKey::of(chassis).namespace,
+    };
+    Ok(Central {
+        access,
+        ovn_remote,
+        node_secret,
+    })
 }
 
 /// The addresses that an OVNCentral publishes, or what is missing.
-fn published(name: &str, central: Option<&OVNCentral>, refusal: Option<String>) -> Result<CentralEndpoints, Problem> {
+fn published(
+    name: &str,
+    central: Option<&OVNCentral>,
+    refusal: Option<String>,
+) -> Result<CentralEndpoints, Problem> {
     let central = central.ok_or_else(|| match refusal {
         Some(refusal) => {
             let message = format!("OVNCentral {name} cannot be read: {refusal}; grant it to the controller");
@@ -84,42 +122,83 @@ fn published(name: &str, central: Option<&OVNCentral>, refusal: Option<String>) 
     if let (Some(wanted), Some(installed)) = (wanted_image(central), &status.installed_image)
         && wanted != *installed
     {
-        let message =
-            format!("OVNCentral {name} is on its way from {installed} to {wanted}: the nodes follow when it is there");
+        let message = format!(
+            "OVNCentral {name} is on its way from {installed} to {wanted}: the nodes follow when it is there"
+        );
         return Err(("CentralUpgrading", message));
     }
     let not_ready = |why: String| ("CentralNotReady", format!("OVNCentral {name} {why}"));
     match status.conditions.iter().find(|c| c.type_ == "Ready") {
         Some(ready) if ready.status == "True" => {}
         Some(ready) => {
-            let why = format!("is not Ready ({}: {}): look at its own conditions", ready.reason, ready.message);
+            let why = format!(
+                "is not Ready ({}: {}): look at its own conditions",
+                ready.reason, ready.message
+            );
             return Err(not_ready(why));
         }
-        None => return Err(not_ready("has no condition Ready yet: its operator has not reported".to_owned())),
+        None => {
+            return Err(not_ready(
+                "has no condition Ready yet: its operator has not reported".to_owned(),
+            ));
+        }
     }
     let is_set = |value: &String| !value.is_empty();
     let field = |path: &str, value: Option<String>| {
-        value.filter(is_set).ok_or_else(|| not_ready(format!("has no {path}: its operator has to publish it")))
+        value
+            .filter(is_set)
+            .ok_or_else(|| not_ready(format!("has no {path}: its operator has to publish it")))
     };
-    let (of_northbound, of_southbound) = (status.northbound.unwrap_or_default(), status.southbound.unwrap_or_default());
-    let northbound = field("status.northbound.internalDbAddress", of_northbound.internal_db_address)?;
-    let southbound = field("status.southbound.internalDbAddress", of_southbound.internal_db_address)?;
+    let (of_northbound, of_southbound) = (
+        status.northbound.unwrap_or_default(),
+        status.southbound.unwrap_or_default(),
+    );
+    let northbound = field(
+        "status.northbound.internalDbAddress",
+        of_northbound.internal_db_address,
+    )?;
+    let southbound = field(
+        "status.southbound.internalDbAddress",
+        of_southbound.internal_db_address,
+    )?;
     let ovn_remote = match status.relay_address.filter(is_set) {
         Some(relay) => relay,
         None => field("status.southbound.dbAddress", of_southbound.db_address)?,
     };
-    let uses_tls = [&northbound, &southbound, &ovn_remote].iter().any(|a| a.contains("ssl:"));
-    let client_secret_name = status.client_secret_name.filter(|name| uses_tls && is_set(name));
+    let uses_tls = [&northbound, &southbound, &ovn_remote]
+        .iter()
+        .any(|a| a.contains("ssl:"));
+    let client_secret_name = status
+        .client_secret_name
+        .filter(|name| uses_tls && is_set(name));
     if uses_tls && client_secret_name.is_none() {
-        return Err(not_ready("has ssl: addresses and no status.clientSecretName".to_owned()));
+        return Err(not_ready(
+            "has ssl: addresses and no status.clientSecretName".to_owned(),
+        ));
     }
-    Ok(CentralEndpoints { northbound, southbound, southbound_for_nodes: Some(ovn_remote), client_secret_name })
+    Ok(CentralEndpoints {
+        northbound,
+        southbound,
+        southbound_for_nodes: Some(ovn_remote),
+        client_secret_name,
+    })
 }
 
 /// The image that an OVNCentral asks for, if it names one.
 fn wanted_image(central: &OVNCentral) -> Option<String> {
-    let image = central.spec.image.clone().filter(|image| image.tag.is_some() || image.digest.is_some())?;
-    Some(ImageRef { repository: image.repository, tag: image.tag, digest: image.digest }.reference())
+    let image = central
+        .spec
+        .image
+        .clone()
+        .filter(|image| image.tag.is_some() || image.digest.is_some())?;
+    Some(
+        ImageRef {
+            repository: image.repository,
+            tag: image.tag,
+            digest: image.digest,
+        }
+        .reference(),
+    )
 }
 
 /// The state of an OVNChassis' connection to its central.
@@ -138,16 +217,31 @@ pub struct Connection {
 
 impl Connection {
     /// Connects to the databases and tells the node reconciler. Returns the central if it can be used, and what is wrong with it.
-    pub async fn connect(&mut self, ctx: &Context, chassis: &OVNChassis) -> (Option<Central>, Option<Problem>) {
+    pub async fn connect(
+        &mut self,
+        ctx: &Context,
+        chassis: &OVNChassis,
+    ) -> (Option<Central>, Option<Problem>) {
         let key = ObjectKey::of(chassis);
         let result = self.try_connect(ctx, chassis, &key).await;
         let (central, problem, shared) = (result.clone().ok(), result.err(), ctx.shared(&key));
         let ovn_remote = central.as_ref().map(|central| central.ovn_remote.clone());
-        let is_proven = central.is_some() && shared.link.as_ref().is_some_and(|link| link.southbound.is_synced());
-        let material = self.material.as_ref().filter(|_| chassis.spec.node_certificates.is_some());
+        let is_proven = central.is_some()
+            && shared
+                .link
+                .as_ref()
+                .is_some_and(|link| link.southbound.is_synced());
+        let material = self
+            .material
+            .as_ref()
+            .filter(|_| chassis.spec.node_certificates.is_some());
         let for_nodes = CentralForNodes {
             problem: problem.clone().map(|(_, message)| message),
-            proven_remote: if is_proven { ovn_remote.clone() } else { shared.central.proven_remote.clone() },
+            proven_remote: if is_proven {
+                ovn_remote.clone()
+            } else {
+                shared.central.proven_remote.clone()
+            },
             authority: material.map(|material| String::from_utf8_lossy(&material.ca).into_owned()),
             ovn_remote,
         };
@@ -155,45 +249,96 @@ impl Connection {
             ctx.share(&key, |shared| shared.central = for_nodes);
             ctx.wake_nodes(By::Owner(key));
         }
-        let fault = shared.link.as_ref().and_then(|link| link.northbound.fault().or_else(|| link.southbound.fault()));
-        self.down_since = fault.as_ref().map(|_| self.down_since.unwrap_or_else(Instant::now));
-        let fault = fault.filter(|_| self.down_since.is_some_and(|since| since.elapsed() >= CONNECT_TIME));
-        (central, problem.or(self.secret_problem.clone()).or(fault.map(|fault| ("DatabaseNotReachable", fault))))
+        let fault = shared
+            .link
+            .as_ref()
+            .and_then(|link| link.northbound.fault().or_else(|| link.southbound.fault()));
+        self.down_since = fault
+            .as_ref()
+            .map(|_| self.down_since.unwrap_or_else(Instant::now));
+        let fault = fault.filter(|_| {
+            self.down_since
+                .is_some_and(|since| since.elapsed() >= CONNECT_TIME)
+        });
+        (
+            central,
+            problem
+                .or(self.secret_problem.clone())
+                .or(fault.map(|fault| ("DatabaseNotReachable", fault))),
+        )
     }
 
-    async fn try_connect(&mut self, ctx: &Context, chassis: &OVNChassis, key: &ObjectKey) -> Result<Central, Problem> {
-        let named = chassis.spec.central_ref.as_ref().map(|central| ObjectKey::new(&key.namespace, &central.name));
+    async fn try_connect(
+        &mut self,
+        ctx: &Context,
+        chassis: &OVNChassis,
+        key: &ObjectKey,
+    ) -> Result<Central, Problem> {
+        let named = chassis
+            .spec
+            .central_ref
+            .as_ref()
+            .map(|central| ObjectKey::new(&key.namespace, &central.name));
         let found = named.and_then(|name| ctx.centrals.get(&name));
         let central = resolve(chassis, found.as_deref(), ctx.centrals.refusal())?;
-        let names = [central.access.client_secret.clone(), central.node_secret.clone()];
+        let names = [
+            central.access.client_secret.clone(),
+            central.node_secret.clone(),
+        ];
         if names != self.names {
-            *self = Self { names, ..Self::default() };
+            *self = Self {
+                names,
+                ..Self::default()
+            };
             self.refresh(ctx, key).await;
         }
         if let Some(problem) = self.secret_problem.clone().filter(|_| !self.were_good) {
             return Err(problem);
         }
         let connected = ctx.connect(key, &central.access, self.material.clone());
-        connected.map(|()| central).map_err(|error| ("DatabaseNotReachable", error.to_string()))
+        connected
+            .map(|()| central)
+            .map_err(|error| ("DatabaseNotReachable", error.to_string()))
     }
 
     /// Reads the Secrets again if that is due. Returns the time until the next pass.
     pub async fn refresh(&mut self, ctx: &Context, chassis: &ObjectKey) -> Duration {
-        let period = |this: &Self| if this.secret_problem.is_some() { SECRET_BROKEN } else { SECRET_GOOD };
-        let while_down = if self.down_since.is_some() { CONNECT_TIME } else { NEVER };
-        if let Some(left) = self.read_at.and_then(|at| period(self).checked_sub(at.elapsed())) {
+        let period = |this: &Self| {
+            if this.secret_problem.is_some() {
+                SECRET_BROKEN
+            } else {
+                SECRET_GOOD
+            }
+        };
+        let while_down = if self.down_since.is_some() {
+            CONNECT_TIME
+        } else {
+            NEVER
+        };
+        if let Some(left) = self
+            .read_at
+            .and_then(|at| period(self).checked_sub(at.elapsed()))
+        {
             return left.min(while_down);
         }
-        let (before, mut expiries) = ((self.secret_problem.take(), self.material.clone()), BTreeMap::new());
+        let (before, mut expiries) = (
+            (self.secret_problem.take(), self.material.clone()),
+            BTreeMap::new(),
+        );
         for name in self.names.iter().flatten().collect::<BTreeSet<_>>() {
-            let read = read_secret(ctx, &chassis.namespace, name).await.and_then(|material| {
-                // An expired certificate counts too, so that its alert keeps firing.
-                expiries.extend(material.expires().map(|at| (name.clone(), at)));
-                let broken = |error| ("ClientSecretIncomplete", format!("Secret {name}: {error}"));
-                material.check().map(|()| material).map_err(broken)
-            });
+            let read = read_secret(ctx, &chassis.namespace, name)
+                .await
+                .and_then(|material| {
+                    // An expired certificate counts too, so that its alert keeps firing.
+                    expiries.extend(material.expires().map(|at| (name.clone(), at)));
+                    let broken =
+                        |error| ("ClientSecretIncomplete", format!("Secret {name}: {error}"));
+                    material.check().map(|()| material).map_err(broken)
+                });
             match read {
-                Ok(material) if self.names[0].as_ref() == Some(name) => self.material = Some(material),
+                Ok(material) if self.names[0].as_ref() == Some(name) => {
+                    self.material = Some(material)
+                }
                 Ok(_) => {}
                 Err(problem) => self.secret_problem = Some(problem),
             }
@@ -201,25 +346,56 @@ impl Connection {
         ctx.share(chassis, |shared| shared.expiries = expiries);
         self.were_good |= self.secret_problem.is_none();
         self.read_at = Some(Instant::now());
-        if before == (self.secret_problem.clone(), self.material.clone()) { period(self).min(while_down) } else { NOW }
+        if before == (self.secret_problem.clone(), self.material.clone()) {
+            period(self).min(while_down)
+        } else {
+            NOW
+        }
     }
 }
 
 async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMaterial, Problem> {
-    let unreadable = |error| format!("Secret {name} cannot be read: {}; grant it to the controller", chain(&error));
-    let secret = ctx.api.get::<Secret>(&ObjectKey::new(namespace, name)).await;
-    let secret = secret.map_err(|error| ("ClientSecretReadError", unreadable(error)))?.ok_or_else(|| {
-        ("ClientSecretPending", format!("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt"))
-    })?;
+    let unreadable = |error| {
+        format!(
+            "Secret {name} cannot be read: {}; grant it to the controller",
+            chain(&error)
+        )
+    };
+    let secret = ctx
+        .api
+        .get::<Secret>(&ObjectKey::new(namespace, name))
+        .await;
+    let secret = secret
+        .map_err(|error| ("ClientSecretReadError", unreadable(error)))?
+        .ok_or_else(|| {
+            (
+                "ClientSecretPending",
+                format!("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt"),
+            )
+        })?;
     let data = secret.data.unwrap_or_default();
-    let value = |key: &str| data.get(key).map(|value| value.0.clone()).unwrap_or_default();
-    let missing: Vec<&str> = SECRET_KEYS.into_iter().filter(|key| value(key).is_empty()).collect();
+    let value = |key: &str| {
+        data.get(key)
+            .map(|value| value.0.clone())
+            .unwrap_or_default()
+    };
+    let missing: Vec<&str> = SECRET_KEYS
+        .into_iter()
+        .filter(|key| value(key).is_empty())
+        .collect();
     if !missing.is_empty() {
-        let message = format!("Secret {name} lacks {}: add what is missing", missing.join(", "));
+        let message = format!(
+            "Secret {name} lacks {}: add what is missing",
+            missing.join(", ")
+        );
         return Err(("ClientSecretIncomplete", message));
     }
     let [certificate, key, ca] = SECRET_KEYS.map(value);
-    Ok(TlsMaterial { ca, certificate, key })
+    Ok(TlsMaterial {
+        ca,
+        certificate,
+        key,
+    })
 }
 
 #[cfg(test)]
@@ -238,9 +414,11 @@ mod tests {
             "southbound": {"internalDbAddress": "ssl:192.0.2.1:6642", "dbAddress": "ssl:192.0.2.1:6642"},
         });
         status[field] = value;
-        let central = json!({"metadata": {"name": "central"}, "spec": {"image": image}, "status": status});
+        let central =
+            json!({"metadata": {"name": "central"}, "spec": {"image": image}, "status": status});
         let central: OVNCentral = serde_json::from_value(central).unwrap();
-        resolve(&chassis(json!({})), Some(&central), None).map_or_else(|problem| problem.0, |_| "CentralResolved")
+        resolve(&chassis(json!({})), Some(&central), None)
+            .map_or_else(|problem| problem.0, |_| "CentralResolved")
     }
 
     #[test]
@@ -252,7 +430,11 @@ mod tests {
             (image("25.03"), as_it_is(), "CentralUpgrading"),
             // Nobody names one.
             (Value::Null, as_it_is(), "CentralResolved"),
-            (Value::Null, ("clientSecretName", Value::Null), "CentralNotReady"),
+            (
+                Value::Null,
+                ("clientSecretName", Value::Null),
+                "CentralNotReady",
+            ),
             (Value::Null, ("northbound", Value::Null), "CentralNotReady"),
             (Value::Null, ("conditions", json!([])), "CentralNotReady"),
         ] {
@@ -262,8 +444,14 @@ mod tests {
 
     #[test]
     fn a_central_that_may_not_be_read_is_no_missing_one() {
-        let without =
-            |refusal: Option<&str>| resolve(&chassis(json!({})), None, refusal.map(str::to_owned)).unwrap_err().0;
-        assert_eq!((without(None), without(Some("forbidden"))), ("CentralNotFound", "CentralReadError"));
+        let without = |refusal: Option<&str>| {
+            resolve(&chassis(json!({})), None, refusal.map(str::to_owned))
+                .unwrap_err()
+                .0
+        };
+        assert_eq!(
+            (without(None), without(Some("forbidden"))),
+            ("CentralNotFound", "CentralReadError")
+        );
     }
 }

@@ -17,7 +17,9 @@ use super::objects::{RenderContext, daemon_sets::most_rolling, node::chassis_nod
 use super::roll::{self, Health, RollingNode, Stage};
 use super::status::ChassisFacts;
 use super::{facts, render};
-use crate::api::{Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
+use crate::api::{
+    Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
+};
 use crate::cluster::nodes::{is_annotated, machine_of};
 use crate::cluster::pods::{self, PodView};
 use crate::cluster::{By, ClusterError, NOW, ObjectKey, Result, call, difference};
@@ -51,7 +53,11 @@ pub struct Memory {
 }
 
 /// Runs one pass. If it wrote no status, it then rests for as long as it took, so that many changes share the next pass.
-pub async fn reconcile(ctx: &Context, chassis: Arc<OVNChassis>, memory: &mut Memory) -> Result<Duration> {
+pub async fn reconcile(
+    ctx: &Context,
+    chassis: Arc<OVNChassis>,
+    memory: &mut Memory,
+) -> Result<Duration> {
     let begun = Instant::now();
     let result = pass(ctx, &chassis, memory).await;
     // The OVNChassis may have been deleted during the pass.
@@ -67,24 +73,42 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
     if chassis.is_deleted() && ctx.objects_of(&key).is_empty() {
         return set_finalizer(ctx, chassis, None).await.map(|()| RESYNC);
     }
-    if !chassis.is_deleted() && !chassis.finalizers().iter().any(|finalizer| finalizer == FINALIZER) {
+    if !chassis.is_deleted()
+        && !chassis
+            .finalizers()
+            .iter()
+            .any(|finalizer| finalizer == FINALIZER)
+    {
         set_finalizer(ctx, chassis, Some(FINALIZER)).await?;
         step("finalizer-set");
         return Ok(NOW);
     }
     let (central, problem) = memory.central.connect(ctx, chassis).await;
     let pods = ctx.pods_of(&key);
-    let mut pass = Pass { ctx, chassis, key, members: Vec::new(), new: Vec::new(), southbound: true, again: RESYNC };
+    let mut pass = Pass {
+        ctx,
+        chassis,
+        key,
+        members: Vec::new(),
+        new: Vec::new(),
+        southbound: true,
+        again: RESYNC,
+    };
     pass.read_members(&pods, memory);
     let owned_elsewhere = pass.find_new_nodes();
     let wait_for_southbound = pass.ask_southbound();
     memory.render.faults.objects = render::refusal(pass.write_specs().await)?;
     // The tasks of the woken nodes may wait for this thread. Let them run before the rendering.
     tokio::task::yield_now().await;
-    let (gone, nodes) = ctx.objects_of(&pass.key).into_iter().partition(|object| object.phase() == NodePhase::Gone);
+    let (gone, nodes) = ctx
+        .objects_of(&pass.key)
+        .into_iter()
+        .partition(|object| object.phase() == NodePhase::Gone);
     let facts = ChassisFacts {
         central: problem,
-        client_secret: central.as_ref().and_then(|central| central.access.client_secret.clone()),
+        client_secret: central
+            .as_ref()
+            .and_then(|central| central.access.client_secret.clone()),
         not_listed: ctx.nodes.refusal(),
         silent: pods::silent(pods.iter().map(|pod| &**pod), call::now()),
         nodes,
@@ -99,18 +123,39 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
         image: ctx.image.clone(),
         node_client_secret: central.node_secret,
         most_rolling: pass.most_rolling(),
-        held_up: [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].map(|set| (set, roll::held_up(&rolling, set))).into(),
-        api_server: ctx.settings.agent_api_server_host.clone().zip(ctx.settings.agent_api_server_port),
+        held_up: [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER]
+            .map(|set| (set, roll::held_up(&rolling, set)))
+            .into(),
+        api_server: ctx
+            .settings
+            .agent_api_server_host
+            .clone()
+            .zip(ctx.settings.agent_api_server_port),
     });
     let rendered = render::render(ctx, chassis, &facts, daemon_sets, &mut memory.render).await?;
     // This comes last, so that a slow answer delays no status.
-    Ok(memory.central.refresh(ctx, &pass.key).await.min(rendered).min(pass.again))
+    Ok(memory
+        .central
+        .refresh(ctx, &pass.key)
+        .await
+        .min(rendered)
+        .min(pass.again))
 }
 
 async fn set_finalizer(ctx: &Context, chassis: &OVNChassis, ours: Option<&str>) -> Result<()> {
-    let others = chassis.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER);
+    let others = chassis
+        .finalizers()
+        .iter()
+        .map(String::as_str)
+        .filter(|finalizer| *finalizer != FINALIZER);
     let finalizers: Vec<&str> = others.chain(ours).collect();
-    ctx.api.patch(&ctx.chassis, chassis, json!({ "metadata": { "finalizers": finalizers } })).await
+    ctx.api
+        .patch(
+            &ctx.chassis,
+            chassis,
+            json!({ "metadata": { "finalizers": finalizers } }),
+        )
+        .await
 }
 
 /// A node that has an object in this OVNChassis.
@@ -139,8 +184,15 @@ impl Pass<'_> {
     fn read_members(&mut self, pods: &[Arc<Pod>], memory: &mut Memory) {
         let (ctx, now) = (self.ctx, call::now());
         let mut pods_on: BTreeMap<Option<&str>, Vec<PodView>> = BTreeMap::new();
-        pods.iter().for_each(|pod| pods_on.entry(pods::node_name(pod)).or_default().push(PodView::of(pod)));
-        let is_synced = ctx.link(&self.key).is_some_and(|link| link.southbound.is_synced());
+        pods.iter().for_each(|pod| {
+            pods_on
+                .entry(pods::node_name(pod))
+                .or_default()
+                .push(PodView::of(pod))
+        });
+        let is_synced = ctx
+            .link(&self.key)
+            .is_some_and(|link| link.southbound.is_synced());
         memory.southbound_since = is_synced.then(|| memory.southbound_since.unwrap_or(now));
         let healthy_since = std::mem::take(&mut memory.healthy_since);
         for object in &ctx.objects_of(&self.key) {
@@ -148,21 +200,30 @@ impl Pass<'_> {
             let health = |type_| Health::of(object.condition(type_), memory.southbound_since, now);
             let mut rolling = RollingNode {
                 name: spec.node_name.clone(),
-                pods: pods_on.remove(&Some(spec.node_name.as_str())).unwrap_or_default(),
+                pods: pods_on
+                    .remove(&Some(spec.node_name.as_str()))
+                    .unwrap_or_default(),
                 phase: object.phase(),
                 is_gateway: spec.gateway,
                 parked_for_roll: spec.park && spec.handover.is_some(),
                 has_rested: !spec.park,
                 ovs: health(node::OVS_READY),
                 controller: health(node::CONTROLLER_READY),
-                reported_by: object.status.as_ref().and_then(|status| status.reported_by.clone()),
+                reported_by: object
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.reported_by.clone()),
                 granted: spec.handover.clone().unwrap_or_default().grants,
             };
             if spec.park && rolling.is_settled() {
-                let since = healthy_since.get(&rolling.name).copied().unwrap_or_else(Instant::now);
+                let since = healthy_since
+                    .get(&rolling.name)
+                    .copied()
+                    .unwrap_or_else(Instant::now);
                 memory.healthy_since.insert(rolling.name.clone(), since);
                 let left = RESTED.checked_sub(since.elapsed());
-                (rolling.has_rested, self.again) = (left.is_none(), self.again.min(left.unwrap_or(RESYNC)));
+                (rolling.has_rested, self.again) =
+                    (left.is_none(), self.again.min(left.unwrap_or(RESYNC)));
             }
             // No event tells when a daemon has been not ready for too long.
             let is_failing = [rolling.ovs, rolling.controller].contains(&Health::NotReady);
@@ -170,33 +231,54 @@ impl Pass<'_> {
                 self.again = self.again.min(WHILE_FAILING);
             }
             // No event wakes a node when another chassis takes or frees its tunnel address.
-            if facts::address_taken(ctx, object).is_some() != (object.reason() == Some(Reason::TunnelAddressTaken)) {
+            if facts::address_taken(ctx, object).is_some()
+                != (object.reason() == Some(Reason::TunnelAddressTaken))
+            {
                 ctx.node_reconciler.wake([ObjectKey::of(&**object)]);
             }
-            self.members.push(Member { object: object.clone(), node: ctx.node_of(object), rolling });
+            self.members.push(Member {
+                object: object.clone(),
+                node: ctx.node_of(object),
+                rolling,
+            });
         }
     }
 
     fn is_member(&self, name: &str) -> bool {
-        self.members.binary_search_by(|member| member.rolling.name.as_str().cmp(name)).is_ok()
+        self.members
+            .binary_search_by(|member| member.rolling.name.as_str().cmp(name))
+            .is_ok()
     }
 
     /// Finds the selected nodes that have no object here. Returns those that another OVNChassis owns, each with its owner.
     fn find_new_nodes(&mut self) -> Vec<String> {
-        let (label, mut all, mut elsewhere) = (self.key.owner_label_value(), self.ctx.chassis.all(), Vec::new());
+        let (label, mut all, mut elsewhere) = (
+            self.key.owner_label_value(),
+            self.ctx.chassis.all(),
+            Vec::new(),
+        );
         all.sort_by_key(|chassis| (chassis.creation_timestamp(), ObjectKey::of(&**chassis)));
         for node in self.ctx.nodes.all() {
             let name = node.metadata.name.as_deref().unwrap_or_default();
             // A node that has our label and lost its object gets a new one, so that it can leave.
-            let is_marked = || !self.chassis.is_deleted() && node.labels().get(names::OWNER_LABEL) == Some(&label);
+            let is_marked = || {
+                !self.chassis.is_deleted() && node.labels().get(names::OWNER_LABEL) == Some(&label)
+            };
             if self.is_member(name) || self.chassis.role_of(&node) == Role::None && !is_marked() {
                 continue;
             }
             // The owner is the OVNChassis that has an object for the node, or else the oldest that selects it.
-            let holder = self.ctx.objects.find(&By::Node(name.into())).first().map(|object| object.owner());
+            let holder = self
+                .ctx
+                .objects
+                .find(&By::Node(name.into()))
+                .first()
+                .map(|object| object.owner());
             let oldest = all.iter().find(|other| other.role_of(&node) != Role::None);
             match holder.or(oldest.map(|oldest| ObjectKey::of(&**oldest))) {
-                Some(owner) if owner != self.key => elsewhere.push(format!("{name} (OVNChassis {owner})")),
+                Some(owner) if owner != self.key => {
+                    elsewhere.push(format!("{name} (OVNChassis {owner})"))
+                }
                 _ => self.new.push(node),
             }
         }
@@ -207,12 +289,24 @@ impl Pass<'_> {
     /// Probes the Southbound if a new ovn-controller waits for its turn. Returns the waiting nodes if the probe failed.
     fn ask_southbound(&mut self) -> Vec<String> {
         let waiting = roll::wait_for_southbound(self.members.iter().map(|member| &member.rolling));
-        let probe = || self.ctx.link(&self.key).map_or(Some(false), |link| link.southbound_answers());
-        let answers = if waiting.is_empty() { Some(true) } else { probe() };
+        let probe = || {
+            self.ctx
+                .link(&self.key)
+                .map_or(Some(false), |link| link.southbound_answers())
+        };
+        let answers = if waiting.is_empty() {
+            Some(true)
+        } else {
+            probe()
+        };
         if answers != Some(true) {
             (self.southbound, self.again) = (false, self.again.min(CONNECT_TIME));
         }
-        if answers == Some(false) { waiting } else { Vec::new() }
+        if answers == Some(false) {
+            waiting
+        } else {
+            Vec::new()
+        }
     }
 
     fn most_rolling(&self) -> usize {
@@ -224,22 +318,44 @@ impl Pass<'_> {
         if self.chassis.orphans_nodes() {
             return Ok(());
         }
-        let living: Vec<_> = self.members.iter().filter(|member| member.rolling.phase != NodePhase::Gone).collect();
-        let changes = living.iter().zip(self.admit(&living)).filter_map(|(member, admitted)| {
-            let Member { object, node, rolling } = member;
-            let spec = OVNChassisNodeSpec {
-                role: admitted.role,
-                park: admitted.must_park,
-                // A gateway's turn begins without grants, because its traffic moves away first.
-                handover: admitted.may_take_over.then(|| Handover { grants: rolling.grants(self.southbound) }),
-                machine: node.as_deref().and_then(machine_of).or_else(|| object.spec.machine.clone()),
-                ..object.spec.clone()
-            };
-            Some(self.patch_spec(object, difference(&object.spec, &spec)?).boxed())
-        });
+        let living: Vec<_> = self
+            .members
+            .iter()
+            .filter(|member| member.rolling.phase != NodePhase::Gone)
+            .collect();
+        let changes = living
+            .iter()
+            .zip(self.admit(&living))
+            .filter_map(|(member, admitted)| {
+                let Member {
+                    object,
+                    node,
+                    rolling,
+                } = member;
+                let spec = OVNChassisNodeSpec {
+                    role: admitted.role,
+                    park: admitted.must_park,
+                    // A gateway's turn begins without grants, because its traffic moves away first.
+                    handover: admitted.may_take_over.then(|| Handover {
+                        grants: rolling.grants(self.southbound),
+                    }),
+                    machine: node
+                        .as_deref()
+                        .and_then(machine_of)
+                        .or_else(|| object.spec.machine.clone()),
+                    ..object.spec.clone()
+                };
+                Some(
+                    self.patch_spec(object, difference(&object.spec, &spec)?)
+                        .boxed(),
+                )
+            });
         let creations = self.new.iter().map(|node| self.create_object(node).boxed());
         let writes: Vec<_> = changes.chain(creations).take(MOST_WRITES).collect();
-        let results: Vec<_> = futures::stream::iter(writes).buffered(WRITES_AT_ONCE).collect().await;
+        let results: Vec<_> = futures::stream::iter(writes)
+            .buffered(WRITES_AT_ONCE)
+            .collect()
+            .await;
         // The first error counts, so each pass reports the same one.
         if !results.into_iter().collect::<Result<Vec<()>>>()?.is_empty() {
             self.again = NOW;
@@ -258,9 +374,22 @@ impl Pass<'_> {
 
     /// A node whose object was deleted by hand starts with its old role and id. Only the admission takes a role away.
     async fn create_object(&self, node: &Node) -> Result<()> {
-        let old = self.chassis.entry(&node.name_any()).cloned().unwrap_or_default();
-        let role = self.chassis.role_of(node).max(if old.gateway { Role::Gateway } else { Role::Chassis });
-        let mut object = chassis_node(self.chassis, &NodeName::new(node.name_any()), role, machine_of(node));
+        let old = self
+            .chassis
+            .entry(&node.name_any())
+            .cloned()
+            .unwrap_or_default();
+        let role = self.chassis.role_of(node).max(if old.gateway {
+            Role::Gateway
+        } else {
+            Role::Chassis
+        });
+        let mut object = chassis_node(
+            self.chassis,
+            &NodeName::new(node.name_any()),
+            role,
+            machine_of(node),
+        );
         let noted = node.annotations().get(names::SYSTEM_ID_ANNOTATION);
         object.spec.system_id = old.system_id.filter(|id| noted == Some(id));
         match self.ctx.api.create(&object).await {
@@ -275,26 +404,55 @@ impl Pass<'_> {
     /// Asks the admission, and tells the node reconciler which nodes are held.
     fn admit(&self, living: &[&Member]) -> Vec<Admitted> {
         let (ctx, before) = (self.ctx, self.ctx.shared(&self.key));
-        let judge = |id: &SystemId| facts::ports_around(ctx, before.link.as_ref()?, id, &BTreeSet::new(), false).ok();
+        let judge = |id: &SystemId| {
+            facts::ports_around(ctx, before.link.as_ref()?, id, &BTreeSet::new(), false).ok()
+        };
         let newest = roll::revisions(living.iter().map(|member| &member.rolling));
-        let nodes: Vec<_> = living.iter().map(|member| self.for_admission(member, &newest)).collect();
+        let nodes: Vec<_> = living
+            .iter()
+            .map(|member| self.for_admission(member, &newest))
+            .collect();
         let admitted = admit(&nodes, &self.limits(), &judge);
-        let holds = || living.iter().map(|member| &member.rolling.name).zip(admitted.iter().map(|a| a.hold.as_ref()));
-        let held: BTreeMap<_, _> = holds().filter_map(|(name, hold)| hold.map(|h| (name.clone(), h.clone()))).collect();
-        let is_rolling = nodes.iter().any(|node| matches!(node.stage, Stage::Waiting | Stage::TakingOver));
+        let holds = || {
+            living
+                .iter()
+                .map(|member| &member.rolling.name)
+                .zip(admitted.iter().map(|a| a.hold.as_ref()))
+        };
+        let held: BTreeMap<_, _> = holds()
+            .filter_map(|(name, hold)| hold.map(|h| (name.clone(), h.clone())))
+            .collect();
+        let is_rolling = nodes
+            .iter()
+            .any(|node| matches!(node.stage, Stage::Waiting | Stage::TakingOver));
         ctx.share(&self.key, |shared| {
             shared.depends_on_databases = is_rolling || !held.is_empty();
             shared.held = Some(held);
         });
-        let changed = holds().filter(|(name, hold)| before.held.as_ref().is_none_or(|held| held.get(*name) != *hold));
-        ctx.node_reconciler.wake(changed.map(|(name, _)| ObjectKey::new(&self.key.namespace, name)));
+        let changed = holds().filter(|(name, hold)| {
+            before
+                .held
+                .as_ref()
+                .is_none_or(|held| held.get(*name) != *hold)
+        });
+        ctx.node_reconciler
+            .wake(changed.map(|(name, _)| ObjectKey::new(&self.key.namespace, name)));
         admitted
     }
 
-    fn for_admission(&self, Member { object, node, rolling }: &Member, newest: &BTreeSet<&str>) -> admission::Node {
+    fn for_admission(
+        &self,
+        Member {
+            object,
+            node,
+            rolling,
+        }: &Member,
+        newest: &BTreeSet<&str>,
+    ) -> admission::Node {
         let (spec, node) = (&object.spec, node.as_deref());
         let asked = node.map_or(Role::None, |node| self.chassis.role_of(node));
-        let is_changing = rolling.phase != NodePhase::Parked && (spec.park || !rolling.phase.is_steady());
+        let is_changing =
+            rolling.phase != NodePhase::Parked && (spec.park || !rolling.phase.is_steady());
         admission::Node {
             id: facts::own_id(self.ctx, object),
             asked,
@@ -312,26 +470,60 @@ impl Pass<'_> {
     }
 
     fn limits(&self) -> Limits {
-        let (chassis, objects) = (self.chassis, || self.members.iter().map(|member| &member.object));
+        let (chassis, objects) = (self.chassis, || {
+            self.members.iter().map(|member| &member.object)
+        });
         // The hour does not end while a limit holds nodes. Otherwise a mistake would cost more nodes every hour.
         let [left_since, gave_up_since] = [Reason::TooManyLeave, Reason::LastGateway].map(|hold| {
-            if objects().any(|object| object.reason() == Some(hold)) { Timestamp::MIN } else { call::now() - LATELY }
+            if objects().any(|object| object.reason() == Some(hold)) {
+                Timestamp::MIN
+            } else {
+                call::now() - LATELY
+            }
         });
         let new: BTreeSet<_> = self.new.iter().map(|node| node.name_any()).collect();
-        let departed = chassis.shown().departed.iter().filter(|d| !self.is_member(&d.name) && !new.contains(&d.name));
-        let gone = objects().filter(|node| node.phase() == NodePhase::Gone && !facts::is_replaced(self.ctx, node));
-        let gave_up = objects().filter(|object| object.spec.role < Role::Gateway).filter(|object| {
-            let (drain, phase) = (object.drain(), object.phase());
-            let is_recent = drain.last_transition_time.as_ref().is_none_or(|time| time.0 > gave_up_since);
-            phase.is_evacuating() || phase == NodePhase::Parked || drain.gateway_evacuated && is_recent
-        });
-        let allowed = chassis.annotations().get(names::ALLOW_LEAVING_ANNOTATION).and_then(|text| text.parse().ok());
+        let departed = chassis
+            .shown()
+            .departed
+            .iter()
+            .filter(|d| !self.is_member(&d.name) && !new.contains(&d.name));
+        let gone = objects()
+            .filter(|node| node.phase() == NodePhase::Gone && !facts::is_replaced(self.ctx, node));
+        let gave_up = objects()
+            .filter(|object| object.spec.role < Role::Gateway)
+            .filter(|object| {
+                let (drain, phase) = (object.drain(), object.phase());
+                let is_recent = drain
+                    .last_transition_time
+                    .as_ref()
+                    .is_none_or(|time| time.0 > gave_up_since);
+                phase.is_evacuating()
+                    || phase == NodePhase::Parked
+                    || drain.gateway_evacuated && is_recent
+            });
+        let allowed = chassis
+            .annotations()
+            .get(names::ALLOW_LEAVING_ANNOTATION)
+            .and_then(|text| text.parse().ok());
         Limits {
-            left_lately: gone.count() + departed.clone().filter(|d| !d.replaced && d.time.0 > left_since).count(),
-            gave_up_lately: gave_up.count() + departed.filter(|d| d.gateway && d.time.0 > gave_up_since).count(),
+            left_lately: gone.count()
+                + departed
+                    .clone()
+                    .filter(|d| !d.replaced && d.time.0 > left_since)
+                    .count(),
+            gave_up_lately: gave_up.count()
+                + departed
+                    .filter(|d| d.gateway && d.time.0 > gave_up_since)
+                    .count(),
             // Whoever deletes the OVNChassis means all of its nodes.
-            allow_leaving: if chassis.is_deleted() { usize::MAX } else { allowed.unwrap_or(0) },
-            may_drain_last_gateway: chassis.last_gateway().map(|policy| policy == LastGateway::Proceed),
+            allow_leaving: if chassis.is_deleted() {
+                usize::MAX
+            } else {
+                allowed.unwrap_or(0)
+            },
+            may_drain_last_gateway: chassis
+                .last_gateway()
+                .map(|policy| policy == LastGateway::Proceed),
             most_rolling: self.most_rolling(),
         }
     }

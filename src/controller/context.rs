@@ -18,7 +18,9 @@ use super::databases::{Access, Link, Listener};
 use super::objects::OwnImage;
 use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
-use crate::cluster::{ApiServer, By, Cache, ClusterError, Events, ObjectKey, Reconciler, Result, pods};
+use crate::cluster::{
+    ApiServer, By, Cache, ClusterError, Events, ObjectKey, Reconciler, Result, pods,
+};
 use crate::model::ids::SystemId;
 use crate::ovsdb::{ClientError, TlsMaterial};
 
@@ -90,12 +92,16 @@ impl Context {
 
     /// Changes what is shared of an OVNChassis. `change` must not block.
     pub fn share<T>(&self, chassis: &ObjectKey, change: impl FnOnce(&mut Shared) -> T) -> T {
-        change(Arc::make_mut(self.shared.lock().entry(chassis.clone()).or_default()))
+        change(Arc::make_mut(
+            self.shared.lock().entry(chassis.clone()).or_default(),
+        ))
     }
 
     /// Forgets each OVNChassis that is gone with all of its nodes. This closes its connections.
     pub fn forget_deleted(&self) {
-        self.shared.lock().retain(|key, _| self.chassis.get(key).is_some() || !self.objects_of(key).is_empty());
+        self.shared
+            .lock()
+            .retain(|key, _| self.chassis.get(key).is_some() || !self.objects_of(key).is_empty());
     }
 
     pub fn link(&self, chassis: &ObjectKey) -> Option<Arc<Link>> {
@@ -103,11 +109,25 @@ impl Context {
     }
 
     /// Connects an OVNChassis to its databases. All OVNChassis with the same access share one link.
-    pub fn connect(&self, chassis: &ObjectKey, access: &Access, tls: Option<TlsMaterial>) -> Result<(), ClientError> {
+    pub fn connect(
+        &self,
+        chassis: &ObjectKey,
+        access: &Access,
+        tls: Option<TlsMaterial>,
+    ) -> Result<(), ClientError> {
         let mut all = self.shared.lock();
-        let link = match all.values().flat_map(|shared| &shared.link).find(|link| link.access == *access) {
+        let link = match all
+            .values()
+            .flat_map(|shared| &shared.link)
+            .find(|link| link.access == *access)
+        {
             Some(link) => link.clone(),
-            None => Link::connect(access, tls.clone(), self.settings.ovsdb_verify, self.database_listener.clone())?,
+            None => Link::connect(
+                access,
+                tls.clone(),
+                self.settings.ovsdb_verify,
+                self.database_listener.clone(),
+            )?,
         };
         link.use_certificate(tls);
         Arc::make_mut(all.entry(chassis.clone()).or_default()).link = Some(link);
@@ -143,16 +163,29 @@ impl Context {
 
     /// The pods of an OVNChassis' DaemonSets that may run.
     pub fn pods_of(&self, chassis: &ObjectKey) -> Vec<Arc<Pod>> {
-        self.pods.find(&By::Owner(chassis.clone())).into_iter().filter(|pod| !pods::is_over(pod)).collect()
+        self.pods
+            .find(&By::Owner(chassis.clone()))
+            .into_iter()
+            .filter(|pod| !pods::is_over(pod))
+            .collect()
     }
 
     /// Patches the specification of a node's object. It is an error if the API server drops the whole change.
     pub async fn patch_spec(&self, object: &OVNChassisNode, patch: Value) -> Result<()> {
-        self.api.patch(&self.objects, object, json!({ "spec": patch })).await?;
+        self.api
+            .patch(&self.objects, object, json!({ "spec": patch }))
+            .await?;
         let key = ObjectKey::of(object);
-        if self.objects.get(&key).is_some_and(|now| now.resource_version() == object.resource_version()) {
+        if self
+            .objects
+            .get(&key)
+            .is_some_and(|now| now.resource_version() == object.resource_version())
+        {
             let message = "the installed CRD lacks a field: apply the CRDs of this version".into();
-            return Err(ClusterError::Invalid { what: format!("change OVNChassisNode {key}"), message });
+            return Err(ClusterError::Invalid {
+                what: format!("change OVNChassisNode {key}"),
+                message,
+            });
         }
         Ok(())
     }

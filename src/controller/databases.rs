@@ -89,16 +89,34 @@ impl Link {
     ) -> Result<Arc<Self>, ClientError> {
         let (tls, own) = (watch::Sender::new(tls), access.clone());
         let notify: Notify = Arc::new(move |change| listener(&own, change));
-        let settings = |to: &Endpoints, name| Settings::new(to.clone(), name).with_tls(tls.subscribe(), names);
-        let northbound = follow(settings(&access.northbound, "OVN_Northbound"), notify.clone(), Change::Northbound)?;
-        let southbound = follow(settings(&access.southbound, "OVN_Southbound"), notify.clone(), Change::Southbound)?;
+        let settings =
+            |to: &Endpoints, name| Settings::new(to.clone(), name).with_tls(tls.subscribe(), names);
+        let northbound = follow(
+            settings(&access.northbound, "OVN_Northbound"),
+            notify.clone(),
+            Change::Northbound,
+        )?;
+        let southbound = follow(
+            settings(&access.southbound, "OVN_Southbound"),
+            notify.clone(),
+            Change::Southbound,
+        )?;
         let (networks, probe) = Default::default();
-        Ok(Arc::new(Self { northbound, southbound, access: access.clone(), tls, networks, probe, notify }))
+        Ok(Arc::new(Self {
+            northbound,
+            southbound,
+            access: access.clone(),
+            tls,
+            networks,
+            probe,
+            notify,
+        }))
     }
 
     /// Sets the certificate for the next connection. An open connection stays.
     pub fn use_certificate(&self, tls: Option<TlsMaterial>) {
-        self.tls.send_if_modified(|now| std::mem::replace(now, tls) != *now);
+        self.tls
+            .send_if_modified(|now| std::mem::replace(now, tls) != *now);
     }
 
     /// Returns the last answer, unless it is older than `valid`. Starts the query unless the answer is fresh.
@@ -114,7 +132,11 @@ impl Link {
             let (query, notify) = (query.clone(), self.notify.clone());
             tokio::spawn(async move {
                 let answer = fetch.await;
-                *query.lock() = Query { answered_at: Some(Instant::now()), is_running: false, answer };
+                *query.lock() = Query {
+                    answered_at: Some(Instant::now()),
+                    is_running: false,
+                    answer,
+                };
                 notify(Change::Connection);
             });
         }
@@ -126,7 +148,10 @@ impl Link {
         let client = self.northbound.client.clone();
         self.ask(&self.networks, NETWORKS_VALID, async move {
             let networks = northbound::fetch_networks(&client, FRESH).await;
-            networks.inspect_err(|error| tracing::warn!(%error, "physical networks cannot be read")).ok().map(Arc::new)
+            networks
+                .inspect_err(|error| tracing::warn!(%error, "physical networks cannot be read"))
+                .ok()
+                .map(Arc::new)
         })
     }
 
@@ -136,47 +161,103 @@ impl Link {
             return self.southbound.fault().map(|_| false);
         }
         let client = self.southbound.client.clone();
-        self.ask(&self.probe, FRESH, async move { Some(client.transact(&[], FRESH).await.is_ok()) })
+        self.ask(&self.probe, FRESH, async move {
+            Some(client.transact(&[], FRESH).await.is_ok())
+        })
     }
 
-    pub async fn lower_priority(&self, lowering: &Lowering, deadline: Duration) -> Result<(), OvnError> {
+    pub async fn lower_priority(
+        &self,
+        lowering: &Lowering,
+        deadline: Duration,
+    ) -> Result<(), OvnError> {
         northbound::commit_lowering(&self.northbound.client, lowering, deadline).await?;
-        self.northbound.until(FRESH, |index| index.is_lowered(&lowering.chassis)).await;
+        self.northbound
+            .until(FRESH, |index| index.is_lowered(&lowering.chassis))
+            .await;
         Ok(())
     }
 
-    pub async fn restore_priority(&self, id: &SystemId, deadline: Duration) -> Result<(), OvnError> {
-        let originals = self.northbound.try_read(|index| index.originals(id)).map_err(OvnError::Unread)?;
+    pub async fn restore_priority(
+        &self,
+        id: &SystemId,
+        deadline: Duration,
+    ) -> Result<(), OvnError> {
+        let originals = self
+            .northbound
+            .try_read(|index| index.originals(id))
+            .map_err(OvnError::Unread)?;
         northbound::commit_restoration(&self.northbound.client, id, &originals, deadline).await?;
-        self.northbound.until(FRESH, |index| !index.is_lowered(id)).await;
+        self.northbound
+            .until(FRESH, |index| !index.is_lowered(id))
+            .await;
         Ok(())
     }
 
     /// Returns the number of removed rows. With `hold`, the transaction fails if a port has lost its successor meanwhile.
-    pub async fn remove_gateway_rows(&self, id: &SystemId, hold: bool, deadline: Duration) -> Result<u64, OvnError> {
-        let view = self.northbound.try_read(|index| index.view(id, &BTreeSet::new())).map_err(OvnError::Unread)?;
-        let guards = if hold { view.candidate_guards() } else { Vec::new() };
-        let rows = northbound::commit_evacuation(&self.northbound.client, &view, &guards, deadline).await?;
-        self.northbound.until(FRESH, |index| index.count(id) == 0).await;
+    pub async fn remove_gateway_rows(
+        &self,
+        id: &SystemId,
+        hold: bool,
+        deadline: Duration,
+    ) -> Result<u64, OvnError> {
+        let view = self
+            .northbound
+            .try_read(|index| index.view(id, &BTreeSet::new()))
+            .map_err(OvnError::Unread)?;
+        let guards = if hold {
+            view.candidate_guards()
+        } else {
+            Vec::new()
+        };
+        let rows = northbound::commit_evacuation(&self.northbound.client, &view, &guards, deadline)
+            .await?;
+        self.northbound
+            .until(FRESH, |index| index.count(id) == 0)
+            .await;
         Ok(rows)
     }
 
     /// Returns the number of deleted rows.
-    pub async fn delete_registration(&self, id: &SystemId, deadline: Duration) -> Result<u64, OvnError> {
-        let seen = self.southbound.try_read(|index| Some(index.registered(id)?.uuid)).map_err(OvnError::Unread)?;
-        let rows = southbound::commit_chassis_del(&self.southbound.client, id, seen, deadline).await?;
-        self.southbound.until(FRESH, |index| index.count(id) == 0).await;
+    pub async fn delete_registration(
+        &self,
+        id: &SystemId,
+        deadline: Duration,
+    ) -> Result<u64, OvnError> {
+        let seen = self
+            .southbound
+            .try_read(|index| Some(index.registered(id)?.uuid))
+            .map_err(OvnError::Unread)?;
+        let rows =
+            southbound::commit_chassis_del(&self.southbound.client, id, seen, deadline).await?;
+        self.southbound
+            .until(FRESH, |index| index.count(id) == 0)
+            .await;
         Ok(rows)
     }
 
     /// Describes the pins of a chassis: routers and ports that name it in their options. A drain does not move them.
-    pub async fn fetch_pins(&self, id: &SystemId, hostname: Option<&str>) -> Result<Vec<String>, OvnError> {
-        let names: Vec<&str> = [id.as_str()].into_iter().chain(hostname.filter(|name| *name != id.as_str())).collect();
-        let mut pins = northbound::fetch_pins(&self.northbound.client, &names, PINS_DEADLINE).await?;
+    pub async fn fetch_pins(
+        &self,
+        id: &SystemId,
+        hostname: Option<&str>,
+    ) -> Result<Vec<String>, OvnError> {
+        let names: Vec<&str> = [id.as_str()]
+            .into_iter()
+            .chain(hostname.filter(|name| *name != id.as_str()))
+            .collect();
+        let mut pins =
+            northbound::fetch_pins(&self.northbound.client, &names, PINS_DEADLINE).await?;
         // `requested-chassis` may list several chassis. northd splits such a list in the Southbound.
-        if let Some(chassis) = self.southbound.read(|index| Some(index.registered(id)?.uuid)).flatten() {
+        if let Some(chassis) = self
+            .southbound
+            .read(|index| Some(index.registered(id)?.uuid))
+            .flatten()
+        {
             const OPTION: &str = "Logical_Switch_Port options:requested-chassis";
-            for port in southbound::fetch_requested(&self.southbound.client, chassis, PINS_DEADLINE).await? {
+            for port in
+                southbound::fetch_requested(&self.southbound.client, chassis, PINS_DEADLINE).await?
+            {
                 if !pins.contains(&format!("{port} ({OPTION})")) {
                     pins.insert(format!("{port} (one of several in {OPTION})"));
                 }

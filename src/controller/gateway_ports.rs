@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ids::SystemId;
 use crate::model::lists::{count, some_of};
-use crate::ovn::northbound::{Candidate, GatewayPort, GatewayView, Lowering, PhysicalNetworks, plan_lowering};
+use crate::ovn::northbound::{
+    Candidate, GatewayPort, GatewayView, Lowering, PhysicalNetworks, plan_lowering,
+};
 use crate::ovsdb::Uuid;
 
 /// Whether another chassis can take gateway ports.
@@ -62,12 +64,25 @@ pub fn judge(
     // networks of all of them.
     let mut lacking: BTreeMap<Uuid, &String> = BTreeMap::new();
     for port in &northbound.ports {
-        let Some(network) = networks.of(port) else { continue };
-        let reaches = |c: &&Candidate| others.get(&c.chassis).is_some_and(|other| other.networks.contains(network));
-        lacking.extend(port.others(chassis).filter(|c| !reaches(c)).map(|c| (c.row, network)));
+        let Some(network) = networks.of(port) else {
+            continue;
+        };
+        let reaches = |c: &&Candidate| {
+            others
+                .get(&c.chassis)
+                .is_some_and(|other| other.networks.contains(network))
+        };
+        lacking.extend(
+            port.others(chassis)
+                .filter(|c| !reaches(c))
+                .map(|c| (c.row, network)),
+        );
     }
-    let availability =
-        |other: &Candidate| others.get(&other.chassis).map_or(Availability::Gone, |other| other.availability);
+    let availability = |other: &Candidate| {
+        others
+            .get(&other.chassis)
+            .map_or(Availability::Gone, |other| other.availability)
+    };
     let can_take = |other: &Candidate| match availability(other) {
         Availability::Gone => false,
         // Two cordoned chassis would hand a port to each other for ever.
@@ -82,27 +97,57 @@ pub fn judge(
         let mut successors = candidates.clone();
         successors.retain(|other| can_take(other));
         if successors.is_empty() {
-            let living = candidates.iter().find(|other| availability(other) != Availability::Gone);
+            let living = candidates
+                .iter()
+                .find(|other| availability(other) != Availability::Gone);
             let why = match living.and_then(|other| lacking.get(&other.row)) {
                 _ if candidates.is_empty() => "without any gateway".to_owned(),
-                Some(network) => format!("without a gateway that reaches physical network {network}"),
+                Some(network) => {
+                    format!("without a gateway that reaches physical network {network}")
+                }
                 None => "without a gateway that is registered".to_owned(),
             };
-            let is_ours = port.candidates.iter().any(|candidate| candidate.chassis == *chassis);
+            let is_ours = port
+                .candidates
+                .iter()
+                .any(|candidate| candidate.chassis == *chassis);
             // A cordon removes no rows, so it concerns only the ports that are here.
             if is_ours && (!wants_parking || is_here) {
-                ports.stranded.entry(why).or_default().push(port.name.clone());
+                ports
+                    .stranded
+                    .entry(why)
+                    .or_default()
+                    .push(port.name.clone());
             }
             continue;
         }
         successors.sort_by_key(|other| availability(other) == Availability::LastResort);
-        let has_able = successors.iter().any(|other| availability(other) == Availability::Able);
-        let best = if has_able { Availability::Able } else { Availability::LastResort };
-        let takers: Vec<&Candidate> = successors.iter().copied().filter(|other| availability(other) == best).collect();
+        let has_able = successors
+            .iter()
+            .any(|other| availability(other) == Availability::Able);
+        let best = if has_able {
+            Availability::Able
+        } else {
+            Availability::LastResort
+        };
+        let takers: Vec<&Candidate> = successors
+            .iter()
+            .copied()
+            .filter(|other| availability(other) == best)
+            .collect();
         // Among equal priorities OVN may choose either chassis.
-        let own = port.effective().into_iter().find(|candidate| candidate.chassis == *chassis);
-        ports.comes_back |= own.zip(takers.first()).is_some_and(|(own, other)| own.priority >= other.priority);
-        let ids = |of: &[&Candidate]| of.iter().map(|other| other.chassis.clone()).collect::<Vec<_>>();
+        let own = port
+            .effective()
+            .into_iter()
+            .find(|candidate| candidate.chassis == *chassis);
+        ports.comes_back |= own
+            .zip(takers.first())
+            .is_some_and(|(own, other)| own.priority >= other.priority);
+        let ids = |of: &[&Candidate]| {
+            of.iter()
+                .map(|other| other.chassis.clone())
+                .collect::<Vec<_>>()
+        };
         if !has_able {
             without_able.insert(port.uuid);
         }
@@ -135,7 +180,11 @@ impl PortsAround {
     /// The same for people: `1 port will be left without any gateway: lr0-p0; …`.
     pub fn say_stranded(&self) -> String {
         let say = |(why, ports): (&String, &Vec<String>)| {
-            format!("{} will be left {why}: {}", count(ports.len(), "port"), some_of(ports))
+            format!(
+                "{} will be left {why}: {}",
+                count(ports.len(), "port"),
+                some_of(ports)
+            )
         };
         self.stranded.iter().map(say).collect::<Vec<_>>().join("; ")
     }
@@ -144,7 +193,10 @@ impl PortsAround {
     pub fn given_up(mut self) -> Self {
         if !self.here.is_empty() {
             let why = "on a node that is gone, because no other gateway has taken over";
-            self.stranded.entry(why.to_owned()).or_default().append(&mut self.here);
+            self.stranded
+                .entry(why.to_owned())
+                .or_default()
+                .append(&mut self.here);
         }
         self
     }
@@ -156,8 +208,14 @@ pub fn say_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
     if busy.is_empty() {
         return here;
     }
-    let others: Vec<_> = busy.iter().map(|chassis| format!("chassis {chassis}")).collect();
-    format!("{here}; the drain or roll of {} comes to its end first", some_of(&others))
+    let others: Vec<_> = busy
+        .iter()
+        .map(|chassis| format!("chassis {chassis}"))
+        .collect();
+    format!(
+        "{here}; the drain or roll of {} comes to its end first",
+        some_of(&others)
+    )
 }
 
 #[cfg(test)]
@@ -176,13 +234,36 @@ mod tests {
                 "busy" => Availability::Busy,
                 _ => Availability::Able,
             };
-            let networks = if *chassis == "poor".into() { vec![] } else { vec!["physnet1".to_owned()] };
-            (chassis.clone(), Other { availability, networks: networks.into_iter().collect() })
+            let networks = if *chassis == "poor".into() {
+                vec![]
+            } else {
+                vec!["physnet1".to_owned()]
+            };
+            (
+                chassis.clone(),
+                Other {
+                    availability,
+                    networks: networks.into_iter().collect(),
+                },
+            )
         };
         let others = northbound.other_chassis().into_iter().map(other).collect();
-        let routed = northbound.ports.iter().map(|port| (port.name.clone(), "physnet1".to_owned())).collect();
-        let networks = PhysicalNetworks { routed, ..PhysicalNetworks::default() };
-        judge(&northbound, &networks, &here.iter().map(|port| port.to_string()).collect(), &others, wants_parking)
+        let routed = northbound
+            .ports
+            .iter()
+            .map(|port| (port.name.clone(), "physnet1".to_owned()))
+            .collect();
+        let networks = PhysicalNetworks {
+            routed,
+            ..PhysicalNetworks::default()
+        };
+        judge(
+            &northbound,
+            &networks,
+            &here.iter().map(|port| port.to_string()).collect(),
+            &others,
+            wants_parking,
+        )
     }
 
     /// What waits here and for whom, whose priority changes, what is left behind, and whether what has left comes back.
@@ -191,10 +272,19 @@ mod tests {
         if !ports.here.is_empty() {
             said.push(say_waiting(&ports.here, &ports.busy));
         }
-        said.extend(ports.last_resort.iter().map(|chassis| format!("even to {chassis}")));
+        said.extend(
+            ports
+                .last_resort
+                .iter()
+                .map(|chassis| format!("even to {chassis}")),
+        );
         if let Some(lowering) = &ports.lowering {
             said.push("goes down".to_owned());
-            said.extend(lowering.raised().map(|(other, to)| format!("{} goes up to {to}", other.chassis)));
+            said.extend(
+                lowering
+                    .raised()
+                    .map(|(other, to)| format!("{} goes up to {to}", other.chassis)),
+            );
         }
         said.extend(ports.comes_back.then(|| "comes back".to_owned()));
         said.retain(|text| !text.is_empty());
@@ -235,7 +325,11 @@ mod tests {
     #[case::nothing_comes_back_to_the_second_choice(&["gw2 2, gw1 1"], &[], "goes down")]
     #[case::one_that_goes_itself_is_nobody_to_move_to(&["gw1 2, busy 1"], &[], "")]
     #[case::nor_is_nobody(&["gw1 2"], &[], "1 port will be left without any gateway: lrp-0")]
-    fn ports_move_to_who_can_take_them(#[case] ports: &[&str], #[case] here: &[&str], #[case] said: &str) {
+    fn ports_move_to_who_can_take_them(
+        #[case] ports: &[&str],
+        #[case] here: &[&str],
+        #[case] said: &str,
+    ) {
         assert_eq!(say(&judge_ports(ports, here, false)), said);
     }
 
@@ -244,14 +338,24 @@ mod tests {
         let ports = ["gw1 2, cordoned 1", "gw1 3, cordoned 2, gw2 1"];
         let judged = judge_ports(&ports, &["lrp-0", "lrp-1"], true);
         assert_eq!(judged.here, ["lrp-1"]);
-        assert_eq!(judged.successors, BTreeMap::from([("lrp-1".to_owned(), vec!["gw2".into()])]));
+        assert_eq!(
+            judged.successors,
+            BTreeMap::from([("lrp-1".to_owned(), vec!["gw2".into()])])
+        );
         assert_eq!(judged.stranded_names(), ["lrp-0"]);
-        assert_eq!(judge_ports(&ports, &[], false).successors["lrp-1"], ["gw2".into(), "cordoned".into()]);
+        assert_eq!(
+            judge_ports(&ports, &[], false).successors["lrp-1"],
+            ["gw2".into(), "cordoned".into()]
+        );
     }
 
     #[test]
     fn field18_what_a_node_that_is_gone_keeps_for_too_long_is_left_behind_and_named() {
-        let ports = PortsAround { here: vec!["a".to_owned()], ..PortsAround::default() }.given_up();
+        let ports = PortsAround {
+            here: vec!["a".to_owned()],
+            ..PortsAround::default()
+        }
+        .given_up();
         let said = "1 port will be left on a node that is gone, because no other gateway has taken over: a";
         assert_eq!(ports.say_stranded(), said);
     }

@@ -27,19 +27,27 @@ pub enum Holder {
 pub type Identity = Result<SystemId, (Reason, String)>;
 
 /// Decides the id of a node that has none recorded. `observed` is what its database holds; None before the first report.
-pub fn identity(node: &Node, observed: Option<&ObservedSettings>, holder: &dyn Fn(&SystemId) -> Holder) -> Identity {
+pub fn identity(
+    node: &Node,
+    observed: Option<&ObservedSettings>,
+    holder: &dyn Fn(&SystemId) -> Holder,
+) -> Identity {
     let annotation = |key: &str| node.annotations().get(key).map(String::as_str);
     let noted = annotation(SYSTEM_ID_ANNOTATION).filter(|text| SystemId::parse(text).is_ok());
     let Some(text) = noted.or(observed.and_then(|observed| observed.system_id.as_deref())) else {
         return match observed {
             Some(_) => Ok(SystemId::from_node_uid(&node.uid().unwrap_or_default())),
             // Only its agent can say that the node brings none along.
-            None => Err((Reason::WaitingForAgent, "the node's agent has not reported yet".to_owned())),
+            None => Err((
+                Reason::WaitingForAgent,
+                "the node's agent has not reported yet".to_owned(),
+            )),
         };
     };
     let node = node.name_any();
     let id = SystemId::parse(text).map_err(|error| {
-        let message = format!("Open_vSwitch.external_ids of node {node}: {error}; correct or remove it");
+        let message =
+            format!("Open_vSwitch.external_ids of node {node}: {error}; correct or remove it");
         (Reason::InvalidSystemID, message)
     })?;
     match holder(&id) {
@@ -70,14 +78,19 @@ pub fn identity(node: &Node, observed: Option<&ObservedSettings>, holder: &dyn F
 
 /// Either may have a domain behind it.
 fn is_same_host(one: &str, other: &str) -> bool {
-    let is_short_for = |short: &str, long: &str| long.strip_prefix(short).is_some_and(|rest| rest.starts_with('.'));
+    let is_short_for = |short: &str, long: &str| {
+        long.strip_prefix(short)
+            .is_some_and(|rest| rest.starts_with('.'))
+    };
     one == other || is_short_for(one, other) || is_short_for(other, one)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Reason::{DatabaseNotSynced, DuplicateSystemID, ForeignSystemID, InvalidSystemID, WaitingForAgent};
+    use Reason::{
+        DatabaseNotSynced, DuplicateSystemID, ForeignSystemID, InvalidSystemID, WaitingForAgent,
+    };
     use rstest::rstest;
 
     /// `noted` and `confirmed` stand on the Node, `reported` in the node's database, once its agent has reported. `known` is registered by `host`.
@@ -93,7 +106,13 @@ mod tests {
     #[case::it_brings_none_along(None, None, Some(None), "", Ok(SystemId::from_node_uid("u")))]
     #[case::it_cannot_be_one(None, None, Some(Some("a,b")), "", Err(InvalidSystemID))]
     #[case::another_node_has_it(None, None, Some(Some("twin")), "", Err(DuplicateSystemID))]
-    #[case::not_even_if_confirmed(None, Some("twin"), Some(Some("twin")), "", Err(DuplicateSystemID))]
+    #[case::not_even_if_confirmed(
+        None,
+        Some("twin"),
+        Some(Some("twin")),
+        "",
+        Err(DuplicateSystemID)
+    )]
     fn an_id_that_a_node_brings_along_counts_if_nobody_else_has_it(
         #[case] noted: Option<&str>,
         #[case] confirmed: Option<&str>,
@@ -110,15 +129,26 @@ mod tests {
         let mut node = Node::default();
         (node.metadata.name, node.metadata.uid) = (Some("node-a".into()), Some("u".into()));
         let annotations = [(SYSTEM_ID_ANNOTATION, noted), (ADOPT_ANNOTATION, confirmed)];
-        let set = annotations.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned())));
+        let set = annotations
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned())));
         node.annotations_mut().extend(set);
-        let observed =
-            reported.map(|id| ObservedSettings { system_id: id.map(str::to_owned), ..ObservedSettings::default() });
-        assert_eq!(identity(&node, observed.as_ref(), &holder).map_err(|(reason, _)| reason), wanted);
+        let observed = reported.map(|id| ObservedSettings {
+            system_id: id.map(str::to_owned),
+            ..ObservedSettings::default()
+        });
+        assert_eq!(
+            identity(&node, observed.as_ref(), &holder).map_err(|(reason, _)| reason),
+            wanted
+        );
     }
 
     #[test]
     fn a_host_has_one_name_with_or_without_its_domain() {
-        assert!(is_same_host("a.example", "a") && !is_same_host("a", "ab") && !is_same_host("a.b", "a.c"));
+        assert!(
+            is_same_host("a.example", "a")
+                && !is_same_host("a", "ab")
+                && !is_same_host("a.b", "a.c")
+        );
     }
 }

@@ -17,7 +17,10 @@ pub type Jobs = BTreeMap<JobKind, Arc<Job>>;
 /// The node that a Job is for; None if the Job is not ours.
 pub fn node_of(job: &Job) -> Option<&str> {
     let is_ours = job.spec.as_ref()?.managed_by.as_deref() == Some(JOB_MANAGED_BY);
-    job.annotations().get(NODE_ANNOTATION).filter(|_| is_ours).map(String::as_str)
+    job.annotations()
+        .get(NODE_ANNOTATION)
+        .filter(|_| is_ours)
+        .map(String::as_str)
 }
 
 pub fn is_for(job: &Job, object: &OVNChassisNode) -> bool {
@@ -54,8 +57,11 @@ fn wanted(phase: NodePhase, role: Role) -> [Want; 3] {
 
 /// The Job that fails when a phase takes too long: the first one that runs in it.
 pub fn running<'a>(object: &OVNChassisNode, jobs: &'a Jobs) -> Option<&'a Arc<Job>> {
-    let mut all = JobKind::ALL.into_iter().zip(wanted(object.phase(), object.spec.role));
-    jobs.get(&all.find(|(_, want)| *want == Want::Running)?.0).filter(|job| is_for(job, object))
+    let mut all = JobKind::ALL
+        .into_iter()
+        .zip(wanted(object.phase(), object.spec.role));
+    jobs.get(&all.find(|(_, want)| *want == Want::Running)?.0)
+        .filter(|job| is_for(job, object))
 }
 
 /// What is to be done about a Job.
@@ -70,10 +76,16 @@ pub enum Step {
 }
 
 /// What is to be done about a node's Jobs. `entry` is what the status of its OVNChassis says of it.
-pub fn plan(object: &OVNChassisNode, entry: Option<&NodeRecord>, jobs: &Jobs) -> Vec<(JobKind, Step)> {
+pub fn plan(
+    object: &OVNChassisNode,
+    entry: Option<&NodeRecord>,
+    jobs: &Jobs,
+) -> Vec<(JobKind, Step)> {
     let step = |kind: JobKind, want: Want| {
         let is_needed = matches!(want, Want::Waiting | Want::Running);
-        let Some(job) = jobs.get(&kind) else { return is_needed.then_some(Step::Create) };
+        let Some(job) = jobs.get(&kind) else {
+            return is_needed.then_some(Step::Create);
+        };
         if !is_for(job, object) || job.metadata.deletion_timestamp.is_some() {
             return None;
         }
@@ -83,27 +95,37 @@ pub fn plan(object: &OVNChassisNode, entry: Option<&NodeRecord>, jobs: &Jobs) ->
             // It belongs to an earlier transition.
             (_, Want::Nothing) => Some(Step::Delete),
             (JobPhase::Failed, _) if failure.is_some() => None,
-            (JobPhase::Waiting | JobPhase::Started, _) if failure.is_some() => failure.cloned().map(Step::Fail),
+            (JobPhase::Waiting | JobPhase::Started, _) if failure.is_some() => {
+                failure.cloned().map(Step::Fail)
+            }
             (JobPhase::Complete(_) | JobPhase::Failed, _) => is_needed.then_some(Step::Delete),
             (JobPhase::Waiting, Want::Running) => Some(Step::Start),
             (_, Want::Complete) => complete(object, entry, kind),
             _ => None,
         }
     };
-    let wanted = JobKind::ALL.into_iter().zip(wanted(object.phase(), object.spec.role));
-    wanted.filter_map(|(kind, want)| Some((kind, step(kind, want)?))).collect()
+    let wanted = JobKind::ALL
+        .into_iter()
+        .zip(wanted(object.phase(), object.spec.role));
+    wanted
+        .filter_map(|(kind, want)| Some((kind, step(kind, want)?)))
+        .collect()
 }
 
 /// Complete comes after the status: who waits for the Job reads that next.
 fn complete(object: &OVNChassisNode, entry: Option<&NodeRecord>, kind: JobKind) -> Option<Step> {
     let (node, hash) = (&object.spec.node_name, Some(&object.spec.config_hash));
-    let shown_hash = entry.and_then(|entry| entry.config_hash.as_ref()).filter(|shown| Some(*shown) == hash);
+    let shown_hash = entry
+        .and_then(|entry| entry.config_hash.as_ref())
+        .filter(|shown| Some(*shown) == hash);
     let message = match kind {
         JobKind::Apply if object.has_settings() => format!("node {node} reported {}", shown_hash?),
         // The agent was given up: it never completed anything.
         JobKind::Apply => return (object.spec.role == Role::None).then_some(Step::Delete),
         _ if !is_shown(object, entry) => return None,
-        JobKind::Evacuate => format!("the Northbound database holds no gateway row of node {node} any more"),
+        JobKind::Evacuate => {
+            format!("the Northbound database holds no gateway row of node {node} any more")
+        }
         JobKind::ChassisDel => format!("no row of node {node} is left in the Southbound database"),
     };
     Some(Step::Complete(message))
@@ -121,15 +143,33 @@ mod tests {
     const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
     /// Does what is planned until nothing is, and says how the three Jobs stand.
-    fn settle(jobs: &mut Jobs, phase: NodePhase, role: Role, is_reported: bool) -> [Option<JobPhase>; 3] {
-        let spec = json!({"chassisName": "c", "nodeName": "node-a", "role": role, "configHash": "hash"});
+    fn settle(
+        jobs: &mut Jobs,
+        phase: NodePhase,
+        role: Role,
+        is_reported: bool,
+    ) -> [Option<JobPhase>; 3] {
+        let spec =
+            json!({"chassisName": "c", "nodeName": "node-a", "role": role, "configHash": "hash"});
         let status = json!({"appliedHash": "hash", "drain": {"phase": phase}});
         let object = json!({"metadata": {"name": "node-a"}, "spec": spec, "status": status});
         let object: OVNChassisNode = serde_json::from_value(object).unwrap();
-        let entry = if is_reported { entry(&object, None) } else { Some(NodeRecord::default()) };
+        let entry = if is_reported {
+            entry(&object, None)
+        } else {
+            Some(NodeRecord::default())
+        };
         for _ in 0..9 {
             for (kind, step) in plan(&object, entry.as_ref(), jobs) {
-                let new = || Arc::new(job(&chassis(json!({})), &Default::default(), 300, kind, &"node-a".into()));
+                let new = || {
+                    Arc::new(job(
+                        &chassis(json!({})),
+                        &Default::default(),
+                        300,
+                        kind,
+                        &"node-a".into(),
+                    ))
+                };
                 let mut job = Arc::unwrap_or_clone(jobs.remove(&kind).unwrap_or_else(new));
                 let patch = match step {
                     Step::Delete => continue,
@@ -160,18 +200,33 @@ mod tests {
             (Evacuated, false, [done.clone(), runs.clone(), None]),
             (Evacuated, true, [done.clone(), done.clone(), None]),
             (Stopping, true, [done.clone(), done.clone(), waits]),
-            (Deregistering, true, [done.clone(), done.clone(), runs.clone()]),
+            (
+                Deregistering,
+                true,
+                [done.clone(), done.clone(), runs.clone()],
+            ),
             (Gone, false, [done.clone(), done.clone(), runs]),
             (Gone, true, [done.clone(), done.clone(), done]),
         ] {
-            assert_eq!(settle(&mut jobs, phase, role, is_reported), wanted, "{phase:?}");
+            assert_eq!(
+                settle(&mut jobs, phase, role, is_reported),
+                wanted,
+                "{phase:?}"
+            );
         }
-        assert_eq!(settle(&mut jobs, Pending, Role::Gateway, true), [None, None, None]);
+        assert_eq!(
+            settle(&mut jobs, Pending, Role::Gateway, true),
+            [None, None, None]
+        );
     }
 
     #[test]
     fn a_node_that_was_no_gateway_has_one_job_when_it_leaves() {
-        let [apply, evacuate, leave] = settle(&mut Jobs::new(), NodePhase::Stopping, Role::None, true);
-        assert_eq!((apply, evacuate, leave), (None, None, Some(JobPhase::Waiting)));
+        let [apply, evacuate, leave] =
+            settle(&mut Jobs::new(), NodePhase::Stopping, Role::None, true);
+        assert_eq!(
+            (apply, evacuate, leave),
+            (None, None, Some(JobPhase::Waiting))
+        );
     }
 }

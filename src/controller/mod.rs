@@ -67,7 +67,9 @@ pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
         () = shutdown.requested() => Ok(()),
     };
     let result = result.inspect_err(|error| ops::telemetry::say_last(&chain(error.as_ref())));
-    tokio::time::timeout(GRACE, tasks.shutdown()).await.context("the tasks did not stop")?;
+    tokio::time::timeout(GRACE, tasks.shutdown())
+        .await
+        .context("the tasks did not stop")?;
     // Nothing is written any more, so the next leader need not wait.
     lease::release(connect().await?, &lease, &claim).await;
     result
@@ -89,7 +91,12 @@ async fn serve(
     let client = connect().await?;
     let image = own_image(&client, &args).await?;
     ensure!(
-        retried(|| cluster::jobs::keeps_managed_by(&client, &args.lease_namespace, &image.reference)).await?,
+        retried(|| cluster::jobs::keeps_managed_by(
+            &client,
+            &args.lease_namespace,
+            &image.reference
+        ))
+        .await?,
         "this API server drops spec.managedBy of Jobs (Kubernetes before 1.32): it would start real pods for the \
          controller's Jobs. Use Kubernetes 1.32 or later, or turn the feature gate JobManagedBy on"
     );
@@ -104,7 +111,11 @@ async fn serve(
     // The lease has its own connection, so no load can delay its renewal.
     tasks.spawn(lease::lead(connect().await?, lease.clone(), claim.clone()));
     tasks.spawn(watch_and_reconcile(client, ctx, health));
-    Err(tasks.join_next().await.context("no task runs")?.context("a task panicked")?)
+    Err(tasks
+        .join_next()
+        .await
+        .context("no task runs")?
+        .context("a task panicked")?)
 }
 
 /// The image of the controller's own pod, and how it is pulled. `--image` replaces its name.
@@ -112,25 +123,43 @@ async fn own_image(client: &Client, args: &ControllerArgs) -> anyhow::Result<Own
     let mut image = None;
     if let Ok(name) = std::env::var("POD_NAME") {
         let api: Api<Pod> = Api::namespaced(client.clone(), &args.lease_namespace);
-        let pod = retried(|| call(format!("get Pod {}/{name}", args.lease_namespace), api.get(&name))).await?;
+        let pod = retried(|| {
+            call(
+                format!("get Pod {}/{name}", args.lease_namespace),
+                api.get(&name),
+            )
+        })
+        .await?;
         image = pod.spec.and_then(OwnImage::of_pod);
     }
     if let Some(reference) = &args.image {
-        image.get_or_insert_default().reference.clone_from(reference);
+        image
+            .get_or_insert_default()
+            .reference
+            .clone_from(reference);
     }
-    image.context("the controller does not know its image: give --image, or set POD_NAME and POD_NAMESPACE")
+    image.context(
+        "the controller does not know its image: give --image, or set POD_NAME and POD_NAMESPACE",
+    )
 }
 
 /// Keeps the caches current, and runs the reconcilers once this process leads. A standby watches too, so it takes over at once.
 async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) -> anyhow::Error {
     let ours = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
-    let components = format!("{} in ({COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER})", names::COMPONENT_LABEL);
+    let components = format!(
+        "{} in ({COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER})",
+        names::COMPONENT_LABEL
+    );
     let watches = Watches::new(client)
         .with(&ctx.nodes, "", Absent::Wait)
         .with(&ctx.chassis, "", Absent::Wait)
         .with(&ctx.objects, "", Absent::Wait)
         .with(&ctx.jobs, &ours, Absent::Wait)
-        .with(&ctx.pods, &format!("{}={},{components}", names::NAME_LABEL, names::APP_NAME), Absent::Wait)
+        .with(
+            &ctx.pods,
+            &format!("{}={},{components}", names::NAME_LABEL, names::APP_NAME),
+            Absent::Wait,
+        )
         .with(&ctx.config_maps, &ours, Absent::Wait)
         .with(&ctx.daemon_sets, &ours, Absent::Wait)
         .with(&ctx.centrals, "", Absent::IsEmpty)
@@ -160,25 +189,46 @@ fn context(
 ) -> Context {
     let listener = ctx.clone();
     Context {
-        nodes: cache(ctx, node_changed).trimmed(nodes::trim).indexed(|node| {
-            let machine = nodes::machine_of(node).map(By::Machine);
-            machine.into_iter().chain(nodes::internal_ip(node).map(By::Address)).collect()
-        }),
+        nodes: cache(ctx, node_changed)
+            .trimmed(nodes::trim)
+            .indexed(|node| {
+                let machine = nodes::machine_of(node).map(By::Machine);
+                machine
+                    .into_iter()
+                    .chain(nodes::internal_ip(node).map(By::Address))
+                    .collect()
+            }),
         chassis: cache(ctx, chassis_changed),
         objects: cache(ctx, object_changed).indexed(|object| {
-            vec![By::Node(object.name_any()), By::Owner(object.owner()), By::Id(object.spec.system_id.clone())]
+            vec![
+                By::Node(object.name_any()),
+                By::Owner(object.owner()),
+                By::Id(object.spec.system_id.clone()),
+            ]
         }),
         pods: cache(ctx, pod_changed).trimmed(pods::trim).indexed(|pod| {
             let node = pods::node_name(pod).map(|name| By::Node(name.into()));
-            node.into_iter().chain(chassis_of(pod).map(By::Owner)).collect()
+            node.into_iter()
+                .chain(chassis_of(pod).map(By::Owner))
+                .collect()
         }),
-        jobs: cache(ctx, |ctx, job, _| ctx.node_reconciler.wake(beside(job, jobs::node_of(job)))),
-        certificate_requests: cache(ctx, |ctx, request, _| ctx.node_reconciler.wake(certificates::node_of(request))),
-        config_maps: cache(ctx, |ctx, map, _| ctx.chassis_reconciler.wake(chassis_of(map))),
-        daemon_sets: cache(ctx, |ctx, set, _| ctx.chassis_reconciler.wake(chassis_of(set))),
+        jobs: cache(ctx, |ctx, job, _| {
+            ctx.node_reconciler.wake(beside(job, jobs::node_of(job)))
+        }),
+        certificate_requests: cache(ctx, |ctx, request, _| {
+            ctx.node_reconciler.wake(certificates::node_of(request))
+        }),
+        config_maps: cache(ctx, |ctx, map, _| {
+            ctx.chassis_reconciler.wake(chassis_of(map))
+        }),
+        daemon_sets: cache(ctx, |ctx, set, _| {
+            ctx.chassis_reconciler.wake(chassis_of(set))
+        }),
         centrals: cache(ctx, |ctx, _, _| wake_all_chassis(ctx)),
         database_listener: Arc::new(move |access, change| {
-            listener.upgrade().inspect(|ctx| database_changed(ctx, access, change));
+            listener
+                .upgrade()
+                .inspect(|ctx| database_changed(ctx, access, change));
         }),
         counters: metrics.counters.clone(),
         settings,
@@ -197,7 +247,10 @@ fn context(
 type States<'a, K> = [Option<&'a K>; 2];
 
 /// Returns a cache that calls `changed` with the last known state of an object, and with both states.
-fn cache<K: cluster::cache::Kept>(ctx: &Weak<Context>, changed: fn(&Context, &K, States<K>)) -> Cache<K> {
+fn cache<K: cluster::cache::Kept>(
+    ctx: &Weak<Context>,
+    changed: fn(&Context, &K, States<K>),
+) -> Cache<K> {
     let ctx = ctx.clone();
     Cache::new(move |old, new| {
         if let (Some(ctx), Some(object)) = (ctx.upgrade(), new.or(old)) {
@@ -213,15 +266,34 @@ fn beside(object: &impl ResourceExt, name: Option<&str>) -> Option<ObjectKey> {
 
 /// The OVNChassis that an object's labels name.
 fn chassis_of(object: &impl ResourceExt) -> Option<ObjectKey> {
-    beside(object, object.labels().get(names::INSTANCE_LABEL).map(String::as_str))
+    beside(
+        object,
+        object
+            .labels()
+            .get(names::INSTANCE_LABEL)
+            .map(String::as_str),
+    )
 }
 
 fn wake_all_chassis(ctx: &Context) {
-    ctx.chassis_reconciler.wake(ctx.chassis.all().iter().map(|chassis| ObjectKey::of(&**chassis)));
+    ctx.chassis_reconciler.wake(
+        ctx.chassis
+            .all()
+            .iter()
+            .map(|chassis| ObjectKey::of(&**chassis)),
+    );
 }
 
 fn node_changed<'a>(ctx: &Context, node: &Node, [old, new]: States<'a, Node>) {
-    let relevant = |n: &'a Node| (n.uid(), n.labels(), n.annotations(), nodes::is_unschedulable(n), &n.status);
+    let relevant = |n: &'a Node| {
+        (
+            n.uid(),
+            n.labels(),
+            n.annotations(),
+            nodes::is_unschedulable(n),
+            &n.status,
+        )
+    };
     if old.map(relevant) != new.map(relevant) {
         ctx.wake_nodes(By::Node(node.name_any()));
         wake_all_chassis(ctx);
@@ -234,13 +306,27 @@ fn node_changed<'a>(ctx: &Context, node: &Node, [old, new]: States<'a, Node>) {
 
 fn chassis_changed(ctx: &Context, chassis: &OVNChassis, [old, new]: States<OVNChassis>) {
     let key = ObjectKey::of(chassis);
-    let specification = |chassis: &OVNChassis| (chassis.uid(), chassis.metadata.generation, chassis.is_deleted());
-    match old.zip(new).filter(|(old, new)| specification(old) == specification(new)) {
+    let specification = |chassis: &OVNChassis| {
+        (
+            chassis.uid(),
+            chassis.metadata.generation,
+            chassis.is_deleted(),
+        )
+    };
+    match old
+        .zip(new)
+        .filter(|(old, new)| specification(old) == specification(new))
+    {
         // Phases and Jobs wait until the status shows their result.
         Some((old, new)) => {
             for (one, other) in [(old, new), (new, old)] {
-                let changed = one.shown().nodes.iter().filter(|entry| other.entry(&entry.name) != Some(entry));
-                ctx.node_reconciler.wake(changed.map(|entry| ObjectKey::new(&key.namespace, &entry.name)));
+                let changed = one
+                    .shown()
+                    .nodes
+                    .iter()
+                    .filter(|entry| other.entry(&entry.name) != Some(entry));
+                ctx.node_reconciler
+                    .wake(changed.map(|entry| ObjectKey::new(&key.namespace, &entry.name)));
             }
         }
         // The settings of its nodes may have changed, or their owner.
@@ -277,24 +363,38 @@ fn pod_changed(ctx: &Context, pod: &Pod, _: States<Pod>) {
 fn database_changed(ctx: &Context, access: &Access, change: Change) {
     let users = ctx.shared.lock().clone();
     for (key, shared) in users {
-        let Some(link) = shared.link.as_ref().filter(|link| link.access == *access) else { continue };
+        let Some(link) = shared.link.as_ref().filter(|link| link.access == *access) else {
+            continue;
+        };
         let (Change::Northbound(rows) | Change::Southbound(rows)) = &change else {
             // An active node waits for no database.
-            let waiting = ctx.objects_of(&key).into_iter().filter(|object| object.phase() != NodePhase::Active);
-            ctx.node_reconciler.wake(waiting.map(|object| ObjectKey::of(&*object)));
+            let waiting = ctx
+                .objects_of(&key)
+                .into_iter()
+                .filter(|object| object.phase() != NodePhase::Active);
+            ctx.node_reconciler
+                .wake(waiting.map(|object| ObjectKey::of(&*object)));
             ctx.chassis_reconciler.wake([key]);
             continue;
         };
         let mut ids = rows.chassis.clone();
-        link.northbound.read(|index| ids.extend(rows.ports.iter().flat_map(|port| index.candidates_of(port))));
+        link.northbound
+            .read(|index| ids.extend(rows.ports.iter().flat_map(|port| index.candidates_of(port))));
         let nodes: Vec<_> = ids.iter().map(|id| ctx.objects_with_id(id)).collect();
         // A registration without a node may be that of a node that left, or one that a new node claims.
         let is_foreign = matches!(change, Change::Southbound(_)) && nodes.iter().any(Vec::is_empty);
         if is_foreign {
             ctx.wake_nodes(By::Id(None));
         }
-        ctx.node_reconciler.wake(nodes.iter().flatten().map(|object| ObjectKey::of(&**object)));
-        let is_concerned = shared.depends_on_databases && nodes.iter().flatten().any(|object| object.owner() == key);
-        ctx.chassis_reconciler.wake((is_foreign || is_concerned).then_some(key));
+        ctx.node_reconciler.wake(
+            nodes
+                .iter()
+                .flatten()
+                .map(|object| ObjectKey::of(&**object)),
+        );
+        let is_concerned = shared.depends_on_databases
+            && nodes.iter().flatten().any(|object| object.owner() == key);
+        ctx.chassis_reconciler
+            .wake((is_foreign || is_concerned).then_some(key));
     }
 }

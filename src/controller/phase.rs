@@ -192,7 +192,12 @@ mod tests {
                 registration_rows: Some(0),
                 ..Facts::default()
             };
-            let mut world = Self { phase: Phase::Pending, facts, flag: (false, false), ports_move: true };
+            let mut world = Self {
+                phase: Phase::Pending,
+                facts,
+                flag: (false, false),
+                ports_move: true,
+            };
             assert_eq!(world.settle(), Phase::Active);
             world
         }
@@ -225,21 +230,38 @@ mod tests {
             match phase {
                 Phase::ClearingFlag => {
                     assert_ne!(facts.role, Role::Gateway);
-                    assert!(facts.movable_ports == Some(0) || facts.is_lost, "traffic moves first");
+                    assert!(
+                        facts.movable_ports == Some(0) || facts.is_lost,
+                        "traffic moves first"
+                    );
                 }
                 Phase::Evacuated if !facts.is_lost => {
                     assert!(!self.flag.1, "a CMS would give the rows back");
-                    assert_eq!((facts.gateway_rows, facts.movable_ports), (Some(0), Some(0)));
+                    assert_eq!(
+                        (facts.gateway_rows, facts.movable_ports),
+                        (Some(0), Some(0))
+                    );
                 }
                 Phase::Stopping if self.phase == Phase::Evacuated => {
                     assert!(facts.is_shown, "somebody waits to read it")
                 }
                 Phase::Stopping if self.phase <= Phase::Active => {
-                    assert_eq!(facts.gateway_rows, Some(0), "its ports move before its pods end")
+                    assert_eq!(
+                        facts.gateway_rows,
+                        Some(0),
+                        "its ports move before its pods end"
+                    )
                 }
                 Phase::Deregistering => assert!(facts.pods == 0 && facts.is_shown),
-                Phase::Gone => assert_eq!((facts.gateway_rows, facts.registration_rows), (Some(0), Some(0))),
-                Phase::Active => assert_eq!(facts.is_lowered, Some(false), "its traffic would not come back"),
+                Phase::Gone => assert_eq!(
+                    (facts.gateway_rows, facts.registration_rows),
+                    (Some(0), Some(0))
+                ),
+                Phase::Active => assert_eq!(
+                    facts.is_lowered,
+                    Some(false),
+                    "its traffic would not come back"
+                ),
                 _ => {}
             }
             self.phase = phase;
@@ -251,7 +273,11 @@ mod tests {
             facts.is_gateway = self.flag.0 || self.flag.1;
             facts.applied = self.flag.0 == self.flag.1 && facts.pods > 0;
             facts.can_lower = facts.gateway_rows != Some(0) && facts.is_lowered == Some(false);
-            facts.movable_ports = Some(if facts.can_lower || !self.ports_move { 3 } else { 0 });
+            facts.movable_ports = Some(if facts.can_lower || !self.ports_move {
+                3
+            } else {
+                0
+            });
         }
 
         /// Agent, pods, CMS and status writer, while the controller has nothing to do.
@@ -295,14 +321,20 @@ mod tests {
         let mut world = World::new(Role::Gateway);
         assert_eq!(world.settle_as(Role::Chassis), Phase::Evacuated);
         assert_eq!(world.settle_as(Role::Gateway), Phase::Active);
-        assert_eq!((world.facts.gateway_rows, world.flag), (Some(3), (true, true)));
+        assert_eq!(
+            (world.facts.gateway_rows, world.flag),
+            (Some(3), (true, true))
+        );
     }
 
     #[test]
     fn a_parked_gateway_keeps_its_rows_and_gets_its_traffic_back() {
         let mut world = World::new(Role::Gateway);
         assert_eq!(world.settle_parked(true), Phase::Parked);
-        assert_eq!((world.facts.gateway_rows, world.facts.movable_ports), (Some(3), Some(0)));
+        assert_eq!(
+            (world.facts.gateway_rows, world.facts.movable_ports),
+            (Some(3), Some(0))
+        );
         world.facts.is_lowered = Some(false); // Another writer gave it the priority back.
         world.settle();
         assert_eq!(world.facts.movable_ports, Some(0));
@@ -313,7 +345,10 @@ mod tests {
     fn a_priority_that_was_left_low_is_raised() {
         let mut world = World::new(Role::Gateway);
         (world.phase, world.facts.is_lowered) = (Phase::Pending, Some(true));
-        assert_eq!((world.settle(), world.facts.is_lowered), (Phase::Active, Some(false)));
+        assert_eq!(
+            (world.settle(), world.facts.is_lowered),
+            (Phase::Active, Some(false))
+        );
     }
 
     #[test]
@@ -357,7 +392,10 @@ mod tests {
         let mut world = World::new(Role::Chassis);
         world.facts.gateway_rows = None;
         world.settle_as(Role::None);
-        assert_eq!((world.facts.pods, world.facts.registration_rows), (2, Some(2)));
+        assert_eq!(
+            (world.facts.pods, world.facts.registration_rows),
+            (2, Some(2))
+        );
         world.facts.gateway_rows = Some(0);
         assert_eq!(world.settle(), Phase::Gone);
     }
@@ -367,17 +405,24 @@ mod tests {
     fn whatever_happens_the_node_ends_as_what_it_is_to_be() {
         let mut seed = 1_u64;
         let mut random = move |below: u64| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            seed = seed
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
         };
         for _ in 0..50_000 {
             let mut world = World::new(Role::Gateway);
             for _ in 0..random(60) {
                 match random(10) {
-                    0 => world.facts.role = [Role::None, Role::Chassis, Role::Gateway][random(3) as usize],
+                    0 => {
+                        world.facts.role =
+                            [Role::None, Role::Chassis, Role::Gateway][random(3) as usize]
+                    }
                     1 => world.facts.must_park = random(2) == 0,
                     2 if world.phase != Phase::Gone => world.facts.gateway_rows = Some(1),
-                    3 if matches!(world.phase, Phase::Stopping | Phase::Deregistering) => world.facts.pods = 1,
+                    3 if matches!(world.phase, Phase::Stopping | Phase::Deregistering) => {
+                        world.facts.pods = 1
+                    }
                     _ => world.look(),
                 }
             }
@@ -387,8 +432,12 @@ mod tests {
                 Role::None => assert_eq!(end, Phase::Gone),
                 _ if end == Phase::Gone => {} // The label came back too late: a new object begins a new life.
                 Role::Chassis if end == Phase::Active => assert!(!world.flag.1),
-                Role::Chassis => assert_eq!((end, world.facts.gateway_rows), (Phase::Evacuated, Some(0))),
-                Role::Gateway => assert!(end == Phase::Active && world.flag.1 && world.facts.is_lowered == Some(false)),
+                Role::Chassis => {
+                    assert_eq!((end, world.facts.gateway_rows), (Phase::Evacuated, Some(0)))
+                }
+                Role::Gateway => assert!(
+                    end == Phase::Active && world.flag.1 && world.facts.is_lowered == Some(false)
+                ),
             }
         }
     }

@@ -49,15 +49,38 @@ pub async fn render(
     memory: &mut Memory,
 ) -> Result<Duration> {
     let before = memory.faults.clone();
-    let mut output = Output { ctx, chassis, key: ObjectKey::of(chassis), facts, memory };
+    let mut output = Output {
+        ctx,
+        chassis,
+        key: ObjectKey::of(chassis),
+        facts,
+        memory,
+    };
     let again = output.write_status().await?;
-    let account = refusal(output.apply(&access::agent_service_account(chassis), None).await)?;
-    let binding = refusal(output.apply(&access::agent_role_binding(chassis), None).await)?;
+    let account = refusal(
+        output
+            .apply(&access::agent_service_account(chassis), None)
+            .await,
+    )?;
+    let binding = refusal(
+        output
+            .apply(&access::agent_role_binding(chassis), None)
+            .await,
+    )?;
     // The text of a refusal may differ each time. The first one stays.
-    output.memory.faults.account = account.or(binding).map(|text| before.account.clone().unwrap_or(text));
+    output.memory.faults.account = account
+        .or(binding)
+        .map(|text| before.account.clone().unwrap_or(text));
     if let Some(sets) = daemon_sets {
-        output.apply_daemon_set(OVS_READY, daemon_sets::ovs_daemon_set(chassis, &sets)).await?;
-        output.apply_daemon_set(CONTROLLER_READY, daemon_sets::ovn_controller_daemon_set(chassis, &sets)).await?;
+        output
+            .apply_daemon_set(OVS_READY, daemon_sets::ovs_daemon_set(chassis, &sets))
+            .await?;
+        output
+            .apply_daemon_set(
+                CONTROLLER_READY,
+                daemon_sets::ovn_controller_daemon_set(chassis, &sets),
+            )
+            .await?;
     }
     let lacks_pods = output.read_refused_pods().await;
     Ok(match &memory.faults {
@@ -69,7 +92,13 @@ pub async fn render(
 
 /// Turns a refusal of the API server into a text for the status. A refused request must not stop the rest of a pass.
 pub fn refusal<T>(result: Result<T>) -> Result<Option<String>> {
-    result.map(|_| None).or_else(|error| if error.is_refusal() { Ok(Some(error.to_string())) } else { Err(error) })
+    result.map(|_| None).or_else(|error| {
+        if error.is_refusal() {
+            Ok(Some(error.to_string()))
+        } else {
+            Err(error)
+        }
+    })
 }
 
 struct Output<'a> {
@@ -84,11 +113,20 @@ impl Output<'_> {
     /// Writes the ConfigMap and then the status, because whoever waits for the status may read the ConfigMap next.
     async fn write_status(&mut self) -> Result<Duration> {
         let (ctx, before, status) = (self.ctx, self.chassis.shown(), self.status());
-        let live = ctx.config_maps.get(&ObjectKey::new(&self.key.namespace, self.key.named("nodes")));
+        let live = ctx.config_maps.get(&ObjectKey::new(
+            &self.key.namespace,
+            self.key.named("nodes"),
+        ));
         let map = || nodes_config_map(self.chassis, self.facts.nodes.iter().map(|node| &node.spec));
         let is_map_due = || match self.memory.faults.config_map {
-            Some(_) => self.memory.written.is_none_or(|(at, _)| at.elapsed() >= WHILE_REFUSED),
-            None => live.as_ref().zip(map().ok()).is_none_or(|(live, map)| !has_same_data(live, &map)),
+            Some(_) => self
+                .memory
+                .written
+                .is_none_or(|(at, _)| at.elapsed() >= WHILE_REFUSED),
+            None => live
+                .as_ref()
+                .zip(map().ok())
+                .is_none_or(|(live, map)| !has_same_data(live, &map)),
         };
         if status == *before && !is_map_due() {
             self.memory.stale_since = None;
@@ -99,17 +137,27 @@ impl Output<'_> {
             return Ok(delay);
         }
         let begun = Instant::now();
-        let fault = self.write_config_map(live.as_deref(), map()).await.or_else(|error| refusal::<()>(Err(error)))?;
-        if fault.is_some() != std::mem::replace(&mut self.memory.faults.config_map, fault).is_some() {
+        let fault = self
+            .write_config_map(live.as_deref(), map())
+            .await
+            .or_else(|error| refusal::<()>(Err(error)))?;
+        if fault.is_some() != std::mem::replace(&mut self.memory.faults.config_map, fault).is_some()
+        {
             // The status has to be rendered again.
             return Ok(NOW);
         }
         if let Some(patch) = difference(before, &status) {
             step("before-status");
-            ctx.api.patch(&ctx.chassis, self.chassis, json!({ "status": patch })).await?;
+            ctx.api
+                .patch(&ctx.chassis, self.chassis, json!({ "status": patch }))
+                .await?;
             step("status-written");
         }
-        for node in status.departed.iter().filter(|node| node.returned && !before.departed.contains(node)) {
+        for node in status
+            .departed
+            .iter()
+            .filter(|node| node.returned && !before.departed.contains(node))
+        {
             let event = warning("DepartedChassisReturned", &status::say_returned(node));
             ctx.events.publish_later(reference(self.chassis), event);
         }
@@ -119,22 +167,45 @@ impl Output<'_> {
 
     fn status(&self) -> OVNChassisStatus {
         let (ctx, link, now) = (self.ctx, self.ctx.link(&self.key), call::now());
-        let mut departed = status::departed(self.chassis, self.facts, |node| is_replaced(ctx, node), now);
+        let mut departed =
+            status::departed(self.chassis, self.facts, |node| is_replaced(ctx, node), now);
         for node in &mut departed {
             let id = SystemId::new(&node.system_id);
-            let is_registered = link.as_ref().and_then(|link| link.southbound.read(|sb| sb.registered(&id).is_some()));
-            node.returned = is_registered.unwrap_or(node.returned) && ctx.objects_with_id(&id).is_empty();
+            let is_registered = link
+                .as_ref()
+                .and_then(|link| link.southbound.read(|sb| sb.registered(&id).is_some()));
+            node.returned =
+                is_registered.unwrap_or(node.returned) && ctx.objects_with_id(&id).is_empty();
         }
         status::status(self.chassis, self.facts, &self.memory.faults, departed, now)
     }
 
     /// How long a write waits, by the number of nodes whose drain state changed. `took * 3` keeps two thirds of the time free of writes.
     fn delay(&mut self, old: &OVNChassisStatus, new: &OVNChassisStatus) -> Duration {
-        let [old, new] = [old, new].map(|status| status.nodes.iter().map(drain_state).collect::<BTreeSet<_>>());
-        let stale = self.memory.stale_since.get_or_insert_with(Instant::now).elapsed();
-        let (since, took) = self.memory.written.map_or((NEVER, NOW), |(at, took)| (at.elapsed(), took));
-        match old.difference(&new).count().max(new.difference(&old).count()) {
-            0 => (took * 5).saturating_sub(since).max(LATER.saturating_sub(stale)),
+        let [old, new] = [old, new].map(|status| {
+            status
+                .nodes
+                .iter()
+                .map(drain_state)
+                .collect::<BTreeSet<_>>()
+        });
+        let stale = self
+            .memory
+            .stale_since
+            .get_or_insert_with(Instant::now)
+            .elapsed();
+        let (since, took) = self
+            .memory
+            .written
+            .map_or((NEVER, NOW), |(at, took)| (at.elapsed(), took));
+        match old
+            .difference(&new)
+            .count()
+            .max(new.difference(&old).count())
+        {
+            0 => (took * 5)
+                .saturating_sub(since)
+                .max(LATER.saturating_sub(stale)),
             1 => SOON.saturating_sub(since),
             _ => SOON.max(took * 3).saturating_sub(since),
         }
@@ -146,33 +217,63 @@ impl Output<'_> {
         live: Option<&ConfigMap>,
         map: Result<ConfigMap, String>,
     ) -> Result<Option<String>> {
-        let Context { api, config_maps, .. } = self.ctx;
+        let Context {
+            api, config_maps, ..
+        } = self.ctx;
         let Ok(map) = map else { return Ok(map.err()) };
         let key = ObjectKey::of(&map);
         if live.is_none() {
             // A map without our label may come from a backup. It is ours if it holds only nodes.
-            let data = api.get::<ConfigMap>(&key).await?.and_then(|found| found.data).unwrap_or_default();
+            let data = api
+                .get::<ConfigMap>(&key)
+                .await?
+                .and_then(|found| found.data)
+                .unwrap_or_default();
             if data.values().any(|text| !text.starts_with("SYSTEM_ID=")) {
                 let advice = "rename or delete it; it is left untouched";
-                return Ok(Some(format!("ConfigMap {key} exists and is not ours: {advice}")));
+                return Ok(Some(format!(
+                    "ConfigMap {key} exists and is not ours: {advice}"
+                )));
             }
             config_maps.put(api.apply(&map).await?);
         }
-        if let Some(live) = config_maps.get(&key).filter(|live| !has_same_data(live, &map)) {
-            api.patch(config_maps, &live, json!({ "data": difference(&live.data, &map.data) })).await?;
+        if let Some(live) = config_maps
+            .get(&key)
+            .filter(|live| !has_same_data(live, &map))
+        {
+            api.patch(
+                config_maps,
+                &live,
+                json!({ "data": difference(&live.data, &map.data) }),
+            )
+            .await?;
             step("nodes-view-written");
         }
         Ok(None)
     }
 
     /// Applies an object, unless it is what was applied last. `generation` is the live object's, if its kind has one.
-    async fn apply<K: Namespaced>(&mut self, object: &K, generation: Option<i64>) -> Result<Option<K>> {
-        let (key, text) = (format!("{} {}", K::kind(&()), object.name_any()), json!(object).to_string());
-        if self.memory.applied.get(&key).is_some_and(|last| last.0 == text && last.1 == generation) {
+    async fn apply<K: Namespaced>(
+        &mut self,
+        object: &K,
+        generation: Option<i64>,
+    ) -> Result<Option<K>> {
+        let (key, text) = (
+            format!("{} {}", K::kind(&()), object.name_any()),
+            json!(object).to_string(),
+        );
+        if self
+            .memory
+            .applied
+            .get(&key)
+            .is_some_and(|last| last.0 == text && last.1 == generation)
+        {
             return Ok(None);
         }
         let applied = self.ctx.api.apply(object).await?;
-        self.memory.applied.insert(key, (text, applied.meta().generation));
+        self.memory
+            .applied
+            .insert(key, (text, applied.meta().generation));
         step("object-applied");
         Ok(Some(applied))
     }
@@ -181,7 +282,13 @@ impl Output<'_> {
     async fn apply_daemon_set(&mut self, condition: &'static str, set: DaemonSet) -> Result<()> {
         let key @ ObjectKey { namespace, name } = &ObjectKey::of(&set);
         let live = self.ctx.daemon_sets.get(key);
-        let fault = match self.apply(&set, live.as_ref().and_then(|live| live.metadata.generation)).await {
+        let fault = match self
+            .apply(
+                &set,
+                live.as_ref().and_then(|live| live.metadata.generation),
+            )
+            .await
+        {
             // The cache holds only our DaemonSets. Another operator's refuses our selector.
             Err(error @ ClusterError::Invalid { .. }) if live.is_none() => format!(
                 "{error}. If it is another operator's, it is left alone: stop that operator, delete the DaemonSet without its pods (kubectl -n \
@@ -189,39 +296,73 @@ impl Output<'_> {
             ),
             Err(error) if error.is_refusal() => error.to_string(),
             applied => {
-                applied?.into_iter().for_each(|set| self.ctx.daemon_sets.put(set));
+                applied?
+                    .into_iter()
+                    .for_each(|set| self.ctx.daemon_sets.put(set));
                 self.memory.faults.daemon_sets.remove(condition);
                 return Ok(());
             }
         };
         // The text of a refusal may differ each time. The first one stays.
-        self.memory.faults.daemon_sets.entry(condition).or_insert(fault);
+        self.memory
+            .faults
+            .daemon_sets
+            .entry(condition)
+            .or_insert(fault);
         Ok(())
     }
 
     /// Reads why Kubernetes creates no pods (a quota, a webhook). Only the DaemonSet's events say it. Returns whether pods are missing.
     async fn read_refused_pods(&mut self) -> bool {
         let lacking = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].map(|component| {
-            let set = self.ctx.daemon_sets.get(&ObjectKey::new(&self.key.namespace, self.key.named(component)))?;
+            let set = self.ctx.daemon_sets.get(&ObjectKey::new(
+                &self.key.namespace,
+                self.key.named(component),
+            ))?;
             let status = set.status.as_ref()?;
-            (status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled).then_some(set)
+            (status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled)
+                .then_some(set)
         });
         let lacks_pods = lacking.iter().any(Option::is_some);
-        if lacks_pods && self.memory.events_read_at.is_some_and(|at| at.elapsed() < WHILE_REFUSED) {
+        if lacks_pods
+            && self
+                .memory
+                .events_read_at
+                .is_some_and(|at| at.elapsed() < WHILE_REFUSED)
+        {
             return true;
         }
         let mut refused = Vec::new();
         for set in lacking.iter().flatten() {
             self.memory.events_read_at = Some(Instant::now());
             let (key, uid) = (ObjectKey::of(&**set), set.uid().unwrap_or_default());
-            let events = self.ctx.api.list(&key, &format!("involvedObject.uid={uid},reason=FailedCreate")).await;
-            let events = events.inspect_err(|error| tracing::warn!(%error, "cannot tell why pods are missing"));
+            let events = self
+                .ctx
+                .api
+                .list(
+                    &key,
+                    &format!("involvedObject.uid={uid},reason=FailedCreate"),
+                )
+                .await;
+            let events = events
+                .inspect_err(|error| tracing::warn!(%error, "cannot tell why pods are missing"));
             let Ok(events) = events else { return true };
-            let last = events.into_iter().max_by_key(|event: &Event| event.last_timestamp.clone());
+            let last = events
+                .into_iter()
+                .max_by_key(|event: &Event| event.last_timestamp.clone());
             // A newer pod shows that the cause is gone.
-            let pods = self.facts.pods.iter().filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid));
-            let last = last.filter(|last| last.last_timestamp >= pods.filter_map(|pod| pod.creation_timestamp()).max());
-            refused.extend(last.and_then(|event| event.message).map(|why| format!("DaemonSet {}: {why}", key.name)));
+            let pods = self
+                .facts
+                .pods
+                .iter()
+                .filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid));
+            let last = last.filter(|last| {
+                last.last_timestamp >= pods.filter_map(|pod| pod.creation_timestamp()).max()
+            });
+            refused.extend(
+                last.and_then(|event| event.message)
+                    .map(|why| format!("DaemonSet {}: {why}", key.name)),
+            );
         }
         self.memory.faults.pods = refused;
         lacks_pods

@@ -29,13 +29,21 @@ pub const PORTS_WITHOUT_GATEWAY: &str = "PortsWithoutGateway";
 pub fn bounded(mut drain: DrainReport) -> DrainReport {
     drain.ports.truncate(MOST_PORTS);
     for text in [&mut drain.message, &mut drain.result] {
-        *text = text.take().filter(|text| !text.is_empty()).map(|text| cut(&text, MOST_CHARACTERS));
+        *text = text
+            .take()
+            .filter(|text| !text.is_empty())
+            .map(|text| cut(&text, MOST_CHARACTERS));
     }
     drain
 }
 
 /// The report that the phase `next` begins with, and its events. `pins`: see [`super::databases::Link::fetch_pins`].
-pub fn entering(seen: &Observation, memory: &Memory, next: NodePhase, pins: &[String]) -> (DrainReport, Vec<Event>) {
+pub fn entering(
+    seen: &Observation,
+    memory: &Memory,
+    next: NodePhase,
+    pins: &[String],
+) -> (DrainReport, Vec<Event>) {
     let (name, before, rows) = (&seen.name, seen.object.drain(), memory.phase.rows as usize);
     let mut drain = DrainReport {
         phase: Some(next),
@@ -47,32 +55,70 @@ pub fn entering(seen: &Observation, memory: &Memory, next: NodePhase, pins: &[St
         ..before.clone()
     };
     let (mut events, mut result) = (Vec::new(), Vec::from_iter(before.result.clone()));
-    let cuts_ports_off =
-        next == ClearingFlag || next == RemovingRows && seen.phase <= Active || next == Evacuated && seen.facts.is_lost;
-    let ports = seen.ports.clone().filter(|_| cuts_ports_off).unwrap_or_default();
-    let ports = if seen.facts.is_lost { ports.given_up() } else { ports };
+    let cuts_ports_off = next == ClearingFlag
+        || next == RemovingRows && seen.phase <= Active
+        || next == Evacuated && seen.facts.is_lost;
+    let ports = seen
+        .ports
+        .clone()
+        .filter(|_| cuts_ports_off)
+        .unwrap_or_default();
+    let ports = if seen.facts.is_lost {
+        ports.given_up()
+    } else {
+        ports
+    };
     if !ports.stranded.is_empty() {
-        events.push(warning(PORTS_WITHOUT_GATEWAY, &format!("draining node {name}: {}", ports.say_stranded())));
+        events.push(warning(
+            PORTS_WITHOUT_GATEWAY,
+            &format!("draining node {name}: {}", ports.say_stranded()),
+        ));
         drain.ports.extend(ports.stranded_names());
         drain.ports.sort();
         drain.ports.dedup();
     }
-    let workloads = seen.object.status.as_ref().and_then(|status| status.workloads).unwrap_or_default();
+    let workloads = seen
+        .object
+        .status
+        .as_ref()
+        .and_then(|status| status.workloads)
+        .unwrap_or_default();
     match next {
         Pending | Active | MovingTraffic | Parked => (drain.ports, result) = Default::default(),
-        ClearingFlag => result.extend(seen.moved.iter().map(|(to, n)| format!("{} moved to {to}", count(*n, "port")))),
+        ClearingFlag => result.extend(
+            seen.moved
+                .iter()
+                .map(|(to, n)| format!("{} moved to {to}", count(*n, "port"))),
+        ),
         RemovingRows if seen.phase == ClearingFlag && !seen.facts.applied => {
-            let note = format!("node {name} leaves and its agent does not answer: the drain goes on without it");
+            let note = format!(
+                "node {name} leaves and its agent does not answer: the drain goes on without it"
+            );
             events.push(warning("AgentGivenUp", &note));
         }
         Evacuated => {
-            let without = format!("{} without a working gateway now", count(drain.ports.len(), "port"));
-            let pinned = list(&format!("{} pinned to it and left alone", count(pins.len(), "object")), pins);
+            let without = format!(
+                "{} without a working gateway now",
+                count(drain.ports.len(), "port")
+            );
+            let pinned = list(
+                &format!(
+                    "{} pinned to it and left alone",
+                    count(pins.len(), "object")
+                ),
+                pins,
+            );
             drain.message = Some(join(&[&list(&without, &drain.ports), &pinned]));
             drain.gateway_ports.clear();
             result.extend((rows > 0).then(|| format!("{} removed", count(rows, "Northbound row"))));
-            events.extend(pins.first().map(|_| warning("ChassisPinned", &format!("draining node {name}: {pinned}"))));
-            events.push(normal("GatewayEvacuated", &format!("no gateway duty is left on node {name}")));
+            events.extend(
+                pins.first()
+                    .map(|_| warning("ChassisPinned", &format!("draining node {name}: {pinned}"))),
+            );
+            events.push(normal(
+                "GatewayEvacuated",
+                &format!("no gateway duty is left on node {name}"),
+            ));
         }
         Stopping if workloads > 0 => {
             let machines = count(workloads.unsigned_abs() as usize, "virtual machine");
@@ -93,11 +139,19 @@ pub fn entering(seen: &Observation, memory: &Memory, next: NodePhase, pins: &[St
 /// An earlier leader held the node, and this one has not decided yet. The reason has to stay: the hourly limits depend on it.
 fn keeps_old_hold(seen: &Observation) -> bool {
     use Reason::{LastGateway, SuccessorBusy, TooManyLeave};
-    !seen.is_admitted && matches!(seen.object.reason(), Some(TooManyLeave | LastGateway | SuccessorBusy))
+    !seen.is_admitted
+        && matches!(
+            seen.object.reason(),
+            Some(TooManyLeave | LastGateway | SuccessorBusy)
+        )
 }
 
 /// The report of a node that stays in its phase. None if the stored one has to stay.
-pub fn waiting(seen: &Observation, memory: &Memory, refusal: Option<&ClusterError>) -> Option<DrainReport> {
+pub fn waiting(
+    seen: &Observation,
+    memory: &Memory,
+    refusal: Option<&ClusterError>,
+) -> Option<DrainReport> {
     if keeps_old_hold(seen) && refusal.is_none() {
         return None;
     }
@@ -110,25 +164,47 @@ pub fn waiting(seen: &Observation, memory: &Memory, refusal: Option<&ClusterErro
         (Some(error), _) => (Reason::NotAllowed, error.to_string()),
         (None, Some(failure)) => {
             let text = job_failed(failure, &seen.name);
-            (Reason::JobFailed, format!("{text}; correct the cause, then delete the Job to try again"))
+            (
+                Reason::JobFailed,
+                format!("{text}; correct the cause, then delete the Job to try again"),
+            )
         }
         (None, None) => in_phase(seen, memory, &mut drain.ports),
     };
     if let Some(hold) = seen.hold.clone().filter(|_| reason != Reason::JobFailed) {
         // A held gateway takes part in rollouts like any other.
-        let rollout = if reason == Reason::RollingGateway { message } else { String::new() };
+        let rollout = if reason == Reason::RollingGateway {
+            message
+        } else {
+            String::new()
+        };
         (reason, message, drain.ports) = held(hold);
         message = join(&[&message, &rollout]);
     }
-    let other = seen.jobs.values().filter_map(|job| jobs::node_of(job)).find(|other| *other != seen.name.as_str());
+    let other = seen
+        .jobs
+        .values()
+        .filter_map(|job| jobs::node_of(job))
+        .find(|other| *other != seen.name.as_str());
     if let Some(other) = other.filter(|_| seen.phase > Active && seen.facts.role != Role::Gateway) {
         let note = format!("served without Jobs: node {other} has the same Job names");
-        message = if message.contains(&note) { message } else { join(&[&message, &note]) };
+        message = if message.contains(&note) {
+            message
+        } else {
+            join(&[&message, &note])
+        };
     }
-    let bindings = seen.bindings.filter(|_| (MovingTraffic..=Evacuated).contains(&seen.phase));
+    let bindings = seen
+        .bindings
+        .filter(|_| (MovingTraffic..=Evacuated).contains(&seen.phase));
     drain.remaining_bindings = bindings.map(|number| i32::try_from(number).unwrap_or(i32::MAX));
     drain.last_transition_time.get_or_insert(Time(seen.now));
-    Some(DrainReport { phase: Some(seen.phase), reason: Some(reason.as_str().into()), message: Some(message), ..drain })
+    Some(DrainReport {
+        phase: Some(seen.phase),
+        reason: Some(reason.as_str().into()),
+        message: Some(message),
+        ..drain
+    })
 }
 
 /// The reason of a phase in which nothing is wrong.
@@ -150,12 +226,19 @@ fn usual_reason(phase: NodePhase, seen: &Observation) -> Reason {
 /// Reason and message of the phase. Sets `named` to the ports that the message is about, if it is about ports.
 fn in_phase(seen: &Observation, memory: &Memory, named: &mut Vec<String>) -> (Reason, String) {
     let (facts, mut reason) = (&seen.facts, usual_reason(seen.phase, seen));
-    let (tried, unreadable) = (last_try(memory), seen.unreadable.clone().unwrap_or_default());
+    let (tried, unreadable) = (
+        last_try(memory),
+        seen.unreadable.clone().unwrap_or_default(),
+    );
     let message = match (seen.phase, &seen.ports) {
         (Pending | Active, _) => return settings(seen),
-        (MovingTraffic, None) => {
-            join(&[&list("cannot tell yet which gateway ports have to move", seen.unreadable.as_slice()), &tried])
-        }
+        (MovingTraffic, None) => join(&[
+            &list(
+                "cannot tell yet which gateway ports have to move",
+                seen.unreadable.as_slice(),
+            ),
+            &tried,
+        ]),
         (MovingTraffic, Some(ports)) => {
             let who = match reason {
                 Reason::Parked => "its traffic moves away",
@@ -164,24 +247,50 @@ fn in_phase(seen: &Observation, memory: &Memory, named: &mut Vec<String>) -> (Re
             };
             let text = match ports.here.as_slice() {
                 [] => format!("{who} until the move of the gateway ports has settled"),
-                here => format!("{who} until other chassis have taken over {}", say_waiting(here, &ports.busy)),
+                here => format!(
+                    "{who} until other chassis have taken over {}",
+                    say_waiting(here, &ports.busy)
+                ),
             };
             named.clone_from(&ports.here);
             let last: Vec<_> = ports.last_resort.iter().map(ToString::to_string).collect();
-            join(&[&text, &list("only chassis that are cordoned or drained are left to take some", &last), &tried])
+            join(&[
+                &text,
+                &list(
+                    "only chassis that are cordoned or drained are left to take some",
+                    &last,
+                ),
+                &tried,
+            ])
         }
         (Parked, None) if seen.wants_parking && !unreadable.is_empty() => {
             reason = Reason::DatabaseNotSynced;
             format!("cannot tell which gateway ports are still here: {unreadable}")
         }
         (Parked, ports) if seen.wants_parking => {
-            *named = ports.iter().flat_map(|ports| ports.stranded_names()).collect();
-            reason = if named.is_empty() { reason } else { Reason::PortsStay };
-            let rest = list(&format!(", all but {} that no other gateway can take", count(named.len(), "port")), named);
-            format!("its gateway traffic is on other chassis until it is uncordoned, or unparked, and healthy{rest}")
+            *named = ports
+                .iter()
+                .flat_map(|ports| ports.stranded_names())
+                .collect();
+            reason = if named.is_empty() {
+                reason
+            } else {
+                Reason::PortsStay
+            };
+            let rest = list(
+                &format!(
+                    ", all but {} that no other gateway can take",
+                    count(named.len(), "port")
+                ),
+                named,
+            );
+            format!(
+                "its gateway traffic is on other chassis until it is uncordoned, or unparked, and healthy{rest}"
+            )
         }
         (Parked, _) if facts.must_park && seen.object.spec.handover.is_some() => {
-            "its pods are being replaced; the gateway priority comes back when it has settled".into()
+            "its pods are being replaced; the gateway priority comes back when it has settled"
+                .into()
         }
         (Parked, _) if facts.must_park => {
             reason = Reason::Parked;
@@ -190,7 +299,9 @@ fn in_phase(seen: &Observation, memory: &Memory, named: &mut Vec<String>) -> (Re
         (Parked, _) => join(&["its gateway traffic comes back", &tried]),
         (ClearingFlag, _) => "waits for the node's agent to take the gateway flag off".into(),
         (RemovingRows, ports) if facts.gateway_rows == Some(0) => {
-            let what = ports.as_ref().map_or(unreadable, |ports| some_of(&ports.here));
+            let what = ports
+                .as_ref()
+                .map_or(unreadable, |ports| some_of(&ports.here));
             format!("the Northbound database confirmed; waits for the Southbound: {what}")
         }
         (Evacuated, _) => return evacuated(seen, memory.removals.len()),
@@ -215,19 +326,36 @@ fn settings(seen: &Observation) -> (Reason, String) {
         (Err(why), _) => why.clone(),
         (_, Some(why)) if seen.facts.applied => (Reason::CertificateNotSigned, why.clone()),
         _ if seen.facts.applied => (Reason::AsDesired, String::new()),
-        _ if has_reported => (Reason::SettingsChanged, "the agent has not applied the settings yet".into()),
-        _ => (Reason::WaitingForAgent, "the node's agent has not reported yet".into()),
+        _ if has_reported => (
+            Reason::SettingsChanged,
+            "the agent has not applied the settings yet".into(),
+        ),
+        _ => (
+            Reason::WaitingForAgent,
+            "the node's agent has not reported yet".into(),
+        ),
     }
 }
 
 /// Keeps the message that the phase began with, and adds what has gone wrong since.
 fn evacuated(seen: &Observation, removals: usize) -> (Reason, String) {
     let before = seen.object.drain().message.as_deref().unwrap_or_default();
-    let first = before.split(SINCE).next().unwrap_or_default().trim_end_matches("; ");
-    let removed = format!("gateway rows that somebody put back were removed {}", count(removals, "time"));
-    let advice = "stop what puts them there, then give the node its gateway label and take it away again";
+    let first = before
+        .split(SINCE)
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches("; ");
+    let removed = format!(
+        "gateway rows that somebody put back were removed {}",
+        count(removals, "time")
+    );
+    let advice =
+        "stop what puts them there, then give the node its gateway label and take it away again";
     let (reason, news) = match (removals, settings(seen)) {
-        (MOST_REMOVALS.., _) => (Reason::RowsComeBack, format!("{removed} and are left now; {advice}")),
+        (MOST_REMOVALS.., _) => (
+            Reason::RowsComeBack,
+            format!("{removed} and are left now; {advice}"),
+        ),
         (_, fault @ (Reason::TunnelAddressTaken | Reason::CertificateNotSigned, _)) => fault,
         (1.., _) => (Reason::NorthboundConfirmed, removed),
         _ => return (Reason::NorthboundConfirmed, first.into()),
@@ -245,11 +373,15 @@ fn held(hold: Hold) -> (Reason, String, Vec<String>) {
                 }
                 number => list(&format!("{} would be left without a gateway", count(number, "port")), &ports),
             };
-            let message = format!("{names}; add a gateway to them, or set spec.drain.lastGateway to Proceed");
+            let message =
+                format!("{names}; add a gateway to them, or set spec.drain.lastGateway to Proceed");
             (Reason::LastGateway, message, ports)
         }
         Hold::Successors(ports, successors) => {
-            let message = format!("waits until other chassis have taken over {}", say_waiting(&ports, &successors));
+            let message = format!(
+                "waits until other chassis have taken over {}",
+                say_waiting(&ports, &successors)
+            );
             (Reason::SuccessorBusy, message, ports)
         }
         Hold::TooManyLeave => {
@@ -266,56 +398,112 @@ fn held(hold: Hold) -> (Reason, String, Vec<String>) {
 pub fn failing(seen: &Observation, memory: &Memory, job: &Job, reason: &str) -> DrainReport {
     let (name, mut drain) = (&seen.name, seen.object.drain().clone());
     let cause = if seen.phase == ClearingFlag {
-        let last = match seen.object.condition(APPLIED).filter(|applied| applied.status != "True") {
-            Some(applied) => cut(&format!("it last said {}: {}", applied.reason, applied.message), 1024),
-            None if seen.object.observed().is_some() => "its last report is about earlier settings".into(),
+        let last = match seen
+            .object
+            .condition(APPLIED)
+            .filter(|applied| applied.status != "True")
+        {
+            Some(applied) => cut(
+                &format!("it last said {}: {}", applied.reason, applied.message),
+                1024,
+            ),
+            None if seen.object.observed().is_some() => {
+                "its last report is about earlier settings".into()
+            }
             None => "it has never reported".into(),
         };
         format!("the agent of node {name} did not report the settings as applied in time; {last}")
     } else if let Some(ports) = seen.ports.as_ref().filter(|ports| !ports.here.is_empty()) {
         drain.ports = ports.here.iter().take(MOST_PORTS).cloned().collect();
         let here = count(ports.here.len(), "gateway port");
-        let what =
-            format!("the Southbound database still shows {here} on node {name} although other chassis could have them");
+        let what = format!(
+            "the Southbound database still shows {here} on node {name} although other chassis could have them"
+        );
         // The names come last, because an event is cut after 1,000 characters.
-        let names = format!("the Job's annotation {PORTS_ANNOTATION} names them too: {}", drain.ports.join(", "));
-        join(&[&what, "see whether those run and are reached over their tunnels", &last_try(memory), &names])
+        let names = format!(
+            "the Job's annotation {PORTS_ANNOTATION} names them too: {}",
+            drain.ports.join(", ")
+        );
+        join(&[
+            &what,
+            "see whether those run and are reached over their tunnels",
+            &last_try(memory),
+            &names,
+        ])
     } else {
         let error = memory.phase.last_error.as_ref().map(|error| chain(error));
-        error.or_else(|| seen.unreadable.clone()).unwrap_or_else(|| "it took too long".into())
+        error
+            .or_else(|| seen.unreadable.clone())
+            .unwrap_or_else(|| "it took too long".into())
     };
-    let (uid, message, role) = (job.uid().unwrap_or_default(), cut(&cause, MOST_CHARACTERS), seen.facts.role);
-    drain.failure = Some(DrainFailure { job: job.name_any(), uid, reason: reason.into(), message, role });
+    let (uid, message, role) = (
+        job.uid().unwrap_or_default(),
+        cut(&cause, MOST_CHARACTERS),
+        seen.facts.role,
+    );
+    drain.failure = Some(DrainFailure {
+        job: job.name_any(),
+        uid,
+        reason: reason.into(),
+        message,
+        role,
+    });
     drain
 }
 
 pub fn job_failed(failure: &DrainFailure, node: &NodeName) -> String {
-    format!("Job {} of node {node} failed: {}", failure.job, failure.message)
+    format!(
+        "Job {} of node {node} failed: {}",
+        failure.job, failure.message
+    )
 }
 
 /// The report of a gateway whose OVNChassis is deleted while its priority is lowered.
 pub fn restoring(object: &OVNChassisNode) -> DrainReport {
-    let message = Some("the deletion waits for the Northbound database, to restore the gateway priority".into());
-    DrainReport { reason: Some(Reason::DatabaseNotSynced.as_str().into()), message, ..object.drain().clone() }
+    let message = Some(
+        "the deletion waits for the Northbound database, to restore the gateway priority".into(),
+    );
+    DrainReport {
+        reason: Some(Reason::DatabaseNotSynced.as_str().into()),
+        message,
+        ..object.drain().clone()
+    }
 }
 
 pub fn not_restored(object: &OVNChassisNode, cause: &str) -> String {
-    let (name, id) = (&object.spec.node_name, object.spec.system_id.as_deref().unwrap_or_default());
+    let (name, id) = (
+        &object.spec.node_name,
+        object.spec.system_id.as_deref().unwrap_or_default(),
+    );
     format!(
         "node {name} may keep a lowered gateway priority: {cause}. The Northbound rows of chassis {id} have the old one in external_ids:{ORIGINAL}"
     )
 }
 
 fn last_try(memory: &Memory) -> String {
-    memory.phase.last_error.as_ref().map(|error| format!("last try: {}", chain(error))).unwrap_or_default()
+    memory
+        .phase
+        .last_error
+        .as_ref()
+        .map(|error| format!("last try: {}", chain(error)))
+        .unwrap_or_default()
 }
 
 /// Joins the texts that are not empty.
 fn join(texts: &[&str]) -> String {
-    texts.iter().copied().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ")
+    texts
+        .iter()
+        .copied()
+        .filter(|text| !text.is_empty())
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// `what: a, b`. Empty if there are no names.
 fn list(what: &str, names: &[String]) -> String {
-    if names.is_empty() { String::new() } else { format!("{what}: {}", some_of(names)) }
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!("{what}: {}", some_of(names))
+    }
 }

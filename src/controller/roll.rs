@@ -44,13 +44,22 @@ pub enum Health {
 
 impl Health {
     /// Reads a condition. `read_since`: since when the Southbound can be read. Without it no daemon is ready, so none counts as sick.
-    pub fn of(condition: Option<&Condition>, read_since: Option<Timestamp>, now: Timestamp) -> Self {
+    pub fn of(
+        condition: Option<&Condition>,
+        read_since: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Self {
         let is_long_ago = |since: Timestamp| now.duration_since(since) >= PATIENCE;
         match condition {
             Some(said) if said.status == "True" => Self::Ready,
             // The agent has waited for the flows already.
             Some(said) if said.reason == FLOW_RESTORE_OVERDUE && read_since.is_some() => Self::Sick,
-            Some(said) if is_long_ago(said.last_transition_time.0) && read_since.is_some_and(is_long_ago) => Self::Sick,
+            Some(said)
+                if is_long_ago(said.last_transition_time.0)
+                    && read_since.is_some_and(is_long_ago) =>
+            {
+                Self::Sick
+            }
             _ => Self::NotReady,
         }
     }
@@ -80,7 +89,10 @@ pub struct RollingNode {
 
 /// The versions of the DaemonSets that the standbys of all nodes were made from.
 pub fn revisions<'a>(nodes: impl Iterator<Item = &'a RollingNode>) -> BTreeSet<&'a str> {
-    nodes.flat_map(RollingNode::standbys).map(|pod| pod.revision.as_str()).collect()
+    nodes
+        .flat_map(RollingNode::standbys)
+        .map(|pod| pod.revision.as_str())
+        .collect()
 }
 
 impl RollingNode {
@@ -93,7 +105,11 @@ impl RollingNode {
             return Stage::Waiting;
         }
         let is_new = |pod: &PodView| newest.contains(pod.revision.as_str());
-        if self.standbys().next().is_none() && self.pods.iter().any(is_new) { Stage::New } else { Stage::Old }
+        if self.standbys().next().is_none() && self.pods.iter().any(is_new) {
+            Stage::New
+        } else {
+            Stage::Old
+        }
     }
 
     fn has_turn(&self) -> bool {
@@ -102,8 +118,10 @@ impl RollingNode {
 
     /// No turn begins on a node that is on its way to another role.
     fn may_begin(&self) -> bool {
-        matches!(self.phase, NodePhase::Pending | NodePhase::Active | NodePhase::Evacuated)
-            || self.phase == NodePhase::Parked && !self.parked_for_roll
+        matches!(
+            self.phase,
+            NodePhase::Pending | NodePhase::Active | NodePhase::Evacuated
+        ) || self.phase == NodePhase::Parked && !self.parked_for_roll
     }
 
     /// Whether its gateway traffic has to be elsewhere for the turn that it has or gets.
@@ -116,11 +134,21 @@ impl RollingNode {
         // The datapath stops for a moment: not before its gateway traffic has left.
         let must_wait = self.needs_parking() && self.phase != NodePhase::Parked;
         let is_there = |uid: &&String| self.pods.iter().any(|pod| pod.uid == **uid);
-        let next = self.next(southbound).filter(|pod| !(self.is_granted(pod) || must_wait && pod.is_ovs()));
-        let uids = self.granted.iter().filter(is_there).chain(next.map(|pod| &pod.uid));
+        let next = self
+            .next(southbound)
+            .filter(|pod| !(self.is_granted(pod) || must_wait && pod.is_ovs()));
+        let uids = self
+            .granted
+            .iter()
+            .filter(is_there)
+            .chain(next.map(|pod| &pod.uid));
         let uids: Vec<String> = uids.take(8).cloned().collect();
         // The pod that had the grant is gone and the node is not healthy: it keeps the turn, so that no other begins.
-        if uids.is_empty() { self.granted.clone() } else { uids }
+        if uids.is_empty() {
+            self.granted.clone()
+        } else {
+            uids
+        }
     }
 
     fn standbys(&self) -> impl Iterator<Item = &PodView> {
@@ -137,26 +165,42 @@ impl RollingNode {
             // A hand-over of ovn-controller that has begun ends first.
             true => !self.is_under_way(COMPONENT_OVN_CONTROLLER),
             // An ovn-controller that starts without the Southbound clears the flows when it connects, and that loses packets.
-            false => southbound && !self.standbys().any(PodView::is_ovs) && !self.is_under_way(COMPONENT_OVS),
+            false => {
+                southbound
+                    && !self.standbys().any(PodView::is_ovs)
+                    && !self.is_under_way(COMPONENT_OVS)
+            }
         };
         // The standby must run. Otherwise a gateway would be parked for an image that cannot be pulled.
-        self.standbys().filter(move |pod| self.is_granted(pod) || pod.running && is_ready(pod))
+        self.standbys()
+            .filter(move |pod| self.is_granted(pod) || pod.running && is_ready(pod))
     }
 
     /// Whether a hand-over of this DaemonSet goes on: an old pod ends, or a granted pod waits for it or is not healthy yet. A sick
     /// daemon is not waited for if a new pod may be the cure.
     fn is_under_way(&self, component: &str) -> bool {
-        let reported = if component == COMPONENT_OVS { self.ovs } else { self.controller };
+        let reported = if component == COMPONENT_OVS {
+            self.ovs
+        } else {
+            self.controller
+        };
         // A sick datapath may need the new ovn-controller. The old one installs no flows while northd is newer
         // (`ovn-match-northd-version`).
         let may_be_cured = self.ovs == Health::Sick && reported != Health::NotReady;
         let is_well = (reported == Health::Ready || may_be_cured) && self.report_is_current();
         // A pod that has a standby of its own is not waited for. The standby may be the corrected version.
-        let is_replaced = self.standbys().any(|standby| standby.component == component);
-        self.pods.iter().filter(|pod| pod.component == component).any(|pod| {
-            let has_settled = pod.ready && is_well || is_replaced;
-            pod.ending || self.is_granted(pod) && (!has_settled || older_than(&self.pods, pod).next().is_some())
-        })
+        let is_replaced = self
+            .standbys()
+            .any(|standby| standby.component == component);
+        self.pods
+            .iter()
+            .filter(|pod| pod.component == component)
+            .any(|pod| {
+                let has_settled = pod.ready && is_well || is_replaced;
+                pod.ending
+                    || self.is_granted(pod)
+                        && (!has_settled || older_than(&self.pods, pod).next().is_some())
+            })
     }
 
     /// Whether the agent says that both daemons are ready.
@@ -166,9 +210,15 @@ impl RollingNode {
 
     /// One pod of each DaemonSet runs, and the agent says so too. Pods that wait for the node's turn do not count before it.
     pub fn is_settled(&self) -> bool {
-        let waits = |pod: &PodView| !self.has_turn() && self.standbys().any(|standby| standby.uid == pod.uid);
-        let is_alone = |pod: &PodView| pod.ready && !pod.ending && older_than(&self.pods, pod).next().is_none();
-        self.report_is_current() && self.is_healthy() && self.pods.iter().all(|pod| waits(pod) || is_alone(pod))
+        let waits = |pod: &PodView| {
+            !self.has_turn() && self.standbys().any(|standby| standby.uid == pod.uid)
+        };
+        let is_alone = |pod: &PodView| {
+            pod.ready && !pod.ending && older_than(&self.pods, pod).next().is_none()
+        };
+        self.report_is_current()
+            && self.is_healthy()
+            && self.pods.iter().all(|pod| waits(pod) || is_alone(pod))
     }
 
     /// Whether the agent's report comes from a pod that stays. The old pod's report says nothing about the new one.
@@ -180,7 +230,10 @@ impl RollingNode {
 
 /// Nodes whose standby of ovn-controller gets no grant before the Southbound can be read.
 pub fn wait_for_southbound<'a>(nodes: impl Iterator<Item = &'a RollingNode>) -> Vec<String> {
-    let waits = |node: &&RollingNode| node.standbys().any(|pod| pod.running && !node.is_granted(pod) && !pod.is_ovs());
+    let waits = |node: &&RollingNode| {
+        node.standbys()
+            .any(|pod| pod.running && !node.is_granted(pod) && !pod.is_ovs())
+    };
     nodes.filter(waits).map(|node| node.name.clone()).collect()
 }
 
@@ -194,11 +247,17 @@ pub fn held_up(nodes: &[&RollingNode], component: &str) -> usize {
     let lacks_cure = |node: &&RollingNode| {
         let is_old = |pod: &PodView| !newest.contains(pod.revision.as_str());
         let is_sick = [node.ovs, node.controller].contains(&Health::Sick);
-        is_sick && !node.granted.is_empty() && !has_standby(node) && node.pods.iter().filter(of_set).any(is_old)
+        is_sick
+            && !node.granted.is_empty()
+            && !has_standby(node)
+            && node.pods.iter().filter(of_set).any(is_old)
     };
     let is_needed_elsewhere = nodes.iter().any(lacks_cure);
     let is_stuck = |node: &RollingNode| !node.may_begin() && !node.has_turn();
-    nodes.iter().filter(|node| has_standby(node) && (is_stuck(node) || is_needed_elsewhere)).count()
+    nodes
+        .iter()
+        .filter(|node| has_standby(node) && (is_stuck(node) || is_needed_elsewhere))
+        .count()
 }
 
 #[cfg(test)]
@@ -211,7 +270,15 @@ mod tests {
 
     fn pod(uid: &str, component: &str, ready: bool, at: i64) -> PodView {
         let (uid, component, created) = (uid.into(), component.into(), Timestamp::new(at, 0).ok());
-        PodView { uid, component, running: true, ready, ending: false, created, revision: String::new() }
+        PodView {
+            uid,
+            component,
+            running: true,
+            ready,
+            ending: false,
+            created,
+            revision: String::new(),
+        }
     }
 
     fn node(name: &str, pods: Vec<PodView>, granted: &[&str]) -> RollingNode {
@@ -230,12 +297,22 @@ mod tests {
     /// A new pod of the datapath waits beside the old one.
     fn rolling(name: &str, granted: &[&str]) -> RollingNode {
         let uid = |kind: &str| format!("{name}-{kind}");
-        node(name, vec![pod(&uid("old"), "ovs", true, 1), pod(&uid("new"), "ovs", false, 2)], granted)
+        node(
+            name,
+            vec![
+                pod(&uid("old"), "ovs", true, 1),
+                pod(&uid("new"), "ovs", false, 2),
+            ],
+            granted,
+        )
     }
 
     /// A node on which both sets are rolled, some of it granted.
     fn rolling_both(ovs: Vec<PodView>, granted: &[&str]) -> RollingNode {
-        let mut pods = vec![pod("c-old", "ovn-controller", true, 1), pod("c-new", "ovn-controller", false, 2)];
+        let mut pods = vec![
+            pod("c-old", "ovn-controller", true, 1),
+            pod("c-new", "ovn-controller", false, 2),
+        ];
         pods.extend(ovs);
         node("a", pods, granted)
     }
@@ -250,12 +327,22 @@ mod tests {
             ..admission::tests::node(Role::Chassis)
         };
         let all: Vec<_> = nodes.iter().map(for_admission).collect();
-        let limits = Limits { most_rolling: 1, ..admission::tests::limits() };
+        let limits = Limits {
+            most_rolling: 1,
+            ..admission::tests::limits()
+        };
         let admitted = admit(&all, &limits, &|_| Some(PortsAround::default()));
-        let has_turn = nodes.iter().zip(admitted).filter(|(_, admitted)| admitted.may_take_over);
-        let grants =
-            has_turn.map(|(node, _)| (&node.name, node.grants(southbound))).filter(|(_, uids)| !uids.is_empty());
-        grants.map(|(name, uids)| format!("{name}: {}", uids.join(" "))).collect::<Vec<_>>().join(", ")
+        let has_turn = nodes
+            .iter()
+            .zip(admitted)
+            .filter(|(_, admitted)| admitted.may_take_over);
+        let grants = has_turn
+            .map(|(node, _)| (&node.name, node.grants(southbound)))
+            .filter(|(_, uids)| !uids.is_empty());
+        grants
+            .map(|(name, uids)| format!("{name}: {}", uids.join(" ")))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     #[test]
@@ -264,31 +351,100 @@ mod tests {
             .map(|(uid, ready, at)| pod(uid, "ovs", ready, at));
         let standby = || vec![old.clone(), waits.clone()];
         let taken_over = || rolling_both(vec![new.clone()], &["o-new"]);
-        let said_by = |pod: &str| RollingNode { reported_by: Some(pod.into()), ..taken_over() };
-        let ending = PodView { ending: true, ..old.clone() };
-        let of_controller = vec![old.clone(), waits.clone(), pod("c-new", "ovn-controller", true, 2)];
-        let mended =
-            |of: &str, set| [pod(&format!("{of}-new"), set, true, 1), pod(&format!("{of}-fix"), set, false, 2)];
+        let said_by = |pod: &str| RollingNode {
+            reported_by: Some(pod.into()),
+            ..taken_over()
+        };
+        let ending = PodView {
+            ending: true,
+            ..old.clone()
+        };
+        let of_controller = vec![
+            old.clone(),
+            waits.clone(),
+            pod("c-new", "ovn-controller", true, 2),
+        ];
+        let mended = |of: &str, set| {
+            [
+                pod(&format!("{of}-new"), set, true, 1),
+                pod(&format!("{of}-fix"), set, false, 2),
+            ]
+        };
         let mended = [mended("o", "ovs"), mended("c", "ovn-controller")].concat();
         for (node, wanted, why) in [
-            (rolling_both(standby(), &[]), "o-new", "the datapath goes first"),
-            (rolling_both(standby(), &["o-new"]), "o-new", "it waits for the old one"),
-            (rolling_both(vec![ending, new.clone()], &["o-new"]), "o-new", "the old one ends"),
-            (rolling_both(vec![waits.clone()], &["o-new"]), "o-new", "it is not ready"),
-            (RollingNode { ovs: Health::NotReady, ..taken_over() }, "o-new", "its flows are on their way"),
-            (said_by("o-old"), "o-new", "what the pod before said is no word about its successor"),
-            (said_by("o-new"), "o-new c-new", "it is well"),
-            (RollingNode { controller: Health::NotReady, ..taken_over() }, "o-new c-new", "this may be the cure"),
-            (RollingNode { ovs: Health::Sick, ..taken_over() }, "o-new c-new", "its flows may need another one"),
             (
-                RollingNode { ovs: Health::NotReady, ..rolling_both(vec![pod("o", "ovs", false, 1)], &[]) },
+                rolling_both(standby(), &[]),
+                "o-new",
+                "the datapath goes first",
+            ),
+            (
+                rolling_both(standby(), &["o-new"]),
+                "o-new",
+                "it waits for the old one",
+            ),
+            (
+                rolling_both(vec![ending, new.clone()], &["o-new"]),
+                "o-new",
+                "the old one ends",
+            ),
+            (
+                rolling_both(vec![waits.clone()], &["o-new"]),
+                "o-new",
+                "it is not ready",
+            ),
+            (
+                RollingNode {
+                    ovs: Health::NotReady,
+                    ..taken_over()
+                },
+                "o-new",
+                "its flows are on their way",
+            ),
+            (
+                said_by("o-old"),
+                "o-new",
+                "what the pod before said is no word about its successor",
+            ),
+            (said_by("o-new"), "o-new c-new", "it is well"),
+            (
+                RollingNode {
+                    controller: Health::NotReady,
+                    ..taken_over()
+                },
+                "o-new c-new",
+                "this may be the cure",
+            ),
+            (
+                RollingNode {
+                    ovs: Health::Sick,
+                    ..taken_over()
+                },
+                "o-new c-new",
+                "its flows may need another one",
+            ),
+            (
+                RollingNode {
+                    ovs: Health::NotReady,
+                    ..rolling_both(vec![pod("o", "ovs", false, 1)], &[])
+                },
                 "c-new",
                 "a datapath that is not rolled holds up nobody",
             ),
-            (rolling_both(standby(), &["c-new"]), "c-new", "what has begun comes to its end first"),
-            (node("a", of_controller, &["c-new"]), "c-new o-new", "then the datapath goes"),
             (
-                RollingNode { controller: Health::NotReady, ..node("a", mended, &["o-new", "c-new"]) },
+                rolling_both(standby(), &["c-new"]),
+                "c-new",
+                "what has begun comes to its end first",
+            ),
+            (
+                node("a", of_controller, &["c-new"]),
+                "c-new o-new",
+                "then the datapath goes",
+            ),
+            (
+                RollingNode {
+                    controller: Health::NotReady,
+                    ..node("a", mended, &["o-new", "c-new"])
+                },
                 "o-new c-new o-fix",
                 "an image that mends ovn-controller gives both sets a standby",
             ),
@@ -298,42 +454,82 @@ mod tests {
     }
 
     fn gateway(node: RollingNode, phase: NodePhase, parked_for_roll: bool) -> RollingNode {
-        RollingNode { is_gateway: true, phase, parked_for_roll, ..node }
+        RollingNode {
+            is_gateway: true,
+            phase,
+            parked_for_roll,
+            ..node
+        }
     }
 
     #[test]
     fn the_next_node_waits_until_the_one_before_is_healthy_again() {
         let new = || node("a", vec![pod("a-new", "ovs", true, 2)], &["a-new"]);
-        let said_by = |pod: &str| RollingNode { reported_by: Some(pod.into()), ..new() };
+        let said_by = |pod: &str| RollingNode {
+            reported_by: Some(pod.into()),
+            ..new()
+        };
         let parked = || gateway(new(), NodePhase::Parked, true);
         let mut no_image = rolling("a", &[]);
         no_image.pods[1].running = false;
         // A new ovn-controller took over, too, and the flows are still not in.
-        let mut pods = vec![pod("a-new", "ovs", true, 2), pod("c-new", "ovn-controller", true, 2)];
-        let sick = |pods| RollingNode { ovs: Health::Sick, ..node("a", pods, &["a-new", "c-new"]) };
+        let mut pods = vec![
+            pod("a-new", "ovs", true, 2),
+            pod("c-new", "ovn-controller", true, 2),
+        ];
+        let sick = |pods| RollingNode {
+            ovs: Health::Sick,
+            ..node("a", pods, &["a-new", "c-new"])
+        };
         let still_sick = sick(pods.clone());
         pods.push(pod("a-newer", "ovs", false, 3));
         for (before, wanted, why) in [
-            (RollingNode { controller: Health::NotReady, ..new() }, "a: a-new", "it is not healthy"),
+            (
+                RollingNode {
+                    controller: Health::NotReady,
+                    ..new()
+                },
+                "a: a-new",
+                "it is not healthy",
+            ),
             (new(), "b: b-new", "it is"),
             (said_by("a-old"), "a: a-new", "nobody has said so since"),
             (said_by("a-new"), "b: b-new", "its new agent says so"),
             (still_sick, "a: a-new c-new", "it is sick"),
-            (sick(pods), "a: a-new c-new a-newer", "the cure may come with the datapath's own pod"),
+            (
+                sick(pods),
+                "a: a-new c-new a-newer",
+                "the cure may come with the datapath's own pod",
+            ),
             (
                 node("a", vec![pod("a-old", "ovs", false, 1)], &["a-new"]),
                 "a: a-new",
                 "the pod that had the grant vanished",
             ),
-            (RollingNode { has_rested: false, ..parked() }, "a: a-new", "a gateway has to be well for a while"),
+            (
+                RollingNode {
+                    has_rested: false,
+                    ..parked()
+                },
+                "a: a-new",
+                "a gateway has to be well for a while",
+            ),
             (parked(), "b: b-new", "it has been"),
             (
                 gateway(rolling("a", &[]), NodePhase::Parked, false),
                 "a: a-new",
                 "whom a person parked waits as any other",
             ),
-            (gateway(rolling("a", &[]), NodePhase::MovingTraffic, false), "b: b-new", "who is drained gets no turn"),
-            (no_image, "b: b-new", "a standby whose containers do not run gets no grant"),
+            (
+                gateway(rolling("a", &[]), NodePhase::MovingTraffic, false),
+                "b: b-new",
+                "who is drained gets no turn",
+            ),
+            (
+                no_image,
+                "b: b-new",
+                "a standby whose containers do not run gets no grant",
+            ),
         ] {
             assert_eq!(granted(&[before, rolling("b", &[])], true), wanted, "{why}");
         }
@@ -342,7 +538,10 @@ mod tests {
     #[test]
     fn an_unparked_gateway_gets_its_traffic_back_while_its_new_pod_waits() {
         assert!(gateway(rolling("a", &[]), NodePhase::Parked, false).is_settled());
-        assert!(!gateway(rolling("a", &[]), NodePhase::Parked, true).is_settled(), "it is its turn");
+        assert!(
+            !gateway(rolling("a", &[]), NodePhase::Parked, true).is_settled(),
+            "it is its turn"
+        );
     }
 
     #[test]
@@ -351,8 +550,16 @@ mod tests {
         no_image.pods[1].running = false;
         assert_eq!(granted(&[no_image.clone()], true), "");
         no_image.granted = vec!["a-new".into()];
-        assert_eq!(granted(&[no_image], true), "a: a-new", "what was granted stays");
-        assert_eq!(granted(&[node("a", vec![pod("p", "ovs", false, 1)], &[])], true), "", "it is the first one");
+        assert_eq!(
+            granted(&[no_image], true),
+            "a: a-new",
+            "what was granted stays"
+        );
+        assert_eq!(
+            granted(&[node("a", vec![pod("p", "ovs", false, 1)], &[])], true),
+            "",
+            "it is the first one"
+        );
     }
 
     #[test]
@@ -361,14 +568,31 @@ mod tests {
         let health = |status: &str, read_since: Option<i64>, now| {
             let (type_, status, reason) = ("OVSReady".into(), status.into(), "NotConnected".into());
             let (message, last_transition_time) = (String::new(), Time(at(100)));
-            let said = Condition { type_, status, reason, message, observed_generation: None, last_transition_time };
+            let said = Condition {
+                type_,
+                status,
+                reason,
+                message,
+                observed_generation: None,
+                last_transition_time,
+            };
             Health::of(Some(&said), read_since.map(at), at(now))
         };
-        assert_eq!([health("False", Some(0), 114), health("False", Some(0), 115)], [Health::NotReady, Health::Sick]);
-        assert_eq!(health("True", Some(0), 115), Health::Ready);
-        assert_eq!(health("False", None, 400), Health::NotReady, "nobody can be well");
         assert_eq!(
-            [health("False", Some(400), 414), health("False", Some(400), 415)],
+            [health("False", Some(0), 114), health("False", Some(0), 115)],
+            [Health::NotReady, Health::Sick]
+        );
+        assert_eq!(health("True", Some(0), 115), Health::Ready);
+        assert_eq!(
+            health("False", None, 400),
+            Health::NotReady,
+            "nobody can be well"
+        );
+        assert_eq!(
+            [
+                health("False", Some(400), 414),
+                health("False", Some(400), 415)
+            ],
             [Health::NotReady, Health::Sick]
         );
     }
@@ -378,14 +602,25 @@ mod tests {
         let ovs = |uid, ready, at| pod(uid, "ovs", ready, at);
         let waits = rolling_both(vec![ovs("o", true, 1)], &[]);
         assert_eq!(wait_for_southbound([&waits].into_iter()), ["a"]);
-        let begun = RollingNode { granted: vec!["c-new".into()], ..waits.clone() };
+        let begun = RollingNode {
+            granted: vec!["c-new".into()],
+            ..waits.clone()
+        };
         assert!(wait_for_southbound([&begun].into_iter()).is_empty());
         let both = rolling_both(vec![ovs("o-old", true, 1), ovs("o-new", false, 2)], &[]);
         for (node, wanted, why) in [
             (waits, "", "it would start without its flows"),
             (begun, "a: c-new", "what has begun goes on"),
-            (both, "a: o-new", "ovn-controller keeps the flows in its memory"),
-            (rolling_both(vec![ovs("o-new", true, 2)], &["o-new"]), "a: o-new", "its turn is not over"),
+            (
+                both,
+                "a: o-new",
+                "ovn-controller keeps the flows in its memory",
+            ),
+            (
+                rolling_both(vec![ovs("o-new", true, 2)], &["o-new"]),
+                "a: o-new",
+                "its turn is not over",
+            ),
         ] {
             assert_eq!(granted(&[node], false), wanted, "{why}");
         }
@@ -395,7 +630,14 @@ mod tests {
     fn the_standby_that_may_cure_a_node_is_made_there_too_when_kubernetes_chose_another_one() {
         let mut elsewhere = rolling_both(vec![pod("o", "ovs", true, 1)], &[]);
         elsewhere.pods[1].revision = "fix".into();
-        let mut sick = node("b", vec![pod("o-new", "ovs", true, 2), pod("c", "ovn-controller", true, 1)], &["o-new"]);
+        let mut sick = node(
+            "b",
+            vec![
+                pod("o-new", "ovs", true, 2),
+                pod("c", "ovn-controller", true, 1),
+            ],
+            &["o-new"],
+        );
         sick.ovs = Health::NotReady;
         let held_up = |sick: &RollingNode| held_up(&[&elsewhere, sick], "ovn-controller");
         assert_eq!(held_up(&sick), 0, "it may get well by itself");

@@ -56,7 +56,17 @@ impl ControllerArgs {
     }
 
     pub(super) fn lease(&self) -> LeaseSettings {
-        let Self { lease_namespace: namespace, lease_name: name, identity, .. } = self.clone();
-        LeaseSettings { namespace, name, identity, duration: Duration::from_secs(self.lease_duration_seconds) }
+        let Self {
+            lease_namespace: namespace,
+            lease_name: name,
+            identity,
+            ..
+        } = self.clone();
+        LeaseSettings {
+            namespace,
+            name,
+            identity,
+            duration: Duration::from_secs(self.lease_duration_seconds),
+        }
     }
 }

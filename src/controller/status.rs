@@ -7,7 +7,9 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use crate::api::{DepartedNode, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus, Role};
+use crate::api::{
+    DepartedNode, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus, Role,
+};
 use crate::cluster::pods;
 use crate::model::conditions::{ConditionSpec, chassis, maintenance, node, set_condition};
 use crate::model::lists::{count, cut, some_of};
@@ -67,7 +69,10 @@ pub fn entry(object: &OVNChassisNode, old: Option<&NodeRecord>) -> Option<NodeRe
         system_id: object.spec.system_id.clone(),
         // It stays true until the evacuation is confirmed, so both fields change in one write.
         gateway: !gateway_evacuated && (is_gateway || old.is_some_and(|old| old.gateway)),
-        config_hash: object.status.as_ref().and_then(|status| Some(cut(status.applied_hash.as_ref()?, MOST_COPIED))),
+        config_hash: object
+            .status
+            .as_ref()
+            .and_then(|status| Some(cut(status.applied_hash.as_ref()?, MOST_COPIED))),
         gateway_evacuated,
         leaving: object.spec.role == Role::None,
     })
@@ -75,7 +80,12 @@ pub fn entry(object: &OVNChassisNode, old: Option<&NodeRecord>) -> Option<NodeRe
 
 /// The part of an entry that people and phases wait for.
 pub fn drain_state(entry: &NodeRecord) -> (&str, bool, bool, bool) {
-    (&entry.name, entry.gateway, entry.gateway_evacuated, entry.leaving)
+    (
+        &entry.name,
+        entry.gateway,
+        entry.gateway_evacuated,
+        entry.leaving,
+    )
 }
 
 /// Whether the stored entry shows the current role and drain of a node.
@@ -90,31 +100,56 @@ pub fn departed(
     is_replaced: impl Fn(&OVNChassisNode) -> bool,
     now: Timestamp,
 ) -> Vec<DepartedNode> {
-    let mut all: BTreeMap<_, _> = chassis.shown().departed.iter().map(|node| (&node.name, node.clone())).collect();
+    let mut all: BTreeMap<_, _> = chassis
+        .shown()
+        .departed
+        .iter()
+        .map(|node| (&node.name, node.clone()))
+        .collect();
     for node in facts.nodes.iter().chain(&facts.gone) {
-        let (name, Some(system_id)) = (&node.spec.node_name, &node.spec.system_id) else { continue };
-        let known = all.remove(name).filter(|known| known.system_id == *system_id);
+        let (name, Some(system_id)) = (&node.spec.node_name, &node.spec.system_id) else {
+            continue;
+        };
+        let known = all
+            .remove(name)
+            .filter(|known| known.system_id == *system_id);
         let new = || DepartedNode {
             name: name.clone(),
             system_id: system_id.clone(),
             time: Time(now),
             gateway: node.drain().gateway_evacuated,
             replaced: is_replaced(node),
-            result: node.drain().result.as_ref().map(|result| cut(result, MOST_OF_RESULT)),
+            result: node
+                .drain()
+                .result
+                .as_ref()
+                .map(|result| cut(result, MOST_OF_RESULT)),
             returned: false,
         };
         all.extend((node.phase() == NodePhase::Gone).then(|| (name, known.unwrap_or_else(new))));
     }
     // The limits count these entries, so none expires while a limit holds a node.
-    let holds = facts.nodes.iter().any(|n| matches!(n.reason(), Some(Reason::TooManyLeave | Reason::LastGateway)));
-    let mut all: Vec<_> = all.into_values().filter(|d| holds || d.returned || d.time.0 > now - REMEMBERED).collect();
+    let holds = facts
+        .nodes
+        .iter()
+        .any(|n| matches!(n.reason(), Some(Reason::TooManyLeave | Reason::LastGateway)));
+    let mut all: Vec<_> = all
+        .into_values()
+        .filter(|d| holds || d.returned || d.time.0 > now - REMEMBERED)
+        .collect();
     // The API server keeps whole seconds.
     all.sort_by_key(|node| node.time.0.as_second());
     all.split_off(all.len().saturating_sub(MOST_DEPARTED))
 }
 
 /// A registration that came back is only reported, because it may be somebody else's by now.
-pub fn say_returned(DepartedNode { name, system_id: id, .. }: &DepartedNode) -> String {
+pub fn say_returned(
+    DepartedNode {
+        name,
+        system_id: id,
+        ..
+    }: &DepartedNode,
+) -> String {
     format!(
         "node {name} left, and its chassis {id} is registered again. If that is a leftover of the node, stop its \
          ovn-controller on that machine, then run ovn-sbctl chassis-del {id}"
@@ -129,19 +164,36 @@ pub fn status(
     now: Timestamp,
 ) -> OVNChassisStatus {
     let (before, pods) = (chassis.shown(), || facts.pods.iter().map(|pod| &**pod));
-    let faults = Faults { pods: [pods::cannot_start(pods()), faults.pods.clone()].concat(), ..faults.clone() };
+    let faults = Faults {
+        pods: [pods::cannot_start(pods()), faults.pods.clone()].concat(),
+        ..faults.clone()
+    };
     let mut conditions = before.conditions.clone();
     for condition in facts.conditions(&faults, &departed) {
-        set_condition(&mut conditions, &condition, chassis.metadata.generation, &Time(now));
+        set_condition(
+            &mut conditions,
+            &condition,
+            chassis.metadata.generation,
+            &Time(now),
+        );
     }
-    let ready = facts.staying().filter(|node| node.is_ready() && !facts.silent.contains_key(&node.spec.node_name));
+    let ready = facts
+        .staying()
+        .filter(|node| node.is_ready() && !facts.silent.contains_key(&node.spec.node_name));
     OVNChassisStatus {
         observed_generation: chassis.metadata.generation,
         installed_image: pods::common_image(pods()).or_else(|| before.installed_image.clone()),
         desired_number_scheduled: facts.staying().count().try_into().unwrap_or(i32::MAX),
         number_ready: ready.count().try_into().unwrap_or(i32::MAX),
-        client_secret_name: facts.client_secret.clone().or_else(|| before.client_secret_name.clone()),
-        nodes: facts.nodes.iter().filter_map(|node| entry(node, chassis.entry(&node.spec.node_name))).collect(),
+        client_secret_name: facts
+            .client_secret
+            .clone()
+            .or_else(|| before.client_secret_name.clone()),
+        nodes: facts
+            .nodes
+            .iter()
+            .filter_map(|node| entry(node, chassis.entry(&node.spec.node_name)))
+            .collect(),
         conditions,
         departed,
     }
@@ -149,23 +201,56 @@ pub fn status(
 
 impl ChassisFacts {
     fn staying(&self) -> impl Iterator<Item = &Arc<OVNChassisNode>> {
-        self.nodes.iter().filter(|node| node.spec.role != Role::None)
+        self.nodes
+            .iter()
+            .filter(|node| node.spec.role != Role::None)
     }
 
     fn conditions(&self, faults: &Faults, departed: &[DepartedNode]) -> Vec<ConditionSpec> {
         let mut all = vec![
-            (chassis::CENTRAL_READY, self.central.clone().map_or(Ok(("CentralResolved", String::new())), Err)),
+            (
+                chassis::CENTRAL_READY,
+                self.central
+                    .clone()
+                    .map_or(Ok(("CentralResolved", String::new())), Err),
+            ),
             (chassis::NODES_READY, self.nodes_ready(faults)),
-            (chassis::OVS_READY, self.daemons_ready(faults, node::OVS_READY)),
-            (chassis::CONTROLLER_READY, self.daemons_ready(faults, node::CONTROLLER_READY)),
-            (chassis::MAINTENANCE_READY, self.maintenance_ready(faults, departed)),
+            (
+                chassis::OVS_READY,
+                self.daemons_ready(faults, node::OVS_READY),
+            ),
+            (
+                chassis::CONTROLLER_READY,
+                self.daemons_ready(faults, node::CONTROLLER_READY),
+            ),
+            (
+                chassis::MAINTENANCE_READY,
+                self.maintenance_ready(faults, departed),
+            ),
         ];
-        let failing: Vec<_> = all.iter().filter(|(_, verdict)| verdict.is_err()).map(|(type_, _)| *type_).collect();
+        let failing: Vec<_> = all
+            .iter()
+            .filter(|(_, verdict)| verdict.is_err())
+            .map(|(type_, _)| *type_)
+            .collect();
         let not_all = ("NotAllReady", format!("not true: {}", failing.join(", ")));
-        all.push((chassis::READY, if failing.is_empty() { Ok(("AllReady", String::new())) } else { Err(not_all) }));
+        all.push((
+            chassis::READY,
+            if failing.is_empty() {
+                Ok(("AllReady", String::new()))
+            } else {
+                Err(not_all)
+            },
+        ));
         let condition = |(type_, verdict): (_, Verdict)| {
-            let (status, Ok((reason, message)) | Err((reason, message))) = (verdict.is_ok(), verdict);
-            ConditionSpec { type_, status, reason, message }
+            let (status, Ok((reason, message)) | Err((reason, message))) =
+                (verdict.is_ok(), verdict);
+            ConditionSpec {
+                type_,
+                status,
+                reason,
+                message,
+            }
         };
         all.into_iter().map(condition).collect()
     }
@@ -174,29 +259,54 @@ impl ChassisFacts {
         use Reason::*;
         if let Some(why) = &self.not_listed {
             let what = "Nodes cannot be listed, so changes of labels are not seen";
-            return Err(("NodeListError", format!("{what}: {why}; grant it to the controller")));
+            return Err((
+                "NodeListError",
+                format!("{what}: {why}; grant it to the controller"),
+            ));
         }
         if let Some(why) = faults.objects.as_ref().or(faults.config_map.as_ref()) {
             return Err(("NodesError", why.clone()));
         }
         if !self.owned_elsewhere.is_empty() {
-            let what = format!("owned by another OVNChassis and left alone: {}", some_of(&self.owned_elsewhere));
-            return Err(("NodeOwnedElsewhere", format!("{what}; narrow spec.nodeSelector or delete the other")));
+            let what = format!(
+                "owned by another OVNChassis and left alone: {}",
+                some_of(&self.owned_elsewhere)
+            );
+            return Err((
+                "NodeOwnedElsewhere",
+                format!("{what}; narrow spec.nodeSelector or delete the other"),
+            ));
         }
-        for reason in [ForeignSystemID, DuplicateSystemID, InvalidSystemID, TunnelAddressTaken] {
+        for reason in [
+            ForeignSystemID,
+            DuplicateSystemID,
+            InvalidSystemID,
+            TunnelAddressTaken,
+        ] {
             if let Some(node) = self.nodes.iter().find(|node| node.reason() == Some(reason)) {
-                return Err((reason.as_str(), node.drain().message.clone().unwrap_or_default()));
+                return Err((
+                    reason.as_str(),
+                    node.drain().message.clone().unwrap_or_default(),
+                ));
             }
         }
         // A node without a reason is new.
-        let waiting =
-            self.nodes.iter().filter(|n| matches!(n.reason(), None | Some(WaitingForAgent | SettingsChanged)));
+        let waiting = self
+            .nodes
+            .iter()
+            .filter(|n| matches!(n.reason(), None | Some(WaitingForAgent | SettingsChanged)));
         let waiting: Vec<_> = waiting.map(|node| node.spec.node_name.clone()).collect();
         if !waiting.is_empty() {
             let (number, names) = (count(waiting.len(), "node"), some_of(&waiting));
-            return Err(("NodesNotApplied", format!("settings are not applied on {number}: {names}")));
+            return Err((
+                "NodesNotApplied",
+                format!("settings are not applied on {number}: {names}"),
+            ));
         }
-        self.staying().next().ok_or(("NoMatchingNodes", "no node carries the labels of spec.nodeSelector".into()))?;
+        self.staying().next().ok_or((
+            "NoMatchingNodes",
+            "no node carries the labels of spec.nodeSelector".into(),
+        ))?;
         Ok(("NodesRendered", count(self.nodes.len(), "node")))
     }
 
@@ -211,45 +321,113 @@ impl ChassisFacts {
                 Some(condition) if condition.status == "True" => silent?.clone(),
                 // The agent's message says more than the readiness of its pod.
                 Some(condition) => cut(&condition.message, MOST_COPIED),
-                None => silent.map_or("not reported yet".to_owned(), |why| format!("not reported yet; {why}")),
+                None => silent.map_or("not reported yet".to_owned(), |why| {
+                    format!("not reported yet; {why}")
+                }),
             };
             Some(format!("{}: {why}", node.spec.node_name))
         };
-        let (failing, all) = (Vec::from_iter(self.staying().filter_map(fault)), count(self.staying().count(), "node"));
+        let (failing, all) = (
+            Vec::from_iter(self.staying().filter_map(fault)),
+            count(self.staying().count(), "node"),
+        );
         if failing.is_empty() {
             return Ok(("DaemonSetReady", all));
         }
-        let reason = if faults.pods.is_empty() { "DaemonSetProgressing" } else { "DaemonSetError" };
-        Err((reason, format!("not on {} of {all}: {}", failing.len(), some_of(&failing))))
+        let reason = if faults.pods.is_empty() {
+            "DaemonSetProgressing"
+        } else {
+            "DaemonSetError"
+        };
+        Err((
+            reason,
+            format!("not on {} of {all}: {}", failing.len(), some_of(&failing)),
+        ))
     }
 
     /// Shows the worst state of all nodes. Work in progress is no outage, so the condition stays True for it.
     fn maintenance_ready(&self, faults: &Faults, departed: &[DepartedNode]) -> Verdict {
         use maintenance::{DEFERRED, ERROR, IDLE, JOB_FAILED, RUNNING};
-        let mut all: Vec<Explanation> = self.nodes.iter().filter_map(|node| maintenance_of(node)).collect();
+        let mut all: Vec<Explanation> = self
+            .nodes
+            .iter()
+            .filter_map(|node| maintenance_of(node))
+            .collect();
         if !self.wait_for_southbound.is_empty() {
             let what = "the roll of ovn-controller waits until the Southbound database can be read";
-            all.push((DEFERRED, format!("{what}: {}", some_of(&self.wait_for_southbound))));
+            all.push((
+                DEFERRED,
+                format!("{what}: {}", some_of(&self.wait_for_southbound)),
+            ));
         }
-        all.extend(departed.iter().filter(|node| node.returned).map(|node| (DEFERRED, say_returned(node))));
-        let refusals = faults.account.iter().chain(faults.daemon_sets.values()).chain(&faults.pods);
+        all.extend(
+            departed
+                .iter()
+                .filter(|node| node.returned)
+                .map(|node| (DEFERRED, say_returned(node))),
+        );
+        let refusals = faults
+            .account
+            .iter()
+            .chain(faults.daemon_sets.values())
+            .chain(&faults.pods);
         all.extend(refusals.map(|text| (ERROR, text.clone())));
         let occurs = |reason: &&str| all.iter().any(|(other, _)| other == reason);
-        let worst = [ERROR, JOB_FAILED, RUNNING, DEFERRED].into_iter().find(occurs).unwrap_or(IDLE);
-        let texts: Vec<_> = all.into_iter().filter(|(reason, _)| *reason == worst).map(|(_, text)| text).collect();
-        if matches!(worst, ERROR | JOB_FAILED) { Err((worst, some_of(&texts))) } else { Ok((worst, some_of(&texts))) }
+        let worst = [ERROR, JOB_FAILED, RUNNING, DEFERRED]
+            .into_iter()
+            .find(occurs)
+            .unwrap_or(IDLE);
+        let texts: Vec<_> = all
+            .into_iter()
+            .filter(|(reason, _)| *reason == worst)
+            .map(|(_, text)| text)
+            .collect();
+        if matches!(worst, ERROR | JOB_FAILED) {
+            Err((worst, some_of(&texts)))
+        } else {
+            Ok((worst, some_of(&texts)))
+        }
     }
 }
 
 /// What `MaintenanceReady` says of a node, if anything.
 fn maintenance_of(object: &OVNChassisNode) -> Option<Explanation> {
-    let (name, reason) = (&object.spec.node_name, object.reason().map_or(maintenance::IDLE, Reason::maintenance));
-    let mut daemons = [node::OVS_READY, node::CONTROLLER_READY].into_iter().filter_map(|type_| object.condition(type_));
-    let fault = object.spec.handover.as_ref().and_then(|_| daemons.find(|condition| condition.status != "True"));
-    let rollout = fault.map(|c| format!("its pods are replaced, and not ready yet: {}", cut(&c.message, MOST_COPIED)));
+    let (name, reason) = (
+        &object.spec.node_name,
+        object
+            .reason()
+            .map_or(maintenance::IDLE, Reason::maintenance),
+    );
+    let mut daemons = [node::OVS_READY, node::CONTROLLER_READY]
+        .into_iter()
+        .filter_map(|type_| object.condition(type_));
+    let fault = object
+        .spec
+        .handover
+        .as_ref()
+        .and_then(|_| daemons.find(|condition| condition.status != "True"));
+    let rollout = fault.map(|c| {
+        format!(
+            "its pods are replaced, and not ready yet: {}",
+            cut(&c.message, MOST_COPIED)
+        )
+    });
     (reason != maintenance::IDLE || rollout.is_some()).then(|| {
-        let texts: Vec<String> = object.drain().message.clone().into_iter().chain(rollout).collect();
-        (reason, if texts.is_empty() { name.clone() } else { format!("{name}: {}", texts.join("; ")) })
+        let texts: Vec<String> = object
+            .drain()
+            .message
+            .clone()
+            .into_iter()
+            .chain(rollout)
+            .collect();
+        (
+            reason,
+            if texts.is_empty() {
+                name.clone()
+            } else {
+                format!("{name}: {}", texts.join("; "))
+            },
+        )
     })
 }
 
@@ -260,46 +438,120 @@ mod tests {
 
     fn node(reason: Reason) -> OVNChassisNode {
         let condition = |type_: &str| json!({"type": type_, "status": "True", "reason": "R", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        let conditions = [condition(node::OVS_READY), condition(node::CONTROLLER_READY)];
+        let conditions = [
+            condition(node::OVS_READY),
+            condition(node::CONTROLLER_READY),
+        ];
         let spec = json!({"chassisName": "c", "nodeName": "a"});
         let status = json!({"conditions": conditions, "drain": {"phase": "Active", "reason": reason.as_str()}});
-        serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec, "status": status})).unwrap()
+        serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec, "status": status}))
+            .unwrap()
     }
 
     /// The conditions as `Type=Reason`, with a `!` before those that are not True.
     fn shown((facts, faults): (ChassisFacts, Faults)) -> Vec<String> {
-        let say = |c: &ConditionSpec| format!("{}{}={}", if c.status { "" } else { "!" }, c.type_, c.reason);
+        let say = |c: &ConditionSpec| {
+            format!(
+                "{}{}={}",
+                if c.status { "" } else { "!" },
+                c.type_,
+                c.reason
+            )
+        };
         facts.conditions(&faults, &[]).iter().map(say).collect()
     }
 
     /// Other programs and test suites read these words.
     #[test]
     fn each_state_has_the_reason_that_is_documented() {
-        let with_node = |reason| ChassisFacts { nodes: vec![node(reason).into()], ..ChassisFacts::default() };
+        let with_node = |reason| ChassisFacts {
+            nodes: vec![node(reason).into()],
+            ..ChassisFacts::default()
+        };
         let facts = || with_node(Reason::AsDesired);
-        let (of, with) = (|facts| (facts, Faults::default()), |faults| (facts(), faults));
-        let all = ["CentralReady=CentralResolved", "NodesReady=NodesRendered", "OVSReady=DaemonSetReady"];
-        let rest = ["ControllerReady=DaemonSetReady", "MaintenanceReady=MaintenanceIdle", "Ready=AllReady"];
+        let (of, with) = (
+            |facts| (facts, Faults::default()),
+            |faults| (facts(), faults),
+        );
+        let all = [
+            "CentralReady=CentralResolved",
+            "NodesReady=NodesRendered",
+            "OVSReady=DaemonSetReady",
+        ];
+        let rest = [
+            "ControllerReady=DaemonSetReady",
+            "MaintenanceReady=MaintenanceIdle",
+            "Ready=AllReady",
+        ];
         assert_eq!(shown(of(facts())), [all, rest].concat());
 
         let why = || "configmaps is forbidden".to_owned();
         let daemon_sets = BTreeMap::from([(chassis::CONTROLLER_READY, why())]);
         let central = ("CentralUpgrading", String::new());
         for (facts, word) in [
-            (of(ChassisFacts { central: Some(central), ..facts() }), "!CentralReady=CentralUpgrading"),
-            (of(ChassisFacts { not_listed: Some(why()), ..facts() }), "!NodesReady=NodeListError"),
-            (with(Faults { config_map: Some(why()), ..Faults::default() }), "!NodesReady=NodesError"),
+            (
+                of(ChassisFacts {
+                    central: Some(central),
+                    ..facts()
+                }),
+                "!CentralReady=CentralUpgrading",
+            ),
+            (
+                of(ChassisFacts {
+                    not_listed: Some(why()),
+                    ..facts()
+                }),
+                "!NodesReady=NodeListError",
+            ),
+            (
+                with(Faults {
+                    config_map: Some(why()),
+                    ..Faults::default()
+                }),
+                "!NodesReady=NodesError",
+            ),
             (of(ChassisFacts::default()), "!NodesReady=NoMatchingNodes"),
-            (with(Faults { daemon_sets, ..Faults::default() }), "!ControllerReady=DaemonSetError"),
-            (of(ChassisFacts { silent: [("a".into(), why())].into(), ..facts() }), "!OVSReady=DaemonSetProgressing"),
-            (of(with_node(Reason::MovingTraffic)), "MaintenanceReady=MaintenanceRunning"),
-            (of(with_node(Reason::LastGateway)), "MaintenanceReady=MaintenanceDeferred"),
-            (of(with_node(Reason::JobFailed)), "!MaintenanceReady=MaintenanceJobFailed"),
-            (with(Faults { pods: vec![why()], ..Faults::default() }), "!MaintenanceReady=MaintenanceError"),
+            (
+                with(Faults {
+                    daemon_sets,
+                    ..Faults::default()
+                }),
+                "!ControllerReady=DaemonSetError",
+            ),
+            (
+                of(ChassisFacts {
+                    silent: [("a".into(), why())].into(),
+                    ..facts()
+                }),
+                "!OVSReady=DaemonSetProgressing",
+            ),
+            (
+                of(with_node(Reason::MovingTraffic)),
+                "MaintenanceReady=MaintenanceRunning",
+            ),
+            (
+                of(with_node(Reason::LastGateway)),
+                "MaintenanceReady=MaintenanceDeferred",
+            ),
+            (
+                of(with_node(Reason::JobFailed)),
+                "!MaintenanceReady=MaintenanceJobFailed",
+            ),
+            (
+                with(Faults {
+                    pods: vec![why()],
+                    ..Faults::default()
+                }),
+                "!MaintenanceReady=MaintenanceError",
+            ),
         ] {
             let shown = shown(facts);
             assert!(shown.contains(&word.to_owned()), "{word}: {shown:?}");
-            assert_eq!(shown.contains(&"!Ready=NotAllReady".to_owned()), word.starts_with('!'), "{shown:?}");
+            assert_eq!(
+                shown.contains(&"!Ready=NotAllReady".to_owned()),
+                word.starts_with('!'),
+                "{shown:?}"
+            );
         }
     }
 
@@ -308,9 +560,16 @@ mod tests {
         let mut node = node(Reason::AsDesired);
         node.spec.handover = Some(Default::default());
         let status = node.status.as_mut().unwrap();
-        (status.conditions[1].status, status.conditions[1].message) = ("False".into(), "not connected".into());
-        let facts = ChassisFacts { nodes: vec![node.into()], ..ChassisFacts::default() };
+        (status.conditions[1].status, status.conditions[1].message) =
+            ("False".into(), "not connected".into());
+        let facts = ChassisFacts {
+            nodes: vec![node.into()],
+            ..ChassisFacts::default()
+        };
         let (_, message) = facts.maintenance_ready(&Faults::default(), &[]).unwrap();
-        assert_eq!(message, "a: its pods are replaced, and not ready yet: not connected");
+        assert_eq!(
+            message,
+            "a: its pods are replaced, and not ready yet: not connected"
+        );
     }
 }

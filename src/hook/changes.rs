@@ -26,7 +26,9 @@ impl Changes {
         let watched = watch(&folder.0);
         if let Err(error) = &watched {
             // fs.inotify.max_user_instances, as a rule.
-            tracing::debug!("notes are read once a second, because they cannot be watched: {error}");
+            tracing::debug!(
+                "notes are read once a second, because they cannot be watched: {error}"
+            );
         }
         Self(watched.ok())
     }
@@ -60,7 +62,10 @@ impl Changes {
 /// The kernel lets the events be read like a pipe.
 fn watch(folder: &Path) -> std::io::Result<Receiver> {
     let watch = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-    watch.add_watch(folder, AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_MODIFY)?;
+    watch.add_watch(
+        folder,
+        AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_MODIFY,
+    )?;
     Receiver::from_owned_fd_unchecked(OwnedFd::from(watch))
 }
 
@@ -78,7 +83,11 @@ mod tests {
     async fn a_note_that_is_replaced_or_written_wakes_once() {
         let folder = tempfile::tempdir().unwrap();
         let changes = Changes::of(&RunFolder::at(folder.path()));
-        let quiet = || async { timeout(Duration::from_millis(20), changes.next()).await.is_err() };
+        let quiet = || async {
+            timeout(Duration::from_millis(20), changes.next())
+                .await
+                .is_err()
+        };
         assert!(quiet().await);
         std::fs::write(folder.path().join("new"), "held 1\n").unwrap();
         std::fs::rename(folder.path().join("new"), folder.path().join("note")).unwrap();

@@ -28,7 +28,11 @@ pub struct Claim {
 impl Claim {
     /// The claim that `daemon` runs under, for `pod`.
     pub fn new(folder: RunFolder, daemon: Daemon, pod: PodUid) -> Self {
-        Self { folder, daemon, pod }
+        Self {
+            folder,
+            daemon,
+            pod,
+        }
     }
 
     fn path(&self) -> PathBuf {
@@ -75,7 +79,11 @@ impl Claim {
                 return Ok(true);
             }
             // Neither a lock that is freed nor the end of a process changes a note.
-            let ask_again = if holder.is_none() || orphan.is_some() { LOCK_POLL } else { HOLDER_CHECK };
+            let ask_again = if holder.is_none() || orphan.is_some() {
+                LOCK_POLL
+            } else {
+                HOLDER_CHECK
+            };
             if let Some(other) = &holder
                 && said != holder
             {
@@ -96,9 +104,14 @@ impl Claim {
         orphan: &mut Option<(PodUid, Instant)>,
         now: Instant,
     ) -> Result<Option<PodUid>, LockError> {
-        let Some(_lock) = try_lock(&self.path())? else { return Ok(None) };
+        let Some(_lock) = try_lock(&self.path())? else {
+            return Ok(None);
+        };
         if let Some(holder) = self.holder()? {
-            let since = orphan.take().filter(|(known, _)| *known == holder).map_or(now, |(_, since)| since);
+            let since = orphan
+                .take()
+                .filter(|(known, _)| *known == holder)
+                .map_or(now, |(_, since)| since);
             if holder == self.pod || self.folder.is_alive(&holder)? {
                 return Ok(Some(holder));
             }
@@ -122,14 +135,19 @@ mod tests {
     fn claims() -> (tempfile::TempDir, RunFolder, Claim, Claim) {
         let keep = tempfile::tempdir().unwrap();
         let folder = RunFolder::at(keep.path());
-        let claim = |uid: &str| Claim::new(folder.clone(), Daemon::OvsVswitchd, uid.parse().unwrap());
+        let claim =
+            |uid: &str| Claim::new(folder.clone(), Daemon::OvsVswitchd, uid.parse().unwrap());
         let (a, b) = (claim("a"), claim("b"));
         (keep, folder, a, b)
     }
 
     /// Whether the pod has the claim after it tried to take it.
     fn takes(claim: &Claim) -> bool {
-        claim.try_take(GRACE, &mut None, Instant::now()).unwrap().as_ref() == Some(&claim.pod)
+        claim
+            .try_take(GRACE, &mut None, Instant::now())
+            .unwrap()
+            .as_ref()
+            == Some(&claim.pod)
     }
 
     #[test]
@@ -140,10 +158,15 @@ mod tests {
         assert!(takes(&a) && takes(&a));
         let mut orphan = None;
         for later in [0, 86_400] {
-            let holder = b.try_take(GRACE, &mut orphan, now + Duration::from_secs(later)).unwrap();
+            let holder = b
+                .try_take(GRACE, &mut orphan, now + Duration::from_secs(later))
+                .unwrap();
             assert_eq!(holder.as_ref(), Some(&a.pod));
         }
-        assert!(!b.give_up().unwrap(), "a standby cannot give up what it does not hold");
+        assert!(
+            !b.give_up().unwrap(),
+            "a standby cannot give up what it does not hold"
+        );
         assert!(a.give_up().unwrap() && !a.give_up().unwrap());
         assert!(takes(&b));
     }
@@ -154,8 +177,15 @@ mod tests {
         let now = Instant::now();
         assert!(takes(&a));
         let mut orphan = None;
-        let mut is_taken_after = |later| b.try_take(GRACE, &mut orphan, now + later).unwrap().as_ref() == Some(&b.pod);
-        assert!(!is_taken_after(Duration::ZERO) && !is_taken_after(GRACE - Duration::from_millis(1)));
+        let mut is_taken_after = |later| {
+            b.try_take(GRACE, &mut orphan, now + later)
+                .unwrap()
+                .as_ref()
+                == Some(&b.pod)
+        };
+        assert!(
+            !is_taken_after(Duration::ZERO) && !is_taken_after(GRACE - Duration::from_millis(1))
+        );
         let back = folder.join(&a.pod).unwrap();
         assert!(!is_taken_after(GRACE));
         drop(back);

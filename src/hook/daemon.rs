@@ -7,7 +7,18 @@ use crate::ovs::appctl::{self, AppctlError};
 use crate::ovs::rundir::RunDirs;
 
 /// A daemon of the chassis. The names are those of the programs, of the containers and of the lock files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, strum::AsRefStr, strum::Display)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    clap::ValueEnum,
+    strum::AsRefStr,
+    strum::Display,
+)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Daemon {
     /// The local database.
@@ -19,11 +30,19 @@ pub enum Daemon {
 }
 
 impl Daemon {
-    pub const ALL: [Daemon; 3] = [Daemon::OvsdbServer, Daemon::OvsVswitchd, Daemon::OvnController];
+    pub const ALL: [Daemon; 3] = [
+        Daemon::OvsdbServer,
+        Daemon::OvsVswitchd,
+        Daemon::OvnController,
+    ];
 
     /// The name of the daemon's claim. All daemons of one pod share a claim.
     pub fn claim(self) -> &'static str {
-        if self == Daemon::OvnController { "ovn-controller" } else { "ovs" }
+        if self == Daemon::OvnController {
+            "ovn-controller"
+        } else {
+            "ovs"
+        }
     }
 
     /// The programs that must work before this container may take over: the daemon and its tools.
@@ -37,7 +56,11 @@ impl Daemon {
 
     /// The folder with its socket and pid file.
     pub fn folder(self, dirs: &RunDirs) -> &Path {
-        if self == Daemon::OvnController { &dirs.ovn } else { &dirs.ovs }
+        if self == Daemon::OvnController {
+            &dirs.ovn
+        } else {
+            &dirs.ovs
+        }
     }
 
     /// Its pid file.
@@ -54,11 +77,20 @@ impl Daemon {
     pub fn control_socket(self, dirs: &RunDirs) -> PathBuf {
         let pid = std::fs::read_to_string(self.pid_file(dirs)).unwrap_or_default();
         let numbered = self.folder(dirs).join(format!("{self}.{}.ctl", pid.trim()));
-        if numbered.exists() { numbered } else { self.plain_socket(dirs) }
+        if numbered.exists() {
+            numbered
+        } else {
+            self.plain_socket(dirs)
+        }
     }
 
     /// Sends a command without arguments. The socket is looked up for each call, because a restart may change it.
-    pub async fn ask(self, dirs: &RunDirs, command: &str, deadline: Duration) -> Result<String, AppctlError> {
+    pub async fn ask(
+        self,
+        dirs: &RunDirs,
+        command: &str,
+        deadline: Duration,
+    ) -> Result<String, AppctlError> {
         appctl::ask(&self.control_socket(dirs), command, &[], deadline).await
     }
 
@@ -70,7 +102,11 @@ impl Daemon {
             arguments.push(format!("--unixctl={}", self.plain_socket(dirs).display()));
         }
         if let (Daemon::OvnController, Some(folder)) = (self, tls) {
-            for (option, file) in [("private-key", "tls.key"), ("certificate", "tls.crt"), ("ca-cert", "ca.crt")] {
+            for (option, file) in [
+                ("private-key", "tls.key"),
+                ("certificate", "tls.crt"),
+                ("ca-cert", "ca.crt"),
+            ] {
                 arguments.push(format!("--{option}={}", folder.join(file).display()));
             }
         }
@@ -98,9 +134,17 @@ mod tests {
 
     #[test]
     fn only_ovn_controller_gets_the_certificate() {
-        let dirs = RunDirs { ovs: "/r".into(), ovn: "/n".into(), database: "/d".into() };
+        let dirs = RunDirs {
+            ovs: "/r".into(),
+            ovn: "/n".into(),
+            database: "/d".into(),
+        };
         let key = "--private-key=/t/tls.key".to_owned();
-        let with_key = Daemon::ALL.map(|daemon| daemon.arguments(&dirs, Some(Path::new("/t"))).contains(&key));
+        let with_key = Daemon::ALL.map(|daemon| {
+            daemon
+                .arguments(&dirs, Some(Path::new("/t")))
+                .contains(&key)
+        });
         assert_eq!(with_key, [false, false, true]);
     }
 }

@@ -36,8 +36,13 @@ pub async fn find_foreign_ovs(node: &Node) -> anyhow::Result<Option<String>> {
     let server = find_foreign(Daemon::OvsdbServer, &node.dirs).await?;
     // The foreign `ovsdb-server` may only be restarting. If ours took its place, the foreign `ovs-vswitchd` would delete its bridges. So
     // that one is looked for, too, unless ours has run here: then a running `ovs-vswitchd` is ours.
-    let has_run_here = node.dirs.db_socket().exists() || node.folder.is_running(Daemon::OvsVswitchd)?;
-    if server.is_some() || has_run_here { Ok(server) } else { find_foreign(Daemon::OvsVswitchd, &node.dirs).await }
+    let has_run_here =
+        node.dirs.db_socket().exists() || node.folder.is_running(Daemon::OvsVswitchd)?;
+    if server.is_some() || has_run_here {
+        Ok(server)
+    } else {
+        find_foreign(Daemon::OvsVswitchd, &node.dirs).await
+    }
 }
 
 /// Names a living daemon of this kind. The caller knows that it is not ours.
@@ -71,7 +76,11 @@ pub async fn find_foreign_beside_ours(dirs: &RunDirs) -> anyhow::Result<Option<S
     let sockets = read_sockets();
     let public = dirs.public_db_socket();
     // A path that is taken over has two listeners, of which the older one is not reached any more.
-    if listeners(&sockets).filter(|path| Path::new(path) == public).count() > 1 {
+    if listeners(&sockets)
+        .filter(|path| Path::new(path) == public)
+        .count()
+        > 1
+    {
         let pid = find_listener(&public).await.flatten();
         return describe(Daemon::OvsdbServer, dirs, pid, public).map(Some);
     }
@@ -112,27 +121,51 @@ fn find_on_our_datapath(dirs: &RunDirs, sockets: &str) -> Option<String> {
 }
 
 /// The first control socket of an `ovs-vswitchd` that is not in our folder, and its process.
-fn find_elsewhere(sockets: &str, is_in_our_folder: impl Fn(&str) -> bool) -> Option<(&str, Option<i32>)> {
+fn find_elsewhere(
+    sockets: &str,
+    is_in_our_folder: impl Fn(&str) -> bool,
+) -> Option<(&str, Option<i32>)> {
     listeners(sockets).find_map(|path| {
         let name = path.rsplit('/').next()?;
         let is_theirs = is_control_socket(name, Daemon::OvsVswitchd) && !is_in_our_folder(name);
-        is_theirs.then(|| (path, name.split('.').nth(1).and_then(|number| number.parse().ok())))
+        is_theirs.then(|| {
+            (
+                path,
+                name.split('.')
+                    .nth(1)
+                    .and_then(|number| number.parse().ok()),
+            )
+        })
     })
 }
 
 /// Some(pid) if somebody listens there; the pid is unknown if it belongs to another pid namespace.
 pub async fn find_listener(socket: &Path) -> Option<Option<i32>> {
-    let stream = match timeout(CONNECT_WITHIN, UnixStream::connect(socket)).await.ok()? {
+    let stream = match timeout(CONNECT_WITHIN, UnixStream::connect(socket))
+        .await
+        .ok()?
+    {
         // Its queue is full: somebody listens, and is busy.
         Err(error) if error.kind() == ErrorKind::WouldBlock => return Some(None),
         stream => stream.ok()?,
     };
-    Some(stream.peer_cred().ok().and_then(|peer| peer.pid()).filter(|pid| *pid > 0))
+    Some(
+        stream
+            .peer_cred()
+            .ok()
+            .and_then(|peer| peer.pid())
+            .filter(|pid| *pid > 0),
+    )
 }
 
 /// Names the daemon by its pid file if there is one in the run folder: a CNI may give it any name. Several where the
 /// kernel does not tell them apart: processes of other containers.
-fn describe(daemon: Daemon, dirs: &RunDirs, pid: Option<i32>, held: PathBuf) -> anyhow::Result<String> {
+fn describe(
+    daemon: Daemon,
+    dirs: &RunDirs,
+    pid: Option<i32>,
+    held: PathBuf,
+) -> anyhow::Result<String> {
     let others = Daemon::ALL.map(|other| other.pid_file(dirs));
     let mut found_by = Vec::new();
     let pid_files = list(daemon.folder(dirs), |name| name.ends_with(".pid"))?;
@@ -156,13 +189,19 @@ fn say(daemon: Daemon, found_by: Vec<(PathBuf, Option<i32>)>) -> String {
         let pid = pid.map_or_else(|| "of another container".to_owned(), |pid| pid.to_string());
         format!("process {pid}, {}", path.display())
     });
-    format!("another {daemon} ({})", processes.collect::<Vec<_>>().join("; "))
+    format!(
+        "another {daemon} ({})",
+        processes.collect::<Vec<_>>().join("; ")
+    )
 }
 
 /// Returns the `--pidfile` argument of the process.
 fn pid_file_of(pid: i32) -> Option<PathBuf> {
     let words = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-    words.split('\0').find_map(|word| word.strip_prefix("--pidfile=")).map(PathBuf::from)
+    words
+        .split('\0')
+        .find_map(|word| word.strip_prefix("--pidfile="))
+        .map(PathBuf::from)
 }
 
 fn read_number(pid_file: &Path) -> Option<i32> {
@@ -171,7 +210,10 @@ fn read_number(pid_file: &Path) -> Option<i32> {
 
 /// The file that `ovsdb-server` locks for as long as it has the database open.
 fn lock_file(database: &Path) -> PathBuf {
-    database.with_file_name(format!(".{}.~lock~", database.file_name().unwrap_or_default().display()))
+    database.with_file_name(format!(
+        ".{}.~lock~",
+        database.file_name().unwrap_or_default().display()
+    ))
 }
 
 /// Some(pid) if a living process holds a record lock on this file; the pid is unknown if it belongs to another pid
@@ -181,18 +223,26 @@ fn lock_owner(path: &Path) -> anyhow::Result<Option<Option<i32>>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file.with_context(|| format!("cannot open {}", path.display()))?,
     };
-    let mut question =
-        libc::flock { l_type: libc::F_WRLCK as i16, l_whence: libc::SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 };
+    let mut question = libc::flock {
+        l_type: libc::F_WRLCK as i16,
+        l_whence: libc::SEEK_SET as i16,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
     fcntl(&file, FcntlArg::F_GETLK(&mut question))
         .with_context(|| format!("cannot ask for the lock of {}", path.display()))?;
-    Ok((question.l_type != libc::F_UNLCK as i16).then_some(Some(question.l_pid).filter(|pid| *pid > 0)))
+    Ok((question.l_type != libc::F_UNLCK as i16)
+        .then_some(Some(question.l_pid).filter(|pid| *pid > 0)))
 }
 
 /// The files of a folder whose names pass.
 fn list(folder: &Path, passes: impl Fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(folder).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     let entries = entries.with_context(|| format!("cannot list {}", folder.display()))?;
-    let passing = entries.iter().filter(|entry| entry.file_name().to_str().is_some_and(&passes));
+    let passing = entries
+        .iter()
+        .filter(|entry| entry.file_name().to_str().is_some_and(&passes));
     Ok(passing.map(fs::DirEntry::path).collect())
 }
 
@@ -202,8 +252,15 @@ fn control_sockets(daemon: Daemon, dirs: &RunDirs) -> anyhow::Result<Vec<PathBuf
 
 /// `<daemon>.ctl`, or `<daemon>.<pid>.ctl` of those that choose their own name.
 fn is_control_socket(name: &str, daemon: Daemon) -> bool {
-    let middle = name.strip_prefix(daemon.as_ref()).and_then(|rest| rest.strip_suffix(".ctl"));
-    middle.is_some_and(|middle| middle.is_empty() || middle.strip_prefix('.').is_some_and(|n| n.parse::<u32>().is_ok()))
+    let middle = name
+        .strip_prefix(daemon.as_ref())
+        .and_then(|rest| rest.strip_suffix(".ctl"));
+    middle.is_some_and(|middle| {
+        middle.is_empty()
+            || middle
+                .strip_prefix('.')
+                .is_some_and(|n| n.parse::<u32>().is_ok())
+    })
 }
 
 #[cfg(test)]
@@ -220,7 +277,10 @@ mod tests {
 00000000d6724de7: 00000002 00000000 00010000 0001 01 42330 /var/run/cni/ovs-vswitchd.12.ctl
 ";
         let found = |ours: &[&str]| find_elsewhere(sockets, |name| ours.contains(&name));
-        assert_eq!(found(&["ovs-vswitchd.ctl"]), Some(("/var/run/cni/ovs-vswitchd.12.ctl", Some(12))));
+        assert_eq!(
+            found(&["ovs-vswitchd.ctl"]),
+            Some(("/var/run/cni/ovs-vswitchd.12.ctl", Some(12)))
+        );
         assert_eq!(found(&["ovs-vswitchd.ctl", "ovs-vswitchd.12.ctl"]), None);
     }
 }

@@ -56,9 +56,17 @@ mod tests {
         std::fs::write(&source, "two").unwrap();
         assert_eq!(install(&source, &dir).unwrap(), target);
         assert_eq!(std::fs::read_to_string(&target).unwrap(), "two");
-        assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o755);
+        assert_eq!(
+            std::fs::metadata(&target).unwrap().permissions().mode() & 0o777,
+            0o755
+        );
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);
-        let error = install(&source, &target.join("sub")).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("cannot create {}", target.join("sub").display())), "{error}");
+        let error = install(&source, &target.join("sub"))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.starts_with(&format!("cannot create {}", target.join("sub").display())),
+            "{error}"
+        );
     }
 }

@@ -39,7 +39,11 @@ pub struct LockError {
 
 /// Names the file and what was to be done with it.
 fn io(action: &'static str, path: &Path) -> impl FnOnce(Error) -> LockError {
-    move |source| LockError { action, path: path.to_owned(), source }
+    move |source| LockError {
+        action,
+        path: path.to_owned(),
+        source,
+    }
 }
 
 /// The uid of a pod, safe as a file name.
@@ -50,8 +54,10 @@ impl std::str::FromStr for PodUid {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_good =
-            (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let is_good = (1..=64).contains(&text.len())
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         is_good.then(|| Self(text.to_owned())).ok_or_else(|| {
             format!(
                 "POD_UID is {text:?}, expected 1 to 64 letters, digits and dashes (metadata.uid by the downward API)"
@@ -123,13 +129,20 @@ impl RunFolder {
     }
 
     /// Notes the pod whose daemon is to end and not to be started again; None clears the note.
-    pub(super) fn set_stopping(&self, daemon: Daemon, pod: Option<&PodUid>) -> Result<(), LockError> {
+    pub(super) fn set_stopping(
+        &self,
+        daemon: Daemon,
+        pod: Option<&PodUid>,
+    ) -> Result<(), LockError> {
         write_uid(&self.stopping_file(daemon), pod)
     }
 
     /// The pods that may turn Ready while another one works. No file means nobody.
     pub fn read_grants(&self) -> Result<Vec<PodUid>, LockError> {
-        Ok(read(&self.file("grants"))?.lines().filter_map(|line| line.trim().parse().ok()).collect())
+        Ok(read(&self.file("grants"))?
+            .lines()
+            .filter_map(|line| line.trim().parse().ok())
+            .collect())
     }
 
     /// Replaces the list of grants, and only when it differs.
@@ -137,13 +150,21 @@ impl RunFolder {
         if self.read_grants()? == pods {
             return Ok(false);
         }
-        replace(&self.file("grants"), &pods.iter().map(|pod| format!("{pod}\n")).collect::<String>())?;
+        replace(
+            &self.file("grants"),
+            &pods
+                .iter()
+                .map(|pod| format!("{pod}\n"))
+                .collect::<String>(),
+        )?;
         Ok(true)
     }
 }
 
 /// Asks every [`LOCK_POLL`] until there is an answer.
-pub(super) async fn poll<T>(mut ask: impl FnMut() -> Result<Option<T>, LockError>) -> Result<T, LockError> {
+pub(super) async fn poll<T>(
+    mut ask: impl FnMut() -> Result<Option<T>, LockError>,
+) -> Result<T, LockError> {
     loop {
         if let Some(answer) = ask()? {
             return Ok(answer);
@@ -154,7 +175,13 @@ pub(super) async fn poll<T>(mut ask: impl FnMut() -> Result<Option<T>, LockError
 
 /// Opens a file of the run folder for reading and writing, making it if it is missing.
 fn open(path: &Path) -> Result<File, LockError> {
-    OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).map_err(io("open", path))
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)
+        .map_err(io("open", path))
 }
 
 /// Takes a file's lock if it is free, until the returned file is closed.
@@ -188,7 +215,9 @@ pub(super) fn read(path: &Path) -> Result<String, LockError> {
 /// Replaces a file as a whole: nobody reads half of it.
 pub(super) fn replace(path: &Path, text: &str) -> Result<(), LockError> {
     let fresh = path.with_added_extension("new");
-    fs::write(&fresh, text).and_then(|()| fs::rename(&fresh, path)).map_err(io("write", path))
+    fs::write(&fresh, text)
+        .and_then(|()| fs::rename(&fresh, path))
+        .map_err(io("write", path))
 }
 
 /// The pod named in a file, if there is one. What is no uid names nobody: a writer that was killed half-way leaves a claim
@@ -199,7 +228,8 @@ pub(super) fn read_uid(path: &Path) -> Result<Option<PodUid>, LockError> {
 
 /// Writes the pod's name into a file, or empties it. The file stays the same one: it is locked.
 pub(super) fn write_uid(path: &Path, pod: Option<&PodUid>) -> Result<(), LockError> {
-    fs::write(path, pod.map(|pod| format!("{pod}\n")).unwrap_or_default()).map_err(io("write", path))
+    fs::write(path, pod.map(|pod| format!("{pod}\n")).unwrap_or_default())
+        .map_err(io("write", path))
 }
 
 #[cfg(test)]
@@ -213,7 +243,10 @@ mod tests {
     #[test]
     fn a_pod_uid_is_a_plain_file_name() {
         for bad in ["", "../x", "a b", "a/b", &"x".repeat(65)] {
-            assert!(bad.parse::<PodUid>().unwrap_err().starts_with("POD_UID is"), "{bad}");
+            assert!(
+                bad.parse::<PodUid>().unwrap_err().starts_with("POD_UID is"),
+                "{bad}"
+            );
         }
         assert_eq!(pod("0b1c-9").to_string(), "0b1c-9");
     }

@@ -15,7 +15,12 @@ pub struct Node {
     #[command(flatten)]
     pub dirs: RunDirs,
     /// Claims, locks and grants of this node
-    #[arg(long = "run-dir", env = "OVN_CHASSIS_RUN_DIR", default_value = "/run/ovn-chassis", value_name = "DIR")]
+    #[arg(
+        long = "run-dir",
+        env = "OVN_CHASSIS_RUN_DIR",
+        default_value = "/run/ovn-chassis",
+        value_name = "DIR"
+    )]
     #[arg(value_parser = PathBufValueParser::new().map(RunFolder))]
     pub folder: RunFolder,
 }
@@ -36,7 +41,9 @@ pub(super) struct Pod {
 impl Pod {
     /// Whether this pod's ovn-controller has to wait for the node's own certificate.
     pub fn lacks_certificate(&self) -> bool {
-        self.certificate_dir.as_ref().is_some_and(|folder| !folder.join("tls.key").exists())
+        self.certificate_dir
+            .as_ref()
+            .is_some_and(|folder| !folder.join("tls.key").exists())
     }
 
     pub fn claim(&self, daemon: Daemon) -> Claim {

@@ -60,10 +60,20 @@ async fn judge(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     }
     let holder = holder.context("nobody holds the claim yet")?;
     let is_granted = || Ok(pod.node.folder.read_grants()?.contains(&pod.uid));
-    if !Changes::of(&pod.node.folder).until(GRANT_WITHIN, is_granted).await? {
-        bail!("stands by: pod {holder} works, and the controller has not let this pod take over yet");
+    if !Changes::of(&pod.node.folder)
+        .until(GRANT_WITHIN, is_granted)
+        .await?
+    {
+        bail!(
+            "stands by: pod {holder} works, and the controller has not let this pod take over yet"
+        );
     }
-    try_join_all(answers_for(daemon).iter().map(|one| check_programs(*one, PROGRAMS_BOUND))).await?;
+    try_join_all(
+        answers_for(daemon)
+            .iter()
+            .map(|one| check_programs(*one, PROGRAMS_BOUND)),
+    )
+    .await?;
     Ok(format!("stands by for pod {holder}, granted"))
 }
 
@@ -80,7 +90,9 @@ fn answers_for(daemon: Daemon) -> &'static [Daemon] {
 /// Returns the version line of one of this pod's daemons.
 async fn ask(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     if !pod.node.folder.is_running(daemon)? {
-        bail!("{daemon} is not started; before its first start it waits for the settings of this node");
+        bail!(
+            "{daemon} is not started; before its first start it waits for the settings of this node"
+        );
     }
     let answer = daemon.ask(&pod.node.dirs, "version", ANSWER_BOUND).await;
     let answer = answer.with_context(|| format!("{daemon} does not answer"))?;

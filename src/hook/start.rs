@@ -104,7 +104,9 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
         let Some(status) = supervise(pod, daemon, child, &shutdown, flag_at_most).await? else {
             return Ok(ExitCode::SUCCESS);
         };
-        let is_first = last_crash.replace(Instant::now()).is_none_or(|last| last.elapsed() >= CRASHES_APART);
+        let is_first = last_crash
+            .replace(Instant::now())
+            .is_none_or(|last| last.elapsed() >= CRASHES_APART);
         if !is_first || begun.elapsed() < Duration::from_millis(args.steady_after_ms) {
             return Ok(exit_code(status));
         }
@@ -122,14 +124,20 @@ async fn start(pod: &Pod, args: &StartArgs, is_first: bool) -> anyhow::Result<Op
     }
     // A pod without a certificate must not take over either.
     wait_for_certificate(pod).await;
-    while pod.claim(daemon).wait(Duration::from_millis(args.orphan_grace_ms)).await? {
+    while pod
+        .claim(daemon)
+        .wait(Duration::from_millis(args.orphan_grace_ms))
+        .await?
+    {
         if daemon != Daemon::OvsdbServer {
             wait_until_configured(pod, daemon).await;
         }
         let lock = wait_for_daemon_lock(pod, daemon).await?;
         remove_leftovers(pod, daemon).await?;
         match daemon {
-            Daemon::OvsdbServer => prepare_database(&pod.node.dirs.conf_db(), args.schema.as_deref()).await?,
+            Daemon::OvsdbServer => {
+                prepare_database(&pod.node.dirs.conf_db(), args.schema.as_deref()).await?
+            }
             Daemon::OvsVswitchd => before_vswitchd(pod, args).await,
             Daemon::OvnController => {
                 if let Err(error) = pod.node.expect_flows().await {
@@ -210,24 +218,37 @@ async fn remove_leftovers(pod: &Pod, daemon: Daemon) -> anyhow::Result<()> {
 /// Loads the kernel module and sets `flow-restore-wait`, right before `ovs-vswitchd` starts.
 async fn before_vswitchd(pod: &Pod, args: &StartArgs) {
     if let Some(left) = UPTIME_FOR_VSWITCHD.checked_sub(uptime()) {
-        tracing::info!("the machine booted just now: ovs-vswitchd waits for {:.1} s", left.as_secs_f64());
+        tracing::info!(
+            "the machine booted just now: ovs-vswitchd waits for {:.1} s",
+            left.as_secs_f64()
+        );
         sleep(left).await;
     }
-    let asked_without = args.daemon_arguments.iter().any(|argument| argument == "--disable-system");
+    let asked_without = args
+        .daemon_arguments
+        .iter()
+        .any(|argument| argument == "--disable-system");
     // A node's first start finds the bridge as well if it is to be in user space: it comes with the settings.
     let in_user_space = matches!(is_in_kernel(&pod.node.dirs).await, Ok(Some(false)));
     if !asked_without && !in_user_space && !Path::new("/sys/module/openvswitch").exists() {
         // The kernel loads it by itself when the datapath is first asked for, unless the host forbids that; a failure
         // here decides nothing.
         let mut load = Command::new("modprobe");
-        if let Err(error) = run_tool(load.args(["-a", "openvswitch", "vport-geneve"]), PROGRAM_BOUND).await {
+        if let Err(error) = run_tool(
+            load.args(["-a", "openvswitch", "vport-geneve"]),
+            PROGRAM_BOUND,
+        )
+        .await
+        {
             tracing::warn!("the kernel module openvswitch is not loaded yet: {error}");
         }
     }
     match pod.node.hold_flows().await {
         Ok(true) => tracing::info!("flow-restore-wait is set until ovn-controller's flows are in"),
         Ok(false) => tracing::info!("there are no flows in the kernel to keep"),
-        Err(error) => tracing::warn!("flow-restore-wait is not set, this start loses packets: {error}"),
+        Err(error) => {
+            tracing::warn!("flow-restore-wait is not set, this start loses packets: {error}")
+        }
     }
 }
 
@@ -240,7 +261,8 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
     if !claim.is_own()? || pod.is_stopping(daemon)? {
         return Ok(None);
     }
-    let tls = Some(pod.certificate_dir.as_deref().unwrap_or(&args.tls_dir)).filter(|tls| tls.join("tls.key").exists());
+    let tls = Some(pod.certificate_dir.as_deref().unwrap_or(&args.tls_dir))
+        .filter(|tls| tls.join("tls.key").exists());
     prepare_process(daemon);
     let child = Command::new(daemon.as_ref())
         .args(daemon.arguments(dirs, tls))
@@ -253,13 +275,19 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
         .stdin(lock)
         .spawn()
         .with_context(|| format!("cannot start {daemon}"))?;
-    tracing::info!("{daemon}: started as process {}", child.id().unwrap_or_default());
+    tracing::info!(
+        "{daemon}: started as process {}",
+        child.id().unwrap_or_default()
+    );
     let own = format!("{daemon}.{}.ctl", child.id().unwrap_or_default());
     if daemon == Daemon::OvnController
         && let Err(error) = symlink(own, daemon.plain_socket(dirs))
     {
         // A convenience for people: the hooks find the socket by the pid file.
-        tracing::warn!("cannot link {}: {error}", daemon.plain_socket(dirs).display());
+        tracing::warn!(
+            "cannot link {}: {error}",
+            daemon.plain_socket(dirs).display()
+        );
     }
     Ok(Some(child))
 }
@@ -267,8 +295,8 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
 /// Sets the file limit and the umask that the daemon inherits.
 fn prepare_process(daemon: Daemon) {
     // Container runtimes start processes with a soft limit of 1,024 open files; ovs-vswitchd needs three for each bridge.
-    let raised =
-        getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {
         tracing::warn!("{daemon}: the limit of open files stays as it is: {error}");
     }

@@ -37,7 +37,11 @@ pub struct PreStopArgs {
 
 /// Runs the hook.
 pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
-    let PreStopArgs { daemon, within, pod } = args;
+    let PreStopArgs {
+        daemon,
+        within,
+        pod,
+    } = args;
     let deadline = Instant::now() + Duration::from_secs(within);
     let (folder, claim) = (&pod.node.folder, pod.claim(daemon));
     // A standby leaves without a trace: it has nothing to stop, and the sockets it can see are another pod's.
@@ -49,7 +53,9 @@ pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
     let _member = folder.join(&pod.uid)?;
     let _hook = timeout_at(deadline, poll(|| folder.try_lock_hook(daemon)))
         .await
-        .with_context(|| format!("{daemon} is still there: another run of this hook works on it"))??;
+        .with_context(|| {
+            format!("{daemon} is still there: another run of this hook works on it")
+        })??;
     {
         // Under the claim's lock, so that the entrypoint has either started the daemon already or will see the mark
         // and not start it.
@@ -59,7 +65,12 @@ pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
         }
         folder.set_stopping(daemon, Some(&pod.uid))?;
     }
-    stop_daemon(&pod, daemon, deadline.saturating_duration_since(Instant::now())).await
+    stop_daemon(
+        &pod,
+        daemon,
+        deadline.saturating_duration_since(Instant::now()),
+    )
+    .await
 }
 
 /// Ends `daemon`, if this pod holds its claim, and gives up the claim when no daemon of it is left. A second call finds the
@@ -71,10 +82,14 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
     let (folder, claim) = (&pod.node.folder, pod.claim(daemon));
     if daemon == Daemon::OvsdbServer {
         // The other hook handles a hung ovs-vswitchd. Without this limit, no time would be left to stop ovsdb-server.
-        let patience = bound.saturating_sub(FOR_OVSDB_SERVER).max(bound.mul_f64(0.6));
+        let patience = bound
+            .saturating_sub(FOR_OVSDB_SERVER)
+            .max(bound.mul_f64(0.6));
         if !is_gone_within(pod, Daemon::OvsVswitchd, patience).await? {
             let waited = patience.as_secs_f64();
-            tracing::warn!("ovs-vswitchd is still there after {waited:.0} s; ovsdb-server goes first");
+            tracing::warn!(
+                "ovs-vswitchd is still there after {waited:.0} s; ovsdb-server goes first"
+            );
         }
     } else if folder.is_running(daemon)?
         && claim.is_own()?
@@ -85,7 +100,11 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
     }
     // The kernel's flows stay, and so does the Chassis row. Never `--cleanup`, never a plain `exit` of
     // `ovn-controller`: either one takes the node off the network until the successor is up.
-    let gently: &[&str] = if daemon == Daemon::OvnController { &["--restart"] } else { &[] };
+    let gently: &[&str] = if daemon == Daemon::OvnController {
+        &["--restart"]
+    } else {
+        &[]
+    };
     let mut last = "it was never asked".to_owned();
     loop {
         // What is sent under the claim's lock cannot reach a successor: the successor starts nothing before it has
@@ -97,21 +116,38 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
                 return Ok(());
             }
             if !folder.is_running(daemon)? {
-                let released = if release_if_last(pod, daemon)? { "; the claim is given up" } else { "" };
-                tracing::info!("{daemon}: gone after {:.2} s{released}", begun.elapsed().as_secs_f64());
+                let released = if release_if_last(pod, daemon)? {
+                    "; the claim is given up"
+                } else {
+                    ""
+                };
+                tracing::info!(
+                    "{daemon}: gone after {:.2} s{released}",
+                    begun.elapsed().as_secs_f64()
+                );
                 return Ok(());
             }
             let socket = daemon.control_socket(&pod.node.dirs);
             let answer = appctl::ask(&socket, "exit", gently, EXIT_CALL.min(left())).await;
             drop(locked);
-            let ask_again = if answer.is_ok() { BEFORE_ASKING_AGAIN } else { BEFORE_ASKING_A_DEAF_ONE };
-            last = answer.map_or_else(|error| error.to_string(), |_| "it accepted the command to exit".to_owned());
+            let ask_again = if answer.is_ok() {
+                BEFORE_ASKING_AGAIN
+            } else {
+                BEFORE_ASKING_A_DEAF_ONE
+            };
+            last = answer.map_or_else(
+                |error| error.to_string(),
+                |_| "it accepted the command to exit".to_owned(),
+            );
             if is_gone_within(pod, daemon, ask_again.min(left())).await? {
                 continue;
             }
         }
         if Instant::now() >= deadline {
-            bail!("{daemon} is still there after {:.0} s ({last})", begun.elapsed().as_secs_f64());
+            bail!(
+                "{daemon} is still there after {:.0} s ({last})",
+                begun.elapsed().as_secs_f64()
+            );
         }
     }
 }
@@ -120,12 +156,19 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
 async fn prepare_hand_over(pod: &Pod, daemon: Daemon, bound: Duration) -> anyhow::Result<()> {
     pod.node.before_stop(daemon, bound).await?;
     // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
-    if daemon == Daemon::OvsVswitchd { pod.node.note_tunnels().await } else { Ok(()) }
+    if daemon == Daemon::OvsVswitchd {
+        pod.node.note_tunnels().await
+    } else {
+        Ok(())
+    }
 }
 
 /// Gives up the claim when the daemon that ended was the last one beneath it. The caller has locked the claim.
 pub(super) fn release_if_last(pod: &Pod, daemon: Daemon) -> Result<bool, LockError> {
-    for other in Daemon::ALL.into_iter().filter(|other| other.claim() == daemon.claim()) {
+    for other in Daemon::ALL
+        .into_iter()
+        .filter(|other| other.claim() == daemon.claim())
+    {
         if pod.node.folder.is_running(other)? {
             return Ok(false);
         }
@@ -138,5 +181,7 @@ pub(super) fn release_if_last(pod: &Pod, daemon: Daemon) -> Result<bool, LockErr
 async fn is_gone_within(pod: &Pod, daemon: Daemon, bound: Duration) -> Result<bool, LockError> {
     let gone = poll(|| Ok((!pod.node.folder.is_running(daemon)?).then_some(())));
     // Err: it is still there.
-    timeout(bound, gone).await.map_or(Ok(false), |gone| gone.map(|()| true))
+    timeout(bound, gone)
+        .await
+        .map_or(Ok(false), |gone| gone.map(|()| true))
 }

@@ -41,7 +41,8 @@ pub(super) async fn supervise(
     flag_at_most: Duration,
 ) -> anyhow::Result<Option<ExitStatus>> {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
-    let mut children = signal(SignalKind::child()).context("cannot listen for the end of processes")?;
+    let mut children =
+        signal(SignalKind::child()).context("cannot listen for the end of processes")?;
     // When to check `flow-restore-wait` and the tunnels next. The checks run inside this loop, so that `reap_orphans` cannot reap
     // their child processes.
     let mut next_look = (daemon == Daemon::OvsVswitchd).then(Instant::now);
@@ -62,7 +63,10 @@ pub(super) async fn supervise(
         }
     };
     let changes = Changes::of(&pod.node.folder);
-    if changes.until(patience_after(status), || pod.is_stopping(daemon)).await? {
+    if changes
+        .until(patience_after(status), || pod.is_stopping(daemon))
+        .await?
+    {
         tracing::info!("{daemon}: ended ({status}) on its hook's word");
         linger(pod, daemon, shutdown).await?;
         return Ok(None);
@@ -75,7 +79,11 @@ pub(super) async fn supervise(
 /// being deleted, whose hook kubelet is just starting in this container.
 fn patience_after(status: ExitStatus) -> Duration {
     let told = status.success() || status.signal() == Some(nix::libc::SIGTERM);
-    if told { PATIENCE_FOR_HOOK } else { Duration::ZERO }
+    if told {
+        PATIENCE_FOR_HOOK
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// Handles SIGTERM while the daemon still runs: no hook ran, or it failed. The signal is never forwarded, because some versions
@@ -100,7 +108,10 @@ async fn end_on_signal(pod: &Pod, daemon: Daemon, child: &mut Child) -> anyhow::
 /// hook with it, and kubelet calls that a failed hook.
 pub(super) async fn linger(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> anyhow::Result<()> {
     let deadline = Instant::now() + LINGER_FOR_HOOK;
-    while pod.is_stopping(daemon)? && pod.node.folder.hook_runs(daemon)? && Instant::now() < deadline {
+    while pod.is_stopping(daemon)?
+        && pod.node.folder.hook_runs(daemon)?
+        && Instant::now() < deadline
+    {
         reap_orphans(None);
         sleep(LOCK_POLL).await;
     }
@@ -128,8 +139,14 @@ fn reap_orphans(daemon: Option<i32>) {
 
 /// The daemon's own code, or 128 + the signal, as a shell says it. Never 0: a daemon that ends unasked is a failure.
 pub(super) fn exit_code(status: ExitStatus) -> ExitCode {
-    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
-    u8::try_from(code).ok().filter(|code| *code > 0).map_or(ExitCode::FAILURE, ExitCode::from)
+    let code = status
+        .code()
+        .or_else(|| status.signal().map(|signal| 128 + signal))
+        .unwrap_or(1);
+    u8::try_from(code)
+        .ok()
+        .filter(|code| *code > 0)
+        .map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
 #[cfg(test)]

@@ -53,7 +53,11 @@ impl Node {
 
     /// Records which tunnels forward, before `ovs-vswitchd` stops.
     pub(super) async fn note_tunnels(&self) -> anyhow::Result<()> {
-        let forwarding = self.sessions().await?.into_iter().filter(|(_, session)| session.forwards);
+        let forwarding = self
+            .sessions()
+            .await?
+            .into_iter()
+            .filter(|(_, session)| session.forwards);
         Ok(self.write_names(FORWARDING, forwarding.map(|(name, _)| name).collect())?)
     }
 
@@ -77,13 +81,18 @@ impl Node {
     pub(super) async fn tell_tunnels(&self, server: &mut Child) {
         // Err: there is no ovs-vswitchd, or it hangs and will say what it knows when it is back.
         let sessions = self.sessions().await.unwrap_or_default();
-        let up: Vec<&String> = sessions.iter().filter(|(_, session)| session.is_up).map(|(name, _)| name).collect();
+        let up: Vec<&String> = sessions
+            .iter()
+            .filter(|(_, session)| session.is_up)
+            .map(|(name, _)| name)
+            .collect();
         if up.is_empty() {
             return;
         }
         let deadline = Instant::now() + LISTENS_WITHIN;
         while let Err(error) = tell_up(&self.dirs.db_socket(), &up, ANSWERS_WITHIN).await {
-            let comes = matches!(error, AppctlError::Connect(_)) && matches!(server.try_wait(), Ok(None));
+            let comes =
+                matches!(error, AppctlError::Connect(_)) && matches!(server.try_wait(), Ok(None));
             if !comes || Instant::now() >= deadline {
                 tracing::warn!(
                     "cannot tell ovsdb-server which tunnels are up; gateway ports of this node may move for a moment: {error}"
@@ -92,26 +101,42 @@ impl Node {
             }
             sleep(CONNECT_EVERY).await;
         }
-        tracing::info!("the new ovsdb-server knows of {} tunnels that are up", up.len());
+        tracing::info!(
+            "the new ovsdb-server knows of {} tunnels that are up",
+            up.len()
+        );
     }
 
     /// Writes the machine's uptime and the names, a line each.
     fn write_names(&self, file: &str, names: Vec<String>) -> Result<(), LockError> {
         let now = uptime().as_millis().to_string();
-        let text: String = [now].into_iter().chain(names).map(|line| line + "\n").collect();
+        let text: String = [now]
+            .into_iter()
+            .chain(names)
+            .map(|line| line + "\n")
+            .collect();
         replace(&self.folder.file(file), &text)
     }
 
     fn read_names(&self, file: &str, fresh_for: Duration) -> Result<Vec<String>, LockError> {
-        Ok(fresh_names(&read(&self.folder.file(file))?, uptime(), fresh_for))
+        Ok(fresh_names(
+            &read(&self.folder.file(file))?,
+            uptime(),
+            fresh_for,
+        ))
     }
 }
 
 fn fresh_names(text: &str, now: Duration, fresh_for: Duration) -> Vec<String> {
     let mut lines = text.lines();
-    let since = lines.next().and_then(|line| line.parse().ok()).map(Duration::from_millis);
+    let since = lines
+        .next()
+        .and_then(|line| line.parse().ok())
+        .map(Duration::from_millis);
     // A time in the future is from before a reboot.
-    let is_fresh = since.and_then(|since| now.checked_sub(since)).is_some_and(|age| age < fresh_for);
+    let is_fresh = since
+        .and_then(|since| now.checked_sub(since))
+        .is_some_and(|age| age < fresh_for);
     lines.filter(|_| is_fresh).map(str::to_owned).collect()
 }
 
@@ -122,7 +147,9 @@ fn decide(session: Option<&Session>, released_for: Option<Duration>) -> Option<F
     if is_over || session.is_some_and(|session| session.is_up) {
         return Some(Forwarding::BySession);
     }
-    session.is_some_and(|session| !session.forwards).then_some(Forwarding::Always)
+    session
+        .is_some_and(|session| !session.forwards)
+        .then_some(Forwarding::Always)
 }
 
 /// The tunnels of one `ovs-vswitchd`, kept by its parent.
@@ -137,13 +164,15 @@ pub(super) struct Tunnels {
 impl Tunnels {
     /// Consumes the list of the previous `ovs-vswitchd`, and marks these tunnels as awaited.
     pub(super) fn take(node: &Node) -> Self {
-        let taken = node.read_names(FORWARDING, NAMES_ARE_FRESH_FOR).and_then(|names| {
-            if !names.is_empty() {
-                node.write_names(FORWARDING, Vec::new())?;
-                node.write_names(AWAITED, names.clone())?;
-            }
-            Ok(names)
-        });
+        let taken = node
+            .read_names(FORWARDING, NAMES_ARE_FRESH_FOR)
+            .and_then(|names| {
+                if !names.is_empty() {
+                    node.write_names(FORWARDING, Vec::new())?;
+                    node.write_names(AWAITED, names.clone())?;
+                }
+                Ok(names)
+            });
         let names = taken.unwrap_or_else(|error| {
             tracing::warn!(
                 "cannot read which tunnels forwarded; they may drop packets until their BFD sessions are up: {error}"
@@ -151,8 +180,16 @@ impl Tunnels {
             Vec::new()
         });
         // Any other parent could die and leave a daemon behind that takes every far end for alive.
-        let kept = if std::process::id() == 1 { names } else { Vec::new() };
-        Self { kept, begun: Instant::now(), released: None }
+        let kept = if std::process::id() == 1 {
+            names
+        } else {
+            Vec::new()
+        };
+        Self {
+            kept,
+            begun: Instant::now(),
+            released: None,
+        }
     }
 
     /// Updates the overrides. Returns the next pause, or None once every tunnel follows its BFD session.
@@ -161,13 +198,20 @@ impl Tunnels {
             return None;
         }
         let now = Instant::now();
-        let is_held = node.read(Daemon::OvsVswitchd).is_some_and(|note| note.phase == Phase::Held);
+        let is_held = node
+            .read(Daemon::OvsVswitchd)
+            .is_some_and(|note| note.phase == Phase::Held);
         if self.released.is_none() && (!is_held || now - self.begun >= FLAG_AT_MOST) {
             self.released = Some(now);
         }
         // Err: it is not that far yet, or is about to end.
         if let Ok(sessions) = node.sessions().await {
-            self.take_steps(node, &sessions, self.released.map(|released| now - released)).await;
+            self.take_steps(
+                node,
+                &sessions,
+                self.released.map(|released| now - released),
+            )
+            .await;
         }
         if self.kept.is_empty() {
             let after = self.begun.elapsed().as_secs_f64();
@@ -178,7 +222,12 @@ impl Tunnels {
         Some(LOOK_EVERY.max(now.elapsed()))
     }
 
-    async fn take_steps(&mut self, node: &Node, sessions: &BTreeMap<String, Session>, released_for: Option<Duration>) {
+    async fn take_steps(
+        &mut self,
+        node: &Node,
+        sessions: &BTreeMap<String, Session>,
+        released_for: Option<Duration>,
+    ) {
         let socket = Daemon::OvsVswitchd.control_socket(&node.dirs);
         let begun = Instant::now();
         for name in std::mem::take(&mut self.kept) {
@@ -227,7 +276,11 @@ mod tests {
     #[test]
     fn a_tunnel_forwards_until_its_session_is_up_or_its_time_is_over() {
         let session = |forwards, is_up| Session { forwards, is_up };
-        let (down, kept, up) = (session(false, false), session(true, false), session(true, true));
+        let (down, kept, up) = (
+            session(false, false),
+            session(true, false),
+            session(true, true),
+        );
         let (always, by_session) = (Some(Forwarding::Always), Some(Forwarding::BySession));
         // (its session, seconds since flow-restore-wait is off, what to say)
         for (session, released, said) in [
@@ -240,7 +293,11 @@ mod tests {
             (None, Some(10), by_session),
             (Some(&up), None, by_session),
         ] {
-            assert_eq!(decide(session, released.map(Duration::from_secs)), said, "{session:?} {released:?}");
+            assert_eq!(
+                decide(session, released.map(Duration::from_secs)),
+                said,
+                "{session:?} {released:?}"
+            );
         }
     }
 }

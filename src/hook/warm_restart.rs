@@ -79,7 +79,10 @@ impl HandOver {
 
     fn parse(text: &str) -> Option<Self> {
         let (phase, since) = text.trim().split_once(' ')?;
-        Some(Self { phase: phase.parse().ok()?, since: Duration::from_millis(since.parse().ok()?) })
+        Some(Self {
+            phase: phase.parse().ok()?,
+            since: Duration::from_millis(since.parse().ok()?),
+        })
     }
 
     fn text(self) -> String {
@@ -91,14 +94,17 @@ impl HandOver {
 /// reads it from `/proc/uptime`, and must not meet a note of the future.
 pub fn uptime() -> Duration {
     // Err: never, Linux has had this clock for long.
-    let now = clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from).unwrap_or_default();
+    let now = clock_gettime(ClockId::CLOCK_BOOTTIME)
+        .map(Duration::from)
+        .unwrap_or_default();
     Duration::from_millis(now.as_millis() as u64 / 10 * 10)
 }
 
 impl Node {
     /// Reads the daemon's restart state. A stale `stopping` note is ignored: the stop failed, or no successor started.
     pub fn read(&self, daemon: Daemon) -> Option<HandOver> {
-        let hand_over = HandOver::parse(&read(&self.folder.file(format!("{daemon}.hand-over"))).ok()?)?;
+        let hand_over =
+            HandOver::parse(&read(&self.folder.file(format!("{daemon}.hand-over"))).ok()?)?;
         let is_old = hand_over.age(uptime()) >= ENDS_WITHIN;
         (hand_over.phase != Phase::Stopping || !is_old).then_some(hand_over)
     }
@@ -112,14 +118,23 @@ impl Node {
     }
 
     fn note(&self, daemon: Daemon, phase: Phase) -> Result<(), LockError> {
-        self.write(daemon, Some(HandOver { phase, since: uptime() }))
+        self.write(
+            daemon,
+            Some(HandOver {
+                phase,
+                since: uptime(),
+            }),
+        )
     }
 
     /// Takes the lock that serializes the steps. After a timeout the step runs without it, because a stuck process must not block
     /// the removal of the flag.
     async fn step(&self) -> Result<Option<File>, LockError> {
         let path = self.folder.file("warm-restart.lock");
-        timeout(STEP_BOUND, poll(|| try_lock(&path))).await.ok().transpose()
+        timeout(STEP_BOUND, poll(|| try_lock(&path)))
+            .await
+            .ok()
+            .transpose()
     }
 
     /// Right before `ovs-vswitchd` starts: sets the flag, unless there are no flows in the kernel to keep. True when it is set.
@@ -159,7 +174,8 @@ impl Node {
     }
 
     fn held(&self) -> Option<HandOver> {
-        self.read(Daemon::OvsVswitchd).filter(|hand_over| hand_over.phase == Phase::Held)
+        self.read(Daemon::OvsVswitchd)
+            .filter(|hand_over| hand_over.phase == Phase::Held)
     }
 
     /// Removes the flag if the entrypoint set it and then did not start `ovs-vswitchd`.
@@ -181,24 +197,38 @@ impl Node {
         }
         let bound = at_most.as_secs_f64();
         match self.release_flows(true).await {
-            Ok(()) => tracing::warn!("flow-restore-wait was on for {bound:.0} s: the watchdog took it away"),
-            Err(error) => tracing::error!("flow-restore-wait is on for {bound:.0} s and stays: {error}"),
+            Ok(()) => tracing::warn!(
+                "flow-restore-wait was on for {bound:.0} s: the watchdog took it away"
+            ),
+            Err(error) => {
+                tracing::error!("flow-restore-wait is on for {bound:.0} s and stays: {error}")
+            }
         }
         Some(LOOK_EVERY)
     }
 
     /// Keeps the time of the start: the flows may have come since.
     fn note_overdue(&self, daemon: Daemon) -> Result<(), LockError> {
-        let held = self.read(daemon).filter(|hand_over| hand_over.phase != Phase::Stopping);
+        let held = self
+            .read(daemon)
+            .filter(|hand_over| hand_over.phase != Phase::Stopping);
         // The start time is unknown if we did not set the flag. Flows of any age count then.
         let since = held.map_or(Duration::ZERO, |hand_over| hand_over.since);
-        self.write(daemon, Some(HandOver { phase: Phase::Overdue, since }))
+        self.write(
+            daemon,
+            Some(HandOver {
+                phase: Phase::Overdue,
+                since,
+            }),
+        )
     }
 
     /// Keeps the old flows and records the restart, right before `ovn-controller` starts.
     pub(super) async fn expect_flows(&self) -> Result<(), LockError> {
         if let Err(error) = datapath::keep_old_flows(&self.dirs).await {
-            tracing::warn!("ovn-controller may empty the tables before it has new flows, and lose packets: {error}");
+            tracing::warn!(
+                "ovn-controller may empty the tables before it has new flows, and lose packets: {error}"
+            );
         }
         if let Err(error) = datapath::forget_nb_cfg(&self.dirs).await {
             tracing::warn!("the flows of this start may be taken for complete too early: {error}");
@@ -210,21 +240,34 @@ impl Node {
     /// Records that the flows of `ovn-controller` are installed, or that they are `overdue`.
     pub async fn flows_arrived(&self, overdue: bool) -> anyhow::Result<()> {
         let _step = self.step().await?;
-        let noted =
-            if overdue { self.note_overdue(Daemon::OvnController) } else { self.write(Daemon::OvnController, None) };
+        let noted = if overdue {
+            self.note_overdue(Daemon::OvnController)
+        } else {
+            self.write(Daemon::OvnController, None)
+        };
         Ok(noted?)
     }
 
     /// Before `ovs-vswitchd` or `ovn-controller` is told to end: lets a hand-over of the other one finish, within a bound, and notes
     /// this one. Whoever notes first goes first, so neither waits for the other for ever.
-    pub(super) async fn before_stop(&self, daemon: Daemon, bound: Duration) -> Result<(), LockError> {
-        let other = if daemon == Daemon::OvnController { Daemon::OvsVswitchd } else { Daemon::OvnController };
+    pub(super) async fn before_stop(
+        &self,
+        daemon: Daemon,
+        bound: Duration,
+    ) -> Result<(), LockError> {
+        let other = if daemon == Daemon::OvnController {
+            Daemon::OvsVswitchd
+        } else {
+            Daemon::OvnController
+        };
         let deadline = Instant::now() + patience_for_the_other(bound);
         let changes = Changes::of(&self.folder);
         let mut said = false;
         loop {
             let step = self.step().await?;
-            let in_flight = self.read(other).is_some_and(|hand_over| hand_over.is_in_flight(other, uptime()));
+            let in_flight = self
+                .read(other)
+                .is_some_and(|hand_over| hand_over.is_in_flight(other, uptime()));
             if !in_flight || Instant::now() >= deadline {
                 return self.note(daemon, Phase::Stopping);
             }
@@ -241,7 +284,9 @@ impl Node {
 
 /// How long a stop that has this much time waits for the other daemon's hand-over.
 fn patience_for_the_other(bound: Duration) -> Duration {
-    bound.saturating_sub(FOR_THE_STOP_ITSELF).max(bound.mul_f64(0.5))
+    bound
+        .saturating_sub(FOR_THE_STOP_ITSELF)
+        .max(bound.mul_f64(0.5))
 }
 
 #[cfg(test)]
@@ -251,7 +296,10 @@ mod tests {
     #[test]
     fn a_hand_over_is_one_line_and_anything_else_is_none() {
         for phase in [Phase::Stopping, Phase::Held, Phase::Overdue] {
-            let hand_over = HandOver { phase, since: Duration::from_millis(12_345) };
+            let hand_over = HandOver {
+                phase,
+                since: Duration::from_millis(12_345),
+            };
             assert_eq!(HandOver::parse(&hand_over.text()), Some(hand_over));
         }
         for text in ["", "held", "held x", "other 5"] {
@@ -261,8 +309,12 @@ mod tests {
 
     #[test]
     fn the_other_daemon_waits_only_as_long_as_it_makes_sense() {
-        let at = |phase| HandOver { phase, since: Duration::from_secs(100) };
-        let in_flight = |phase, daemon, now| at(phase).is_in_flight(daemon, Duration::from_secs(now));
+        let at = |phase| HandOver {
+            phase,
+            since: Duration::from_secs(100),
+        };
+        let in_flight =
+            |phase, daemon, now| at(phase).is_in_flight(daemon, Duration::from_secs(now));
         // (phase, daemon, first second in which nobody waits any more)
         for (phase, daemon, over) in [
             (Phase::Stopping, Daemon::OvsVswitchd, 105),
@@ -270,12 +322,21 @@ mod tests {
             (Phase::Held, Daemon::OvnController, 140),
             (Phase::Held, Daemon::OvsVswitchd, 130),
         ] {
-            assert!(in_flight(phase, daemon, over - 1) && !in_flight(phase, daemon, over), "{phase:?} {daemon}");
+            assert!(
+                in_flight(phase, daemon, over - 1) && !in_flight(phase, daemon, over),
+                "{phase:?} {daemon}"
+            );
         }
         assert!(!in_flight(Phase::Overdue, Daemon::OvsVswitchd, 100));
         // A short hook keeps half for itself.
-        assert_eq!(patience_for_the_other(Duration::from_secs(40)), Duration::from_secs(30));
-        assert_eq!(patience_for_the_other(Duration::from_secs(6)), Duration::from_secs(3));
+        assert_eq!(
+            patience_for_the_other(Duration::from_secs(40)),
+            Duration::from_secs(30)
+        );
+        assert_eq!(
+            patience_for_the_other(Duration::from_secs(6)),
+            Duration::from_secs(3)
+        );
         // Noted before a reboot.
         assert!(!in_flight(Phase::Held, Daemon::OvsVswitchd, 5));
     }

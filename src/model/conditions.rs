@@ -55,10 +55,19 @@ pub struct ConditionSpec {
 pub const MAX_MESSAGE: usize = 32_768;
 
 /// Sets one condition in a list and keeps `lastTransitionTime` unless the status flips (Kubernetes API conventions).
-pub fn set_condition(list: &mut Vec<Condition>, spec: &ConditionSpec, generation: Option<i64>, now: &Time) {
+pub fn set_condition(
+    list: &mut Vec<Condition>,
+    spec: &ConditionSpec,
+    generation: Option<i64>,
+    now: &Time,
+) {
     let status = if spec.status { "True" } else { "False" };
     let old = list.iter_mut().find(|c| c.type_ == spec.type_);
-    let since = old.as_ref().filter(|old| old.status == status).map_or(now, |old| &old.last_transition_time).clone();
+    let since = old
+        .as_ref()
+        .filter(|old| old.status == status)
+        .map_or(now, |old| &old.last_transition_time)
+        .clone();
     let new = Condition {
         type_: spec.type_.to_owned(),
         status: status.to_owned(),

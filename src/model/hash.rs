@@ -4,7 +4,10 @@ use sha2::{Digest, Sha256};
 
 /// The first `digits` hexadecimal digits of the SHA-256 of `text` (at most 64).
 pub fn sha256_hex(text: &str, digits: usize) -> String {
-    let mut hex: String = Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut hex: String = Sha256::digest(text)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     hex.truncate(digits);
     hex
 }

@@ -47,14 +47,22 @@ impl SystemId {
     /// OVN takes any string; whitespace, quotes, commas, colons and controls are refused because they
     /// cannot stand in `KEY=value` lines or in `ovn-cms-options` style lists without changing their meaning.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let refuse = |expected| Err(format!("system-id {:?} is not usable: {expected}", cut(text, 300)));
+        let refuse = |expected| {
+            Err(format!(
+                "system-id {:?} is not usable: {expected}",
+                cut(text, 300)
+            ))
+        };
         if text.is_empty() {
             return refuse("it must not be empty");
         }
         if text.len() > Self::MAX_LEN {
             return refuse("it must have at most 253 characters");
         }
-        if !text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
+        if !text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+        {
             return refuse("it must consist of letters, digits, '-', '_' and '.'");
         }
         Ok(Self(text.to_owned()))
@@ -68,7 +76,14 @@ impl SystemId {
         let hex = sha256_hex(&format!("ovn-chassis/system-id/{uid}"), 32);
         let part = |range: Range<usize>| hex.get(range).unwrap_or_default();
         // Version 8 (RFC 9562: custom) and the RFC's variant, so that tools that check a UUID accept it.
-        Self(format!("{}-{}-8{}-a{}-{}", part(0..8), part(8..12), part(13..16), part(17..20), part(20..32)))
+        Self(format!(
+            "{}-{}-8{}-a{}-{}",
+            part(0..8),
+            part(8..12),
+            part(13..16),
+            part(17..20),
+            part(20..32)
+        ))
     }
 }
 
@@ -90,7 +105,11 @@ mod tests {
     #[test]
     fn ids_that_break_a_line_or_a_list_are_refused_with_what_was_found() {
         for bad in ["", "a b", "a,b", "a:b", "a\"b", "a\nb", &"x".repeat(254)] {
-            assert!(SystemId::parse(bad).unwrap_err().contains(&format!("{bad:?}")));
+            assert!(
+                SystemId::parse(bad)
+                    .unwrap_err()
+                    .contains(&format!("{bad:?}"))
+            );
         }
         assert!(SystemId::parse("node-a.example_1").is_ok());
     }

@@ -60,7 +60,10 @@ pub struct ObjectKey {
 
 impl ObjectKey {
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
+        Self {
+            namespace: namespace.into(),
+            name: name.into(),
+        }
     }
 
     pub fn of<K: Resource>(object: &K) -> Self {
@@ -69,13 +72,21 @@ impl ObjectKey {
 
     pub fn reference<K: Resource<DynamicType = ()>>(&self) -> ObjectRef<K> {
         let reference = ObjectRef::new(&self.name);
-        if self.namespace.is_empty() { reference } else { reference.within(&self.namespace) }
+        if self.namespace.is_empty() {
+            reference
+        } else {
+            reference.within(&self.namespace)
+        }
     }
 }
 
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.namespace.is_empty() { f.write_str(&self.name) } else { write!(f, "{}/{}", self.namespace, self.name) }
+        if self.namespace.is_empty() {
+            f.write_str(&self.name)
+        } else {
+            write!(f, "{}/{}", self.namespace, self.name)
+        }
     }
 }
 
@@ -132,6 +143,9 @@ mod tests {
 
     #[test]
     fn same_name_in_two_namespaces_gives_two_owner_labels() {
-        assert_ne!(ObjectKey::new("a", "x").owner_label_value(), ObjectKey::new("b", "x").owner_label_value());
+        assert_ne!(
+            ObjectKey::new("a", "x").owner_label_value(),
+            ObjectKey::new("b", "x").owner_label_value()
+        );
     }
 }

@@ -57,10 +57,10 @@ impl Reason {
     pub fn maintenance(self) -> &'static str {
         use Reason::*;
         match self {
-            WaitingForAgent | DuplicateSystemID | InvalidSystemID | ForeignSystemID | TunnelAddressTaken
-            | SettingsChanged | AsDesired | NorthboundConfirmed => IDLE,
-            CertificateNotSigned | Parked | PortsStay | LastGateway | SuccessorBusy | TooManyLeave
-            | DatabaseNotSynced | PodsEnding => DEFERRED,
+            WaitingForAgent | DuplicateSystemID | InvalidSystemID | ForeignSystemID
+            | TunnelAddressTaken | SettingsChanged | AsDesired | NorthboundConfirmed => IDLE,
+            CertificateNotSigned | Parked | PortsStay | LastGateway | SuccessorBusy
+            | TooManyLeave | DatabaseNotSynced | PodsEnding => DEFERRED,
             MovingTraffic | RollingGateway | GatewayFlag | MovingGateways | DeletingRows => RUNNING,
             RowsComeBack | JobNameTaken | NotAllowed => ERROR,
             JobFailed => JOB_FAILED,

@@ -31,9 +31,15 @@ impl Health {
     /// Ready when every part is; else one line for each that is not.
     pub fn ready(&self) -> Result<(), String> {
         let parts = self.parts.lock();
-        let faults: Vec<String> =
-            parts.iter().filter_map(|(part, state)| state.as_ref().err().map(|why| format!("{part}: {why}"))).collect();
-        if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }
+        let faults: Vec<String> = parts
+            .iter()
+            .filter_map(|(part, state)| state.as_ref().err().map(|why| format!("{part}: {why}")))
+            .collect();
+        if faults.is_empty() {
+            Ok(())
+        } else {
+            Err(faults.join("\n"))
+        }
     }
 }
 
@@ -59,11 +65,21 @@ pub async fn serve(listener: TcpListener, health: Health, metrics: Metrics) -> I
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     };
     let metrics = async move || {
-        let text = metrics.render().map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
-        Ok::<_, StatusCode>(([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text))
+        let text = metrics
+            .render()
+            .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+        Ok::<_, StatusCode>((
+            [(
+                CONTENT_TYPE,
+                "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            )],
+            text,
+        ))
     };
-    let router =
-        Router::new().route("/healthz", get("ok\n")).route("/readyz", get(readyz)).route("/metrics", get(metrics));
+    let router = Router::new()
+        .route("/healthz", get("ok\n"))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(metrics));
     // It deals with all errors itself, and never ends.
     let _ = axum::serve(listener, router).await;
     std::future::pending().await
@@ -78,7 +94,10 @@ mod tests {
         let health = Health::default();
         health.set("watches", Err("first list is under way".into()));
         health.set("lease", Ok(()));
-        assert_eq!(health.ready(), Err("watches: first list is under way".to_owned()));
+        assert_eq!(
+            health.ready(),
+            Err("watches: first list is under way".to_owned())
+        );
         health.set("watches", Ok(()));
         assert_eq!(health.ready(), Ok(()));
     }

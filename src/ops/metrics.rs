@@ -36,13 +36,22 @@ impl Metrics {
     }
 
     /// Adds a metric and returns it. The name gets the prefix `ovn_chassis_`, a counter also the suffix `_total`.
-    pub fn add<M: Metric + EncodeMetric + Clone>(&self, name: &str, help: &'static str, metric: M) -> M {
+    pub fn add<M: Metric + EncodeMetric + Clone>(
+        &self,
+        name: &str,
+        help: &'static str,
+        metric: M,
+    ) -> M {
         let name = format!("ovn_chassis_{name}");
         let kind = metric.metric_type().as_str().to_owned();
         let suffix = if kind == "counter" { "_total" } else { "" };
         let mut state = self.0.lock();
         state.registry.register(&name, help, metric.clone());
-        state.described.push(Described { name: name + suffix, kind, help });
+        state.described.push(Described {
+            name: name + suffix,
+            kind,
+            help,
+        });
         metric
     }
 

@@ -11,13 +11,17 @@ use super::{LogFormat, chain, telemetry};
 /// Runs the work to its end. An error is logged and becomes the container's termination message.
 pub fn run(work: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
     telemetry::init(LogFormat::Text);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = runtime.context("cannot set up the runtime").and_then(|runtime| {
-        let result = runtime.block_on(work);
-        // Nothing may keep the process from ending: no thread of the runtime is worth waiting for.
-        runtime.shutdown_background();
-        result
-    });
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let result = runtime
+        .context("cannot set up the runtime")
+        .and_then(|runtime| {
+            let result = runtime.block_on(work);
+            // Nothing may keep the process from ending: no thread of the runtime is worth waiting for.
+            runtime.shutdown_background();
+            result
+        });
     result.unwrap_or_else(|error| {
         let text = chain(error.as_ref());
         tracing::error!("{text}");

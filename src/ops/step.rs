@@ -11,7 +11,11 @@ pub const STOP_AT_VARIABLE: &str = "OVN_CHASSIS_STOP_AT";
 /// crash would. Tests walk all names and check that a second replica ends in the same state.
 pub fn step(name: &str) {
     static STOP_AT: OnceLock<Option<String>> = OnceLock::new();
-    let stop_at = STOP_AT.get_or_init(|| std::env::var(STOP_AT_VARIABLE).ok().filter(|v| !v.is_empty()));
+    let stop_at = STOP_AT.get_or_init(|| {
+        std::env::var(STOP_AT_VARIABLE)
+            .ok()
+            .filter(|v| !v.is_empty())
+    });
     if stop_at.as_deref() == Some(name) {
         tracing::warn!(step = name, "killed here as {STOP_AT_VARIABLE} asks");
         let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGKILL);

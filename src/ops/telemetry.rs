@@ -26,12 +26,20 @@ pub fn init(format: LogFormat) {
     let text = asked.unwrap_or_else(|_| "info,kube=warn,hyper=warn".to_owned());
     let (filter, fault) = match EnvFilter::try_new(&text) {
         Ok(filter) => (filter, None),
-        Err(error) => (EnvFilter::new("info"), Some(format!("{FILTER_VARIABLE}={text:?}: {error}"))),
+        Err(error) => (
+            EnvFilter::new("info"),
+            Some(format!("{FILTER_VARIABLE}={text:?}: {error}")),
+        ),
     };
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr);
     let done = match format {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
-        LogFormat::Text => builder.with_ansi(std::io::stderr().is_terminal()).with_target(false).try_init(),
+        LogFormat::Text => builder
+            .with_ansi(std::io::stderr().is_terminal())
+            .with_target(false)
+            .try_init(),
     };
     if let (Ok(()), Some(fault)) = (done, fault) {
         tracing::warn!("{fault}; logging at info");

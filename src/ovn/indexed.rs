@@ -25,12 +25,26 @@ pub trait Index: Default + Send + Sync + 'static {
     fn tables() -> BTreeMap<String, Followed>;
 
     /// Adds the row, or removes it if `is_there` is false. Returns the chassis and ports that this concerns.
-    fn set(&mut self, table: &str, uuid: Uuid, row: &Row, is_there: bool) -> Result<Concerned, ValueError>;
+    fn set(
+        &mut self,
+        table: &str,
+        uuid: Uuid,
+        row: &Row,
+        is_there: bool,
+    ) -> Result<Concerned, ValueError>;
 
     fn apply(&mut self, change: &Change, concerned: &mut Concerned) {
-        let Change { table, uuid, old, new } = change;
+        let Change {
+            table,
+            uuid,
+            old,
+            new,
+        } = change;
         for (row, is_there) in [(old, false), (new, true)] {
-            match row.as_ref().map(|row| self.set(table, *uuid, row, is_there)) {
+            match row
+                .as_ref()
+                .map(|row| self.set(table, *uuid, row, is_there))
+            {
                 Some(Ok(more)) => {
                     concerned.chassis.extend(more.chassis);
                     concerned.ports.extend(more.ports);
@@ -57,8 +71,14 @@ pub struct Indexed<I> {
 
 impl<I: Index> Indexed<I> {
     /// Follows the tables. `tell` runs after each change and must not block.
-    pub fn follow(client: &Client, tell: impl Fn(Concerned) + Send + 'static) -> Result<Self, ClientError> {
-        let (sender, state) = watch::channel(State { index: I::default(), is_current: false });
+    pub fn follow(
+        client: &Client,
+        tell: impl Fn(Concerned) + Send + 'static,
+    ) -> Result<Self, ClientError> {
+        let (sender, state) = watch::channel(State {
+            index: I::default(),
+            is_current: false,
+        });
         let observer = move |news: Option<(&_, Vec<Change>)>| {
             let mut concerned = Concerned::default();
             sender.send_modify(|state| {
@@ -70,7 +90,10 @@ impl<I: Index> Indexed<I> {
             tell(concerned);
         };
         client.observe(I::tables(), Box::new(observer))?;
-        Ok(Self { client: client.clone(), state })
+        Ok(Self {
+            client: client.clone(),
+            state,
+        })
     }
 
     /// Reads the index; `None` while what the database holds is not known: never an old state.
@@ -81,7 +104,10 @@ impl<I: Index> Indexed<I> {
 
     /// Reads the index, or tells people why it cannot be read.
     pub fn try_read<T>(&self, read: impl FnOnce(&I) -> T) -> Result<T, String> {
-        let why = || self.fault().unwrap_or_else(|| format!("the {} database has not been read yet", I::DATABASE));
+        let why = || {
+            self.fault()
+                .unwrap_or_else(|| format!("the {} database has not been read yet", I::DATABASE))
+        };
         self.read(read).ok_or_else(why)
     }
 
@@ -97,8 +123,11 @@ impl<I: Index> Indexed<I> {
 
     /// What is wrong with the connection, for people. None also before the first attempt has ended.
     pub fn fault(&self) -> Option<String> {
-        let Status::Away { endpoint, fault } = self.client.status().borrow().clone() else { return None };
-        (!matches!(*fault, Fault::NotYet)).then(|| format!("{} database: {endpoint}: {fault}", I::DATABASE))
+        let Status::Away { endpoint, fault } = self.client.status().borrow().clone() else {
+            return None;
+        };
+        (!matches!(*fault, Fault::NotYet))
+            .then(|| format!("{} database: {endpoint}: {fault}", I::DATABASE))
     }
 
     /// Waits until the index is known and `wanted` holds. Says whether it does.
@@ -128,7 +157,15 @@ pub(super) mod tests {
             let old = self.rows.remove(&uuid);
             self.rows.extend(new.clone().map(|new| (uuid, new)));
             let mut concerned = Concerned::default();
-            self.index.apply(&Change { table: table.into(), uuid, old, new }, &mut concerned);
+            self.index.apply(
+                &Change {
+                    table: table.into(),
+                    uuid,
+                    old,
+                    new,
+                },
+                &mut concerned,
+            );
             concerned
         }
     }

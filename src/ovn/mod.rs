@@ -37,12 +37,22 @@ async fn commit(
     deadline: Duration,
     changed: impl FnOnce() -> String,
 ) -> Result<u64, OvnError> {
-    let outcomes = client.transact(plan, deadline).await.map_err(|source| match refusal(&source) {
-        // A `wait` that does not hold, or a row that somebody still refers to.
-        Some("timed out" | "referential integrity violation") => OvnError::Changed { what: changed(), source },
-        _ => source.into(),
-    })?;
-    let deletions = plan.iter().zip(&outcomes).filter(|(operation, _)| operation.name() == "delete");
+    let outcomes =
+        client
+            .transact(plan, deadline)
+            .await
+            .map_err(|source| match refusal(&source) {
+                // A `wait` that does not hold, or a row that somebody still refers to.
+                Some("timed out" | "referential integrity violation") => OvnError::Changed {
+                    what: changed(),
+                    source,
+                },
+                _ => source.into(),
+            })?;
+    let deletions = plan
+        .iter()
+        .zip(&outcomes)
+        .filter(|(operation, _)| operation.name() == "delete");
     Ok(deletions.map(|(_, outcome)| outcome.count()).sum())
 }
 
@@ -51,9 +61,15 @@ fn refusal(error: &ClientError) -> Option<&str> {
 }
 
 /// Asks for what older releases of OVN do not have: a table or column that the database does not know holds nothing.
-async fn fetch_if_known(client: &Client, plan: &[Operation], deadline: Duration) -> Result<Vec<Outcome>, ClientError> {
+async fn fetch_if_known(
+    client: &Client,
+    plan: &[Operation],
+    deadline: Duration,
+) -> Result<Vec<Outcome>, ClientError> {
     match client.transact(plan, deadline).await {
-        Err(error) if matches!(refusal(&error), Some("unknown column" | "syntax error")) => Ok(Vec::new()),
+        Err(error) if matches!(refusal(&error), Some("unknown column" | "syntax error")) => {
+            Ok(Vec::new())
+        }
         answer => answer,
     }
 }

@@ -35,8 +35,14 @@ pub struct ChassisIndex {
 /// From `other_config`, where ovn-controller writes it, or from `external_ids`, where older ones did.
 fn bridge_mappings(row: &Row) -> Result<BTreeSet<String>, ValueError> {
     const KEY: &str = "ovn-bridge-mappings";
-    let text = row.map_entry("other_config", KEY)?.or(row.map_entry("external_ids", KEY)?).unwrap_or_default();
-    let networks = text.split(',').filter_map(|pair| pair.split_once(':')).map(|(network, _)| network.trim());
+    let text = row
+        .map_entry("other_config", KEY)?
+        .or(row.map_entry("external_ids", KEY)?)
+        .unwrap_or_default();
+    let networks = text
+        .split(',')
+        .filter_map(|pair| pair.split_once(':'))
+        .map(|(network, _)| network.trim());
     Ok(networks.map(str::to_owned).collect())
 }
 
@@ -46,18 +52,32 @@ impl Index for ChassisIndex {
     /// Only the gateway ports among all bindings, and nothing that changes by itself.
     fn tables() -> BTreeMap<String, Followed> {
         let gateway_ports = Followed {
-            any_of: ["chassisredirect", "external"].map(|kind| Condition::equals("type", kind)).to_vec(),
+            any_of: ["chassisredirect", "external"]
+                .map(|kind| Condition::equals("type", kind))
+                .to_vec(),
             ..Followed::columns(&["logical_port", "chassis"])
         };
         BTreeMap::from([
-            ("Chassis".to_owned(), Followed::columns(&["name", "hostname", "other_config", "external_ids"])),
+            (
+                "Chassis".to_owned(),
+                Followed::columns(&["name", "hostname", "other_config", "external_ids"]),
+            ),
             ("Chassis_Private".to_owned(), Followed::columns(&["name"])),
-            ("Encap".to_owned(), Followed::columns(&["chassis_name", "ip"])),
+            (
+                "Encap".to_owned(),
+                Followed::columns(&["chassis_name", "ip"]),
+            ),
             ("Port_Binding".to_owned(), gateway_ports),
         ])
     }
 
-    fn set(&mut self, table: &str, uuid: Uuid, row: &Row, is_there: bool) -> Result<Concerned, ValueError> {
+    fn set(
+        &mut self,
+        table: &str,
+        uuid: Uuid,
+        row: &Row,
+        is_there: bool,
+    ) -> Result<Concerned, ValueError> {
         if table == "Port_Binding" {
             let binding = row.text("logical_port")?;
             // `cr-lrp0` is the binding of the router port `lrp0`.
@@ -68,15 +88,37 @@ impl Index for ChassisIndex {
                 set_link(&mut self.ports_on, chassis, port.clone(), is_there);
             }
             let carrier = chassis.and_then(|chassis| self.names.get(&chassis).cloned());
-            return Ok(Concerned { chassis: carrier.into_iter().collect(), ports: [port].into() });
+            return Ok(Concerned {
+                chassis: carrier.into_iter().collect(),
+                ports: [port].into(),
+            });
         }
-        let name = SystemId::new(row.text(if table == "Encap" { "chassis_name" } else { "name" })?);
+        let name = SystemId::new(row.text(if table == "Encap" {
+            "chassis_name"
+        } else {
+            "name"
+        })?);
         if table == "Chassis" {
             set_entry(&mut self.names, uuid, name.clone(), is_there);
             // Another row may have the name by now.
-            if is_there || self.registered.get(&name).is_some_and(|known| known.uuid == uuid) {
-                let (hostname, networks) = (row.text("hostname")?.to_owned(), bridge_mappings(row)?);
-                set_entry(&mut self.registered, name.clone(), Registered { uuid, hostname, networks }, is_there);
+            if is_there
+                || self
+                    .registered
+                    .get(&name)
+                    .is_some_and(|known| known.uuid == uuid)
+            {
+                let (hostname, networks) =
+                    (row.text("hostname")?.to_owned(), bridge_mappings(row)?);
+                set_entry(
+                    &mut self.registered,
+                    name.clone(),
+                    Registered {
+                        uuid,
+                        hostname,
+                        networks,
+                    },
+                    is_there,
+                );
             }
         } else {
             set_link(&mut self.belongings, name.clone(), uuid, is_there);
@@ -89,7 +131,10 @@ impl Index for ChassisIndex {
                 self.addresses.remove(ip);
             }
         }
-        Ok(Concerned { chassis: [name].into(), ..Concerned::default() })
+        Ok(Concerned {
+            chassis: [name].into(),
+            ..Concerned::default()
+        })
     }
 }
 
@@ -100,7 +145,8 @@ impl ChassisIndex {
 
     /// Rows of the chassis in `Chassis`, `Chassis_Private` and `Encap`.
     pub fn count(&self, chassis: &SystemId) -> usize {
-        usize::from(self.registered.contains_key(chassis)) + self.belongings.get(chassis).map_or(0, BTreeSet::len)
+        usize::from(self.registered.contains_key(chassis))
+            + self.belongings.get(chassis).map_or(0, BTreeSet::len)
     }
 
     /// The chassis that has this tunnel address.
@@ -110,7 +156,11 @@ impl ChassisIndex {
 
     /// Gateway ports on the chassis.
     pub fn ports_on(&self, chassis: &SystemId) -> BTreeSet<String> {
-        self.registered.get(chassis).and_then(|known| self.ports_on.get(&known.uuid)).cloned().unwrap_or_default()
+        self.registered
+            .get(chassis)
+            .and_then(|known| self.ports_on.get(&known.uuid))
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// The chassis that carries a gateway port.
@@ -136,12 +186,18 @@ pub async fn commit_chassis_del(
     deadline: Duration,
 ) -> Result<u64, OvnError> {
     let named = |column: &str| vec![Condition::equals(column, name.as_str())];
-    let rows = seen.iter().map(|chassis| Row::new().with("_uuid", *chassis)).collect();
+    let rows = seen
+        .iter()
+        .map(|chassis| Row::new().with("_uuid", *chassis))
+        .collect();
     let mut plan = vec![Operation::guard("Chassis", named("name"), &["_uuid"], rows)];
     if let Some(chassis) = seen {
         // Without their chassis, two rows of one multicast group are the same to the table's index. The server would refuse the
         // deletion for ever.
-        plan.push(Operation::delete("IGMP_Group", vec![Condition::equals("chassis", chassis)]));
+        plan.push(Operation::delete(
+            "IGMP_Group",
+            vec![Condition::equals("chassis", chassis)],
+        ));
     }
     plan.extend([
         // The chassis first: it holds the encapsulations by reference.
@@ -150,17 +206,32 @@ pub async fn commit_chassis_del(
         Operation::delete("Encap", named("chassis_name")),
         Operation::comment(format!("ovn-chassis: delete chassis {name}")),
     ]);
-    let changed =
-        || format!("chassis {name} registered again while it was being deleted; is its ovn-controller still running?");
+    let changed = || {
+        format!(
+            "chassis {name} registered again while it was being deleted; is its ovn-controller still running?"
+        )
+    };
     commit(client, &plan, deadline, changed).await
 }
 
 /// Ports that are requested on a chassis, alone or among others, by name; none if the Southbound is of an OVN that does not tell.
-pub async fn fetch_requested(client: &Client, chassis: Uuid, deadline: Duration) -> Result<BTreeSet<String>, OvnError> {
-    let plan = ["requested_chassis", "requested_additional_chassis"]
-        .map(|column| Operation::select("Port_Binding", vec![Condition::includes(column, chassis)], &["logical_port"]));
+pub async fn fetch_requested(
+    client: &Client,
+    chassis: Uuid,
+    deadline: Duration,
+) -> Result<BTreeSet<String>, OvnError> {
+    let plan = ["requested_chassis", "requested_additional_chassis"].map(|column| {
+        Operation::select(
+            "Port_Binding",
+            vec![Condition::includes(column, chassis)],
+            &["logical_port"],
+        )
+    });
     let outcomes = fetch_if_known(client, &plan, deadline).await?;
-    let ports = outcomes.iter().flat_map(Outcome::rows).map(|row| Ok(row.text("logical_port")?.to_owned()));
+    let ports = outcomes
+        .iter()
+        .flat_map(Outcome::rows)
+        .map(|row| Ok(row.text("logical_port")?.to_owned()));
     ports.collect()
 }
 
@@ -172,9 +243,13 @@ mod tests {
 
     /// With these bridge mappings where newer releases write them, and where older ones did.
     fn chassis(name: &str, newer: &str, older: &str) -> Option<Row> {
-        let mappings = |text: &str| Datum::map((!text.is_empty()).then_some(("ovn-bridge-mappings", text)));
+        let mappings =
+            |text: &str| Datum::map((!text.is_empty()).then_some(("ovn-bridge-mappings", text)));
         let row = Row::new().with("name", name).with("hostname", name);
-        Some(row.with("other_config", mappings(newer)).with("external_ids", mappings(older)))
+        Some(
+            row.with("other_config", mappings(newer))
+                .with("external_ids", mappings(older)),
+        )
     }
 
     #[test]
@@ -182,13 +257,28 @@ mod tests {
         let mut southbound = Database::<ChassisIndex>::default();
         southbound.put("Chassis", 1, chassis("gw1", "", ""));
         southbound.put("Chassis", 2, chassis("gw2", "", ""));
-        let on = |number| Some(Row::new().with("logical_port", "cr-lrp0").with("chassis", Uuid::from_u128(number)));
+        let on = |number| {
+            Some(
+                Row::new()
+                    .with("logical_port", "cr-lrp0")
+                    .with("chassis", Uuid::from_u128(number)),
+            )
+        };
         southbound.put("Port_Binding", 10, on(1));
-        assert_eq!(southbound.index.ports_on(&"gw1".into()), BTreeSet::from(["lrp0".to_owned()]));
+        assert_eq!(
+            southbound.index.ports_on(&"gw1".into()),
+            BTreeSet::from(["lrp0".to_owned()])
+        );
         let moved = southbound.put("Port_Binding", 10, on(2));
         assert_eq!(moved.chassis, BTreeSet::from(["gw1".into(), "gw2".into()]));
         let index = southbound.index;
-        assert_eq!((index.ports_on(&"gw1".into()).len(), index.ports_on(&"gw2".into()).len()), (0, 1));
+        assert_eq!(
+            (
+                index.ports_on(&"gw1".into()).len(),
+                index.ports_on(&"gw2".into()).len()
+            ),
+            (0, 1)
+        );
         assert!(!index.is_nowhere("lrp0") && !index.is_nowhere("unknown"));
     }
 
@@ -199,7 +289,10 @@ mod tests {
             let mut southbound = Database::<ChassisIndex>::default();
             southbound.put("Chassis", 1, row);
             let found = &southbound.index.registered(&"gw1".into()).unwrap().networks;
-            assert_eq!(*found, BTreeSet::from(["physnet1".to_owned(), "physnet2".to_owned()]));
+            assert_eq!(
+                *found,
+                BTreeSet::from(["physnet1".to_owned(), "physnet2".to_owned()])
+            );
         }
     }
 
@@ -208,8 +301,21 @@ mod tests {
         let mut southbound = Database::<ChassisIndex>::default();
         southbound.put("Chassis", 1, chassis("gw1", "", ""));
         southbound.put("Chassis_Private", 2, Some(Row::new().with("name", "gw1")));
-        southbound.put("Encap", 3, Some(Row::new().with("chassis_name", "gw1").with("ip", "192.0.2.1")));
-        let seen = |index: &ChassisIndex| (index.count(&"gw1".into()), index.with_address("192.0.2.1").cloned());
+        southbound.put(
+            "Encap",
+            3,
+            Some(
+                Row::new()
+                    .with("chassis_name", "gw1")
+                    .with("ip", "192.0.2.1"),
+            ),
+        );
+        let seen = |index: &ChassisIndex| {
+            (
+                index.count(&"gw1".into()),
+                index.with_address("192.0.2.1").cloned(),
+            )
+        };
         assert_eq!(seen(&southbound.index), (3, Some("gw1".into())));
         southbound.put("Chassis", 1, None);
         southbound.put("Encap", 3, None);

@@ -36,12 +36,21 @@ pub enum AppctlError {
 pub async fn count_rules(socket: &Path, deadline: Duration) -> Result<Option<u64>, AppctlError> {
     // `handlers:1 ports:3 revalidators:1 rules:22 udpif keys:4`
     let counts = ask(socket, "memory/show", &[], deadline).await?;
-    Ok(counts.split_whitespace().find_map(|word| word.strip_prefix("rules:")?.parse().ok()))
+    Ok(counts
+        .split_whitespace()
+        .find_map(|word| word.strip_prefix("rules:")?.parse().ok()))
 }
 
 /// Sends one command and returns the text that it prints.
-pub async fn ask(socket: &Path, command: &str, arguments: &[&str], deadline: Duration) -> Result<String, AppctlError> {
-    call(socket, command, json!(arguments).to_string(), deadline).await.map(text)
+pub async fn ask(
+    socket: &Path,
+    command: &str,
+    arguments: &[&str],
+    deadline: Duration,
+) -> Result<String, AppctlError> {
+    call(socket, command, json!(arguments).to_string(), deadline)
+        .await
+        .map(text)
 }
 
 /// Carries out a transaction in the node's database behind this socket.
@@ -50,27 +59,63 @@ pub async fn transact(
     operations: &[Operation],
     deadline: Duration,
 ) -> Result<Vec<Outcome>, AppctlError> {
-    let result = call(socket, "transact", transact_params("Open_vSwitch", operations), deadline).await?;
-    check_results(operations, result)
-        .map_err(|error| AppctlError::Refused(format!("`transact` to {} was refused: {error}", socket.display())))
+    let result = call(
+        socket,
+        "transact",
+        transact_params("Open_vSwitch", operations),
+        deadline,
+    )
+    .await?;
+    check_results(operations, result).map_err(|error| {
+        AppctlError::Refused(format!(
+            "`transact` to {} was refused: {error}",
+            socket.display()
+        ))
+    })
 }
 
 /// Sends one request and returns its result.
-async fn call(socket: &Path, command: &str, params: String, deadline: Duration) -> Result<Value, AppctlError> {
+async fn call(
+    socket: &Path,
+    command: &str,
+    params: String,
+    deadline: Duration,
+) -> Result<Value, AppctlError> {
     let socket_name = socket.display();
-    let unanswered = |why| AppctlError::Unanswered(format!("`{command}` to {socket_name} was not answered: {why}"));
+    let unanswered = |why| {
+        AppctlError::Unanswered(format!(
+            "`{command}` to {socket_name} was not answered: {why}"
+        ))
+    };
     let exchange = async {
         let connected = UnixStream::connect(socket).await;
-        let stream = connected.map_err(|error| AppctlError::Connect(format!("{socket_name}: {error}")))?;
-        let answer = converse(stream, command, params).await.map_err(|error| unanswered(error.to_string()))?;
-        answer.map_err(|no| AppctlError::Refused(format!("`{command}` to {socket_name} was refused: {}", text(no))))
+        let stream =
+            connected.map_err(|error| AppctlError::Connect(format!("{socket_name}: {error}")))?;
+        let answer = converse(stream, command, params)
+            .await
+            .map_err(|error| unanswered(error.to_string()))?;
+        answer.map_err(|no| {
+            AppctlError::Refused(format!(
+                "`{command}` to {socket_name} was refused: {}",
+                text(no)
+            ))
+        })
     };
-    let late = |_| unanswered(format!("it took longer than {:.1} s", deadline.as_secs_f64()));
+    let late = |_| {
+        unanswered(format!(
+            "it took longer than {:.1} s",
+            deadline.as_secs_f64()
+        ))
+    };
     timeout(deadline, exchange).await.map_err(late)?
 }
 
 /// Ok(Err) is the daemon's own error.
-async fn converse(mut stream: UnixStream, command: &str, params: String) -> anyhow::Result<Result<Value, Value>> {
+async fn converse(
+    mut stream: UnixStream,
+    command: &str,
+    params: String,
+) -> anyhow::Result<Result<Value, Value>> {
     let request = request(0, command, params);
     stream.write_all(request.as_bytes()).await?;
     let mut frames = FrameReader::new(ANSWER_LIMIT);
@@ -90,7 +135,9 @@ async fn converse(mut stream: UnixStream, command: &str, params: String) -> anyh
 }
 
 fn text(value: Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned())
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), |text| text.trim().to_owned())
 }
 
 #[cfg(test)]
@@ -120,27 +167,59 @@ mod tests {
     async fn a_command_and_its_answer() {
         let (answer, request) = answered(r#"{"id":0,"result":"one\ntwo\n","error":null}"#).await;
         assert_eq!(answer.unwrap(), "one\ntwo");
-        assert_eq!(request, json!({"id": 0, "method": "exit", "params": ["--restart"]}));
+        assert_eq!(
+            request,
+            json!({"id": 0, "method": "exit", "params": ["--restart"]})
+        );
     }
 
     #[tokio::test]
     async fn the_answer_of_a_large_mesh_arrives_and_one_without_end_is_refused() {
         let session = format!("---- ovn-node-0 ----\\n{}\\n", "x".repeat(680));
-        let of = |sessions: usize| format!(r#"{{"id":0,"result":"{}","error":null}}"#, session.repeat(sessions));
-        assert_eq!(answered(&of(10_000)).await.0.unwrap().matches("---- ovn").count(), 10_000);
-        assert!(answered(&of(30_000)).await.0.unwrap_err().to_string().contains("longer than"));
+        let of = |sessions: usize| {
+            format!(
+                r#"{{"id":0,"result":"{}","error":null}}"#,
+                session.repeat(sessions)
+            )
+        };
+        assert_eq!(
+            answered(&of(10_000))
+                .await
+                .0
+                .unwrap()
+                .matches("---- ovn")
+                .count(),
+            10_000
+        );
+        assert!(
+            answered(&of(30_000))
+                .await
+                .0
+                .unwrap_err()
+                .to_string()
+                .contains("longer than")
+        );
     }
 
     #[tokio::test]
     async fn every_other_answer_is_an_error_that_names_socket_and_command() {
         for (answer, words) in [
-            (r#"{"id":0,"result":null,"error":"\"exit\" is not a valid command"}"#, "refused: \"exit\" is not"),
+            (
+                r#"{"id":0,"result":null,"error":"\"exit\" is not a valid command"}"#,
+                "refused: \"exit\" is not",
+            ),
             ("", "the connection was closed"),
             ("HTTP/1.1 400", "byte 0x48"),
-            (r#"{"id":0,"method":"echo","params":[]}"#, "a question came back"),
+            (
+                r#"{"id":0,"method":"echo","params":[]}"#,
+                "a question came back",
+            ),
         ] {
             let message = answered(answer).await.0.unwrap_err().to_string();
-            assert!(message.contains("d.ctl") && message.contains("`exit`") && message.contains(words), "{message}");
+            assert!(
+                message.contains("d.ctl") && message.contains("`exit`") && message.contains(words),
+                "{message}"
+            );
         }
     }
 
@@ -148,9 +227,14 @@ mod tests {
     async fn a_daemon_that_is_away_or_hangs_costs_no_more_than_the_deadline() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("d.ctl");
-        assert!(matches!(ask(&socket, "version", &[], SOON).await, Err(AppctlError::Connect(_))));
+        assert!(matches!(
+            ask(&socket, "version", &[], SOON).await,
+            Err(AppctlError::Connect(_))
+        ));
         let _hangs = UnixListener::bind(&socket).unwrap();
-        let error = ask(&socket, "version", &[], Duration::from_millis(50)).await.unwrap_err();
+        let error = ask(&socket, "version", &[], Duration::from_millis(50))
+            .await
+            .unwrap_err();
         assert!(matches!(error, AppctlError::Unanswered(_)), "{error}");
     }
 }

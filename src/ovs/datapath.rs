@@ -48,8 +48,10 @@ fn external_id<'a>(row: &'a Row, key: &str) -> Option<&'a str> {
 /// The bridge that `ovn-controller` programs, by the `external_ids` of the `Open_vSwitch` row: a person may have given it another
 /// name, also for this chassis alone.
 pub fn integration_bridge(settings: &Row) -> &str {
-    let own = external_id(settings, "system-id").and_then(|id| external_id(settings, &format!("ovn-bridge-{id}")));
-    own.or_else(|| external_id(settings, "ovn-bridge")).unwrap_or(INTEGRATION_BRIDGE)
+    let own = external_id(settings, "system-id")
+        .and_then(|id| external_id(settings, &format!("ovn-bridge-{id}")));
+    own.or_else(|| external_id(settings, "ovn-bridge"))
+        .unwrap_or(INTEGRATION_BRIDGE)
 }
 
 /// The `Open_vSwitch` row, and the integration bridge if the database has it.
@@ -58,34 +60,64 @@ async fn read(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
     let bridges = Operation::select("Bridge", vec![], &["name", "datapath_type", "external_ids"]);
     let outcomes = transact(&dirs.db_socket(), &[settings, bridges], QUESTION).await?;
     let mut tables = outcomes.iter().map(Outcome::rows);
-    let settings = tables.next().and_then(<[Row]>::first).cloned().unwrap_or_default();
-    let is_integration = |row: &&Row| row.text("name").is_ok_and(|name| name == integration_bridge(&settings));
-    let bridge = tables.next().and_then(|bridges| bridges.iter().find(is_integration)).cloned();
+    let settings = tables
+        .next()
+        .and_then(<[Row]>::first)
+        .cloned()
+        .unwrap_or_default();
+    let is_integration = |row: &&Row| {
+        row.text("name")
+            .is_ok_and(|name| name == integration_bridge(&settings))
+    };
+    let bridge = tables
+        .next()
+        .and_then(|bridges| bridges.iter().find(is_integration))
+        .cloned();
     Ok((settings, bridge))
 }
 
 async fn change_settings(dirs: &RunDirs, mutations: Vec<Mutation>) -> Result<(), AppctlError> {
-    transact(&dirs.db_socket(), &[Operation::mutate("Open_vSwitch", vec![], mutations)], QUESTION).await.map(drop)
+    transact(
+        &dirs.db_socket(),
+        &[Operation::mutate("Open_vSwitch", vec![], mutations)],
+        QUESTION,
+    )
+    .await
+    .map(drop)
 }
 
 /// Whether the database says who this node is and where its Southbound is.
 pub async fn is_configured(dirs: &RunDirs) -> bool {
     let is_set = |row: &Row, key| external_id(row, key).is_some_and(|value| !value.is_empty());
-    read(dirs).await.is_ok_and(|(row, _)| is_set(&row, "system-id") && is_set(&row, "ovn-remote"))
+    read(dirs)
+        .await
+        .is_ok_and(|(row, _)| is_set(&row, "system-id") && is_set(&row, "ovn-remote"))
 }
 
 /// Whether the integration bridge's flows are in the kernel, where they outlast `ovs-vswitchd`, and not in
 /// `ovs-vswitchd` itself. None: there is no such bridge.
 pub async fn is_in_kernel(dirs: &RunDirs) -> Result<Option<bool>, AppctlError> {
     let (_, bridge) = read(dirs).await?;
-    Ok(bridge.map(|bridge| !bridge.text("datapath_type").is_ok_and(|kind| kind == "netdev")))
+    Ok(bridge.map(|bridge| {
+        !bridge
+            .text("datapath_type")
+            .is_ok_and(|kind| kind == "netdev")
+    }))
 }
 
 /// Sets the flag, for a `ovs-vswitchd` that is not there yet. Without the mark `ovn-controller` leaves it to us.
 pub async fn set_flow_restore_wait(dirs: &RunDirs) -> Result<(), AppctlError> {
     let unset = Mutation::delete("other_config", FLAG);
     let set = Mutation::insert("other_config", Datum::map([(FLAG, "true")]));
-    change_settings(dirs, vec![unset, set, Mutation::delete("external_ids", SET_BY_OVN_CONTROLLER)]).await
+    change_settings(
+        dirs,
+        vec![
+            unset,
+            set,
+            Mutation::delete("external_ids", SET_BY_OVN_CONTROLLER),
+        ],
+    )
+    .await
 }
 
 /// Takes the flag away. With `wait`, returns when `ovs-vswitchd` has taken it up. Taking away what is not there
@@ -93,7 +125,12 @@ pub async fn set_flow_restore_wait(dirs: &RunDirs) -> Result<(), AppctlError> {
 pub async fn remove_flow_restore_wait(dirs: &RunDirs, wait: bool) -> Result<(), RunError> {
     let no_wait = (!wait).then_some("--no-wait");
     let remove = ["remove", "Open_vSwitch", ".", "other_config", FLAG];
-    vsctl(dirs, TAKEN_UP_WITHIN_SECONDS, no_wait.into_iter().chain(remove)).await
+    vsctl(
+        dirs,
+        TAKEN_UP_WITHIN_SECONDS,
+        no_wait.into_iter().chain(remove),
+    )
+    .await
 }
 
 /// The age of the oldest flow in the first table of the bridge that `ovn-controller` programs; none when that table is empty.
@@ -103,7 +140,15 @@ pub async fn remove_flow_restore_wait(dirs: &RunDirs, wait: bool) -> Result<(), 
 pub async fn find_oldest_flow(dirs: &RunDirs, bridge: &str) -> Result<Option<Duration>, RunError> {
     // The one version that ovn-controller speaks: a bridge may allow no other, and the tool's own choice is the oldest.
     let dump = ["--protocols=OpenFlow15", "dump-flows", bridge, "table=0"];
-    Ok(parse_oldest(&run(Command::new("ovs-ofctl").env("OVS_RUNDIR", &dirs.ovs).args(dump), FLOW_DUMP).await?))
+    Ok(parse_oldest(
+        &run(
+            Command::new("ovs-ofctl")
+                .env("OVS_RUNDIR", &dirs.ovs)
+                .args(dump),
+            FLOW_DUMP,
+        )
+        .await?,
+    ))
 }
 
 fn parse_oldest(text: &str) -> Option<Duration> {
@@ -122,34 +167,72 @@ pub async fn keep_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
         return Ok(());
     }
     // Failed: there is no such bridge yet. Any other error, for example of a busy ovs-vswitchd, says nothing about the flows.
-    if let Ok(None) | Err(RunError::Failed { .. }) = find_oldest_flow(dirs, integration_bridge(&settings)).await {
+    if let Ok(None) | Err(RunError::Failed { .. }) =
+        find_oldest_flow(dirs, integration_bridge(&settings)).await
+    {
         return Ok(());
     }
-    change_settings(dirs, vec![Mutation::insert("external_ids", Datum::map([WAIT_BEFORE_CLEAR]))]).await
+    change_settings(
+        dirs,
+        vec![Mutation::insert(
+            "external_ids",
+            Datum::map([WAIT_BEFORE_CLEAR]),
+        )],
+    )
+    .await
 }
 
 /// Before `ovs-vswitchd` starts: its tables are empty, and a running `ovn-controller` is to fill them at once. Releases before
 /// 23.06.4, 23.09.4 and 24.03.2 would wait again. Only our own value goes.
 pub async fn forget_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
-    change_settings(dirs, vec![Mutation::delete("external_ids", Datum::map([WAIT_BEFORE_CLEAR]))]).await
+    change_settings(
+        dirs,
+        vec![Mutation::delete(
+            "external_ids",
+            Datum::map([WAIT_BEFORE_CLEAR]),
+        )],
+    )
+    .await
 }
 
 /// Before `ovn-controller` starts: what the one before it reported is no word of the next one. Where nothing was ever
 /// reported, nobody uses `nb_cfg`, and nothing is to be expected.
 pub async fn forget_nb_cfg(dirs: &RunDirs) -> Result<(), AppctlError> {
     let (_, bridge) = read(dirs).await?;
-    let Some(reported) = bridge.as_ref().and_then(|bridge| external_id(bridge, NB_CFG)) else { return Ok(()) };
-    let reporting = vec![Condition::includes("external_ids", Datum::map([(NB_CFG, reported)]))];
+    let Some(reported) = bridge
+        .as_ref()
+        .and_then(|bridge| external_id(bridge, NB_CFG))
+    else {
+        return Ok(());
+    };
+    let reporting = vec![Condition::includes(
+        "external_ids",
+        Datum::map([(NB_CFG, reported)]),
+    )];
     let none_yet = Mutation::insert("external_ids", Datum::map([(NB_CFG, NONE_YET)]));
-    let forget = Operation::mutate("Bridge", reporting, vec![Mutation::delete("external_ids", NB_CFG), none_yet]);
-    transact(&dirs.db_socket(), &[forget], QUESTION).await.map(drop)
+    let forget = Operation::mutate(
+        "Bridge",
+        reporting,
+        vec![Mutation::delete("external_ids", NB_CFG), none_yet],
+    );
+    transact(&dirs.db_socket(), &[forget], QUESTION)
+        .await
+        .map(drop)
 }
 
 /// True while a new `ovn-controller` has yet to report for the first time.
 pub async fn is_nb_cfg_awaited(database: &Client, deadline: Duration) -> Result<bool, ClientError> {
     // Of all bridges only the one that ovn-controller programs has such a number.
-    let outcomes = database.transact(&[Operation::select("Bridge", vec![], &["external_ids"])], deadline).await?;
-    Ok(outcomes.iter().flat_map(Outcome::rows).any(|row| external_id(row, NB_CFG) == Some(NONE_YET)))
+    let outcomes = database
+        .transact(
+            &[Operation::select("Bridge", vec![], &["external_ids"])],
+            deadline,
+        )
+        .await?;
+    Ok(outcomes
+        .iter()
+        .flat_map(Outcome::rows)
+        .any(|row| external_id(row, NB_CFG) == Some(NONE_YET)))
 }
 
 #[cfg(test)]

@@ -9,13 +9,28 @@ const MOST_LINKS: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct RunDirs {
     /// Sockets and pid files of Open vSwitch
-    #[arg(long = "ovs-rundir", env = "OVS_RUNDIR", default_value = "/run/openvswitch", value_name = "DIR")]
+    #[arg(
+        long = "ovs-rundir",
+        env = "OVS_RUNDIR",
+        default_value = "/run/openvswitch",
+        value_name = "DIR"
+    )]
     pub ovs: PathBuf,
     /// Socket and pid file of ovn-controller
-    #[arg(long = "ovn-rundir", env = "OVN_RUNDIR", default_value = "/run/ovn", value_name = "DIR")]
+    #[arg(
+        long = "ovn-rundir",
+        env = "OVN_RUNDIR",
+        default_value = "/run/ovn",
+        value_name = "DIR"
+    )]
     pub ovn: PathBuf,
     /// Folder of conf.db
-    #[arg(long = "db-dir", env = "OVS_DBDIR", default_value = "/etc/openvswitch", value_name = "DIR")]
+    #[arg(
+        long = "db-dir",
+        env = "OVS_DBDIR",
+        default_value = "/etc/openvswitch",
+        value_name = "DIR"
+    )]
     pub database: PathBuf,
 }
 
@@ -40,7 +55,9 @@ impl RunDirs {
     pub fn conf_db(&self) -> PathBuf {
         let mut file = self.database.join("conf.db");
         for _ in 0..MOST_LINKS {
-            let Ok(target) = std::fs::read_link(&file) else { break };
+            let Ok(target) = std::fs::read_link(&file) else {
+                break;
+            };
             file = file.with_file_name("").join(target);
         }
         file

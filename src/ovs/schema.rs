@@ -36,15 +36,24 @@ pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Res
     if let Some(fault) = find_damage(path).await? {
         let aside = move_aside(path)?;
         create(path, schema).await?;
-        tracing::error!("{file} cannot be read ({fault}): kept as {}, a new one is made", aside.display());
+        tracing::error!(
+            "{file} cannot be read ({fault}): kept as {}, a new one is made",
+            aside.display()
+        );
         return Ok(());
     }
     let what = || format!("cannot compare the image's schema with the database {file}");
-    if ovsdb_tool("needs-conversion", once(path).chain(schema)).await.with_context(what)? != "yes" {
+    if ovsdb_tool("needs-conversion", once(path).chain(schema))
+        .await
+        .with_context(what)?
+        != "yes"
+    {
         return Ok(());
     }
     let from = ovsdb_tool("db-version", [path]).await.with_context(what)?;
-    let to = ovsdb_tool("schema-version", schema).await.with_context(what)?;
+    let to = ovsdb_tool("schema-version", schema)
+        .await
+        .with_context(what)?;
     if is_newer_but_compatible(&from, &to) {
         // A conversion back would drop columns that the next image wants.
         tracing::warn!(
@@ -54,7 +63,10 @@ pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Res
     }
     match convert(path, schema, &from, &to).await {
         Ok(backup) => {
-            tracing::info!("converted {file} from schema {from} to {to}; the old one is {}", backup.display())
+            tracing::info!(
+                "converted {file} from schema {from} to {to}; the old one is {}",
+                backup.display()
+            )
         }
         // As on a full disk: the daemons read what is there.
         Err(error) if is_newer_but_compatible(&to, &from) => tracing::error!(
@@ -66,14 +78,23 @@ pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Res
 }
 
 /// Brings the file to the image's schema. Returns the path of its backup.
-async fn convert(path: &Path, schema: Option<&Path>, from: &str, to: &str) -> anyhow::Result<PathBuf> {
-    let checksum = ovsdb_tool("db-cksum", [path]).await.with_context(cannot("read the checksum of", path))?;
+async fn convert(
+    path: &Path,
+    schema: Option<&Path>,
+    from: &str,
+    to: &str,
+) -> anyhow::Result<PathBuf> {
+    let checksum = ovsdb_tool("db-cksum", [path])
+        .await
+        .with_context(cannot("read the checksum of", path))?;
     let backup = path.with_added_extension(format!("backup{from}-{}", checksum.replace(' ', "-")));
     // Through a temporary name, so that a backup is whole or absent.
     let partial = backup.with_added_extension("partial");
     let copied = fs::copy(path, &partial).with_context(cannot("back up", path));
     // On a full disk half a copy would keep it full.
-    copied.and_then(|_| replace(&partial, &backup)).inspect_err(|_| drop(remove_leftover(&partial)))?;
+    copied
+        .and_then(|_| replace(&partial, &backup))
+        .inspect_err(|_| drop(remove_leftover(&partial)))?;
     let fresh = path.with_added_extension("converting");
     // What the tool leaves when it is killed; it would make every later conversion fail.
     remove_leftover(&fresh.with_added_extension("tmp"))?;
@@ -106,7 +127,9 @@ async fn find_damage(path: &Path) -> anyhow::Result<Option<String>> {
         Ok(name) if name == DATABASE => Ok(None),
         Ok(name) => Ok(Some(format!("it holds the database {name}"))),
         // Its own "no". A tool that was killed says nothing about the file.
-        Err(RunError::Failed { status, stderr, .. }) if status.code() == Some(1) => Ok(Some(stderr.into())),
+        Err(RunError::Failed { status, stderr, .. }) if status.code() == Some(1) => {
+            Ok(Some(stderr.into()))
+        }
         Err(error) => Err(error).with_context(cannot("read the name of the database", path)),
     }
 }
@@ -114,21 +137,37 @@ async fn find_damage(path: &Path) -> anyhow::Result<Option<String>> {
 /// Renames the file to the first free `conf.db.broken-N`; the last of these names is used again and again.
 fn move_aside(path: &Path) -> anyhow::Result<PathBuf> {
     let name = |number: usize| path.with_added_extension(format!("broken-{number}"));
-    let aside = (1..MOST_BROKEN).map(name).find(|name| !name.exists()).unwrap_or_else(|| name(MOST_BROKEN));
+    let aside = (1..MOST_BROKEN)
+        .map(name)
+        .find(|name| !name.exists())
+        .unwrap_or_else(|| name(MOST_BROKEN));
     replace(path, &aside)?;
     Ok(aside)
 }
 
 /// Runs one command of the tool on these files, and returns its answer.
-async fn ovsdb_tool(command: &str, files: impl IntoIterator<Item = &Path>) -> Result<String, RunError> {
-    let answer = run(Command::new("ovsdb-tool").arg(command).args(files), TOOL_DEADLINE).await?;
+async fn ovsdb_tool(
+    command: &str,
+    files: impl IntoIterator<Item = &Path>,
+) -> Result<String, RunError> {
+    let answer = run(
+        Command::new("ovsdb-tool").arg(command).args(files),
+        TOOL_DEADLINE,
+    )
+    .await?;
     Ok(answer.trim().to_owned())
 }
 
 /// True when the first version is newer and has the same major version: old daemons then read the part that they know.
 fn is_newer_but_compatible(version: &str, other: &str) -> bool {
-    let parse = |text: &str| text.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>();
-    let (Some(version), Some(other)) = (parse(version), parse(other)) else { return false };
+    let parse = |text: &str| {
+        text.split('.')
+            .map(|part| part.parse().ok())
+            .collect::<Option<Vec<u64>>>()
+    };
+    let (Some(version), Some(other)) = (parse(version), parse(other)) else {
+        return false;
+    };
     version.first() == other.first() && version > other
 }
 
@@ -146,7 +185,9 @@ fn remove_leftover(path: &Path) -> anyhow::Result<()> {
 
 fn replace(fresh: &Path, path: &Path) -> anyhow::Result<()> {
     let synced = File::open(fresh).and_then(|file| file.sync_all());
-    synced.and_then(|()| fs::rename(fresh, path)).with_context(cannot("put in place", path))
+    synced
+        .and_then(|()| fs::rename(fresh, path))
+        .with_context(cannot("put in place", path))
 }
 
 #[cfg(test)]
@@ -167,8 +208,17 @@ mod tests {
         fn new() -> Self {
             let folder = tempfile::tempdir().unwrap();
             let old = schema(folder.path(), "1.0.0", r#""a":{"type":"string"}"#);
-            let new = schema(folder.path(), "1.1.0", r#""a":{"type":"string"},"b":{"type":"string"}"#);
-            Self { db: folder.path().join("conf.db"), old, new, folder }
+            let new = schema(
+                folder.path(),
+                "1.1.0",
+                r#""a":{"type":"string"},"b":{"type":"string"}"#,
+            );
+            Self {
+                db: folder.path().join("conf.db"),
+                old,
+                new,
+                folder,
+            }
         }
 
         async fn version(&self) -> String {
@@ -177,9 +227,14 @@ mod tests {
 
         /// The files of the database with their content.
         fn files(&self) -> BTreeMap<String, Vec<u8>> {
-            let names = fs::read_dir(self.folder.path()).unwrap().map(|entry| entry.unwrap().path());
-            let files = names.filter(|path| path.is_file() && !path.to_string_lossy().contains("~lock~"));
-            files.map(|path| (path.display().to_string(), fs::read(path).unwrap())).collect()
+            let names = fs::read_dir(self.folder.path())
+                .unwrap()
+                .map(|entry| entry.unwrap().path());
+            let files =
+                names.filter(|path| path.is_file() && !path.to_string_lossy().contains("~lock~"));
+            files
+                .map(|path| (path.display().to_string(), fs::read(path).unwrap()))
+                .collect()
         }
     }
 
@@ -193,7 +248,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn created_then_kept_then_converted_with_a_backup_then_kept_whatever_a_killed_container_left() {
+    async fn created_then_kept_then_converted_with_a_backup_then_kept_whatever_a_killed_container_left()
+     {
         let stage = Stage::new();
         let (db, old, new) = (&*stage.db, Some(&*stage.old), Some(&*stage.new));
         fs::write(db.with_added_extension("creating"), "half").unwrap();
@@ -209,7 +265,10 @@ mod tests {
         prepare_database(db, new).await.unwrap();
         assert_eq!(stage.version().await, "1.1.0");
         let converted = stage.files();
-        let backup = converted.iter().find(|(name, _)| name.contains("conf.db.backup1.0.0-")).unwrap();
+        let backup = converted
+            .iter()
+            .find(|(name, _)| name.contains("conf.db.backup1.0.0-"))
+            .unwrap();
         assert_eq!(backup.1, &created[&db.display().to_string()]);
         assert_eq!(converted.len(), created.len() + 1);
         prepare_database(db, new).await.unwrap();
@@ -226,16 +285,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_conversion_leaves_the_database_as_it_was_and_within_a_major_version_it_is_used() {
+    async fn a_failed_conversion_leaves_the_database_as_it_was_and_within_a_major_version_it_is_used()
+     {
         let stage = Stage::new();
         prepare_database(&stage.db, Some(&stage.old)).await.unwrap();
         let row = r#"["Open_vSwitch",{"op":"insert","table":"Open_vSwitch","row":{"a":"text"}}]"#;
-        ovsdb_tool("transact", [&*stage.db, Path::new(row)]).await.unwrap();
+        ovsdb_tool("transact", [&*stage.db, Path::new(row)])
+            .await
+            .unwrap();
         let before = fs::read(&stage.db).unwrap();
         // A text that is to become a number.
         let other = schema(stage.folder.path(), "2.0.0", r#""a":{"type":"integer"}"#);
-        let error = prepare_database(&stage.db, Some(&other)).await.unwrap_err().to_string();
-        assert!(error.contains("from schema 1.0.0 to the image's 2.0.0"), "{error}");
+        let error = prepare_database(&stage.db, Some(&other))
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("from schema 1.0.0 to the image's 2.0.0"),
+            "{error}"
+        );
         assert_eq!(fs::read(&stage.db).unwrap(), before);
 
         // Nothing can be written there, as on a full disk.

@@ -35,19 +35,33 @@ pub async fn sessions(socket: &Path) -> Result<BTreeMap<String, Session>, Appctl
 }
 
 /// Sets it for one interface; refused while that has no session.
-pub async fn set_forwarding(socket: &Path, name: &str, forwarding: Forwarding) -> Result<(), AppctlError> {
+pub async fn set_forwarding(
+    socket: &Path,
+    name: &str,
+    forwarding: Forwarding,
+) -> Result<(), AppctlError> {
     let word = match forwarding {
         Forwarding::Always => "true",
         Forwarding::BySession => "normal",
     };
-    ask(socket, "bfd/set-forwarding", &[name, word], QUESTION).await.map(|_| ())
+    ask(socket, "bfd/set-forwarding", &[name, word], QUESTION)
+        .await
+        .map(|_| ())
 }
 
 /// Writes into the database behind this socket that these are up; what `ovs-vswitchd` wrote already stays.
-pub async fn tell_up(database: &Path, names: &[&String], deadline: Duration) -> Result<(), AppctlError> {
+pub async fn tell_up(
+    database: &Path,
+    names: &[&String],
+    deadline: Duration,
+) -> Result<(), AppctlError> {
     let up = |name: &&String| {
         let is_up = Mutation::insert("bfd_status", Datum::map([("state", "up")]));
-        Operation::mutate("Interface", vec![Condition::equals("name", name.as_str())], vec![is_up])
+        Operation::mutate(
+            "Interface",
+            vec![Condition::equals("name", name.as_str())],
+            vec![is_up],
+        )
     };
     let operations: Vec<Operation> = names.iter().map(up).collect();
     transact(database, &operations, deadline).await.map(|_| ())
@@ -58,7 +72,10 @@ fn parse(text: &str) -> BTreeMap<String, Session> {
     let sessions = text.split("---- ").filter_map(|part| {
         let (name, lines) = part.split_once(" ----")?;
         let says = |words| lines.lines().any(|line| line.trim() == words);
-        let session = Session { forwards: says("Forwarding: true"), is_up: says("Local Session State: up") };
+        let session = Session {
+            forwards: says("Forwarding: true"),
+            is_up: says("Local Session State: up"),
+        };
         Some((name.to_owned(), session))
     });
     sessions.collect()
@@ -74,7 +91,14 @@ mod tests {
                     \tLocal Session State: up\n\tRemote Session State: up\n\n---- ovn-node-c-0 ----\n\tForwarding: false\n\
                     \tLocal Session State: init\n\tRemote Session State: up\n";
         let session = |name: &str, forwards, is_up| (name.to_owned(), Session { forwards, is_up });
-        assert_eq!(parse(text), [session("ovn-node-b-0", true, true), session("ovn-node-c-0", false, false)].into());
+        assert_eq!(
+            parse(text),
+            [
+                session("ovn-node-b-0", true, true),
+                session("ovn-node-c-0", false, false)
+            ]
+            .into()
+        );
         assert_eq!(parse(""), [].into());
     }
 }

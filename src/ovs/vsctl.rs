@@ -25,8 +25,12 @@ pub(super) async fn vsctl(
     arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
 ) -> Result<(), RunError> {
     let mut call = Command::new("ovs-vsctl");
-    call.env("OVS_RUNDIR", &dirs.ovs).arg(format!("--db={}", dirs.db_remote())).arg(format!("--timeout={seconds}"));
-    run(call.args(arguments), Duration::from_secs(seconds + 2)).await.map(drop)
+    call.env("OVS_RUNDIR", &dirs.ovs)
+        .arg(format!("--db={}", dirs.db_remote()))
+        .arg(format!("--timeout={seconds}"));
+    run(call.args(arguments), Duration::from_secs(seconds + 2))
+        .await
+        .map(drop)
 }
 
 /// What to change in `Open_vSwitch.external_ids` and `other_config`, key by key, and which bridges to make.
@@ -53,25 +57,53 @@ impl DatabaseChange {
 
     /// The names of what changes, for messages: keys first, bridges after.
     pub fn names(&self) -> Vec<String> {
-        let keys: BTreeSet<_> =
-            self.external_ids.keys().chain(self.add.keys()).chain(self.other_config.keys()).collect();
-        keys.into_iter().cloned().chain(self.bridges.keys().map(|name| format!("bridge {name}"))).collect()
+        let keys: BTreeSet<_> = self
+            .external_ids
+            .keys()
+            .chain(self.add.keys())
+            .chain(self.other_config.keys())
+            .collect();
+        keys.into_iter()
+            .cloned()
+            .chain(self.bridges.keys().map(|name| format!("bridge {name}")))
+            .collect()
     }
 
     /// The arguments of the call that makes this change.
     fn arguments(&self) -> Vec<String> {
         let mut arguments = vec!["--no-wait".to_owned()];
-        let mut command = |words: &[&str]| arguments.extend(["--"].iter().chain(words).map(|word| (*word).to_owned()));
+        let mut command = |words: &[&str]| {
+            arguments.extend(["--"].iter().chain(words).map(|word| (*word).to_owned()))
+        };
         for (key, value) in &self.expect {
-            command(&["wait-until", "Open_vSwitch", ".", &format!("external_ids:{key}={}", quoted(value))]);
+            command(&[
+                "wait-until",
+                "Open_vSwitch",
+                ".",
+                &format!("external_ids:{key}={}", quoted(value)),
+            ]);
         }
         for (key, value) in &self.add {
-            command(&["add", "Open_vSwitch", ".", "external_ids", &format!("{key}={}", quoted(value))]);
+            command(&[
+                "add",
+                "Open_vSwitch",
+                ".",
+                "external_ids",
+                &format!("{key}={}", quoted(value)),
+            ]);
         }
-        for (column, keys) in [("external_ids", &self.external_ids), ("other_config", &self.other_config)] {
+        for (column, keys) in [
+            ("external_ids", &self.external_ids),
+            ("other_config", &self.other_config),
+        ] {
             for (key, value) in keys {
                 match value {
-                    Some(value) => command(&["set", "Open_vSwitch", ".", &format!("{column}:{key}={}", quoted(value))]),
+                    Some(value) => command(&[
+                        "set",
+                        "Open_vSwitch",
+                        ".",
+                        &format!("{column}:{key}={}", quoted(value)),
+                    ]),
                     None => command(&["remove", "Open_vSwitch", ".", column, key]),
                 }
             }
@@ -79,7 +111,12 @@ impl DatabaseChange {
         for (name, datapath_type) in &self.bridges {
             command(&["--may-exist", "add-br", name]);
             if let Some(kind) = datapath_type {
-                command(&["set", "Bridge", name, &format!("datapath_type={}", quoted(kind))]);
+                command(&[
+                    "set",
+                    "Bridge",
+                    name,
+                    &format!("datapath_type={}", quoted(kind)),
+                ]);
             }
         }
         arguments
@@ -94,7 +131,11 @@ impl fmt::Display for DatabaseChange {
 
 /// Makes the change, in one process and one transaction.
 pub async fn apply_change(dirs: &RunDirs, change: &DatabaseChange) -> Result<(), RunError> {
-    let seconds = if change.expect.is_empty() { CHANGE_SECONDS } else { EXPECTING_SECONDS };
+    let seconds = if change.expect.is_empty() {
+        CHANGE_SECONDS
+    } else {
+        EXPECTING_SECONDS
+    };
     vsctl(dirs, seconds, change.arguments()).await
 }
 
@@ -113,13 +154,21 @@ mod tests {
         let change = DatabaseChange {
             expect: [("ovn-cms-options".to_owned(), "a,b".to_owned())].into(),
             add: [("hostname".to_owned(), "n".to_owned())].into(),
-            external_ids: [set("ovn-cms-options", "a"), set("system-id", "x"), ("ovn-bridge-mappings".into(), None)]
-                .into(),
+            external_ids: [
+                set("ovn-cms-options", "a"),
+                set("system-id", "x"),
+                ("ovn-bridge-mappings".into(), None),
+            ]
+            .into(),
             other_config: [set("hw-offload", "true"), ("max-idle".into(), None)].into(),
             bridges: [set("br-ex", "netdev")].into(),
         };
         assert_eq!(
-            change.arguments().join(" ").split(" -- ").collect::<Vec<_>>(),
+            change
+                .arguments()
+                .join(" ")
+                .split(" -- ")
+                .collect::<Vec<_>>(),
             [
                 "--no-wait",
                 r#"wait-until Open_vSwitch . external_ids:ovn-cms-options="a,b""#,
@@ -135,6 +184,13 @@ mod tests {
         );
         let names = "hostname, hw-offload, max-idle, ovn-bridge-mappings, ovn-cms-options, system-id, bridge br-ex";
         assert_eq!(change.to_string(), names);
-        assert!(DatabaseChange { expect: change.expect, ..Default::default() }.is_empty(), "it changes nothing");
+        assert!(
+            DatabaseChange {
+                expect: change.expect,
+                ..Default::default()
+            }
+            .is_empty(),
+            "it changes nothing"
+        );
     }
 }

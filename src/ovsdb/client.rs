@@ -37,23 +37,47 @@ const QUEUE: usize = 32;
 pub enum ClientError {
     /// No usable connection until the deadline. Nothing was sent.
     #[error("{database}: no usable connection to {endpoint}: {fault}")]
-    Unavailable { database: String, endpoint: String, fault: Arc<Fault> },
+    Unavailable {
+        database: String,
+        endpoint: String,
+        fault: Arc<Fault>,
+    },
     /// The request was sent and timed out. The server may have committed it.
     #[error("{database}: no answer from {endpoint} within {} ms; it may have been done or not", after.as_millis())]
-    Deadline { database: String, endpoint: String, after: Duration },
+    Deadline {
+        database: String,
+        endpoint: String,
+        after: Duration,
+    },
     /// The request was sent and the connection was lost. The server may have committed it.
-    #[error("{database}: connection to {endpoint} lost before the answer ({fault}); it may have been done or not")]
-    Lost { database: String, endpoint: String, fault: Arc<Fault> },
+    #[error(
+        "{database}: connection to {endpoint} lost before the answer ({fault}); it may have been done or not"
+    )]
+    Lost {
+        database: String,
+        endpoint: String,
+        fault: Arc<Fault>,
+    },
     /// The server refused the transaction, or its reply is malformed.
     #[error("{database} at {endpoint}: {source}")]
-    Refused { database: String, endpoint: String, source: Box<TransactError> },
+    Refused {
+        database: String,
+        endpoint: String,
+        source: Box<TransactError>,
+    },
 }
 
 impl ClientError {
     /// What the server said, if it refused.
     pub fn server_error(&self) -> Option<&ServerError> {
-        let Self::Refused { source, .. } = self else { return None };
-        if let TransactError::Refused { error, .. } = &**source { Some(error) } else { None }
+        let Self::Refused { source, .. } = self else {
+            return None;
+        };
+        if let TransactError::Refused { error, .. } = &**source {
+            Some(error)
+        } else {
+            None
+        }
     }
 }
 
@@ -71,12 +95,20 @@ impl Client {
     /// Starts the task; needs a tokio runtime. Returns at once: the connection comes up in the background.
     pub fn spawn(settings: Settings) -> Self {
         let (commands, queue) = mpsc::channel(QUEUE);
-        let away = Status::Away { endpoint: settings.endpoints.to_string(), fault: Arc::new(Fault::NotYet) };
+        let away = Status::Away {
+            endpoint: settings.endpoints.to_string(),
+            fault: Arc::new(Fault::NotYet),
+        };
         let (publish, status) = watch::channel(away);
         let database = settings.database.clone();
         let mut task = JoinSet::new();
         task.spawn(connection::run(settings, queue, publish));
-        Self { database, commands, status, _task: Arc::new(task) }
+        Self {
+            database,
+            commands,
+            status,
+            _task: Arc::new(task),
+        }
     }
 
     pub fn status(&self) -> watch::Receiver<Status> {
@@ -92,11 +124,19 @@ impl Client {
     }
 
     /// Runs a transaction and returns the outcome of each operation.
-    pub async fn transact(&self, operations: &[Operation], deadline: Duration) -> Result<Vec<Outcome>, ClientError> {
+    pub async fn transact(
+        &self,
+        operations: &[Operation],
+        deadline: Duration,
+    ) -> Result<Vec<Outcome>, ClientError> {
         let is_taken = Arc::new(AtomicBool::new(false));
         let (caller, answer) = oneshot::channel();
         let params = transact_params(&self.database, operations);
-        let command = Command::Transact { params, is_taken: is_taken.clone(), caller };
+        let command = Command::Transact {
+            params,
+            is_taken: is_taken.clone(),
+            caller,
+        };
         let exchange = async {
             // Err: the task has ended, and the answer will not come.
             let _ = self.commands.send(command).await;
@@ -106,14 +146,37 @@ impl Client {
         let (database, (endpoint, fault)) = (self.database.clone(), self.state());
         let result = match answer {
             Ok(Ok(Ok(result))) => check_results(operations, result),
-            Ok(Ok(Err(error))) => Err(TransactError::Refused { what: "transaction".to_owned(), error }),
-            Ok(Err(_)) => return Err(ClientError::Lost { database, endpoint, fault }),
-            Err(_) if is_taken.swap(true, Ordering::AcqRel) => {
-                return Err(ClientError::Deadline { database, endpoint, after: deadline });
+            Ok(Ok(Err(error))) => Err(TransactError::Refused {
+                what: "transaction".to_owned(),
+                error,
+            }),
+            Ok(Err(_)) => {
+                return Err(ClientError::Lost {
+                    database,
+                    endpoint,
+                    fault,
+                });
             }
-            Err(_) => return Err(ClientError::Unavailable { database, endpoint, fault }),
+            Err(_) if is_taken.swap(true, Ordering::AcqRel) => {
+                return Err(ClientError::Deadline {
+                    database,
+                    endpoint,
+                    after: deadline,
+                });
+            }
+            Err(_) => {
+                return Err(ClientError::Unavailable {
+                    database,
+                    endpoint,
+                    fault,
+                });
+            }
         };
-        result.map_err(|source| ClientError::Refused { database, endpoint, source: Box::new(source) })
+        result.map_err(|source| ClientError::Refused {
+            database,
+            endpoint,
+            source: Box::new(source),
+        })
     }
 
     /// Follows tables as long as this client lives. [`View::current`] returns None until the view is complete, and while
@@ -128,11 +191,21 @@ impl Client {
     }
 
     /// Follows tables and passes each changed row to `observer`. This avoids copies of large tables.
-    pub fn observe(&self, tables: BTreeMap<String, Followed>, observer: Observer) -> Result<(), ClientError> {
-        self.commands.try_send(Command::Follow(Follower::new(tables, observer))).map_err(|_| {
-            let (endpoint, fault) = self.state();
-            ClientError::Unavailable { database: self.database.clone(), endpoint, fault }
-        })
+    pub fn observe(
+        &self,
+        tables: BTreeMap<String, Followed>,
+        observer: Observer,
+    ) -> Result<(), ClientError> {
+        self.commands
+            .try_send(Command::Follow(Follower::new(tables, observer)))
+            .map_err(|_| {
+                let (endpoint, fault) = self.state();
+                ClientError::Unavailable {
+                    database: self.database.clone(),
+                    endpoint,
+                    fault,
+                }
+            })
     }
 }
 
@@ -152,8 +225,14 @@ impl View {
     }
 
     /// Waits until the view is known and `wanted` holds.
-    pub async fn until(&mut self, deadline: Duration, wanted: impl Fn(&Replica) -> bool) -> Option<Arc<Replica>> {
-        let fulfilled = self.0.wait_for(|view| view.as_ref().is_some_and(|replica| wanted(replica)));
+    pub async fn until(
+        &mut self,
+        deadline: Duration,
+        wanted: impl Fn(&Replica) -> bool,
+    ) -> Option<Arc<Replica>> {
+        let fulfilled = self
+            .0
+            .wait_for(|view| view.as_ref().is_some_and(|replica| wanted(replica)));
         timeout(deadline, fulfilled).await.ok()?.ok()?.clone()
     }
 }

@@ -62,7 +62,11 @@ impl Settings {
 
     #[must_use]
     pub fn with_tls(self, credentials: Credentials, server_names: ServerNames) -> Self {
-        Self { credentials, server_names, ..self }
+        Self {
+            credentials,
+            server_names,
+            ..self
+        }
     }
 }
 
@@ -98,10 +102,19 @@ struct Driver {
 }
 
 /// Runs until the last client handle is gone, which aborts the task.
-pub(super) async fn run(settings: Settings, commands: mpsc::Receiver<Command>, status: watch::Sender<Status>) {
+pub(super) async fn run(
+    settings: Settings,
+    commands: mpsc::Receiver<Command>,
+    status: watch::Sender<Status>,
+) {
     let endpoints = settings.endpoints.clone();
     let session = Session::new(&settings.database);
-    let mut driver = Driver { settings, commands, status, session };
+    let mut driver = Driver {
+        settings,
+        commands,
+        status,
+        session,
+    };
     let mut failed_rounds = 0;
     for (attempt, endpoint) in endpoints.iter().cycle().enumerate() {
         let Err(fault) = driver.serve(endpoint).await;
@@ -139,16 +152,26 @@ impl Driver {
         } else {
             debug!(%database, %endpoint, %fault, "database not reached");
         }
-        let endpoint = if all.len() > 1 { format!("{endpoint} (last tried of {all})") } else { endpoint.to_string() };
+        let endpoint = if all.len() > 1 {
+            format!("{endpoint} (last tried of {all})")
+        } else {
+            endpoint.to_string()
+        };
         // Members may fail for different reasons. Only the last fault of a round is published.
         let is_news = match &*self.status.borrow() {
-            Status::Away { endpoint: last, fault: said } if !matches!(**said, Fault::NotYet) => {
+            Status::Away {
+                endpoint: last,
+                fault: said,
+            } if !matches!(**said, Fault::NotYet) => {
                 round_is_over && (*last != endpoint || said.to_string() != fault.to_string())
             }
             _ => true,
         };
         if is_news {
-            self.status.send_replace(Status::Away { endpoint, fault: Arc::new(fault) });
+            self.status.send_replace(Status::Away {
+                endpoint,
+                fault: Arc::new(fault),
+            });
         }
         // The callers read the fault from the status, so they must wake after its update.
         drop(unanswered);
@@ -160,7 +183,10 @@ impl Driver {
                 return std::mem::replace(before, synced) != synced;
             }
             info!(database = %self.settings.database, %endpoint, "database connected");
-            *status = Status::Connected { endpoint: endpoint.to_string(), synced };
+            *status = Status::Connected {
+                endpoint: endpoint.to_string(),
+                synced,
+            };
             true
         });
     }
@@ -168,7 +194,11 @@ impl Driver {
     /// Connects and transfers bytes until the connection fails. One loop serves both directions: a blocked write must
     /// not delay reads, and a long reply must not delay an echo.
     async fn serve(&mut self, endpoint: &Endpoint) -> Result<Infallible, Fault> {
-        let Settings { connect_deadline, probe_interval, .. } = self.settings;
+        let Settings {
+            connect_deadline,
+            probe_interval,
+            ..
+        } = self.settings;
         let fit_by = Instant::now() + connect_deadline;
         let connected = timeout_at(fit_by, connect(endpoint, &self.settings)).await;
         let stream = connected.map_err(|_| Fault::ConnectDeadline(connect_deadline))??;
@@ -238,7 +268,10 @@ impl Driver {
 }
 
 fn io_fault(error: io::Error, endpoint: &Endpoint) -> Fault {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+    match error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>())
+    {
         Some(tls) => explain(tls, endpoint),
         None if error.kind() == io::ErrorKind::UnexpectedEof => Fault::Closed,
         None => Fault::Io(error),
@@ -247,22 +280,31 @@ fn io_fault(error: io::Error, endpoint: &Endpoint) -> Fault {
 
 async fn connect(endpoint: &Endpoint, settings: &Settings) -> Result<Box<dyn Stream>, Fault> {
     match endpoint {
-        Endpoint::Unix(path) => Ok(Box::new(UnixStream::connect(path).await.map_err(Fault::Connect)?)),
+        Endpoint::Unix(path) => Ok(Box::new(
+            UnixStream::connect(path).await.map_err(Fault::Connect)?,
+        )),
         Endpoint::Tcp { host, port } => Ok(Box::new(connect_tcp(host, *port).await?)),
         Endpoint::Ssl { host, port } => {
             let material = settings.credentials.borrow().clone();
-            let missing = || Fault::Tls("the address says `ssl:`, but no certificate is configured".to_owned());
+            let missing = || {
+                Fault::Tls("the address says `ssl:`, but no certificate is configured".to_owned())
+            };
             let config = client_config(&material.ok_or_else(missing)?, settings.server_names)?;
-            let name = ServerName::try_from(host.clone()).map_err(|error| Fault::Tls(error.to_string()))?;
+            let name = ServerName::try_from(host.clone())
+                .map_err(|error| Fault::Tls(error.to_string()))?;
             let tcp = connect_tcp(host, *port).await?;
-            let stream = tokio_rustls::TlsConnector::from(config).connect(name, tcp).await;
+            let stream = tokio_rustls::TlsConnector::from(config)
+                .connect(name, tcp)
+                .await;
             Ok(Box::new(stream.map_err(|error| io_fault(error, endpoint))?))
         }
     }
 }
 
 async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, Fault> {
-    let stream = TcpStream::connect((host, port)).await.map_err(Fault::Connect)?;
+    let stream = TcpStream::connect((host, port))
+        .await
+        .map_err(Fault::Connect)?;
     // Requests are small and each waits for its answer.
     stream.set_nodelay(true).map_err(Fault::Connect)?;
     Ok(stream)

@@ -26,7 +26,11 @@ impl fmt::Display for Endpoint {
             Self::Ssl { host, port } => ("ssl", host, port),
         };
         // Only an IPv6 address has colons.
-        if host.contains(':') { write!(f, "{scheme}:[{host}]:{port}") } else { write!(f, "{scheme}:{host}:{port}") }
+        if host.contains(':') {
+            write!(f, "{scheme}:[{host}]:{port}")
+        } else {
+            write!(f, "{scheme}:{host}:{port}")
+        }
     }
 }
 
@@ -37,15 +41,19 @@ impl FromStr for Endpoint {
         let wrong = |what: &str| ValueError::new(format!("address `{}` {what}", excerpt(text)));
         let (scheme, rest) = text.split_once(':').unwrap_or(("", text));
         match scheme {
-            "unix" if rest.is_empty() || rest.contains('\0') => {
-                Err(wrong("has no path; expected `unix:/run/openvswitch/db.sock`"))
-            }
+            "unix" if rest.is_empty() || rest.contains('\0') => Err(wrong(
+                "has no path; expected `unix:/run/openvswitch/db.sock`",
+            )),
             "unix" => Ok(Self::Unix(PathBuf::from(rest))),
-            "tcp" => parse_host_port(rest).map(|(host, port)| Self::Tcp { host, port }).map_err(|what| wrong(&what)),
-            "ssl" => parse_host_port(rest).map(|(host, port)| Self::Ssl { host, port }).map_err(|what| wrong(&what)),
-            "ptcp" | "pssl" | "punix" => {
-                Err(wrong("is one to listen on; expected where to connect to, `ssl:HOST:PORT` or `tcp:HOST:PORT`"))
-            }
+            "tcp" => parse_host_port(rest)
+                .map(|(host, port)| Self::Tcp { host, port })
+                .map_err(|what| wrong(&what)),
+            "ssl" => parse_host_port(rest)
+                .map(|(host, port)| Self::Ssl { host, port })
+                .map_err(|what| wrong(&what)),
+            "ptcp" | "pssl" | "punix" => Err(wrong(
+                "is one to listen on; expected where to connect to, `ssl:HOST:PORT` or `tcp:HOST:PORT`",
+            )),
             _ => Err(wrong("starts with none of `ssl:`, `tcp:` and `unix:`")),
         }
     }
@@ -54,7 +62,12 @@ impl FromStr for Endpoint {
 /// Reads `HOST:PORT`, or says what is wrong with it.
 fn parse_host_port(text: &str) -> Result<(String, u16), String> {
     const NO_PORT: &str = "has no port; expected `ssl:HOST:PORT` or `tcp:HOST:PORT`";
-    let no_host = |host: &str| format!("names `{}`, which is neither an IP address nor a DNS name", excerpt(host));
+    let no_host = |host: &str| {
+        format!(
+            "names `{}`, which is neither an IP address nor a DNS name",
+            excerpt(host)
+        )
+    };
     let (host, port) = if let Some(bracketed) = text.strip_prefix('[') {
         let (address, port) = bracketed.split_once(']').ok_or_else(|| no_host(text))?;
         let address: Ipv6Addr = address.parse().map_err(|_| no_host(address))?;
@@ -62,14 +75,19 @@ fn parse_host_port(text: &str) -> Result<(String, u16), String> {
     } else {
         let (host, port) = text.rsplit_once(':').ok_or(NO_PORT)?;
         if host.contains(':') {
-            return Err("has an IPv6 address without brackets; expected `ssl:[fd00::1]:6641`".to_owned());
+            return Err(
+                "has an IPv6 address without brackets; expected `ssl:[fd00::1]:6641`".to_owned(),
+            );
         }
         ServerName::try_from(host).map_err(|_| no_host(host))?;
         (host.to_owned(), port)
     };
     match port.parse() {
         Ok(number @ 1..) if !port.starts_with('+') => Ok((host, number)),
-        _ => Err(format!("has the port `{}`; expected 1 to 65535", excerpt(port))),
+        _ => Err(format!(
+            "has the port `{}`; expected 1 to 65535",
+            excerpt(port)
+        )),
     }
 }
 
@@ -91,7 +109,9 @@ impl FromStr for Endpoints {
     fn from_str(list: &str) -> Result<Self, ValueError> {
         let wrong = |what: &str| Err(ValueError::new(what));
         if list.trim().is_empty() {
-            return wrong("no database address; expected a list such as `ssl:10.0.0.1:6641,ssl:10.0.0.2:6641`");
+            return wrong(
+                "no database address; expected a list such as `ssl:10.0.0.1:6641,ssl:10.0.0.2:6641`",
+            );
         }
         let mut endpoints = Vec::new();
         for element in list.split(',').map(str::trim) {
@@ -109,7 +129,14 @@ impl FromStr for Endpoints {
 
 impl fmt::Display for Endpoints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(","))
+        f.write_str(
+            &self
+                .0
+                .iter()
+                .map(Endpoint::to_string)
+                .collect::<Vec<_>>()
+                .join(","),
+        )
     }
 }
 
@@ -143,8 +170,14 @@ mod tests {
             ("ssl:10.0.0.1:70000", "the port `70000`"),
             ("ssl:10.0.0.1:+1", "the port `+1`"),
             ("ssl:fd00::1:6641", "without brackets"),
-            ("ssl:[10.0.0.1]:6641", "neither an IP address nor a DNS name"),
-            ("ssl:10.0.0.256:6641", "neither an IP address nor a DNS name"),
+            (
+                "ssl:[10.0.0.1]:6641",
+                "neither an IP address nor a DNS name",
+            ),
+            (
+                "ssl:10.0.0.256:6641",
+                "neither an IP address nor a DNS name",
+            ),
             ("tcp:a b:6641", "neither an IP address nor a DNS name"),
             ("tcp::6641", "neither an IP address nor a DNS name"),
             ("unix:", "no path"),

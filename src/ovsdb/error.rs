@@ -21,7 +21,10 @@ impl ServerError {
     /// Reads an error in any of the forms servers use: a bare string, or an object with `error` and `details`.
     pub fn parse(value: &Value) -> Self {
         let member = |name| value.get(name).and_then(Value::as_str);
-        let name = value.as_str().or_else(|| member("error")).map_or_else(|| value.to_string(), str::to_owned);
+        let name = value
+            .as_str()
+            .or_else(|| member("error"))
+            .map_or_else(|| value.to_string(), str::to_owned);
         let mut text = excerpt(&name);
         if let Some(details) = member("details") {
             text.push_str(": ");

@@ -21,7 +21,14 @@ pub struct FrameReader {
 
 impl FrameReader {
     pub fn new(limit: usize) -> Self {
-        Self { buffer: Vec::new(), scanned: 0, depth: 0, in_string: false, escaped: false, limit }
+        Self {
+            buffer: Vec::new(),
+            scanned: 0,
+            depth: 0,
+            in_string: false,
+            escaped: false,
+            limit,
+        }
     }
 
     pub fn push(&mut self, bytes: &[u8]) {
@@ -31,7 +38,11 @@ impl FrameReader {
     /// The next complete object, if the bytes so far hold one. After an error the stream cannot be used any more.
     pub fn next_frame(&mut self) -> Result<Option<Vec<u8>>, ValueError> {
         if self.scanned == 0 {
-            let blanks = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
+            let blanks = self
+                .buffer
+                .iter()
+                .take_while(|byte| byte.is_ascii_whitespace())
+                .count();
             self.buffer.drain(..blanks);
             if let Some(found) = self.buffer.first().filter(|byte| **byte != b'{') {
                 let text = "where a JSON object should start: this peer does not speak OVSDB";
@@ -40,7 +51,10 @@ impl FrameReader {
         }
         while let Some(&byte) = self.buffer.get(self.scanned) {
             if self.scanned == self.limit {
-                return Err(ValueError::new(format!("a message longer than {} bytes", self.limit)));
+                return Err(ValueError::new(format!(
+                    "a message longer than {} bytes",
+                    self.limit
+                )));
             }
             self.scanned += 1;
             match byte {
@@ -68,29 +82,50 @@ impl FrameReader {
 /// One JSON-RPC message. A notification is a request without an id.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Message {
-    Request { id: Value, method: String, params: Value },
-    Reply { id: Value, result: Value, error: Option<Value> },
+    Request {
+        id: Value,
+        method: String,
+        params: Value,
+    },
+    Reply {
+        id: Value,
+        result: Value,
+        error: Option<Value>,
+    },
 }
 
 impl Message {
     pub fn parse(frame: &[u8]) -> Result<Self, ValueError> {
-        let mut message: Value =
-            serde_json::from_slice(frame).map_err(|error| ValueError::new(format!("message is not JSON: {error}")))?;
+        let mut message: Value = serde_json::from_slice(frame)
+            .map_err(|error| ValueError::new(format!("message is not JSON: {error}")))?;
         let mut member = |name| message.get_mut(name).map(Value::take).unwrap_or_default();
         match (member("id"), member("method")) {
-            (id, Value::String(method)) => Ok(Self::Request { id, method, params: member("params") }),
+            (id, Value::String(method)) => Ok(Self::Request {
+                id,
+                method,
+                params: member("params"),
+            }),
             (id, Value::Null) if !id.is_null() => {
                 let error = Some(member("error")).filter(|error| !error.is_null());
-                Ok(Self::Reply { id, result: member("result"), error })
+                Ok(Self::Reply {
+                    id,
+                    result: member("result"),
+                    error,
+                })
             }
-            _ => Err(ValueError::new("message is no JSON-RPC request, reply or notification")),
+            _ => Err(ValueError::new(
+                "message is no JSON-RPC request, reply or notification",
+            )),
         }
     }
 }
 
 /// Returns the text of a request. `params` prints as JSON.
 pub fn request(id: u64, method: &str, params: impl std::fmt::Display) -> String {
-    format!(r#"{{"id":{id},"method":{},"params":{params}}}"#, Value::from(method))
+    format!(
+        r#"{{"id":{id},"method":{},"params":{params}}}"#,
+        Value::from(method)
+    )
 }
 
 #[cfg(test)]
@@ -109,15 +144,26 @@ mod tests {
                 reader.push(part);
                 frames.extend(std::iter::from_fn(|| reader.next_frame().unwrap()));
             }
-            assert_eq!(frames, [r#"{"a":"}{\"\\"}"#, r#"{"b":[{"c":{}}]}"#, r#"{"d":1}"#].map(str::as_bytes));
+            assert_eq!(
+                frames,
+                [r#"{"a":"}{\"\\"}"#, r#"{"b":[{"c":{}}]}"#, r#"{"d":1}"#].map(str::as_bytes)
+            );
         }
     }
 
     #[test]
     fn what_is_neither_request_nor_reply_is_refused() {
-        for text in [r#"{"id":null,"result":[],"error":null}"#, r#"{"id":1,"method":7}"#, "{}"] {
+        for text in [
+            r#"{"id":null,"result":[],"error":null}"#,
+            r#"{"id":1,"method":7}"#,
+            "{}",
+        ] {
             let error = Message::parse(text.as_bytes()).unwrap_err();
-            assert_eq!(error.to_string(), "message is no JSON-RPC request, reply or notification", "{text}");
+            assert_eq!(
+                error.to_string(),
+                "message is no JSON-RPC request, reply or notification",
+                "{text}"
+            );
         }
     }
 

@@ -78,9 +78,16 @@ impl Operation {
     }
 
     /// Fails the transaction at once unless exactly `rows` match `conditions` now, compared in `columns`.
-    pub fn guard(table: &str, conditions: Vec<Condition>, columns: &[&str], rows: Vec<Row>) -> Self {
-        Self(json!({"op": "wait", "table": table, "where": conditions, "columns": columns,
-            "until": "==", "rows": rows, "timeout": 0}))
+    pub fn guard(
+        table: &str,
+        conditions: Vec<Condition>,
+        columns: &[&str],
+        rows: Vec<Row>,
+    ) -> Self {
+        Self(
+            json!({"op": "wait", "table": table, "where": conditions, "columns": columns,
+            "until": "==", "rows": rows, "timeout": 0}),
+        )
     }
 
     /// A line for the database's log.
@@ -94,7 +101,10 @@ impl Operation {
     }
 
     pub fn table(&self) -> &str {
-        self.0.get("table").and_then(Value::as_str).unwrap_or_default()
+        self.0
+            .get("table")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
     }
 }
 
@@ -109,11 +119,19 @@ pub enum Outcome {
 
 impl Outcome {
     pub fn rows(&self) -> &[Row] {
-        if let Self::Rows(rows) = self { rows } else { &[] }
+        if let Self::Rows(rows) = self {
+            rows
+        } else {
+            &[]
+        }
     }
 
     pub fn count(&self) -> u64 {
-        if let Self::Count(count) = self { *count } else { 0 }
+        if let Self::Count(count) = self {
+            *count
+        } else {
+            0
+        }
     }
 }
 
@@ -128,32 +146,57 @@ pub enum TransactError {
 
 /// Returns the `params` of a `transact` as JSON text.
 pub fn transact_params(database: &str, operations: &[Operation]) -> String {
-    let operations: String = operations.iter().map(|operation| format!(",{}", operation.0)).collect();
+    let operations: String = operations
+        .iter()
+        .map(|operation| format!(",{}", operation.0))
+        .collect();
     format!("[{}{operations}]", json!(database))
 }
 
 /// Parses the `result` of a `transact`. Returns all outcomes, or an error that names the failed operation.
-pub fn check_results(operations: &[Operation], result: Value) -> Result<Vec<Outcome>, TransactError> {
+pub fn check_results(
+    operations: &[Operation],
+    result: Value,
+) -> Result<Vec<Outcome>, TransactError> {
     let Value::Array(elements) = result else {
-        return Err(TransactError::Malformed(ValueError::expected("a list", &result).to_string()));
+        return Err(TransactError::Malformed(
+            ValueError::expected("a list", &result).to_string(),
+        ));
     };
     let name = |number: usize| match operations.get(number) {
-        Some(operation) => format!("operation {number} ({} {})", operation.name(), operation.table()),
+        Some(operation) => format!(
+            "operation {number} ({} {})",
+            operation.name(),
+            operation.table()
+        ),
         None => "commit".to_owned(),
     };
     // Look for an error first: the elements after a refused operation are null.
     for (number, element) in elements.iter().enumerate() {
         if element.get("error").is_some_and(|error| !error.is_null()) {
-            return Err(TransactError::Refused { what: name(number), error: ServerError::parse(element) });
+            return Err(TransactError::Refused {
+                what: name(number),
+                error: ServerError::parse(element),
+            });
         }
     }
     if elements.len() != operations.len() {
-        return Err(TransactError::Malformed(format!("{} results for {}", elements.len(), operations.len())));
+        return Err(TransactError::Malformed(format!(
+            "{} results for {}",
+            elements.len(),
+            operations.len()
+        )));
     }
-    let outcomes = operations.iter().zip(elements).enumerate().map(|(number, (operation, element))| {
-        let malformed = |error| TransactError::Malformed(format!("{}: {error}", name(number)));
-        parse_outcome(operation, element).map_err(malformed)
-    });
+    let outcomes =
+        operations
+            .iter()
+            .zip(elements)
+            .enumerate()
+            .map(|(number, (operation, element))| {
+                let malformed =
+                    |error| TransactError::Malformed(format!("{}: {error}", name(number)));
+                parse_outcome(operation, element).map_err(malformed)
+            });
     outcomes.collect()
 }
 
@@ -161,7 +204,11 @@ fn parse_outcome(operation: &Operation, mut element: Value) -> Result<Outcome, V
     let mut member = |name| element.get_mut(name).map(Value::take);
     match operation.name() {
         "select" => match member("rows") {
-            Some(Value::Array(rows)) => rows.into_iter().map(Row::parse).collect::<Result<_, _>>().map(Outcome::Rows),
+            Some(Value::Array(rows)) => rows
+                .into_iter()
+                .map(Row::parse)
+                .collect::<Result<_, _>>()
+                .map(Outcome::Rows),
             _ => Err(ValueError::new("no list of `rows`")),
         },
         "insert" => match member("uuid").map(Atom::parse) {
@@ -170,7 +217,9 @@ fn parse_outcome(operation: &Operation, mut element: Value) -> Result<Outcome, V
         },
         "update" | "mutate" | "delete" => {
             let count = member("count").as_ref().and_then(Value::as_u64);
-            count.map(Outcome::Count).ok_or_else(|| ValueError::new("no `count`"))
+            count
+                .map(Outcome::Count)
+                .ok_or_else(|| ValueError::new("no `count`"))
         }
         _ => Ok(Outcome::Done),
     }
@@ -191,23 +240,41 @@ mod tests {
     #[test]
     fn a_refusal_is_found_wherever_it_stands_and_an_odd_reply_is_no_success() {
         for (reply, message) in [
-            (json!([{"error": "timed out", "details": "…"}, null, null]), "operation 0 (wait T) refused: timed out: …"),
+            (
+                json!([{"error": "timed out", "details": "…"}, null, null]),
+                "operation 0 (wait T) refused: timed out: …",
+            ),
             // A commit that fails is an element more.
             (
                 json!([{}, {"count": 3}, {"rows": []}, {"error": "constraint violation"}]),
                 "commit refused: constraint violation",
             ),
-            (json!(null), "reply not understood: expected a list, found null"),
+            (
+                json!(null),
+                "reply not understood: expected a list, found null",
+            ),
             (json!([]), "reply not understood: 0 results for 3"),
-            (json!([{}, {"count": 1}]), "reply not understood: 2 results for 3"),
-            (json!([null, null, null]), "reply not understood: operation 1 (mutate T): no `count`"),
-            (json!([{}, {"count": -1}, {"rows": []}]), "reply not understood: operation 1 (mutate T): no `count`"),
+            (
+                json!([{}, {"count": 1}]),
+                "reply not understood: 2 results for 3",
+            ),
+            (
+                json!([null, null, null]),
+                "reply not understood: operation 1 (mutate T): no `count`",
+            ),
+            (
+                json!([{}, {"count": -1}, {"rows": []}]),
+                "reply not understood: operation 1 (mutate T): no `count`",
+            ),
             (
                 json!([{}, {"count": 1}, {"rows": [7]}]),
                 "reply not understood: operation 2 (select T): expected a row as an object, found 7",
             ),
         ] {
-            assert_eq!(check_results(&plan(), reply).unwrap_err().to_string(), message);
+            assert_eq!(
+                check_results(&plan(), reply).unwrap_err().to_string(),
+                message
+            );
         }
     }
 }

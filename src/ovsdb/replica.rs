@@ -23,7 +23,10 @@ pub struct Followed {
 
 impl Followed {
     pub fn columns(columns: &[&str]) -> Self {
-        Self { columns: columns.iter().map(|column| (*column).to_owned()).collect(), any_of: Vec::new() }
+        Self {
+            columns: columns.iter().map(|column| (*column).to_owned()).collect(),
+            any_of: Vec::new(),
+        }
     }
 }
 
@@ -40,11 +43,17 @@ impl Column {
     /// Reads a `type` (RFC 7047 section 3.2): an atomic type, or an object with `key`, `value`, `min` and `max`.
     fn parse(definition: &Value) -> Self {
         if definition.get("value").is_some() {
-            return Self { default: Datum::Map(Vec::new()), is_scalar: false };
+            return Self {
+                default: Datum::Map(Vec::new()),
+                is_scalar: false,
+            };
         }
         let is_scalar = definition.get("max").is_none_or(|max| *max == 1);
         if !is_scalar || definition.get("min").is_some_and(|min| *min == 0) {
-            return Self { default: Datum::empty(), is_scalar };
+            return Self {
+                default: Datum::empty(),
+                is_scalar,
+            };
         }
         let key = definition.get("key").unwrap_or(definition);
         let default = match key.get("type").unwrap_or(key).as_str() {
@@ -59,7 +68,9 @@ impl Column {
     /// Applies a difference. It replaces a scalar, and toggles the elements of a set or the pairs of a map.
     fn merge(&self, held: &Datum, difference: &Datum) -> Datum {
         match (held, difference) {
-            (Datum::Set(held), Datum::Set(changes)) if !self.is_scalar => Datum::set(toggle(held, changes)),
+            (Datum::Set(held), Datum::Set(changes)) if !self.is_scalar => {
+                Datum::set(toggle(held, changes))
+            }
             (Datum::Map(held), Datum::Map(changes)) => Datum::map(toggle(held, changes)),
             _ => difference.clone(),
         }
@@ -68,8 +79,12 @@ impl Column {
 
 /// Returns the elements that only one of two sorted lists has. Changes come first, so a key's new value wins.
 fn toggle<'a, T: Ord + Clone>(held: &'a [T], changes: &'a [T]) -> impl Iterator<Item = T> {
-    let added = changes.iter().filter(|element| held.binary_search(element).is_err());
-    let kept = held.iter().filter(|element| changes.binary_search(element).is_err());
+    let added = changes
+        .iter()
+        .filter(|element| held.binary_search(element).is_err());
+    let kept = held
+        .iter()
+        .filter(|element| changes.binary_search(element).is_err());
     added.chain(kept).cloned()
 }
 
@@ -159,7 +174,8 @@ impl Follower {
             let columns = self.columns.entry(table.clone()).or_default();
             for column in &followed.columns {
                 let definition = definitions.pointer(&format!("/{column}/type"));
-                let definition = definition.ok_or_else(|| lacks(format!("column `{column}` in table `{table}`")))?;
+                let definition = definition
+                    .ok_or_else(|| lacks(format!("column `{column}` in table `{table}`")))?;
                 columns.insert(column.clone(), Column::parse(definition));
             }
         }
@@ -168,7 +184,11 @@ impl Follower {
 
     /// The parameters of the request that starts or resumes the monitor.
     pub fn request(&self, database: &str, id: usize) -> Value {
-        let tables: Value = self.followed.iter().map(|(table, followed)| (table.clone(), json!([followed]))).collect();
+        let tables: Value = self
+            .followed
+            .iter()
+            .map(|(table, followed)| (table.clone(), json!([followed])))
+            .collect();
         json!([database, id, tables, self.last_transaction.to_string()])
     }
 
@@ -177,7 +197,9 @@ impl Follower {
         let Some([Value::Bool(is_resumed), Value::String(transaction), updates]) =
             reply.as_array_mut().map(Vec::as_mut_slice)
         else {
-            return Err(ValueError::new("a monitor_cond_since reply without its three parts"));
+            return Err(ValueError::new(
+                "a monitor_cond_since reply without its three parts",
+            ));
         };
         if !*is_resumed {
             self.start_over();
@@ -199,7 +221,12 @@ impl Follower {
         let changes = self.changes.get_or_insert_default();
         for (name, table) in std::mem::take(&mut self.replica.tables) {
             for (uuid, row) in table.iter() {
-                changes.push(Change { table: name.clone(), uuid: *uuid, old: Some(row.clone()), new: None });
+                changes.push(Change {
+                    table: name.clone(),
+                    uuid: *uuid,
+                    old: Some(row.clone()),
+                    new: None,
+                });
             }
         }
     }
@@ -208,16 +235,21 @@ impl Follower {
         let changes = self.changes.get_or_insert_default();
         // The monitor must not resume from a partly applied update.
         self.last_transaction = Uuid::nil();
-        let Value::Object(tables) = updates else { return Err(ValueError::new("updates that are no object")) };
+        let Value::Object(tables) = updates else {
+            return Err(ValueError::new("updates that are no object"));
+        };
         for (name, rows) in tables {
             let (Some(columns), Value::Object(rows)) = (self.columns.get(&name), rows) else {
-                return Err(ValueError::new(format!("updates of table `{name}`, which was not asked for")));
+                return Err(ValueError::new(format!(
+                    "updates of table `{name}`, which was not asked for"
+                )));
             };
             let name: Arc<str> = name.into();
             let table = Arc::make_mut(self.replica.tables.entry(name.clone()).or_default());
             // Deletions go first: one update may delete a row and insert another with the same name.
-            let (gone, others): (Vec<_>, Vec<_>) =
-                rows.into_iter().partition(|(_, change)| change.get("delete").is_some());
+            let (gone, others): (Vec<_>, Vec<_>) = rows
+                .into_iter()
+                .partition(|(_, change)| change.get("delete").is_some());
             for (uuid, change) in gone.into_iter().chain(others) {
                 let uuid = parse_uuid(&uuid)?;
                 let old = table.get(&uuid).cloned();
@@ -228,7 +260,12 @@ impl Follower {
                     Some(row) => table.insert(uuid, row.clone()),
                     None => table.remove(&uuid),
                 };
-                changes.push(Change { table: name.clone(), uuid, old, new });
+                changes.push(Change {
+                    table: name.clone(),
+                    uuid,
+                    old,
+                    new,
+                });
             }
         }
         self.last_transaction = parse_uuid(transaction)?;
@@ -237,9 +274,19 @@ impl Follower {
 }
 
 /// A row after a change; none if that deletes it.
-fn change_row(columns: &Columns, old: Option<&Row>, change: Value) -> Result<Option<Row>, ValueError> {
-    let first = if let Value::Object(change) = change { change.into_iter().next() } else { None };
-    let Some((kind, value)) = first else { return Err(ValueError::new("a change that says nothing")) };
+fn change_row(
+    columns: &Columns,
+    old: Option<&Row>,
+    change: Value,
+) -> Result<Option<Row>, ValueError> {
+    let first = if let Value::Object(change) = change {
+        change.into_iter().next()
+    } else {
+        None
+    };
+    let Some((kind, value)) = first else {
+        return Err(ValueError::new("a change that says nothing"));
+    };
     match (kind.as_str(), old) {
         ("initial" | "insert", _) => {
             let mut row = Row::parse(value)?;
@@ -261,7 +308,9 @@ fn change_row(columns: &Columns, old: Option<&Row>, change: Value) -> Result<Opt
         }
         ("modify", None) => Err(ValueError::new("a change of a row that was never sent")),
         ("delete", _) => Ok(None),
-        _ => Err(ValueError::new("a change that is none of initial, insert, modify and delete")),
+        _ => Err(ValueError::new(
+            "a change that is none of initial, insert, modify and delete",
+        )),
     }
 }
 
@@ -284,24 +333,35 @@ mod tests {
     }
 
     fn following(table: &str, columns: &[&str]) -> Follower {
-        Follower::new(BTreeMap::from([(table.to_owned(), Followed::columns(columns))]), Box::new(|_| {}))
+        Follower::new(
+            BTreeMap::from([(table.to_owned(), Followed::columns(columns))]),
+            Box::new(|_| {}),
+        )
     }
 
     /// One that has got this reply.
     fn follower(is_resumed: bool, updates: Value) -> Follower {
         let mut follower = following("T", &["name", "number", "maybe", "set", "map"]);
         follower.read_schema(&schema()).unwrap();
-        follower.accept_reply(json!([is_resumed, TXN, updates])).unwrap();
+        follower
+            .accept_reply(json!([is_resumed, TXN, updates]))
+            .unwrap();
         follower
     }
 
     fn row(follower: &Follower, uuid: &str) -> Option<Value> {
-        follower.replica.row("T", uuid.parse().unwrap()).map(|row| json!(row))
+        follower
+            .replica
+            .row("T", uuid.parse().unwrap())
+            .map(|row| json!(row))
     }
 
     #[test]
     fn left_out_columns_hold_their_defaults() {
-        let f = follower(false, json!({"T": {A: {"initial": {"set": ["set", [1, 2]]}}}}));
+        let f = follower(
+            false,
+            json!({"T": {A: {"initial": {"set": ["set", [1, 2]]}}}}),
+        );
         assert_eq!(
             row(&f, A).unwrap(),
             json!({"name": "", "number": 0, "maybe": ["set", []], "set": ["set", [1, 2]], "map": ["map", []]})
@@ -325,7 +385,13 @@ mod tests {
                    "map": ["map", [["l", "changed"], ["new", "n"]]]})
         );
         // One element taken out of a set comes as a bare atom.
-        assert_eq!(update(json!({"modify": {"set": 3}})).unwrap().get("set").unwrap(), &json!(1));
+        assert_eq!(
+            update(json!({"modify": {"set": 3}}))
+                .unwrap()
+                .get("set")
+                .unwrap(),
+            &json!(1)
+        );
         assert_eq!(update(json!({"delete": null})), None);
     }
 
@@ -335,17 +401,25 @@ mod tests {
         let mut f = follower(true, json!({}));
         f.observer = Box::new(move |news: Option<(&Replica, Vec<Change>)>| {
             let is_there = |change: Change| change.new.is_some();
-            tell.send(news.map(|(_, changes)| changes.into_iter().map(is_there).collect::<Vec<_>>())).unwrap();
+            tell.send(
+                news.map(|(_, changes)| changes.into_iter().map(is_there).collect::<Vec<_>>()),
+            )
+            .unwrap();
         });
-        f.accept_update(json!({"T": {B: {"insert": {}}}}), TXN).unwrap();
+        f.accept_update(json!({"T": {B: {"insert": {}}}}), TXN)
+            .unwrap();
         f.lose_sync();
         f.tell();
         assert_eq!(told.try_iter().collect::<Vec<_>>(), [None]);
         // The end of a row comes before its successor.
-        f.accept_reply(json!([true, TXN, {"T": {A: {"insert": {}}, B: {"delete": null}}}])).unwrap();
+        f.accept_reply(json!([true, TXN, {"T": {A: {"insert": {}}, B: {"delete": null}}}]))
+            .unwrap();
         f.tell();
         f.tell();
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), [Some(vec![true, false, true])]);
+        assert_eq!(
+            told.try_iter().collect::<Vec<_>>(),
+            [Some(vec![true, false, true])]
+        );
     }
 
     #[test]
@@ -360,17 +434,34 @@ mod tests {
             json!({"T": []}),
             json!([]),
         ] {
-            assert!(follower(true, json!({})).accept_update(wrong.clone(), TXN).is_err(), "{wrong}");
+            assert!(
+                follower(true, json!({}))
+                    .accept_update(wrong.clone(), TXN)
+                    .is_err(),
+                "{wrong}"
+            );
         }
-        assert!(follower(true, json!({})).accept_reply(json!([true])).is_err());
+        assert!(
+            follower(true, json!({}))
+                .accept_reply(json!([true]))
+                .is_err()
+        );
         let too_early = following("T", &[]).accept_update(json!({}), TXN);
         assert!(too_early.is_err());
     }
 
     #[test]
     fn a_table_or_column_that_the_schema_lacks_is_named() {
-        let fault = |table, columns: &[&str]| following(table, columns).read_schema(&schema()).unwrap_err().to_string();
+        let fault = |table, columns: &[&str]| {
+            following(table, columns)
+                .read_schema(&schema())
+                .unwrap_err()
+                .to_string()
+        };
         assert_eq!(fault("X", &[]), "the server's schema has no table `X`");
-        assert_eq!(fault("T", &["y"]), "the server's schema has no column `y` in table `T`");
+        assert_eq!(
+            fault("T", &["y"]),
+            "the server's schema has no column `y` in table `T`"
+        );
     }
 }

@@ -45,7 +45,10 @@ pub struct Session {
 
 impl Session {
     pub fn new(database: &str) -> Self {
-        Self { database: database.to_owned(), ..Self::default() }
+        Self {
+            database: database.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// A new connection begins.
@@ -53,7 +56,11 @@ impl Session {
         // The oldest form of a monitor: the database has a handful of rows, and this one sends them whole.
         let columns = ["name", "model", "connected", "leader", "index", "cid"];
         let tables = json!({"Database": [{"columns": columns}]});
-        self.send(Pending::Server, "monitor", json!(["_Server", "_server", tables]));
+        self.send(
+            Pending::Server,
+            "monitor",
+            json!(["_Server", "_server", tables]),
+        );
     }
 
     /// Ends the connection and returns its unanswered requests. Dropping them wakes their callers.
@@ -71,7 +78,8 @@ impl Session {
 
     /// Counts unanswered requests. Drops those whose callers have given up.
     pub fn count_pending(&mut self) -> usize {
-        self.pending.retain(|_, pending| !matches!(pending, Pending::Caller(caller) if caller.is_closed()));
+        self.pending
+            .retain(|_, pending| !matches!(pending, Pending::Caller(caller) if caller.is_closed()));
         self.pending.len()
     }
 
@@ -97,18 +105,27 @@ impl Session {
     }
 
     fn read_schema(&mut self, follower: usize) {
-        self.send(Pending::Schema(follower), "get_schema", json!([self.database]));
+        self.send(
+            Pending::Schema(follower),
+            "get_schema",
+            json!([self.database]),
+        );
     }
 
     pub fn send(&mut self, pending: Pending, method: &str, params: impl std::fmt::Display) {
         self.last_id += 1;
-        self.outgoing.extend(request(self.last_id, method, params).as_bytes());
+        self.outgoing
+            .extend(request(self.last_id, method, params).as_bytes());
         self.pending.insert(self.last_id, pending);
     }
 
     pub fn receive(&mut self, message: Message) -> Result<(), Fault> {
         match message {
-            Message::Request { id: Value::Null, method, params } => self.receive_notification(&method, params),
+            Message::Request {
+                id: Value::Null,
+                method,
+                params,
+            } => self.receive_notification(&method, params),
             Message::Request { id, method, params } => {
                 let reply = match method.as_str() {
                     "echo" => json!({"id": id, "result": params, "error": null}),
@@ -144,9 +161,11 @@ impl Session {
                 let params = follower.request(&self.database, number);
                 self.send(Pending::Monitor(number), "monitor_cond_since", params);
             }
-            Pending::Monitor(number) => {
-                self.followers.get_mut(number).ok_or_else(unknown_monitor)?.accept_reply(answer?)?
-            }
+            Pending::Monitor(number) => self
+                .followers
+                .get_mut(number)
+                .ok_or_else(unknown_monitor)?
+                .accept_reply(answer?)?,
         }
         Ok(())
     }
@@ -155,8 +174,12 @@ impl Session {
         match (method, params.as_array_mut().map(Vec::as_mut_slice)) {
             ("update", Some([_, updates])) => self.assess(updates),
             ("update3", Some([number, Value::String(transaction), updates])) => {
-                let number = number.as_u64().and_then(|number| usize::try_from(number).ok());
-                let follower = number.and_then(|number| self.followers.get_mut(number)).ok_or_else(unknown_monitor)?;
+                let number = number
+                    .as_u64()
+                    .and_then(|number| usize::try_from(number).ok());
+                let follower = number
+                    .and_then(|number| self.followers.get_mut(number))
+                    .ok_or_else(unknown_monitor)?;
                 Ok(follower.accept_update(updates.take(), transaction)?)
             }
             ("monitor_canceled", _) => Err(Fault::MonitorCanceled),
@@ -179,9 +202,15 @@ impl Session {
         if !row.boolean("leader")? {
             return unfit("it is a follower, not the leader");
         }
-        let (cid, index) = (row.optional_uuid("cid")?, row.optional_integer("index")?.unwrap_or(0));
+        let (cid, index) = (
+            row.optional_uuid("cid")?,
+            row.optional_integer("index")?.unwrap_or(0),
+        );
         if cid == self.cid && index < self.index {
-            return unfit(&format!("it is behind: its log ends at {index}, another member had {} already", self.index));
+            return unfit(&format!(
+                "it is behind: its log ends at {index}, another member had {} already",
+                self.index
+            ));
         }
         // Another cluster starts a history of its own.
         (self.cid, self.index) = (cid, index);
@@ -191,8 +220,13 @@ impl Session {
     /// Checks our database's row in a `_Server` update, if the update has one.
     fn assess(&mut self, updates: &Value) -> Result<(), Fault> {
         let databases = updates.get("Database").and_then(Value::as_object);
-        for change in databases.into_iter().flat_map(|databases| databases.values()) {
-            let Some(row) = change.get("new") else { continue };
+        for change in databases
+            .into_iter()
+            .flat_map(|databases| databases.values())
+        {
+            let Some(row) = change.get("new") else {
+                continue;
+            };
             let row = Row::parse(row.clone())?;
             if row.text("name")? == self.database {
                 self.check(&row)?;
@@ -212,12 +246,20 @@ mod tests {
     use super::*;
 
     fn sent(session: &mut Session) -> Vec<Value> {
-        serde_json::Deserializer::from_reader(&mut session.outgoing).into_iter().map(Result::unwrap).collect()
+        serde_json::Deserializer::from_reader(&mut session.outgoing)
+            .into_iter()
+            .map(Result::unwrap)
+            .collect()
     }
 
     fn member(model: &str, connected: bool, leader: bool, cluster: u128, index: i64) -> Row {
-        let row = Row::new().with("name", "T").with("model", model).with("connected", connected);
-        row.with("leader", leader).with("cid", Uuid::from_u128(cluster)).with("index", index)
+        let row = Row::new()
+            .with("name", "T")
+            .with("model", model)
+            .with("connected", connected);
+        row.with("leader", leader)
+            .with("cid", Uuid::from_u128(cluster))
+            .with("index", index)
     }
 
     #[test]
@@ -226,8 +268,14 @@ mod tests {
         for (candidate, verdict) in [
             (member("clustered", true, true, 1, 100), None),
             (member("clustered", true, false, 1, 100), Some("follower")),
-            (member("clustered", false, true, 1, 100), Some("lost the connection")),
-            (member("clustered", false, false, 1, 100), Some("lost the connection")),
+            (
+                member("clustered", false, true, 1, 100),
+                Some("lost the connection"),
+            ),
+            (
+                member("clustered", false, false, 1, 100),
+                Some("lost the connection"),
+            ),
             (member("relay", true, true, 1, 100), Some("relay")),
             (member("clustered", true, true, 1, 99), Some("behind")),
             (member("clustered", true, true, 1, 100), None),
@@ -250,10 +298,21 @@ mod tests {
         for (is_leader, asked) in [(false, 0), (true, 1)] {
             session.begin();
             let first = sent(&mut session);
-            assert_eq!((first.len(), &first[0]["params"][0]), (1, &json!("_Server")));
-            let rows = json!({"Database": {"x": {"new": member("clustered", true, is_leader, 1, 1)}}});
-            let reply = Message::Reply { id: first[0]["id"].clone(), result: rows, error: None };
-            assert_eq!((session.receive(reply).is_ok(), session.is_fit), (is_leader, is_leader));
+            assert_eq!(
+                (first.len(), &first[0]["params"][0]),
+                (1, &json!("_Server"))
+            );
+            let rows =
+                json!({"Database": {"x": {"new": member("clustered", true, is_leader, 1, 1)}}});
+            let reply = Message::Reply {
+                id: first[0]["id"].clone(),
+                result: rows,
+                error: None,
+            };
+            assert_eq!(
+                (session.receive(reply).is_ok(), session.is_fit),
+                (is_leader, is_leader)
+            );
             assert_eq!(sent(&mut session).len(), asked);
         }
     }
@@ -268,8 +327,18 @@ mod tests {
         }
         let requests = sent(&mut session);
         assert_eq!((requests.len(), session.count_pending()), (2, 1));
-        for id in [requests[0]["id"].clone(), json!(999), requests[1]["id"].clone()] {
-            session.receive(Message::Reply { id, result: json!([]), error: None }).unwrap();
+        for id in [
+            requests[0]["id"].clone(),
+            json!(999),
+            requests[1]["id"].clone(),
+        ] {
+            session
+                .receive(Message::Reply {
+                    id,
+                    result: json!([]),
+                    error: None,
+                })
+                .unwrap();
         }
         assert_eq!(answer.try_recv().unwrap(), Ok(json!([])));
     }
@@ -277,10 +346,21 @@ mod tests {
     #[test]
     fn a_canceled_monitor_and_foreign_requests() {
         let mut session = Session::new("T");
-        let request = Message::Request { id: json!(3), method: "steal".to_owned(), params: Value::Null };
+        let request = Message::Request {
+            id: json!(3),
+            method: "steal".to_owned(),
+            params: Value::Null,
+        };
         session.receive(request).unwrap();
         assert_eq!(sent(&mut session)[0]["error"], "unknown method");
-        let canceled = Message::Request { id: Value::Null, method: "monitor_canceled".to_owned(), params: json!([0]) };
-        assert!(matches!(session.receive(canceled), Err(Fault::MonitorCanceled)));
+        let canceled = Message::Request {
+            id: Value::Null,
+            method: "monitor_canceled".to_owned(),
+            params: json!([0]),
+        };
+        assert!(matches!(
+            session.receive(canceled),
+            Err(Fault::MonitorCanceled)
+        ));
     }
 }

@@ -10,7 +10,8 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, OtherError,
+    RootCertStore, SignatureScheme,
 };
 use tokio::sync::watch;
 use x509_parser::prelude::{ASN1Time, FromDer, Validity, X509Certificate};
@@ -57,7 +58,9 @@ pub enum ServerNames {
 fn parse_certificates(piece: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Fault> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match certificates {
-        Ok(certificates) if certificates.is_empty() => Err(unusable(piece, "it holds no certificate in PEM")),
+        Ok(certificates) if certificates.is_empty() => {
+            Err(unusable(piece, "it holds no certificate in PEM"))
+        }
         Ok(certificates) => Ok(certificates),
         Err(error) => Err(unusable(piece, error)),
     }
@@ -65,7 +68,8 @@ fn parse_certificates(piece: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'sta
 
 /// The dates of the client certificate, or of one between it and the CA.
 fn validity(certificate: &CertificateDer<'_>) -> Result<Validity, Fault> {
-    let parsed = X509Certificate::from_der(certificate).map_err(|error| unusable(CERTIFICATE, error))?;
+    let parsed =
+        X509Certificate::from_der(certificate).map_err(|error| unusable(CERTIFICATE, error))?;
     Ok(parsed.1.validity().clone())
 }
 
@@ -79,16 +83,24 @@ impl TlsMaterial {
     /// When the client certificate, or one between it and the CA, expires, in seconds of Unix time.
     pub fn expires(&self) -> Option<i64> {
         let chain = parse_certificates(CERTIFICATE, &self.certificate).ok()?;
-        chain.iter().filter_map(|one| Some(validity(one).ok()?.not_after.timestamp())).min()
+        chain
+            .iter()
+            .filter_map(|one| Some(validity(one).ok()?.not_after.timestamp()))
+            .min()
     }
 }
 
 /// Builds the TLS configuration. It rejects bad credentials early, because a server's alert explains little.
-pub(super) fn client_config(material: &TlsMaterial, names: ServerNames) -> Result<Arc<ClientConfig>, Fault> {
+pub(super) fn client_config(
+    material: &TlsMaterial,
+    names: ServerNames,
+) -> Result<Arc<ClientConfig>, Fault> {
     let provider = Arc::new(ring::default_provider());
     let mut roots = RootCertStore::empty();
     for certificate in parse_certificates(CA, &material.ca)? {
-        roots.add(certificate).map_err(|error| unusable(CA, error))?;
+        roots
+            .add(certificate)
+            .map_err(|error| unusable(CA, error))?;
     }
     let chain = parse_certificates(CERTIFICATE, &material.certificate)?;
     let key = PrivateKeyDer::from_pem_slice(&material.key).map_err(|error| unusable(KEY, error))?;
@@ -96,7 +108,10 @@ pub(super) fn client_config(material: &TlsMaterial, names: ServerNames) -> Resul
     // accepted.
     let now = ASN1Time::now();
     for certificate in &chain {
-        let Validity { not_before, not_after } = validity(certificate)?;
+        let Validity {
+            not_before,
+            not_after,
+        } = validity(certificate)?;
         let problem = match now {
             _ if now > not_after => format!("expired on {}", date(not_after)),
             _ if now < not_before => format!("is valid only from {}", date(not_before)),
@@ -111,7 +126,11 @@ pub(super) fn client_config(material: &TlsMaterial, names: ServerNames) -> Resul
         ServerNames::Verify => inner,
         ServerNames::ChainOnly => Arc::new(ChainOnlyVerifier(inner)),
     };
-    let mismatch = |error| Fault::Tls(format!("client certificate and key do not belong together: {error}"));
+    let mismatch = |error| {
+        Fault::Tls(format!(
+            "client certificate and key do not belong together: {error}"
+        ))
+    };
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(mismatch)?
@@ -139,7 +158,10 @@ impl ServerCertVerifier for ChainOnlyVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+        match self
+            .0
+            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        {
             // The name is verified last: all else is right.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -154,7 +176,8 @@ impl ServerCertVerifier for ChainOnlyVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.0
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -163,7 +186,8 @@ impl ServerCertVerifier for ChainOnlyVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.0
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -183,15 +207,21 @@ pub(super) fn explain(error: &rustls::Error, server: &Endpoint) -> Fault {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 of_server("is not signed by our CA (ca.crt)")
             }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => of_server(
-                "does not carry that address or name; \
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                of_server(
+                    "does not carry that address or name; \
                  issue one that does, or verify the chain only (certificates of ovs-pki carry no names)",
-            ),
-            CertificateError::ExpiredContext { not_after, .. } => of_server(&format!("expired on {}", day(not_after))),
+                )
+            }
+            CertificateError::ExpiredContext { not_after, .. } => {
+                of_server(&format!("expired on {}", day(not_after)))
+            }
             CertificateError::NotValidYetContext { not_before, .. } => {
                 of_server(&format!("is valid only from {}", day(not_before)))
             }
-            CertificateError::Other(OtherError(inner)) => of_server(&format!("is refused: {inner}")),
+            CertificateError::Other(OtherError(inner)) => {
+                of_server(&format!("is refused: {inner}"))
+            }
             other => of_server(&format!("is refused: {other}")),
         },
         rustls::Error::AlertReceived(alert) => {
@@ -209,7 +239,9 @@ pub(super) fn explain(error: &rustls::Error, server: &Endpoint) -> Fault {
             };
             format!("{server} refuses our client certificate: {reason}")
         }
-        rustls::Error::InvalidMessage(_) => format!("{server} does not speak TLS; is this address a `tcp:` one?"),
+        rustls::Error::InvalidMessage(_) => {
+            format!("{server} does not speak TLS; is this address a `tcp:` one?")
+        }
         other => format!("TLS with {server} failed: {other}"),
     })
 }
@@ -221,7 +253,11 @@ mod tests {
     fn material() -> TlsMaterial {
         let made = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
         let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
-        TlsMaterial { ca: certificate.clone().into(), certificate: certificate.into(), key: key.into() }
+        TlsMaterial {
+            ca: certificate.clone().into(),
+            certificate: certificate.into(),
+            key: key.into(),
+        }
     }
 
     #[test]
@@ -238,11 +274,41 @@ mod tests {
         let good = material();
         let not_base64 = b"-----BEGIN CERTIFICATE-----\n!!!\n-----END CERTIFICATE-----\n";
         let cases = [
-            (TlsMaterial { ca: b"nonsense".to_vec(), ..good.clone() }, "ca.crt"),
-            (TlsMaterial { certificate: Vec::new(), ..good.clone() }, "tls.crt"),
-            (TlsMaterial { key: good.ca.clone(), ..good.clone() }, "tls.key"),
-            (TlsMaterial { key: material().key, ..good.clone() }, "do not belong together"),
-            (TlsMaterial { certificate: not_base64.to_vec(), ..good.clone() }, "tls.crt"),
+            (
+                TlsMaterial {
+                    ca: b"nonsense".to_vec(),
+                    ..good.clone()
+                },
+                "ca.crt",
+            ),
+            (
+                TlsMaterial {
+                    certificate: Vec::new(),
+                    ..good.clone()
+                },
+                "tls.crt",
+            ),
+            (
+                TlsMaterial {
+                    key: good.ca.clone(),
+                    ..good.clone()
+                },
+                "tls.key",
+            ),
+            (
+                TlsMaterial {
+                    key: material().key,
+                    ..good.clone()
+                },
+                "do not belong together",
+            ),
+            (
+                TlsMaterial {
+                    certificate: not_base64.to_vec(),
+                    ..good.clone()
+                },
+                "tls.crt",
+            ),
         ];
         for (wrong, word) in cases {
             let message = wrong.check().unwrap_err().to_string();

@@ -22,7 +22,10 @@ impl ValueError {
     }
 
     pub(super) fn expected(expected: &str, found: &Value) -> Self {
-        Self(format!("expected {expected}, found {}", excerpt(&found.to_string())))
+        Self(format!(
+            "expected {expected}, found {}",
+            excerpt(&found.to_string())
+        ))
     }
 
     /// Adds the location to the message.
@@ -41,7 +44,12 @@ pub(super) fn excerpt(text: &str) -> String {
 }
 
 pub(super) fn parse_uuid(text: &str) -> Result<Uuid, ValueError> {
-    let wrong = |_| ValueError(format!("`{}` is not a UUID; expected 8-4-4-4-12 hexadecimal digits", excerpt(text)));
+    let wrong = |_| {
+        ValueError(format!(
+            "`{}` is not a UUID; expected 8-4-4-4-12 hexadecimal digits",
+            excerpt(text)
+        ))
+    };
     text.parse().map(Hyphenated::into_uuid).map_err(wrong)
 }
 
@@ -61,28 +69,53 @@ impl Atom {
         if let Value::String(text) = value {
             return Ok(Self::String(text));
         }
-        match (value.as_i64(), value.as_bool(), value.as_array().map(Vec::as_slice)) {
+        match (
+            value.as_i64(),
+            value.as_bool(),
+            value.as_array().map(Vec::as_slice),
+        ) {
             (Some(number), ..) => Ok(Self::Integer(number)),
             (_, Some(flag), _) => Ok(Self::Boolean(flag)),
-            (.., Some([Value::String(tag), Value::String(text)])) if tag == "uuid" => parse_uuid(text).map(Self::Uuid),
-            _ => Err(ValueError::expected("a string, an integer, a boolean or [\"uuid\", …]", &value)),
+            (.., Some([Value::String(tag), Value::String(text)])) if tag == "uuid" => {
+                parse_uuid(text).map(Self::Uuid)
+            }
+            _ => Err(ValueError::expected(
+                "a string, an integer, a boolean or [\"uuid\", …]",
+                &value,
+            )),
         }
     }
 
     fn as_text(&self) -> Option<&str> {
-        if let Self::String(text) = self { Some(text) } else { None }
+        if let Self::String(text) = self {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     fn as_integer(&self) -> Option<i64> {
-        if let Self::Integer(number) = self { Some(*number) } else { None }
+        if let Self::Integer(number) = self {
+            Some(*number)
+        } else {
+            None
+        }
     }
 
     fn as_boolean(&self) -> Option<bool> {
-        if let Self::Boolean(flag) = self { Some(*flag) } else { None }
+        if let Self::Boolean(flag) = self {
+            Some(*flag)
+        } else {
+            None
+        }
     }
 
     fn as_uuid(&self) -> Option<Uuid> {
-        if let Self::Uuid(uuid) = self { Some(*uuid) } else { None }
+        if let Self::Uuid(uuid) = self {
+            Some(*uuid)
+        } else {
+            None
+        }
     }
 }
 
@@ -132,7 +165,10 @@ impl Datum {
 
     /// If a key repeats, its first value counts.
     pub fn map(pairs: impl IntoIterator<Item = (impl Into<Atom>, impl Into<Atom>)>) -> Self {
-        let mut pairs: Vec<(Atom, Atom)> = pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        let mut pairs: Vec<(Atom, Atom)> = pairs
+            .into_iter()
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect();
         pairs.sort_by(|one, other| one.0.cmp(&other.0));
         pairs.dedup_by(|later, earlier| later.0 == earlier.0);
         Self::Map(pairs)
@@ -140,12 +176,18 @@ impl Datum {
 
     pub fn parse(mut value: Value) -> Result<Self, ValueError> {
         match value.as_array_mut().map(Vec::as_mut_slice) {
-            Some([Value::String(tag), Value::Array(elements)]) if tag == "set" => {
-                Ok(Self::set(elements.drain(..).map(Atom::parse).collect::<Result<Vec<_>, _>>()?))
-            }
-            Some([Value::String(tag), Value::Array(elements)]) if tag == "map" => {
-                Ok(Self::map(elements.drain(..).map(parse_pair).collect::<Result<Vec<_>, _>>()?))
-            }
+            Some([Value::String(tag), Value::Array(elements)]) if tag == "set" => Ok(Self::set(
+                elements
+                    .drain(..)
+                    .map(Atom::parse)
+                    .collect::<Result<Vec<_>, _>>()?,
+            )),
+            Some([Value::String(tag), Value::Array(elements)]) if tag == "map" => Ok(Self::map(
+                elements
+                    .drain(..)
+                    .map(parse_pair)
+                    .collect::<Result<Vec<_>, _>>()?,
+            )),
             _ => Ok(Self::Set(vec![Atom::parse(value)?])),
         }
     }
@@ -215,42 +257,62 @@ impl Row {
     }
 
     pub fn parse(value: Value) -> Result<Self, ValueError> {
-        let Value::Object(members) = value else { return Err(ValueError::expected("a row as an object", &value)) };
+        let Value::Object(members) = value else {
+            return Err(ValueError::expected("a row as an object", &value));
+        };
         let mut row = Self(Vec::with_capacity(members.len()));
         for (column, value) in members {
-            let datum = Datum::parse(value).map_err(|error| error.within(format_args!("column `{column}`")))?;
+            let datum = Datum::parse(value)
+                .map_err(|error| error.within(format_args!("column `{column}`")))?;
             row.insert(column, datum);
         }
         Ok(row)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Datum)> {
-        self.0.iter().map(|(column, datum)| (column.as_str(), datum))
+        self.0
+            .iter()
+            .map(|(column, datum)| (column.as_str(), datum))
     }
 
     pub fn get(&self, column: &str) -> Option<&Datum> {
-        self.0.iter().find(|(name, _)| name == column).map(|(_, datum)| datum)
+        self.0
+            .iter()
+            .find(|(name, _)| name == column)
+            .map(|(_, datum)| datum)
     }
 
     fn wrong(&self, column: &str, expected: &str) -> ValueError {
-        let found =
-            self.get(column).map_or_else(|| "no such column".to_owned(), |datum| excerpt(&json!(datum).to_string()));
-        ValueError(format!("column `{column}`: expected {expected}, found {found}"))
+        let found = self.get(column).map_or_else(
+            || "no such column".to_owned(),
+            |datum| excerpt(&json!(datum).to_string()),
+        );
+        ValueError(format!(
+            "column `{column}`: expected {expected}, found {found}"
+        ))
     }
 
     /// Reads a column that holds at most one value.
-    fn optional<'a, T>(&'a self, column: &str, kind: &str, read: Read<'a, T>) -> Result<Option<T>, ValueError> {
+    fn optional<'a, T>(
+        &'a self,
+        column: &str,
+        kind: &str,
+        read: Read<'a, T>,
+    ) -> Result<Option<T>, ValueError> {
         let found = match self.get(column) {
             Some(Datum::Set(atoms)) if atoms.is_empty() => return Ok(None),
             Some(Datum::Set(atoms)) if atoms.len() == 1 => atoms.first().and_then(read),
             _ => None,
         };
-        found.map(Some).ok_or_else(|| self.wrong(column, &format!("at most one {kind}")))
+        found
+            .map(Some)
+            .ok_or_else(|| self.wrong(column, &format!("at most one {kind}")))
     }
 
     /// Reads a column that holds one value.
     fn one<'a, T>(&'a self, column: &str, kind: &str, read: Read<'a, T>) -> Result<T, ValueError> {
-        self.optional(column, kind, read)?.ok_or_else(|| self.wrong(column, &format!("one {kind}")))
+        self.optional(column, kind, read)?
+            .ok_or_else(|| self.wrong(column, &format!("one {kind}")))
     }
 
     pub fn text(&self, column: &str) -> Result<&str, ValueError> {
@@ -293,7 +355,10 @@ impl Row {
     /// The pairs of a map of strings.
     pub fn text_map(&self, column: &str) -> Result<Vec<(&str, &str)>, ValueError> {
         let pairs = match self.get(column) {
-            Some(Datum::Map(pairs)) => pairs.iter().map(|(key, value)| key.as_text().zip(value.as_text())).collect(),
+            Some(Datum::Map(pairs)) => pairs
+                .iter()
+                .map(|(key, value)| key.as_text().zip(value.as_text()))
+                .collect(),
             _ => None,
         };
         pairs.ok_or_else(|| self.wrong(column, "a map of strings"))
@@ -301,7 +366,11 @@ impl Row {
 
     /// The value of one key in a map of strings.
     pub fn map_entry(&self, column: &str, key: &str) -> Result<Option<&str>, ValueError> {
-        Ok(self.text_map(column)?.into_iter().find(|(name, _)| *name == key).map(|(_, value)| value))
+        Ok(self
+            .text_map(column)?
+            .into_iter()
+            .find(|(name, _)| *name == key)
+            .map(|(_, value)| value))
     }
 }
 
@@ -315,7 +384,12 @@ mod tests {
     #[test]
     fn uuid_reads_back_as_written() {
         assert_eq!(parse_uuid(ONE).unwrap().to_string(), ONE);
-        for wrong in ["", "5f1f2f3c", "5f1f2f3c-0000-4000-8000-0123456789ag", "5f1f2f3c00000-4000-8000-0123456789ab"] {
+        for wrong in [
+            "",
+            "5f1f2f3c",
+            "5f1f2f3c-0000-4000-8000-0123456789ag",
+            "5f1f2f3c00000-4000-8000-0123456789ab",
+        ] {
             let message = parse_uuid(wrong).unwrap_err().to_string();
             assert!(message.contains("8-4-4-4-12"), "{message}");
         }
@@ -334,21 +408,41 @@ mod tests {
         let options = json!(["map", [["chassis", "b"], ["a", "c"]]]);
         let columns = json!({"options": options, "none": ["set", []], "name": "lrp0", "priority": 5, "up": true});
         let row = Row::parse(columns).unwrap();
-        assert_eq!((row.map_entry("options", "chassis"), row.map_entry("options", "x")), (Ok(Some("b")), Ok(None)));
-        assert_eq!((row.optional_uuid("none"), row.text("name")), (Ok(None), Ok("lrp0")));
-        assert_eq!((row.integer("priority"), row.boolean("up")), (Ok(5), Ok(true)));
+        assert_eq!(
+            (
+                row.map_entry("options", "chassis"),
+                row.map_entry("options", "x")
+            ),
+            (Ok(Some("b")), Ok(None))
+        );
+        assert_eq!(
+            (row.optional_uuid("none"), row.text("name")),
+            (Ok(None), Ok("lrp0"))
+        );
+        assert_eq!(
+            (row.integer("priority"), row.boolean("up")),
+            (Ok(5), Ok(true))
+        );
     }
 
     #[test]
     fn a_wrong_column_names_itself_what_was_found_and_what_is_expected() {
         let row = Row::parse(json!({"name": 7})).unwrap();
-        assert_eq!(row.text("name").unwrap_err().to_string(), "column `name`: expected at most one string, found 7");
+        assert_eq!(
+            row.text("name").unwrap_err().to_string(),
+            "column `name`: expected at most one string, found 7"
+        );
         assert_eq!(
             row.integer("other").unwrap_err().to_string(),
             "column `other`: expected at most one integer, found no such column"
         );
-        let wrong = Row::parse(json!({"x": ["set", [["uuid", "nonsense"]]]})).unwrap_err().to_string();
-        assert!(wrong.starts_with("column `x`: `nonsense` is not a UUID"), "{wrong}");
+        let wrong = Row::parse(json!({"x": ["set", [["uuid", "nonsense"]]]}))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            wrong.starts_with("column `x`: `nonsense` is not a UUID"),
+            "{wrong}"
+        );
     }
 
     #[test]

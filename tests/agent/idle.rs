@@ -9,7 +9,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 const TICKS_PER_SECOND: f64 = 100.0;
 
 fn read(process: &Path, name: &str) -> String {
-    String::from_utf8_lossy(&std::fs::read(process.join(name)).unwrap_or_default()).replace('\0', " ")
+    String::from_utf8_lossy(&std::fs::read(process.join(name)).unwrap_or_default())
+        .replace('\0', " ")
 }
 
 /// The processes of this program and of the daemons on the node.
@@ -19,7 +20,11 @@ fn processes(node: &Path) -> Vec<PathBuf> {
         let is_one = ["ovn-chassis", "ovn-controller"].contains(&read(process, "comm").trim());
         is_one && told.contains(&node.display().to_string())
     };
-    std::fs::read_dir("/proc").unwrap().map(|entry| entry.unwrap().path()).filter(of_node).collect()
+    std::fs::read_dir("/proc")
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(of_node)
+        .collect()
 }
 
 /// The processor time of a process and of the tools that it ran, in seconds.
@@ -27,7 +32,11 @@ fn cpu(process: &Path) -> f64 {
     let stat = read(process, "stat");
     let (_, rest) = stat.rsplit_once(") ").unwrap();
     // utime, stime, cutime and cstime are the fields 14 to 17; the first of `rest` is the third.
-    let ticks = rest.split_whitespace().skip(11).take(4).map(|ticks| ticks.parse::<f64>().unwrap());
+    let ticks = rest
+        .split_whitespace()
+        .skip(11)
+        .take(4)
+        .map(|ticks| ticks.parse::<f64>().unwrap());
     ticks.sum::<f64>() / TICKS_PER_SECOND
 }
 

@@ -9,7 +9,15 @@ use crate::harness::world::SOON;
 use crate::stage::{NODE, Stage};
 
 /// As a restart finds it; its flows are gone with the daemon before.
-const ADD_BRIDGE: [&str; 7] = ["add-br", "br-int", "--", "set", "bridge", "br-int", "fail-mode=secure"];
+const ADD_BRIDGE: [&str; 7] = [
+    "add-br",
+    "br-int",
+    "--",
+    "set",
+    "bridge",
+    "br-int",
+    "fail-mode=secure",
+];
 
 #[track_caller]
 fn until_agent_says(stage: &Stage, what: &str) {
@@ -19,12 +27,23 @@ fn until_agent_says(stage: &Stage, what: &str) {
 /// Waits for a line behind the first `known` bytes of the log.
 #[track_caller]
 fn until_agent_says_again(stage: &Stage, what: &str, known: usize) {
-    until(what, SOON, || if stage.agent_log()[known..].contains(what) { Ok(()) } else { Err(stage.agent_log()) });
+    until(what, SOON, || {
+        if stage.agent_log()[known..].contains(what) {
+            Ok(())
+        } else {
+            Err(stage.agent_log())
+        }
+    });
 }
 
 fn ofctl(stage: &Stage, arguments: &[&str]) -> String {
     let mut tool = Command::new("ovs-ofctl");
-    run(tool.env("OVS_RUNDIR", &stage.world.node(NODE).ovs_rundir).args(arguments), SOON).unwrap()
+    run(
+        tool.env("OVS_RUNDIR", &stage.world.node(NODE).ovs_rundir)
+            .args(arguments),
+        SOON,
+    )
+    .unwrap()
 }
 
 #[test]
@@ -40,7 +59,11 @@ fn flow_restore_wait_ends_when_the_flows_of_a_running_ovn_controller_are_back_in
     until_agent_says_again(&stage, "flow-restore-wait is over (FlowsAreIn)", known);
     stage.wait_condition("OVSReady", "True/Running");
     assert!(ofctl(&stage, &["dump-flows", "br-int", "table=0"]).contains("duration="));
-    assert!(!vswitchd.log().contains("the watchdog took it away"), "{}", vswitchd.log());
+    assert!(
+        !vswitchd.log().contains("the watchdog took it away"),
+        "{}",
+        vswitchd.log()
+    );
 }
 
 #[test]
@@ -72,7 +95,15 @@ fn a_hundred_thousand_flows_are_found_in_as_fast_as_a_few() {
     }
     let file = node.folder.join("flows");
     std::fs::write(&file, flows).unwrap();
-    ofctl(&stage, &["--bundle", "add-flows", "br-int", &file.display().to_string()]);
+    ofctl(
+        &stage,
+        &[
+            "--bundle",
+            "add-flows",
+            "br-int",
+            &file.display().to_string(),
+        ],
+    );
     let begun = std::time::Instant::now();
     ofctl(&stage, &["dump-flows", "br-int"]);
     eprintln!("a dump of all flows takes {:?}", begun.elapsed());
@@ -86,9 +117,14 @@ fn field05_a_node_whose_flows_never_came_is_not_ready_until_they_do() {
     let stage = Stage::applied("agent-late");
     let node = stage.world.node(NODE);
     node.vsctl(&ADD_BRIDGE);
-    let vswitchd = stage.start_vswitchd_for(&stage.pod_uid(), &["--flow-restore-wait-at-most-ms=1000"]);
+    let vswitchd =
+        stage.start_vswitchd_for(&stage.pod_uid(), &["--flow-restore-wait-at-most-ms=1000"]);
     let shown = stage.wait_condition("OVSReady", "False/FlowRestoreOverdue");
-    assert!(vswitchd.log().contains("the watchdog took it away"), "{}", vswitchd.log());
+    assert!(
+        vswitchd.log().contains("the watchdog took it away"),
+        "{}",
+        vswitchd.log()
+    );
     assert!(shown.contains("still are not"), "{shown}");
     let _controller = stage.start_ovn_controller();
     stage.wait_condition("OVSReady", "True/Running");
@@ -97,8 +133,17 @@ fn field05_a_node_whose_flows_never_came_is_not_ready_until_they_do() {
     // The same for a start of ovn-controller; its time is over by what is noted.
     until_agent_says(&stage, "ovn-controller's start is over (FlowsAreIn)");
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
-    let now = uptime.split_whitespace().next().unwrap().parse::<f64>().unwrap();
-    std::fs::write(node.run_dir.join("ovn-controller.hand-over"), format!("overdue {:.0}\n", now * 1000.0)).unwrap();
+    let now = uptime
+        .split_whitespace()
+        .next()
+        .unwrap()
+        .parse::<f64>()
+        .unwrap();
+    std::fs::write(
+        node.run_dir.join("ovn-controller.hand-over"),
+        format!("overdue {:.0}\n", now * 1000.0),
+    )
+    .unwrap();
     stage.wait_condition("ControllerReady", "False/FlowsOverdue");
     ofctl(&stage, &["del-flows", "br-int"]);
     ofctl(&stage, &["add-flow", "br-int", "priority=0,actions=drop"]);

@@ -9,8 +9,12 @@ use crate::harness::kube_api::{self, Kind, OVN_CHASSIS_NODE};
 use crate::harness::until;
 use crate::harness::world::{SOON, World};
 
-const ROLE_BINDING: Kind =
-    Kind { api_version: "rbac.authorization.k8s.io/v1", kind: "RoleBinding", plural: "rolebindings", namespaced: true };
+const ROLE_BINDING: Kind = Kind {
+    api_version: "rbac.authorization.k8s.io/v1",
+    kind: "RoleBinding",
+    plural: "rolebindings",
+    namespaced: true,
+};
 
 pub const NODE: &str = "node-a";
 
@@ -28,7 +32,11 @@ impl Stage {
         let mut world = World::new(test, shape);
         let account = format!("{}-agent", world.chassis);
         let namespace = world.namespace.clone();
-        world.kube.create(kube_api::SERVICE_ACCOUNT, &namespace, json!({"metadata": {"name": account}}));
+        world.kube.create(
+            kube_api::SERVICE_ACCOUNT,
+            &namespace,
+            json!({"metadata": {"name": account}}),
+        );
         let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "ovn-chassis-agent"});
         let subjects = json!([{"kind": "ServiceAccount", "name": account, "namespace": namespace}]);
         let binding = json!({"metadata": {"name": account}, "roleRef": role, "subjects": subjects});
@@ -73,8 +81,16 @@ impl Stage {
         spec["configHash"] = json!("");
         let text = spec.to_string();
         spec["configHash"] = json!(ovn_chassis::model::hash::sha256_hex(&text, 16));
-        if kube.get(OVN_CHASSIS_NODE, &self.world.namespace, NODE).is_some() {
-            kube.merge(OVN_CHASSIS_NODE, &self.world.namespace, NODE, json!({"spec": spec}));
+        if kube
+            .get(OVN_CHASSIS_NODE, &self.world.namespace, NODE)
+            .is_some()
+        {
+            kube.merge(
+                OVN_CHASSIS_NODE,
+                &self.world.namespace,
+                NODE,
+                json!({"spec": spec}),
+            );
         } else {
             let object = json!({"metadata": {"name": NODE}, "spec": spec});
             kube.create(OVN_CHASSIS_NODE, &self.world.namespace, object);
@@ -82,7 +98,10 @@ impl Stage {
     }
 
     pub fn object(&self) -> Value {
-        self.world.kube.get(OVN_CHASSIS_NODE, &self.world.namespace, NODE).unwrap_or(Value::Null)
+        self.world
+            .kube
+            .get(OVN_CHASSIS_NODE, &self.world.namespace, NODE)
+            .unwrap_or(Value::Null)
     }
 
     pub fn condition(&self, kind: &str) -> String {
@@ -93,7 +112,11 @@ impl Stage {
     pub fn wait_condition(&self, kind: &str, begins: &str) -> String {
         until(&format!("{kind} to begin with {begins}"), SOON, || {
             let shown = self.condition(kind);
-            if shown.starts_with(&format!("{kind}={begins}")) { Ok(shown) } else { Err(shown) }
+            if shown.starts_with(&format!("{kind}={begins}")) {
+                Ok(shown)
+            } else {
+                Err(shown)
+            }
         })
     }
 
@@ -104,21 +127,42 @@ impl Stage {
             let object = self.object();
             let done = object["status"]["appliedHash"] == object["spec"]["configHash"]
                 && object["status"]["observedGeneration"] == object["metadata"]["generation"];
-            if done { Ok(()) } else { Err(format!("{} {}", object["spec"], object["status"])) }
+            if done {
+                Ok(())
+            } else {
+                Err(format!("{} {}", object["spec"], object["status"]))
+            }
         });
     }
 
     pub fn external_ids(&self) -> serde_json::Map<String, Value> {
-        let text = self.world.node(NODE).vsctl(&["-f", "json", "--columns=external_ids", "list", "open_vswitch"]);
+        let text = self.world.node(NODE).vsctl(&[
+            "-f",
+            "json",
+            "--columns=external_ids",
+            "list",
+            "open_vswitch",
+        ]);
         let table: Value = serde_json::from_str(text.trim()).unwrap();
-        let pairs = table["data"][0][0][1].as_array().cloned().unwrap_or_default();
-        pairs.into_iter().map(|pair| (pair[0].as_str().unwrap().to_owned(), pair[1].clone())).collect()
+        let pairs = table["data"][0][0][1]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        pairs
+            .into_iter()
+            .map(|pair| (pair[0].as_str().unwrap().to_owned(), pair[1].clone()))
+            .collect()
     }
 
     pub fn set(&self, pairs: &[&str]) {
-        let pairs = pairs.iter().map(|pair| format!("external_ids:{pair}")).collect::<Vec<_>>();
-        let words: Vec<&str> =
-            ["set", "open_vswitch", "."].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+        let pairs = pairs
+            .iter()
+            .map(|pair| format!("external_ids:{pair}"))
+            .collect::<Vec<_>>();
+        let words: Vec<&str> = ["set", "open_vswitch", "."]
+            .into_iter()
+            .chain(pairs.iter().map(String::as_str))
+            .collect();
         self.world.node(NODE).vsctl(&words);
     }
 
@@ -137,7 +181,10 @@ impl Stage {
 
     /// The pod of the agent.
     pub fn pod_uid(&self) -> String {
-        std::fs::read_to_string(self.world.node(NODE).run_dir.join("ovs.claim")).unwrap().trim().to_owned()
+        std::fs::read_to_string(self.world.node(NODE).run_dir.join("ovs.claim"))
+            .unwrap()
+            .trim()
+            .to_owned()
     }
 
     /// The entrypoint as process 1 of a pid namespace, as in a container: any other pauses nothing and keeps no tunnel.
@@ -146,16 +193,28 @@ impl Stage {
     }
 
     pub fn start_vswitchd_for(&self, uid: &str, more: &[&str]) -> Daemon {
-        let unshare = Program::new("ovs-vswitchd-hook", "unshare", &self.world.node(NODE).folder);
+        let unshare = Program::new(
+            "ovs-vswitchd-hook",
+            "unshare",
+            &self.world.node(NODE).folder,
+        );
         let unshare = unshare.args(["--pid", "--fork", "--kill-child", "--mount-proc"]);
-        let start = self.hook(unshare, uid, &[&["start", "ovs-vswitchd"], more, &["--"]].concat());
-        start.args(["--enable-dummy=system", "--disable-system"]).start()
+        let start = self.hook(
+            unshare,
+            uid,
+            &[&["start", "ovs-vswitchd"], more, &["--"]].concat(),
+        );
+        start
+            .args(["--enable-dummy=system", "--disable-system"])
+            .start()
     }
 
     /// The end of that container, as kubelet brings it about.
     pub fn stop_vswitchd(&self, uid: &str, mut container: Daemon) {
         let pre_stop = Program::new("pre-stop", "env", &self.world.node(NODE).folder);
-        self.hook(pre_stop, uid, &["pre-stop", "ovs-vswitchd"]).start().wait(SOON);
+        self.hook(pre_stop, uid, &["pre-stop", "ovs-vswitchd"])
+            .start()
+            .wait(SOON);
         container.terminate(Duration::from_secs(15));
     }
 
@@ -163,7 +222,9 @@ impl Stage {
     pub fn start_ovn_controller(&self) -> Daemon {
         let outer = Program::new("ovn-controller-hook", "env", &self.world.node(NODE).folder);
         let start = self.hook(outer, "pod-ovn", &["start", "ovn-controller", "--"]);
-        start.args(self.world.central.client.ovs_arguments()).start()
+        start
+            .args(self.world.central.client.ovs_arguments())
+            .start()
     }
 
     pub fn agent_log(&self) -> String {
@@ -174,6 +235,11 @@ impl Stage {
     pub fn assert_quiet(&self, during: Duration) {
         let before = self.object()["metadata"]["resourceVersion"].clone();
         std::thread::sleep(during);
-        assert_eq!(self.object()["metadata"]["resourceVersion"], before, "{}", self.object()["status"]);
+        assert_eq!(
+            self.object()["metadata"]["resourceVersion"],
+            before,
+            "{}",
+            self.object()["status"]
+        );
     }
 }

@@ -14,14 +14,36 @@ fn a_tunnel_that_forwarded_before_a_restart_is_waited_for_and_named_until_its_se
     // Not br-int: there is no ovn-controller here whose flows a flag would wait for.
     for (bridge, port, peer) in [("br-near", "near", "far"), ("br-far", "far", "near")] {
         let peer = format!("options:peer={peer}");
-        let port = ["add-port", bridge, port, "--", "set", "interface", port, "type=patch", &peer, "bfd:enable=true"];
+        let port = [
+            "add-port",
+            bridge,
+            port,
+            "--",
+            "set",
+            "interface",
+            port,
+            "type=patch",
+            &peer,
+            "bfd:enable=true",
+        ];
         node.vsctl(&[&["add-br", bridge, "--"], &port[..]].concat());
     }
-    let control = node.ovs_rundir.join("ovs-vswitchd.ctl").display().to_string();
+    let control = node
+        .ovs_rundir
+        .join("ovs-vswitchd.ctl")
+        .display()
+        .to_string();
     // One end is up a packet before the other.
     until("both ends of the session to be up", SOON, || {
-        let shown = run(std::process::Command::new("ovs-appctl").args(["-t", &control, "bfd/show"]), SOON)?;
-        if shown.matches("Local Session State: up").count() == 2 { Ok(()) } else { Err(shown) }
+        let shown = run(
+            std::process::Command::new("ovs-appctl").args(["-t", &control, "bfd/show"]),
+            SOON,
+        )?;
+        if shown.matches("Local Session State: up").count() == 2 {
+            Ok(())
+        } else {
+            Err(shown)
+        }
     });
 
     stage.stop_vswitchd(&pod, vswitchd);

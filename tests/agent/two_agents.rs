@@ -16,11 +16,13 @@ fn only_the_agent_whose_pod_holds_the_claim_acts() {
     stage.world.node_mut(NODE).pod_uid = "pod-2".to_owned();
     stage.world.start_agent(NODE);
     let second_log = || stage.world.node(NODE).agent.as_ref().unwrap().log();
-    until(
-        "the second stands by",
-        SOON,
-        || if second_log().contains("standing by") { Ok(()) } else { Err(second_log()) },
-    );
+    until("the second stands by", SOON, || {
+        if second_log().contains("standing by") {
+            Ok(())
+        } else {
+            Err(second_log())
+        }
+    });
     assert_eq!(std::fs::read_to_string(&claim).unwrap(), first_uid);
 
     // The first one's process stands still: nobody writes, because its pod is alive.
@@ -38,15 +40,27 @@ fn only_the_agent_whose_pod_holds_the_claim_acts() {
     first.pause();
     until("the claim passes", SOON, || {
         let holder = std::fs::read_to_string(&claim).unwrap();
-        if !holder.is_empty() && holder != first_uid { Ok(()) } else { Err(holder) }
+        if !holder.is_empty() && holder != first_uid {
+            Ok(())
+        } else {
+            Err(holder)
+        }
     });
     first.resume();
     until("the first notices", SOON, || {
-        if first.log().contains("the claim has passed on") { Ok(()) } else { Err("not yet") }
+        if first.log().contains("the claim has passed on") {
+            Ok(())
+        } else {
+            Err("not yet")
+        }
     });
     stage.specify(json!({"gateway": false}));
     stage.wait_applied();
-    assert!(second_log().contains("written: ovn-cms-options"), "{}", second_log());
+    assert!(
+        second_log().contains("written: ovn-cms-options"),
+        "{}",
+        second_log()
+    );
 }
 
 #[test]

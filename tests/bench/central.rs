@@ -52,14 +52,35 @@ struct Case {
 }
 
 const CASES: [Case; 3] = [
-    Case { name: "evacuate-5000", database: NORTHBOUND, size: 5_000, job: Job::Evacuate, goal: (10.0, 200) },
-    Case { name: "evacuate-20000", database: NORTHBOUND, size: 20_000, job: Job::Evacuate, goal: (10.0, 200) },
-    Case { name: "chassis-del-20000", database: SOUTHBOUND, size: 20_000, job: Job::ChassisDel, goal: (50.0, 1_000) },
+    Case {
+        name: "evacuate-5000",
+        database: NORTHBOUND,
+        size: 5_000,
+        job: Job::Evacuate,
+        goal: (10.0, 200),
+    },
+    Case {
+        name: "evacuate-20000",
+        database: NORTHBOUND,
+        size: 20_000,
+        job: Job::Evacuate,
+        goal: (10.0, 200),
+    },
+    Case {
+        name: "chassis-del-20000",
+        database: SOUTHBOUND,
+        size: 20_000,
+        job: Job::ChassisDel,
+        goal: (50.0, 1_000),
+    },
 ];
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     match arguments.first().map(String::as_str) {
         // The two processes that this one starts.
         Some("ours") => runtime.block_on(measure::ours(&arguments[1..])),
@@ -133,8 +154,16 @@ async fn run_case(case: &Case, folder: &Path) -> Figures {
     Figures {
         name: case.name,
         goal: case.goal,
-        ours: Measured { job: timed.job, connect: timed.connect, rss_kb: timed.rss_kb, ..counted_ours },
-        baseline: Measured { job_bytes: baseline_bytes, ..median(baseline) },
+        ours: Measured {
+            job: timed.job,
+            connect: timed.connect,
+            rss_kb: timed.rss_kb,
+            ..counted_ours
+        },
+        baseline: Measured {
+            job_bytes: baseline_bytes,
+            ..median(baseline)
+        },
     }
 }
 
@@ -153,7 +182,13 @@ async fn baseline_run(job: Job, target: &Target, mut reset: impl FnMut()) -> Mea
 fn confirm(job: Job, server: &Server) {
     let chassis = seed::leaving();
     for (table, column) in job.rows_that_go() {
-        let found = server.ctl(&["--bare", "--columns=_uuid", "find", table, &format!("{column}={chassis}")]);
+        let found = server.ctl(&[
+            "--bare",
+            "--columns=_uuid",
+            "find",
+            table,
+            &format!("{column}={chassis}"),
+        ]);
         assert_eq!(found, "", "{table} still names the chassis");
     }
 }

@@ -33,8 +33,15 @@ impl Job {
     /// Tables and columns in which the chassis must not be named afterwards.
     pub fn rows_that_go(self) -> &'static [(&'static str, &'static str)] {
         match self {
-            Self::Evacuate => &[("Gateway_Chassis", "chassis_name"), ("HA_Chassis", "chassis_name")],
-            Self::ChassisDel => &[("Chassis", "name"), ("Chassis_Private", "name"), ("Encap", "chassis_name")],
+            Self::Evacuate => &[
+                ("Gateway_Chassis", "chassis_name"),
+                ("HA_Chassis", "chassis_name"),
+            ],
+            Self::ChassisDel => &[
+                ("Chassis", "name"),
+                ("Chassis_Private", "name"),
+                ("Encap", "chassis_name"),
+            ],
         }
     }
 }
@@ -67,7 +74,14 @@ fn seconds(value: &Value, key: &str) -> Duration {
 pub async fn run_ours(job: Job, target: &Target, traffic: Option<&Traffic>) -> Measured {
     let before = traffic.map_or(0, Traffic::total);
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["ours", job.as_str(), &target.remote, &target.ca, &target.certificate, &target.key])
+        .args([
+            "ours",
+            job.as_str(),
+            &target.remote,
+            &target.ca,
+            &target.certificate,
+            &target.key,
+        ])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
@@ -78,7 +92,10 @@ pub async fn run_ours(job: Job, target: &Target, traffic: Option<&Traffic>) -> M
     let mut answer = async |command: &str| -> (Value, u64) {
         told.write_all(command.as_bytes()).await.unwrap();
         let line = lines.next_line().await.unwrap().unwrap();
-        (serde_json::from_str(&line).unwrap(), traffic.map_or(0, Traffic::total))
+        (
+            serde_json::from_str(&line).unwrap(),
+            traffic.map_or(0, Traffic::total),
+        )
     };
     let (connected, at_connect) = answer("").await;
     let mut measured = Measured {
@@ -104,17 +121,31 @@ pub async fn run_ours(job: Job, target: &Target, traffic: Option<&Traffic>) -> M
 
 /// The process: what the controller does with its connected client, which follows who is named where.
 pub async fn ours(arguments: &[String]) {
-    let [job, remote, ca, certificate, key] = arguments else { panic!("ours JOB REMOTE CA CERTIFICATE KEY") };
+    let [job, remote, ca, certificate, key] = arguments else {
+        panic!("ours JOB REMOTE CA CERTIFICATE KEY")
+    };
     let begin = Instant::now();
     let evacuate = job == Job::Evacuate.as_str();
-    let database = if evacuate { "OVN_Northbound" } else { "OVN_Southbound" };
+    let database = if evacuate {
+        "OVN_Northbound"
+    } else {
+        "OVN_Southbound"
+    };
     let read = |path: &String| std::fs::read(path).unwrap();
-    let material = TlsMaterial { ca: read(ca), certificate: read(certificate), key: read(key) };
+    let material = TlsMaterial {
+        ca: read(ca),
+        certificate: read(certificate),
+        key: read(key),
+    };
     let tls = tokio::sync::watch::channel(Some(material)).1;
-    let settings = Settings::new(remote.parse().unwrap(), database).with_tls(tls, ServerNames::ChainOnly);
+    let settings =
+        Settings::new(remote.parse().unwrap(), database).with_tls(tls, ServerNames::ChainOnly);
     let client = Client::spawn(settings);
     let is_connected = |status: &Status| matches!(status, Status::Connected { .. });
-    tokio::time::timeout(PATIENCE, client.status().wait_for(is_connected)).await.unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, client.status().wait_for(is_connected))
+        .await
+        .unwrap()
+        .unwrap();
     let (mut view, mut registrations) = (None, None);
     if evacuate {
         let followed = Indexed::<GatewayIndex>::follow(&client, |_| {}).unwrap();
@@ -135,23 +166,42 @@ pub async fn ours(arguments: &[String]) {
     };
     if told() == "view\n" {
         let begin = Instant::now();
-        let ports = view.as_ref().and_then(|view| view.read(|index| index.view(&chassis, &Default::default()).ports));
+        let ports = view
+            .as_ref()
+            .and_then(|view| view.read(|index| index.view(&chassis, &Default::default()).ports));
         assert!(!ports.unwrap().is_empty());
         println!("{}", json!({"view_s": begin.elapsed().as_secs_f64()}));
         told();
     }
     let begin = Instant::now();
     if let Some(view) = &view {
-        let known = view.read(|index| index.view(&chassis, &Default::default())).unwrap();
-        assert!(commit_evacuation(&client, &known, &[], PATIENCE).await.unwrap() > 0);
+        let known = view
+            .read(|index| index.view(&chassis, &Default::default()))
+            .unwrap();
+        assert!(
+            commit_evacuation(&client, &known, &[], PATIENCE)
+                .await
+                .unwrap()
+                > 0
+        );
     } else if let Some(registrations) = &registrations {
-        let seen = registrations.read(|index| index.registered(&chassis).map(|known| known.uuid)).unwrap();
-        assert!(commit_chassis_del(&client, &chassis, seen, PATIENCE).await.unwrap() > 0);
+        let seen = registrations
+            .read(|index| index.registered(&chassis).map(|known| known.uuid))
+            .unwrap();
+        assert!(
+            commit_chassis_del(&client, &chassis, seen, PATIENCE)
+                .await
+                .unwrap()
+                > 0
+        );
     }
     let job_s = begin.elapsed().as_secs_f64();
     if let Some(view) = view {
         // The bytes that tell the view of its own job's end are the job's too.
-        assert!(view.until(PATIENCE, |index| index.count(&chassis) == 0).await);
+        assert!(
+            view.until(PATIENCE, |index| index.count(&chassis) == 0)
+                .await
+        );
     }
     println!("{}", json!({"job_s": job_s, "rss_kb": own_peak_kb()}));
 }
@@ -159,14 +209,21 @@ pub async fn ours(arguments: &[String]) {
 /// Not by `getrusage`: that one counts what the parent held when it forked.
 fn own_peak_kb() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    let peak = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))
+        .unwrap();
     peak.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
 /// The job by the OVN tools. The largest of their processes counts for memory. `None` if one of them failed: on a machine
 /// that stands still for seconds they lose their connection, and wait for ever unless they are given a time.
 pub async fn run_baseline(job: Job, target: &Target) -> Option<Measured> {
-    let program = if job == Job::Evacuate { "ovn-nbctl" } else { "ovn-sbctl" };
+    let program = if job == Job::Evacuate {
+        "ovn-nbctl"
+    } else {
+        "ovn-sbctl"
+    };
     let mut total = Measured::default();
     let mut tool = async |arguments: &[&str]| -> Option<String> {
         let output = Command::new(std::env::current_exe().unwrap())
@@ -181,7 +238,10 @@ pub async fn run_baseline(job: Job, target: &Target) -> Option<Measured> {
             .await
             .unwrap();
         if !output.status.success() {
-            eprintln!("{program} failed: {}", String::from_utf8_lossy(&output.stderr));
+            eprintln!(
+                "{program} failed: {}",
+                String::from_utf8_lossy(&output.stderr)
+            );
             return None;
         }
         let stderr = String::from_utf8(output.stderr).unwrap();
@@ -212,28 +272,51 @@ pub async fn run_baseline(job: Job, target: &Target) -> Option<Measured> {
     let removals = removals(&found);
     let removals: Vec<&str> = removals.iter().map(String::as_str).collect();
     tool(&removals).await?;
-    let left = tool(&[&find("Gateway_Chassis")[..], &["--"], &find("HA_Chassis")[..]].concat()).await?;
+    let left = tool(
+        &[
+            &find("Gateway_Chassis")[..],
+            &["--"],
+            &find("HA_Chassis")[..],
+        ]
+        .concat(),
+    )
+    .await?;
     assert!(!left.contains("uuid\",\""), "rows are left: {left}");
     Some(total)
 }
 
 /// The arguments of the one call that takes every row out of whatever holds it.
 pub fn removals(found: &str) -> Vec<String> {
-    let tables: Vec<Value> =
-        serde_json::Deserializer::from_str(found).into_iter().map(|table| table.unwrap()).collect();
+    let tables: Vec<Value> = serde_json::Deserializer::from_str(found)
+        .into_iter()
+        .map(|table| table.unwrap())
+        .collect();
     let uuids = |value: &Value| -> Vec<String> {
         let text = value.to_string();
-        text.split('"').filter(|part| part.len() == 36).map(str::to_owned).collect()
+        text.split('"')
+            .filter(|part| part.len() == 36)
+            .map(str::to_owned)
+            .collect()
     };
-    let rows = |at: usize| -> std::collections::BTreeSet<String> { uuids(&tables[at]["data"]).into_iter().collect() };
+    let rows = |at: usize| -> std::collections::BTreeSet<String> {
+        uuids(&tables[at]["data"]).into_iter().collect()
+    };
     let mut arguments = Vec::new();
     for (ours, holders, table, column) in [
-        (rows(0), &tables[2], "Logical_Router_Port", "gateway_chassis"),
+        (
+            rows(0),
+            &tables[2],
+            "Logical_Router_Port",
+            "gateway_chassis",
+        ),
         (rows(1), &tables[3], "HA_Chassis_Group", "ha_chassis"),
     ] {
         for holder in holders["data"].as_array().unwrap() {
             let own = uuids(&holder[0]);
-            for row in uuids(&holder[1]).into_iter().filter(|row| ours.contains(row)) {
+            for row in uuids(&holder[1])
+                .into_iter()
+                .filter(|row| ours.contains(row))
+            {
                 if !arguments.is_empty() {
                     arguments.push("--".to_owned());
                 }
@@ -247,7 +330,10 @@ pub fn removals(found: &str) -> Vec<String> {
 /// Runs one command and tells, in the last line of stderr, how long it took and how much memory it had at most.
 pub fn wrap(arguments: &[String]) {
     let begin = Instant::now();
-    let status = std::process::Command::new(&arguments[0]).args(&arguments[1..]).status().unwrap();
+    let status = std::process::Command::new(&arguments[0])
+        .args(&arguments[1..])
+        .status()
+        .unwrap();
     let job_s = begin.elapsed().as_secs_f64();
     let rss_kb = getrusage(UsageWho::RUSAGE_CHILDREN).unwrap().max_rss();
     eprintln!("{}", json!({"job_s": job_s, "rss_kb": rss_kb}));

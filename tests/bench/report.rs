@@ -19,7 +19,8 @@ impl Figures {
     }
 
     fn to_json(&self) -> Value {
-        let round = |number: f64, digits: i32| (number * 10_f64.powi(digits)).round() / 10_f64.powi(digits);
+        let round =
+            |number: f64, digits: i32| (number * 10_f64.powi(digits)).round() / 10_f64.powi(digits);
         json!({
             "name": self.name,
             "ours_s": round(self.ours.job.as_secs_f64(), 6),
@@ -82,16 +83,23 @@ pub fn print(rows: &[Figures]) {
 }
 
 fn target_folder() -> PathBuf {
-    std::env::var_os("CARGO_TARGET_DIR")
-        .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("target"), PathBuf::from)
+    std::env::var_os("CARGO_TARGET_DIR").map_or_else(
+        || Path::new(env!("CARGO_MANIFEST_DIR")).join("target"),
+        PathBuf::from,
+    )
 }
 
 /// Replaces our rows in the file and leaves those of other measurements.
 pub fn write(rows: &[Figures]) {
     let path = target_folder().join("bench.json");
-    let held = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Vec<Value>>(&bytes).ok());
+    let held = std::fs::read(&path)
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<Vec<Value>>(&bytes).ok());
     let mut all: Vec<Value> = rows.iter().map(Figures::to_json).collect();
-    let others = held.unwrap_or_default().into_iter().filter(|row| rows.iter().all(|ours| row["name"] != ours.name));
+    let others = held
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|row| rows.iter().all(|ours| row["name"] != ours.name));
     all.extend(others);
     std::fs::write(&path, serde_json::to_vec_pretty(&all).unwrap()).unwrap();
 }

@@ -14,7 +14,8 @@ const BATCH: usize = 500;
 
 /// A UUID that is the same in every run and looks like any other.
 fn uuid(kind: u128, number: usize) -> Uuid {
-    let mixed = (number as u128 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835) ^ (kind << 120);
+    let mixed = (number as u128 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
+        ^ (kind << 120);
     Uuid::from_u128(mixed)
 }
 
@@ -39,7 +40,11 @@ pub async fn fill(server: &Server, database: &str, size: usize) {
     }
     for begin in (0..size).step_by(BATCH) {
         let numbers = begin..(begin + BATCH).min(size);
-        let plan = if southbound { bindings(numbers) } else { router_ports(numbers) };
+        let plan = if southbound {
+            bindings(numbers)
+        } else {
+            router_ports(numbers)
+        };
         client.transact(&plan, PATIENCE).await.unwrap();
     }
 }
@@ -62,15 +67,27 @@ fn router_ports(numbers: std::ops::Range<usize>) -> Vec<Operation> {
             plan.push(Operation::insert_named("Gateway_Chassis", &label, row));
             rows.push(named(&label));
         }
-        let mut port = Row::new()
-            .with("name", name)
-            .with("mac", format!("fa:16:3e:{:02x}:{:02x}:{:02x}", number >> 16 & 255, number >> 8 & 255, number & 255));
-        port.insert("networks".to_owned(), format!("10.{}.{}.1/24", number >> 8 & 255, number & 255).into());
+        let mut port = Row::new().with("name", name).with(
+            "mac",
+            format!(
+                "fa:16:3e:{:02x}:{:02x}:{:02x}",
+                number >> 16 & 255,
+                number >> 8 & 255,
+                number & 255
+            ),
+        );
+        port.insert(
+            "networks".to_owned(),
+            format!("10.{}.{}.1/24", number >> 8 & 255, number & 255).into(),
+        );
         port.insert("gateway_chassis".to_owned(), Datum::set(rows));
         port.insert(
             "external_ids".to_owned(),
             Datum::map([
-                ("neutron:network_name", format!("neutron-{}", uuid(4, number))),
+                (
+                    "neutron:network_name",
+                    format!("neutron-{}", uuid(4, number)),
+                ),
                 ("neutron:revision_number", "4".to_owned()),
                 ("neutron:router_name", router.to_string()),
                 ("neutron:subnet_ids", uuid(5, number).to_string()),
@@ -94,8 +111,14 @@ fn registrations() -> Vec<Operation> {
             .with("type", "geneve")
             .with("ip", format!("192.0.2.{}", number + 1))
             .with("chassis_name", name.as_str());
-        plan.push(Operation::insert_named("Encap", &format!("e{number}"), encap));
-        let mut row = Row::new().with("name", name.as_str()).with("hostname", format!("net-{number:02}.cloud.example"));
+        plan.push(Operation::insert_named(
+            "Encap",
+            &format!("e{number}"),
+            encap,
+        ));
+        let mut row = Row::new()
+            .with("name", name.as_str())
+            .with("hostname", format!("net-{number:02}.cloud.example"));
         row.insert("encaps".to_owned(), named(&format!("e{number}")).into());
         let label = format!("c{number}");
         plan.push(Operation::insert_named("Chassis", &label, row));
@@ -147,8 +170,19 @@ pub async fn fill_gateway_bindings(server: &Server, size: usize) {
     let client = Client::spawn(Settings::new(server.unix().parse().unwrap(), SOUTHBOUND.0));
     let registered = client.transact(&registrations(), PATIENCE).await.unwrap();
     // Of each chassis: its Encap, its Chassis and its Chassis_Private.
-    let row = |outcome: &Outcome| if let Outcome::Inserted(row) = outcome { Some(*row) } else { None };
-    let rows: Vec<Uuid> = registered.iter().skip(1).step_by(3).filter_map(row).collect();
+    let row = |outcome: &Outcome| {
+        if let Outcome::Inserted(row) = outcome {
+            Some(*row)
+        } else {
+            None
+        }
+    };
+    let rows: Vec<Uuid> = registered
+        .iter()
+        .skip(1)
+        .step_by(3)
+        .filter_map(row)
+        .collect();
     for begin in (0..size).step_by(BATCH) {
         let datapath = Row::new().with("tunnel_key", (begin / BATCH + 1) as i64);
         let mut plan = vec![Operation::insert_named("Datapath_Binding", "dp", datapath)];
@@ -158,7 +192,10 @@ pub async fn fill_gateway_bindings(server: &Server, size: usize) {
                 .with("type", "chassisredirect")
                 .with("tunnel_key", key as i64 + 1)
                 .with("datapath", named("dp"));
-            row.insert("chassis".to_owned(), Atom::Uuid(rows[(number * CANDIDATES + CANDIDATES - 1) % CHASSIS]).into());
+            row.insert(
+                "chassis".to_owned(),
+                Atom::Uuid(rows[(number * CANDIDATES + CANDIDATES - 1) % CHASSIS]).into(),
+            );
             plan.push(Operation::insert("Port_Binding", row));
         }
         client.transact(&plan, PATIENCE).await.unwrap();

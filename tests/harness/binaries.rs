@@ -8,8 +8,15 @@ const CERT_MANAGER: &str = "cert-manager-1.21.3/cert-manager";
 
 /// The cache folder, as `tests/lab/settings` has it.
 fn cache() -> PathBuf {
-    let folder = |name| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
-    let user = || folder("XDG_CACHE_HOME").unwrap_or_else(|| folder("HOME").unwrap_or_default().join(".cache"));
+    let folder = |name| {
+        std::env::var_os(name)
+            .filter(|v| !v.is_empty())
+            .map(PathBuf::from)
+    };
+    let user = || {
+        folder("XDG_CACHE_HOME")
+            .unwrap_or_else(|| folder("HOME").unwrap_or_default().join(".cache"))
+    };
     folder("LAB_CACHE").unwrap_or_else(|| user().join("ovn-chassis"))
 }
 
@@ -33,14 +40,22 @@ pub fn control_plane(name: &str) -> PathBuf {
 
 pub fn helm() -> PathBuf {
     let path = cache().join(HELM);
-    assert!(path.is_file(), "{} is missing: tests/lab/build-helm builds it", path.display());
+    assert!(
+        path.is_file(),
+        "{} is missing: tests/lab/build-helm builds it",
+        path.display()
+    );
     path
 }
 
 /// Its definitions are in the folder `crds` beside it.
 pub fn cert_manager() -> PathBuf {
     let path = cache().join(CERT_MANAGER);
-    assert!(path.is_file(), "{} is missing: tests/lab/build-cert-manager builds it", path.display());
+    assert!(
+        path.is_file(),
+        "{} is missing: tests/lab/build-cert-manager builds it",
+        path.display()
+    );
     path
 }
 

@@ -49,16 +49,22 @@ impl Database {
     fn start(schema: Schema, members: usize, folder: &Path, tls: &Files) -> Self {
         let raft: Vec<u16> = (0..members).map(|_| scratch::free_port()).collect();
         let clustered = members > 1;
-        let mut database = Self { schema, members: Vec::new(), clustered };
+        let mut database = Self {
+            schema,
+            members: Vec::new(),
+            clustered,
+        };
         for (index, raft_port) in raft.iter().enumerate() {
             let name = format!("{}{index}", schema.short());
             let file = folder.join(format!("{name}.db"));
             let mut tool = Command::new("ovsdb-tool");
             match (clustered, index) {
                 (false, _) => tool.arg("create").arg(&file).arg(schema.file()),
-                (true, 0) => {
-                    tool.arg("create-cluster").arg(&file).arg(schema.file()).arg(format!("ssl:127.0.0.1:{raft_port}"))
-                }
+                (true, 0) => tool
+                    .arg("create-cluster")
+                    .arg(&file)
+                    .arg(schema.file())
+                    .arg(format!("ssl:127.0.0.1:{raft_port}")),
                 (true, _) => tool
                     .arg("join-cluster")
                     .arg(&file)
@@ -67,10 +73,16 @@ impl Database {
                     .arg(format!("ssl:127.0.0.1:{}", raft[0])),
             };
             run(&mut tool, Duration::from_secs(10)).expect("ovsdb-tool makes the database");
-            database.members.push(member(&name, folder, tls, &file.display().to_string()));
+            database
+                .members
+                .push(member(&name, folder, tls, &file.display().to_string()));
         }
         for member in &database.members {
-            let wanted = if clustered { "status: cluster member" } else { "" };
+            let wanted = if clustered {
+                "status: cluster member"
+            } else {
+                ""
+            };
             until("the database to serve", Duration::from_secs(20), || {
                 if clustered {
                     let status = cluster_status(member, schema)?;
@@ -91,13 +103,20 @@ impl Database {
 
     /// As an OVNCentral's status would name them: through the proxies.
     pub fn addresses(&self) -> String {
-        self.members.iter().map(|m| format!("ssl:127.0.0.1:{}", m.proxy.port)).collect::<Vec<_>>().join(",")
+        self.members
+            .iter()
+            .map(|m| format!("ssl:127.0.0.1:{}", m.proxy.port))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// For the test's own tools, past the proxies: the members that are neither killed nor paused.
     pub fn sockets(&self) -> String {
         let answering = self.members.iter().filter(|m| m.daemon.answers());
-        answering.map(|m| format!("unix:{}", m.socket.display())).collect::<Vec<_>>().join(",")
+        answering
+            .map(|m| format!("unix:{}", m.socket.display()))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Cuts, stalls or opens the way to every member.
@@ -114,9 +133,13 @@ impl Database {
         }
         until("a Raft leader", Duration::from_secs(20), || {
             let leads = |m: &Member| {
-                m.daemon.answers() && cluster_status(m, self.schema).is_ok_and(|s| s.contains("Role: leader"))
+                m.daemon.answers()
+                    && cluster_status(m, self.schema).is_ok_and(|s| s.contains("Role: leader"))
             };
-            self.members.iter().position(leads).ok_or("no member says that it leads")
+            self.members
+                .iter()
+                .position(leads)
+                .ok_or("no member says that it leads")
         })
     }
 
@@ -141,8 +164,11 @@ impl Database {
 }
 
 fn member(name: &str, folder: &Path, tls: &Files, database: &str) -> Member {
-    let (socket, control, port) =
-        (folder.join(format!("{name}.sock")), folder.join(format!("{name}.ctl")), scratch::free_port());
+    let (socket, control, port) = (
+        folder.join(format!("{name}.sock")),
+        folder.join(format!("{name}.ctl")),
+        scratch::free_port(),
+    );
     let daemon = Program::new(name, "ovsdb-server", folder)
         .arg(database)
         .arg(format!("--remote=punix:{}", socket.display()))
@@ -151,7 +177,12 @@ fn member(name: &str, folder: &Path, tls: &Files, database: &str) -> Member {
         .args(tls.ovs_arguments())
         .args(["-vconsole:info", "-vsyslog:off", "-vfile:off"])
         .start();
-    Member { daemon, proxy: Proxy::to(port), socket, control }
+    Member {
+        daemon,
+        proxy: Proxy::to(port),
+        socket,
+        control,
+    }
 }
 
 fn cluster_status(member: &Member, schema: Schema) -> Result<String, String> {
@@ -174,19 +205,32 @@ pub struct Shape {
 
 impl Default for Shape {
     fn default() -> Self {
-        Self { members: 1, relay: false, northd: true }
+        Self {
+            members: 1,
+            relay: false,
+            northd: true,
+        }
     }
 }
 
 impl Shape {
     pub fn raft() -> Self {
-        Self { members: 3, ..Self::default() }
+        Self {
+            members: 3,
+            ..Self::default()
+        }
     }
     pub fn with_relay(self) -> Self {
-        Self { relay: true, ..self }
+        Self {
+            relay: true,
+            ..self
+        }
     }
     pub fn without_northd(self) -> Self {
-        Self { northd: false, ..self }
+        Self {
+            northd: false,
+            ..self
+        }
     }
 }
 
@@ -207,10 +251,22 @@ impl Central {
         let client = authority.write(folder, "client", &authority.identity("client", None));
         let northbound = Database::start(Schema::Northbound, shape.members, folder, &server);
         let southbound = Database::start(Schema::Southbound, shape.members, folder, &server);
-        let relay = shape
-            .relay
-            .then(|| member("relay", folder, &server, &format!("relay:OVN_Southbound:{}", southbound.addresses())));
-        let mut central = Self { northbound, southbound, relay, northd: None, authority, client };
+        let relay = shape.relay.then(|| {
+            member(
+                "relay",
+                folder,
+                &server,
+                &format!("relay:OVN_Southbound:{}", southbound.addresses()),
+            )
+        });
+        let mut central = Self {
+            northbound,
+            southbound,
+            relay,
+            northd: None,
+            authority,
+            client,
+        };
         central.nbctl(&["init"]);
         central.sbctl(&["init"]);
         central.northd = shape.northd.then(|| {
@@ -261,10 +317,16 @@ impl Central {
         let mut names: Vec<String> = ["gateway_chassis", "ha_chassis"]
             .iter()
             .flat_map(|table| {
-                self.nbctl(&["--bare", "--no-headings", "--columns=chassis_name", "list", table])
-                    .split_whitespace()
-                    .map(str::to_owned)
-                    .collect::<Vec<_>>()
+                self.nbctl(&[
+                    "--bare",
+                    "--no-headings",
+                    "--columns=chassis_name",
+                    "list",
+                    table,
+                ])
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
             })
             .collect();
         names.sort();
@@ -277,9 +339,19 @@ impl Central {
     }
 
     pub fn southbound_names(&self, table: &str) -> Vec<String> {
-        let column = if table == "encap" { "chassis_name" } else { "name" };
+        let column = if table == "encap" {
+            "chassis_name"
+        } else {
+            "name"
+        };
         let mut names: Vec<String> = self
-            .sbctl(&["--bare", "--no-headings", &format!("--columns={column}"), "list", table])
+            .sbctl(&[
+                "--bare",
+                "--no-headings",
+                &format!("--columns={column}"),
+                "list",
+                table,
+            ])
             .split_whitespace()
             .map(str::to_owned)
             .collect();

@@ -31,7 +31,11 @@ impl ControlPlane {
         let folder = scratch::root().join(name);
         std::fs::create_dir_all(&folder).expect("a folder for the control plane");
         let authority = Authority::new("process-test");
-        let server = authority.write(&folder, "apiserver", &authority.identity("kube-apiserver", None));
+        let server = authority.write(
+            &folder,
+            "apiserver",
+            &authority.identity("kube-apiserver", None),
+        );
         let (private, public) = super::pki::token_signing_keys();
         let (signing, verifying) = (folder.join("sa.key"), folder.join("sa.pub"));
         std::fs::write(&signing, private).expect("token key");
@@ -41,7 +45,10 @@ impl ControlPlane {
         let etcd_url = format!("http://127.0.0.1:{client_port}");
         let peer_url = format!("http://127.0.0.1:{peer_port}");
         let etcd = Program::new("etcd", binaries::control_plane("etcd"), &folder)
-            .args(["--data-dir".into(), folder.join("etcd").display().to_string()])
+            .args([
+                "--data-dir".into(),
+                folder.join("etcd").display().to_string(),
+            ])
             .args([
                 "--listen-client-urls",
                 &etcd_url,
@@ -50,45 +57,59 @@ impl ControlPlane {
                 "--listen-peer-urls",
                 &peer_url,
             ])
-            .args(["--initial-advertise-peer-urls", &peer_url, "--initial-cluster", &format!("default={peer_url}")])
+            .args([
+                "--initial-advertise-peer-urls",
+                &peer_url,
+                "--initial-cluster",
+                &format!("default={peer_url}"),
+            ])
             .args(["--unsafe-no-fsync", "--log-level", "warn"])
             .start();
         let file = |path: &Path| path.display().to_string();
-        let api_server = Program::new("kube-apiserver", binaries::control_plane("kube-apiserver"), &folder)
-            .args([
-                "--etcd-servers",
-                &etcd_url,
-                "--secure-port",
-                &port.to_string(),
-                "--bind-address",
-                "127.0.0.1",
-                "--advertise-address",
-                "127.0.0.1",
-            ])
-            .args(["--client-ca-file", &file(&server.authority), "--tls-cert-file", &file(&server.certificate)])
-            .args(["--tls-private-key-file", &file(&server.key)])
-            .args([
-                "--service-account-key-file",
-                &file(&verifying),
-                "--service-account-signing-key-file",
-                &file(&signing),
-            ])
-            .args([
-                "--service-account-issuer",
-                "https://kubernetes.default.svc",
-                "--service-cluster-ip-range",
-                "10.96.0.0/16",
-            ])
-            .args([
-                "--authorization-mode",
-                "Node,RBAC",
-                "--enable-admission-plugins",
-                "NodeRestriction",
-                "--allow-privileged=true",
-            ])
-            .args(["--endpoint-reconciler-type=none", "--profiling=false"])
-            .args(extra.iter().copied())
-            .start();
+        let api_server = Program::new(
+            "kube-apiserver",
+            binaries::control_plane("kube-apiserver"),
+            &folder,
+        )
+        .args([
+            "--etcd-servers",
+            &etcd_url,
+            "--secure-port",
+            &port.to_string(),
+            "--bind-address",
+            "127.0.0.1",
+            "--advertise-address",
+            "127.0.0.1",
+        ])
+        .args([
+            "--client-ca-file",
+            &file(&server.authority),
+            "--tls-cert-file",
+            &file(&server.certificate),
+        ])
+        .args(["--tls-private-key-file", &file(&server.key)])
+        .args([
+            "--service-account-key-file",
+            &file(&verifying),
+            "--service-account-signing-key-file",
+            &file(&signing),
+        ])
+        .args([
+            "--service-account-issuer",
+            "https://kubernetes.default.svc",
+            "--service-cluster-ip-range",
+            "10.96.0.0/16",
+        ])
+        .args([
+            "--authorization-mode",
+            "Node,RBAC",
+            "--enable-admission-plugins",
+            "NodeRestriction",
+            "--allow-privileged=true",
+        ])
+        .args(["--endpoint-reconciler-type=none", "--profiling=false"])
+        .args(extra.iter().copied())
+        .start();
 
         let url = format!("https://127.0.0.1:{port}");
         let admin_kubeconfig = folder.join("admin.kubeconfig");
@@ -96,25 +117,42 @@ impl ControlPlane {
         let user = json!({"client-certificate-data": base64(admin_identity.certificate.as_bytes()), "client-key-data": base64(admin_identity.key.as_bytes())});
         write_kubeconfig(&admin_kubeconfig, &url, &authority.certificate, user);
         let admin = KubeApi::from_kubeconfig(&admin_kubeconfig);
-        let mut plane = Self { folder, url, admin, admin_kubeconfig, authority, etcd, api_server };
+        let mut plane = Self {
+            folder,
+            url,
+            admin,
+            admin_kubeconfig,
+            authority,
+            etcd,
+            api_server,
+        };
         plane.wait_until_ready();
         plane
     }
 
     pub fn wait_until_ready(&mut self) {
         let (admin, server) = (self.admin.clone(), &mut self.api_server);
-        until("kube-apiserver to be ready", Duration::from_secs(90), || {
-            if let Some(status) = server.try_wait() {
-                panic!("kube-apiserver ended with {status}: {}", server.log_tail(30));
-            }
-            let ready = axum::http::Request::get("/readyz").body(Vec::new()).expect("a request");
-            runtime().block_on(async {
-                tokio::time::timeout(Duration::from_secs(5), admin.client.request_text(ready))
-                    .await
-                    .map_err(|e| e.to_string())?
-                    .map_err(|e| e.to_string())
-            })
-        });
+        until(
+            "kube-apiserver to be ready",
+            Duration::from_secs(90),
+            || {
+                if let Some(status) = server.try_wait() {
+                    panic!(
+                        "kube-apiserver ended with {status}: {}",
+                        server.log_tail(30)
+                    );
+                }
+                let ready = axum::http::Request::get("/readyz")
+                    .body(Vec::new())
+                    .expect("a request");
+                runtime().block_on(async {
+                    tokio::time::timeout(Duration::from_secs(5), admin.client.request_text(ready))
+                        .await
+                        .map_err(|e| e.to_string())?
+                        .map_err(|e| e.to_string())
+                })
+            },
+        );
     }
 
     /// A kubeconfig of another user: `user` as it stands in the file.
@@ -139,7 +177,10 @@ impl ControlPlane {
     pub fn kubectl(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new(binaries::control_plane("kubectl"));
         run(
-            command.args(arguments).env("KUBECONFIG", &self.admin_kubeconfig).env("HOME", &self.folder),
+            command
+                .args(arguments)
+                .env("KUBECONFIG", &self.admin_kubeconfig)
+                .env("HOME", &self.folder),
             Duration::from_secs(120),
         )
     }
@@ -152,8 +193,11 @@ impl ControlPlane {
 
     /// Our CRDs as the binary prints them.
     pub fn crds() -> String {
-        run(Command::new(binaries::ovn_chassis()).arg("crd"), Duration::from_secs(10))
-            .expect("`ovn-chassis crd` prints the CRDs")
+        run(
+            Command::new(binaries::ovn_chassis()).arg("crd"),
+            Duration::from_secs(10),
+        )
+        .expect("`ovn-chassis crd` prints the CRDs")
     }
 
     pub fn apply_crds(&self, crds: &str) {
@@ -166,11 +210,26 @@ impl ControlPlane {
     /// Our CRDs, the minimal OVNCentral of another operator, and our roles and admission policy.
     pub fn install_product(&self) {
         self.apply_crds(&Self::crds());
-        self.admin.create(kube_api::CRD, "", foreign_crd("ovn.openstack.c5c3.io", "v1alpha1", "OVNCentral"));
-        self.kubectl(&["wait", "--for=condition=established", "crd", "--all", "--timeout=30s"])
-            .expect("CRDs established");
-        self.admin.create(kube_api::NAMESPACE, "", json!({"metadata": {"name": "ovn-chassis-system"}}));
-        for file in ["agent", "agent-own-node", "node-account"].map(|name| format!("chart/templates/kept/{name}.yaml"))
+        self.admin.create(
+            kube_api::CRD,
+            "",
+            foreign_crd("ovn.openstack.c5c3.io", "v1alpha1", "OVNCentral"),
+        );
+        self.kubectl(&[
+            "wait",
+            "--for=condition=established",
+            "crd",
+            "--all",
+            "--timeout=30s",
+        ])
+        .expect("CRDs established");
+        self.admin.create(
+            kube_api::NAMESPACE,
+            "",
+            json!({"metadata": {"name": "ovn-chassis-system"}}),
+        );
+        for file in ["agent", "agent-own-node", "node-account"]
+            .map(|name| format!("chart/templates/kept/{name}.yaml"))
         {
             self.apply_file(&file);
         }
@@ -181,10 +240,28 @@ impl ControlPlane {
 impl ControlPlane {
     /// The next test must meet nothing that selects its Nodes, is selected, or is counted.
     fn remove_what_selects_nodes(&self) {
-        use kube_api::{CONFIG_MAP, DAEMON_SET, JOB, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, SECRET};
-        for kind in [OVN_CHASSIS, OVN_CHASSIS_NODE, JOB, POD, DAEMON_SET, OVN_CENTRAL, SECRET, CONFIG_MAP, NODE] {
+        use kube_api::{
+            CONFIG_MAP, DAEMON_SET, JOB, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
+            SECRET,
+        };
+        for kind in [
+            OVN_CHASSIS,
+            OVN_CHASSIS_NODE,
+            JOB,
+            POD,
+            DAEMON_SET,
+            OVN_CENTRAL,
+            SECRET,
+            CONFIG_MAP,
+            NODE,
+        ] {
             let remove = async |object: Value| {
-                let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
+                let text = |field: &str| {
+                    object["metadata"][field]
+                        .as_str()
+                        .unwrap_or_default()
+                        .to_owned()
+                };
                 let (namespace, name) = (text("namespace"), text("name"));
                 if namespace == "kube-system" {
                     return;
@@ -192,10 +269,16 @@ impl ControlPlane {
                 let path = kind.path(&namespace, &name);
                 if object["metadata"]["finalizers"].is_array() {
                     let none = json!({"metadata": {"finalizers": null}});
-                    let _ = self.admin.send("PATCH", &path, "application/merge-patch+json", Some(&none)).await;
+                    let _ = self
+                        .admin
+                        .send("PATCH", &path, "application/merge-patch+json", Some(&none))
+                        .await;
                 }
                 let now = json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"});
-                let _ = self.admin.send("DELETE", &path, "application/json", Some(&now)).await;
+                let _ = self
+                    .admin
+                    .send("DELETE", &path, "application/json", Some(&now))
+                    .await;
             };
             let all = futures::stream::iter(self.admin.list(kind, "", ""));
             runtime().block_on(all.for_each_concurrent(16, remove));
@@ -216,7 +299,8 @@ fn write_kubeconfig(path: &Path, url: &str, authority: &str, user: Value) {
 /// A kind of another operator, with any fields.
 pub fn foreign_crd(group: &str, version: &str, kind: &str) -> Value {
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": any, "status": any}}});
+    let schema =
+        json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": any, "status": any}}});
     let singular = kind.to_lowercase();
     let plural = format!("{singular}s");
     json!({
@@ -258,21 +342,34 @@ struct Pool {
     started: usize,
 }
 
-static POOL: Mutex<Pool> = Mutex::new(Pool { idle: Vec::new(), lent: 0, started: 0 });
+static POOL: Mutex<Pool> = Mutex::new(Pool {
+    idle: Vec::new(),
+    lent: 0,
+    started: 0,
+});
 static RETURNED: Condvar = Condvar::new();
 
 fn lanes() -> usize {
-    std::env::var("OVN_CHASSIS_TEST_LANES").ok().and_then(|v| v.parse().ok()).unwrap_or(LANES).max(1)
+    std::env::var("OVN_CHASSIS_TEST_LANES")
+        .ok()
+        .and_then(|v| v.parse().ok())
+        .unwrap_or(LANES)
+        .max(1)
 }
 
 impl Lane {
     /// Takes an idle control plane, starts one if the limit allows, or waits for a test to end.
     pub fn take() -> Self {
-        let mut pool = POOL.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut pool = POOL
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         loop {
             if let Some(plane) = pool.idle.pop() {
                 pool.lent += 1;
-                return Self { plane: Some(plane), is_spent: false };
+                return Self {
+                    plane: Some(plane),
+                    is_spent: false,
+                };
             }
             if pool.lent < lanes() {
                 pool.lent += 1;
@@ -280,13 +377,18 @@ impl Lane {
                 let name = format!("cp{}", pool.started);
                 drop(pool);
                 // Counted as lent already: should the start fail, the guard gives the place back.
-                let mut lane = Self { plane: None, is_spent: false };
+                let mut lane = Self {
+                    plane: None,
+                    is_spent: false,
+                };
                 let plane = ControlPlane::start(&name, &[]);
                 plane.install_product();
                 lane.plane = Some(plane);
                 return lane;
             }
-            pool = RETURNED.wait(pool).unwrap_or_else(std::sync::PoisonError::into_inner);
+            pool = RETURNED
+                .wait(pool)
+                .unwrap_or_else(std::sync::PoisonError::into_inner);
         }
     }
 }
@@ -294,13 +396,17 @@ impl Lane {
 impl std::ops::Deref for Lane {
     type Target = ControlPlane;
     fn deref(&self) -> &ControlPlane {
-        self.plane.as_ref().expect("a lane has its control plane until it is dropped")
+        self.plane
+            .as_ref()
+            .expect("a lane has its control plane until it is dropped")
     }
 }
 
 impl std::ops::DerefMut for Lane {
     fn deref_mut(&mut self) -> &mut ControlPlane {
-        self.plane.as_mut().expect("a lane has its control plane until it is dropped")
+        self.plane
+            .as_mut()
+            .expect("a lane has its control plane until it is dropped")
     }
 }
 
@@ -311,7 +417,9 @@ impl Drop for Lane {
         if let Some(plane) = self.plane.as_ref().filter(|_| keep) {
             plane.remove_what_selects_nodes();
         }
-        let mut pool = POOL.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut pool = POOL
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         pool.lent -= 1;
         if let Some(plane) = self.plane.take()
             && keep

@@ -28,7 +28,10 @@ fn spawner() -> Sender<SpawnRequest> {
             .expect("the spawner thread");
         Mutex::new(sender)
     });
-    sender.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+    sender
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+        .clone()
 }
 
 /// What to start: kept, so that a killed daemon can be started again as it was.
@@ -77,7 +80,12 @@ pub struct Daemon {
 
 impl Daemon {
     pub fn start(program: Program) -> Self {
-        let mut daemon = Self { program, child: None, ended: None, paused: AtomicBool::new(false) };
+        let mut daemon = Self {
+            program,
+            child: None,
+            ended: None,
+            paused: AtomicBool::new(false),
+        };
         daemon.start_again();
         daemon
     }
@@ -85,9 +93,16 @@ impl Daemon {
     /// Starts the program (again); the log goes on in the same file.
     pub fn start_again(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.program.name);
-        let log = File::options().create(true).append(true).open(&self.program.log).expect("a log file");
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(&self.program.log)
+            .expect("a log file");
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "--"]).arg(&self.program.path).args(&self.program.arguments);
+        command
+            .args(["--pdeathsig", "KILL", "--"])
+            .arg(&self.program.path)
+            .args(&self.program.arguments);
         command.envs(self.program.environment.iter().map(|(k, v)| (k, v)));
         command
             .env_remove("KUBERNETES_SERVICE_HOST")
@@ -98,7 +113,9 @@ impl Daemon {
         let (reply, answer) = sync_channel(1);
         spawner().send((command, reply)).expect("the spawner lives");
         let child = answer.recv().expect("the spawner answers");
-        self.child = Some(child.unwrap_or_else(|e| panic!("cannot start {}: {e}", self.program.path.display())));
+        self.child = Some(
+            child.unwrap_or_else(|e| panic!("cannot start {}: {e}", self.program.path.display())),
+        );
         self.ended = None;
         self.paused.store(false, Ordering::Relaxed);
     }
@@ -113,7 +130,11 @@ impl Daemon {
     }
 
     fn process(&self) -> Pid {
-        Pid::from_raw(self.pid().unwrap_or_else(|| panic!("{} is not running", self.program.name)) as i32)
+        Pid::from_raw(
+            self.pid()
+                .unwrap_or_else(|| panic!("{} is not running", self.program.name))
+                as i32,
+        )
     }
 
     /// SIGSTOP: its connections stay open and nothing answers.
@@ -167,7 +188,11 @@ impl Daemon {
             self.ended = Some(status);
             self.child = None;
         }
-        if self.child.is_none() { self.ended } else { None }
+        if self.child.is_none() {
+            self.ended
+        } else {
+            None
+        }
     }
 
     pub fn is_running(&mut self) -> bool {
@@ -179,7 +204,9 @@ impl Daemon {
     }
 
     pub fn log(&self) -> String {
-        std::fs::read(&self.program.log).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+        std::fs::read(&self.program.log)
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .unwrap_or_default()
     }
 
     pub fn log_tail(&self, lines: usize) -> String {
@@ -217,9 +244,15 @@ pub fn run(command: &mut Command, limit: Duration) -> Result<String, String> {
         let _ = std::io::Read::read_to_string(&mut errors, &mut text);
         text
     });
-    let output = child.wait_with_output().map_err(|e| format!("{shown}: {e}"))?;
+    let output = child
+        .wait_with_output()
+        .map_err(|e| format!("{shown}: {e}"))?;
     let _ = done.send(());
     let errors = reader.join().unwrap_or_default();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() { Ok(text) } else { Err(format!("{shown}: {}: {text}{errors}", output.status)) }
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(format!("{shown}: {}: {text}{errors}", output.status))
+    }
 }

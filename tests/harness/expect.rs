@@ -8,7 +8,9 @@ use super::world::{SOON, World, hash8, job_has, record_in};
 
 impl World {
     pub fn chassis_object(&self) -> Value {
-        self.kube.get(OVN_CHASSIS, &self.namespace, &self.chassis).unwrap_or(Value::Null)
+        self.kube
+            .get(OVN_CHASSIS, &self.namespace, &self.chassis)
+            .unwrap_or(Value::Null)
     }
 
     pub fn chassis_node(&self, node: &str) -> Option<Value> {
@@ -33,47 +35,71 @@ impl World {
 
     /// Waits until the agent reports the settings that the controller wants now.
     pub fn wait_applied(&self, node: &str) {
-        until(&format!("{node} to have its settings applied"), SOON, || {
-            let object = self.chassis_node(node).ok_or_else(|| "no OVNChassisNode".to_owned())?;
-            let record = self.record(node).ok_or_else(|| "no entry in status.nodes".to_owned())?;
-            let wanted = &object["spec"]["configHash"];
-            let applied = object["status"]["appliedHash"] == *wanted
-                && object["status"]["observedGeneration"] == object["metadata"]["generation"];
-            if wanted.as_str().is_some_and(|h| !h.is_empty())
-                && object["spec"]["systemID"].is_string()
-                && applied
-                && record["configHash"] == *wanted
-            {
-                Ok(())
-            } else {
-                Err(format!("spec {} status {} record {record}", object["spec"], object["status"]))
-            }
-        });
+        until(
+            &format!("{node} to have its settings applied"),
+            SOON,
+            || {
+                let object = self
+                    .chassis_node(node)
+                    .ok_or_else(|| "no OVNChassisNode".to_owned())?;
+                let record = self
+                    .record(node)
+                    .ok_or_else(|| "no entry in status.nodes".to_owned())?;
+                let wanted = &object["spec"]["configHash"];
+                let applied = object["status"]["appliedHash"] == *wanted
+                    && object["status"]["observedGeneration"] == object["metadata"]["generation"];
+                if wanted.as_str().is_some_and(|h| !h.is_empty())
+                    && object["spec"]["systemID"].is_string()
+                    && applied
+                    && record["configHash"] == *wanted
+                {
+                    Ok(())
+                } else {
+                    Err(format!(
+                        "spec {} status {} record {record}",
+                        object["spec"], object["status"]
+                    ))
+                }
+            },
+        );
     }
 
     /// Waits until the node announces the gateway role and the status says so. Needed after the label came back: settings of before stand as applied until the
     /// controller has seen the change.
     #[track_caller]
     pub fn wait_gateway(&self, node: &str) {
-        until(&format!("{node} to be a gateway"), SOON, || match self.record(node) {
-            Some(record) if record["gateway"] == json!(true) && record["gatewayEvacuated"].is_null() => Ok(()),
-            _ => Err(self.show_record(node)),
+        until(&format!("{node} to be a gateway"), SOON, || {
+            match self.record(node) {
+                Some(record)
+                    if record["gateway"] == json!(true) && record["gatewayEvacuated"].is_null() =>
+                {
+                    Ok(())
+                }
+                _ => Err(self.show_record(node)),
+            }
         });
         self.wait_applied(node);
     }
 
     /// How often the first controller has connected to a database so far.
     pub fn connections(&self, database: &str) -> usize {
-        self.controllers[0].log().matches(&format!("database connected database={database}")).count()
+        self.controllers[0]
+            .log()
+            .matches(&format!("database connected database={database}"))
+            .count()
     }
 
     /// Waits until it has connected once more than `before`: it backs off while nobody answers.
     #[track_caller]
     pub fn wait_connected(&self, database: &str, before: usize) {
-        until(&format!("the controller to connect to {database} again"), SOON, || {
-            let now = self.connections(database);
-            if now > before { Ok(()) } else { Err(now) }
-        });
+        until(
+            &format!("the controller to connect to {database} again"),
+            SOON,
+            || {
+                let now = self.connections(database);
+                if now > before { Ok(()) } else { Err(now) }
+            },
+        );
     }
 
     pub fn label(&self, node: &str, labels: &[(&str, Option<&str>)]) {
@@ -85,27 +111,36 @@ impl World {
     }
 
     pub fn job(&self, kind: &str, node: &str) -> Option<Value> {
-        self.kube.get(JOB, &self.namespace, &self.job_name(kind, node))
+        self.kube
+            .get(JOB, &self.namespace, &self.job_name(kind, node))
     }
 
     /// Waits for a condition (`Complete`, `Failed`) of a Job.
     #[track_caller]
     pub fn wait_job(&self, kind: &str, node: &str, condition: &str) -> Value {
-        until(&format!("Job {kind} of {node} to be {condition}"), SOON, || {
-            let job = self.job(kind, node).ok_or_else(|| format!("no such Job; {}", self.show_record(node)))?;
-            if job_has(&job, condition) {
-                Ok(job)
-            } else {
-                Err(format!("{}; {}", job["status"], self.show_record(node)))
-            }
-        })
+        until(
+            &format!("Job {kind} of {node} to be {condition}"),
+            SOON,
+            || {
+                let job = self
+                    .job(kind, node)
+                    .ok_or_else(|| format!("no such Job; {}", self.show_record(node)))?;
+                if job_has(&job, condition) {
+                    Ok(job)
+                } else {
+                    Err(format!("{}; {}", job["status"], self.show_record(node)))
+                }
+            },
+        )
     }
 
     #[track_caller]
     pub fn wait_evacuated(&self, node: &str) {
-        until(&format!("{node} to be evacuated"), SOON, || match self.record(node) {
-            Some(record) if record["gatewayEvacuated"] == json!(true) => Ok(()),
-            _ => Err(self.show_record(node)),
+        until(&format!("{node} to be evacuated"), SOON, || {
+            match self.record(node) {
+                Some(record) if record["gatewayEvacuated"] == json!(true) => Ok(()),
+                _ => Err(self.show_record(node)),
+            }
         });
     }
 
@@ -115,12 +150,23 @@ impl World {
         until(&format!("{node} to be forgotten"), SOON, || {
             let view = self
                 .kube
-                .get(kube_api::CONFIG_MAP, &self.namespace, &format!("{}-nodes", self.chassis))
+                .get(
+                    kube_api::CONFIG_MAP,
+                    &self.namespace,
+                    &format!("{}-nodes", self.chassis),
+                )
                 .unwrap_or(Value::Null);
-            if self.record(node).is_none() && self.chassis_node(node).is_none() && view["data"][node].is_null() {
+            if self.record(node).is_none()
+                && self.chassis_node(node).is_none()
+                && view["data"][node].is_null()
+            {
                 Ok(())
             } else {
-                Err(format!("{}; ConfigMap: {}", self.show_record(node), view["data"][node]))
+                Err(format!(
+                    "{}; ConfigMap: {}",
+                    self.show_record(node),
+                    view["data"][node]
+                ))
             }
         });
     }
@@ -143,20 +189,36 @@ impl World {
     /// The same, until its message has these words: it may name one node after the other.
     #[track_caller]
     pub fn wait_said(&self, kind: &str, status: &str, reason: &str, words: &[&str]) -> Value {
-        until(&format!("condition {kind}={status}/{reason} {words:?}"), SOON, || {
-            let chassis = self.chassis_object();
-            let says = |c: &Value| words.iter().all(|word| c["message"].as_str().unwrap_or_default().contains(word));
-            match kube_api::condition(&chassis, kind) {
-                Some(c) if c["status"] == status && (reason.is_empty() || c["reason"] == reason) && says(c) => {
-                    Ok(c.clone())
+        until(
+            &format!("condition {kind}={status}/{reason} {words:?}"),
+            SOON,
+            || {
+                let chassis = self.chassis_object();
+                let says = |c: &Value| {
+                    words
+                        .iter()
+                        .all(|word| c["message"].as_str().unwrap_or_default().contains(word))
+                };
+                match kube_api::condition(&chassis, kind) {
+                    Some(c)
+                        if c["status"] == status
+                            && (reason.is_empty() || c["reason"] == reason)
+                            && says(c) =>
+                    {
+                        Ok(c.clone())
+                    }
+                    _ => Err(kube_api::show_condition(&chassis, kind)),
                 }
-                _ => Err(kube_api::show_condition(&chassis, kind)),
-            }
-        })
+            },
+        )
     }
 
     /// Events about the OVNChassis with this reason.
     pub fn events(&self, reason: &str) -> Vec<Value> {
-        self.kube.list(kube_api::EVENT, &self.namespace, "").into_iter().filter(|e| e["reason"] == reason).collect()
+        self.kube
+            .list(kube_api::EVENT, &self.namespace, "")
+            .into_iter()
+            .filter(|e| e["reason"] == reason)
+            .collect()
     }
 }

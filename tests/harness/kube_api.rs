@@ -14,8 +14,18 @@ pub struct Kind {
     pub namespaced: bool,
 }
 
-const fn kind(api_version: &'static str, kind: &'static str, plural: &'static str, namespaced: bool) -> Kind {
-    Kind { api_version, kind, plural, namespaced }
+const fn kind(
+    api_version: &'static str,
+    kind: &'static str,
+    plural: &'static str,
+    namespaced: bool,
+) -> Kind {
+    Kind {
+        api_version,
+        kind,
+        plural,
+        namespaced,
+    }
 }
 
 pub const NAMESPACE: Kind = kind("v1", "Namespace", "namespaces", false);
@@ -28,18 +38,52 @@ pub const SERVICE_ACCOUNT: Kind = kind("v1", "ServiceAccount", "serviceaccounts"
 pub const JOB: Kind = kind("batch/v1", "Job", "jobs", true);
 pub const DAEMON_SET: Kind = kind("apps/v1", "DaemonSet", "daemonsets", true);
 pub const LEASE: Kind = kind("coordination.k8s.io/v1", "Lease", "leases", true);
-pub const CRD: Kind = kind("apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions", false);
-pub const OVN_CHASSIS: Kind = kind("ovn.openstack.c5c3.io/v1alpha1", "OVNChassis", "ovnchassis", true);
-pub const OVN_CHASSIS_NODE: Kind = kind("ovn.openstack.c5c3.io/v1alpha1", "OVNChassisNode", "ovnchassisnodes", true);
-pub const OVN_CENTRAL: Kind = kind("ovn.openstack.c5c3.io/v1alpha1", "OVNCentral", "ovncentrals", true);
+pub const CRD: Kind = kind(
+    "apiextensions.k8s.io/v1",
+    "CustomResourceDefinition",
+    "customresourcedefinitions",
+    false,
+);
+pub const OVN_CHASSIS: Kind = kind(
+    "ovn.openstack.c5c3.io/v1alpha1",
+    "OVNChassis",
+    "ovnchassis",
+    true,
+);
+pub const OVN_CHASSIS_NODE: Kind = kind(
+    "ovn.openstack.c5c3.io/v1alpha1",
+    "OVNChassisNode",
+    "ovnchassisnodes",
+    true,
+);
+pub const OVN_CENTRAL: Kind = kind(
+    "ovn.openstack.c5c3.io/v1alpha1",
+    "OVNCentral",
+    "ovncentrals",
+    true,
+);
 
 impl Kind {
     pub fn path(&self, namespace: &str, name: &str) -> String {
-        let root = if self.api_version.contains('/') { "apis" } else { "api" };
-        let namespace =
-            if self.namespaced && !namespace.is_empty() { format!("/namespaces/{namespace}") } else { String::new() };
-        let name = if name.is_empty() { String::new() } else { format!("/{name}") };
-        format!("/{root}/{}{namespace}/{}{name}", self.api_version, self.plural)
+        let root = if self.api_version.contains('/') {
+            "apis"
+        } else {
+            "api"
+        };
+        let namespace = if self.namespaced && !namespace.is_empty() {
+            format!("/namespaces/{namespace}")
+        } else {
+            String::new()
+        };
+        let name = if name.is_empty() {
+            String::new()
+        } else {
+            format!("/{name}")
+        };
+        format!(
+            "/{root}/{}{namespace}/{}{name}",
+            self.api_version, self.plural
+        )
     }
 }
 
@@ -66,10 +110,13 @@ impl KubeApi {
     pub fn from_kubeconfig(path: &Path) -> Self {
         super::runtime().block_on(async {
             let file = kube::config::Kubeconfig::read_from(path).expect("a kubeconfig");
-            let mut config =
-                kube::Config::from_custom_kubeconfig(file, &Default::default()).await.expect("a usable kubeconfig");
+            let mut config = kube::Config::from_custom_kubeconfig(file, &Default::default())
+                .await
+                .expect("a usable kubeconfig");
             config.connect_timeout = Some(Duration::from_secs(5));
-            Self { client: kube::Client::try_from(config).expect("a client") }
+            Self {
+                client: kube::Client::try_from(config).expect("a client"),
+            }
         })
     }
 
@@ -92,18 +139,34 @@ impl KubeApi {
         content_type: &str,
         body: Option<&Value>,
     ) -> Result<Value, Refused> {
-        let bytes = body.map(|b| serde_json::to_vec(b).expect("JSON")).unwrap_or_default();
+        let bytes = body
+            .map(|b| serde_json::to_vec(b).expect("JSON"))
+            .unwrap_or_default();
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header("content-type", content_type)
             .body(bytes)
             .expect("a request");
-        match tokio::time::timeout(Duration::from_secs(30), self.client.request::<Value>(request)).await {
+        match tokio::time::timeout(
+            Duration::from_secs(30),
+            self.client.request::<Value>(request),
+        )
+        .await
+        {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(kube::Error::Api(status))) => Err(Refused { code: status.code, message: status.message.clone() }),
-            Ok(Err(other)) => Err(Refused { code: 0, message: format!("{method} {path}: {other}") }),
-            Err(_) => Err(Refused { code: 0, message: format!("{method} {path}: no answer in 30 s") }),
+            Ok(Err(kube::Error::Api(status))) => Err(Refused {
+                code: status.code,
+                message: status.message.clone(),
+            }),
+            Ok(Err(other)) => Err(Refused {
+                code: 0,
+                message: format!("{method} {path}: {other}"),
+            }),
+            Err(_) => Err(Refused {
+                code: 0,
+                message: format!("{method} {path}: no answer in 30 s"),
+            }),
         }
     }
 
@@ -123,7 +186,10 @@ impl KubeApi {
 
     #[track_caller]
     pub fn list(&self, kind: Kind, namespace: &str, label_selector: &str) -> Vec<Value> {
-        let selector = label_selector.replace('=', "%3D").replace('/', "%2F").replace(',', "%2C");
+        let selector = label_selector
+            .replace('=', "%3D")
+            .replace('/', "%2F")
+            .replace(',', "%2C");
         let path = format!("{}?labelSelector={selector}", kind.path(namespace, ""));
         let mut list = self
             .request("GET", &path, "application/json", None)
@@ -134,15 +200,26 @@ impl KubeApi {
         }
     }
 
-    pub fn try_create(&self, kind: Kind, namespace: &str, mut object: Value) -> Result<Value, Refused> {
+    pub fn try_create(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        mut object: Value,
+    ) -> Result<Value, Refused> {
         object["apiVersion"] = json!(kind.api_version);
         object["kind"] = json!(kind.kind);
-        self.request("POST", &kind.path(namespace, ""), "application/json", Some(&object))
+        self.request(
+            "POST",
+            &kind.path(namespace, ""),
+            "application/json",
+            Some(&object),
+        )
     }
 
     #[track_caller]
     pub fn create(&self, kind: Kind, namespace: &str, object: Value) -> Value {
-        self.try_create(kind, namespace, object).unwrap_or_else(|e| panic!("cannot create {}: {e}", kind.kind))
+        self.try_create(kind, namespace, object)
+            .unwrap_or_else(|e| panic!("cannot create {}: {e}", kind.kind))
     }
 
     pub fn try_merge(
@@ -170,7 +247,12 @@ impl KubeApi {
     pub fn merge_status(&self, kind: Kind, namespace: &str, name: &str, status: Value) -> Value {
         let patch = json!({ "status": status });
         self.try_merge(kind, namespace, name, "status", &patch)
-            .unwrap_or_else(|e| panic!("cannot patch the status of {} {namespace}/{name}: {e}", kind.kind))
+            .unwrap_or_else(|e| {
+                panic!(
+                    "cannot patch the status of {} {namespace}/{name}: {e}",
+                    kind.kind
+                )
+            })
     }
 
     pub fn try_delete(&self, kind: Kind, namespace: &str, name: &str) -> Result<Value, Refused> {
@@ -195,15 +277,20 @@ impl KubeApi {
     /// Sets (`Some`) and removes (`None`) labels of a Node in one write, like one `kubectl label`.
     #[track_caller]
     pub fn label_node(&self, node: &str, labels: &[(&str, Option<&str>)]) {
-        let map: serde_json::Map<String, Value> =
-            labels.iter().map(|(k, v)| ((*k).to_string(), v.map_or(Value::Null, |v| json!(v)))).collect();
+        let map: serde_json::Map<String, Value> = labels
+            .iter()
+            .map(|(k, v)| ((*k).to_string(), v.map_or(Value::Null, |v| json!(v))))
+            .collect();
         self.merge(NODE, "", node, json!({"metadata": {"labels": map}}));
     }
 }
 
 /// The condition of a type in an object's status.
 pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    object["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == kind)
+    object["status"]["conditions"]
+        .as_array()?
+        .iter()
+        .find(|c| c["type"] == kind)
 }
 
 /// `type=status/reason: message`, or that it is missing.

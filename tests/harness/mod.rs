@@ -5,7 +5,10 @@
 //!
 //! A test takes a [`World`](world::World). Worlds share at most [`control_plane::LANES`] API servers, which are started once per test binary and lent to one test at a time,
 //! because the controller works cluster-wide: two tests on one API server would see each other's OVNChassis.
-#![allow(dead_code, reason = "each test binary uses its own part of the harness")]
+#![allow(
+    dead_code,
+    reason = "each test binary uses its own part of the harness"
+)]
 
 pub mod binaries;
 pub mod central;
@@ -30,19 +33,30 @@ pub fn runtime() -> &'static tokio::runtime::Runtime {
     static RUNTIME: OnceLock<tokio::runtime::Runtime> = OnceLock::new();
     RUNTIME.get_or_init(|| {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a tokio runtime")
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .expect("a tokio runtime")
     })
 }
 
 /// Looks every 20 ms until `look` returns something; panics with `what` and the last thing seen after `limit`.
 #[track_caller]
-pub fn until<T, S: std::fmt::Display>(what: &str, limit: Duration, mut look: impl FnMut() -> Result<T, S>) -> T {
+pub fn until<T, S: std::fmt::Display>(
+    what: &str,
+    limit: Duration,
+    mut look: impl FnMut() -> Result<T, S>,
+) -> T {
     let started = Instant::now();
     loop {
         match look() {
             Ok(found) => return found,
             Err(seen) if started.elapsed() > limit => {
-                panic!("waited {:.1} s for {what}; last seen: {seen}", started.elapsed().as_secs_f64())
+                panic!(
+                    "waited {:.1} s for {what}; last seen: {seen}",
+                    started.elapsed().as_secs_f64()
+                )
             }
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
         }

@@ -32,7 +32,12 @@ fn changes_in(update: &Value, column: usize, at: Instant) -> Vec<RowChange> {
             (id, Some(before)) if id.is_empty() => before.row.clone(),
             (id, _) => id,
         };
-        changes.push(RowChange { at, row, action: text(1), value: entry[column].clone() });
+        changes.push(RowChange {
+            at,
+            row,
+            action: text(1),
+            value: entry[column].clone(),
+        });
     }
     changes
 }
@@ -40,9 +45,19 @@ fn changes_in(update: &Value, column: usize, at: Instant) -> Vec<RowChange> {
 impl RowMonitor {
     pub fn start(socket: &Path, database: &str, table: &str, column: &str) -> Self {
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "--", "ovsdb-client", "-f", "json", "monitor"]);
+        command.args([
+            "--pdeathsig",
+            "KILL",
+            "--",
+            "ovsdb-client",
+            "-f",
+            "json",
+            "monitor",
+        ]);
         // All tables, because of an empty one alone there would be no first answer to wait for.
-        command.arg(format!("unix:{}", socket.display())).args([database, "ALL"]);
+        command
+            .arg(format!("unix:{}", socket.display()))
+            .args([database, "ALL"]);
         let (table, column) = (table.to_owned(), column.to_owned());
         let mut child = command
             .stdin(Stdio::null())
@@ -57,15 +72,28 @@ impl RowMonitor {
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
                 let at = Instant::now();
-                let Ok(update) = serde_json::from_str::<Value>(&line) else { continue };
-                let position = |name: &str| update["headings"].as_array()?.iter().position(|h| h == name);
-                if let Some(column) = position(&column).filter(|_| update["caption"] == table.as_str()) {
-                    sink.lock().expect("not poisoned").extend(changes_in(&update, column, at));
+                let Ok(update) = serde_json::from_str::<Value>(&line) else {
+                    continue;
+                };
+                let position = |name: &str| {
+                    update["headings"]
+                        .as_array()?
+                        .iter()
+                        .position(|h| h == name)
+                };
+                if let Some(column) =
+                    position(&column).filter(|_| update["caption"] == table.as_str())
+                {
+                    sink.lock()
+                        .expect("not poisoned")
+                        .extend(changes_in(&update, column, at));
                 }
                 *first.lock().expect("not poisoned") = true;
             }
         });
-        until_true("ovsdb-client to monitor", Duration::from_secs(10), || *started.lock().expect("not poisoned"));
+        until_true("ovsdb-client to monitor", Duration::from_secs(10), || {
+            *started.lock().expect("not poisoned")
+        });
         Self { changes, child }
     }
 
@@ -88,7 +116,10 @@ impl RowMonitor {
 
     /// How many rows with this value were deleted so far.
     pub fn deletions(&self, value: &str) -> usize {
-        self.changes().iter().filter(|c| c.action == "delete" && c.value == value).count()
+        self.changes()
+            .iter()
+            .filter(|c| c.action == "delete" && c.value == value)
+            .count()
     }
 }
 

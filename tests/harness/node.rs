@@ -61,14 +61,22 @@ impl SimNode {
     }
 
     fn wait_for_database(&self) {
-        until("the node's database", Duration::from_secs(10), || self.try_vsctl(&["init"]));
+        until("the node's database", Duration::from_secs(10), || {
+            self.try_vsctl(&["init"])
+        });
     }
 
     /// The pod of the database is gone, and another one runs it.
     pub fn move_database(&mut self, pod_uid: &str) {
         self.database.kill();
         self.pod_uid = pod_uid.to_owned();
-        for (_, value) in self.database.program.environment.iter_mut().filter(|(key, _)| key == "POD_UID") {
+        for (_, value) in self
+            .database
+            .program
+            .environment
+            .iter_mut()
+            .filter(|(key, _)| key == "POD_UID")
+        {
             *value = pod_uid.to_owned();
         }
         self.database.start_again();
@@ -89,7 +97,9 @@ impl SimNode {
     pub fn try_vsctl(&self, arguments: &[&str]) -> Result<String, String> {
         let remote = format!("--db=unix:{}", self.ovs_rundir.join("db.sock").display());
         run(
-            Command::new("ovs-vsctl").args([&remote, "--no-wait", "--timeout=10"]).args(arguments),
+            Command::new("ovs-vsctl")
+                .args([&remote, "--no-wait", "--timeout=10"])
+                .args(arguments),
             Duration::from_secs(12),
         )
     }
@@ -101,10 +111,16 @@ impl SimNode {
 
     /// A key of `Open_vSwitch.external_ids`, empty when it is not there.
     pub fn external_id(&self, key: &str) -> String {
-        self.vsctl(&["--if-exists", "get", "open_vswitch", ".", &format!("external_ids:{key}")])
-            .trim()
-            .trim_matches('"')
-            .to_owned()
+        self.vsctl(&[
+            "--if-exists",
+            "get",
+            "open_vswitch",
+            ".",
+            &format!("external_ids:{key}"),
+        ])
+        .trim()
+        .trim_matches('"')
+        .to_owned()
     }
 
     pub fn system_id(&self) -> String {
@@ -115,16 +131,35 @@ impl SimNode {
     pub fn own_certificate(&self) -> Files {
         let [certificate, key, authority] =
             ["tls.crt", "tls.key", "ca.crt"].map(|name| self.run_dir.join("tls").join(name));
-        Files { certificate, key, authority }
+        Files {
+            certificate,
+            key,
+            authority,
+        }
     }
 
     /// A real ovs-vswitchd with a datapath that needs no kernel.
     pub fn start_vswitchd(&self) -> Daemon {
         Program::new("ovs-vswitchd", "ovs-vswitchd", &self.folder)
-            .arg(format!("unix:{}", self.ovs_rundir.join("db.sock").display()))
-            .arg(format!("--pidfile={}", self.ovs_rundir.join("ovs-vswitchd.pid").display()))
-            .arg(format!("--unixctl={}", self.ovs_rundir.join("ovs-vswitchd.ctl").display()))
-            .args(["--enable-dummy=system", "--disable-system", "-vconsole:info", "-vsyslog:off", "-vfile:off"])
+            .arg(format!(
+                "unix:{}",
+                self.ovs_rundir.join("db.sock").display()
+            ))
+            .arg(format!(
+                "--pidfile={}",
+                self.ovs_rundir.join("ovs-vswitchd.pid").display()
+            ))
+            .arg(format!(
+                "--unixctl={}",
+                self.ovs_rundir.join("ovs-vswitchd.ctl").display()
+            ))
+            .args([
+                "--enable-dummy=system",
+                "--disable-system",
+                "-vconsole:info",
+                "-vsyslog:off",
+                "-vfile:off",
+            ])
             .env("OVS_RUNDIR", self.ovs_rundir.display().to_string())
             .start()
     }
@@ -133,12 +168,20 @@ impl SimNode {
     pub fn give_schema_version(&mut self, version: &str) {
         self.database.kill();
         let schema = std::fs::read_to_string(SCHEMA).expect("the installed schema");
-        let mut schema: serde_json::Value = serde_json::from_str(&schema).expect("a schema is JSON");
+        let mut schema: serde_json::Value =
+            serde_json::from_str(&schema).expect("a schema is JSON");
         schema["version"] = version.into();
-        let (conf, file) = (self.folder.join("conf.db"), self.folder.join("other.ovsschema"));
+        let (conf, file) = (
+            self.folder.join("conf.db"),
+            self.folder.join("other.ovsschema"),
+        );
         std::fs::write(&file, schema.to_string()).expect("a schema file");
         let mut convert = Command::new("ovsdb-tool");
-        run(convert.arg("convert").args([&conf, &file]), Duration::from_secs(10)).expect("ovsdb-tool convert");
+        run(
+            convert.arg("convert").args([&conf, &file]),
+            Duration::from_secs(10),
+        )
+        .expect("ovsdb-tool convert");
         self.database.start_again();
         self.wait_for_database();
     }
@@ -146,8 +189,14 @@ impl SimNode {
     /// A real ovn-controller: registers this node in the Southbound as soon as the database holds its settings. Needs no vswitchd for that.
     pub fn start_ovn_controller(&mut self, central: &Central) {
         let daemon = Program::new("ovn-controller", "ovn-controller", &self.folder)
-            .arg(format!("unix:{}", self.ovs_rundir.join("db.sock").display()))
-            .arg(format!("--pidfile={}", self.ovn_rundir.join("ovn-controller.pid").display()))
+            .arg(format!(
+                "unix:{}",
+                self.ovs_rundir.join("db.sock").display()
+            ))
+            .arg(format!(
+                "--pidfile={}",
+                self.ovn_rundir.join("ovn-controller.pid").display()
+            ))
             .args(central.client.ovs_arguments())
             .args(["-vconsole:info", "-vsyslog:off", "-vfile:off"])
             .env("OVS_RUNDIR", self.ovs_rundir.display().to_string())
@@ -162,7 +211,11 @@ impl SimNode {
             let pid = daemon.pid().expect("ovn-controller runs");
             let socket = self.ovn_rundir.join(format!("ovn-controller.{pid}.ctl"));
             run(
-                Command::new("ovn-appctl").arg("--timeout=5").arg("-t").arg(socket).args(["exit", "--restart"]),
+                Command::new("ovn-appctl")
+                    .arg("--timeout=5")
+                    .arg("-t")
+                    .arg(socket)
+                    .args(["exit", "--restart"]),
                 Duration::from_secs(6),
             )
             .expect("ovn-controller exits");
@@ -174,5 +227,12 @@ impl SimNode {
 const SCHEMA: &str = "/usr/share/openvswitch/vswitch.ovsschema";
 
 fn create_conf(path: &std::path::Path) {
-    run(Command::new("ovsdb-tool").arg("create").arg(path).arg(SCHEMA), Duration::from_secs(10)).expect("conf.db");
+    run(
+        Command::new("ovsdb-tool")
+            .arg("create")
+            .arg(path)
+            .arg(SCHEMA),
+        Duration::from_secs(10),
+    )
+    .expect("conf.db");
 }

@@ -2,7 +2,8 @@
 use std::path::{Path, PathBuf};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
 };
 
 pub struct Authority {
@@ -30,11 +31,20 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages =
-            vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::CrlSign];
+        params.key_usages = vec![
+            KeyUsagePurpose::KeyCertSign,
+            KeyUsagePurpose::DigitalSignature,
+            KeyUsagePurpose::CrlSign,
+        ];
         let key = KeyPair::generate().expect("a key");
-        let certificate = params.self_signed(&key).expect("a certificate authority").pem();
-        Self { issuer: Issuer::new(params, key), certificate }
+        let certificate = params
+            .self_signed(&key)
+            .expect("a certificate authority")
+            .pem();
+        Self {
+            issuer: Issuer::new(params, key),
+            certificate,
+        }
     }
 
     pub fn key(&self) -> String {
@@ -46,21 +56,39 @@ impl Authority {
     }
 
     /// `last_year` in the past makes an expired certificate.
-    pub fn identity_until(&self, common_name: &str, organisation: Option<&str>, last_year: i32) -> Identity {
+    pub fn identity_until(
+        &self,
+        common_name: &str,
+        organisation: Option<&str>,
+        last_year: i32,
+    ) -> Identity {
         let names = ["127.0.0.1", "localhost", "kubernetes.default.svc"].map(String::from);
         let mut params = CertificateParams::new(names).expect("loopback names");
         params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, common_name);
+        params
+            .distinguished_name
+            .push(DnType::CommonName, common_name);
         if let Some(organisation) = organisation {
-            params.distinguished_name.push(DnType::OrganizationName, organisation);
+            params
+                .distinguished_name
+                .push(DnType::OrganizationName, organisation);
         }
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
         params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("a certificate").pem();
-        Identity { certificate, key: key.serialize_pem() }
+        let certificate = params
+            .signed_by(&key, &self.issuer)
+            .expect("a certificate")
+            .pem();
+        Identity {
+            certificate,
+            key: key.serialize_pem(),
+        }
     }
 
     pub fn write(&self, folder: &Path, name: &str, identity: &Identity) -> Files {

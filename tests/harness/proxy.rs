@@ -47,7 +47,13 @@ impl Proxy {
                 tokio::spawn(pass(client, target, state.clone(), count.clone()));
             }
         });
-        Self { port, line, bytes, accepted, task }
+        Self {
+            port,
+            line,
+            bytes,
+            accepted,
+            task,
+        }
     }
 
     pub fn set(&self, line: Line) {
@@ -68,9 +74,12 @@ impl Drop for Proxy {
 }
 
 async fn pass(client: TcpStream, target: u16, line: watch::Receiver<Line>, bytes: Arc<AtomicU64>) {
-    let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else { return };
+    let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else {
+        return;
+    };
     let (_, _) = (client.set_nodelay(true), server.set_nodelay(true));
-    let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+    let ((from_client, to_client), (from_server, to_server)) =
+        (client.into_split(), server.into_split());
     tokio::select! {
         () = copy(from_client, to_server, line.clone(), bytes.clone()) => {}
         () = copy(from_server, to_client, line, bytes) => {}

@@ -23,7 +23,10 @@ impl Version {
         self.object["metadata"]["name"].as_str().unwrap_or_default()
     }
     pub fn resource_version(&self) -> u64 {
-        self.object["metadata"]["resourceVersion"].as_str().and_then(|v| v.parse().ok()).unwrap_or(0)
+        self.object["metadata"]["resourceVersion"]
+            .as_str()
+            .and_then(|v| v.parse().ok())
+            .unwrap_or(0)
     }
 }
 
@@ -44,18 +47,29 @@ impl Recorder {
             let list = kube
                 .request("GET", &path, "application/json", None)
                 .unwrap_or_else(|e| panic!("cannot list {}: {e}", kind.plural));
-            let mut from = list["metadata"]["resourceVersion"].as_str().expect("a list has a version").to_owned();
-            let (client, versions, broken, kind) = (kube.client.clone(), versions.clone(), broken.clone(), *kind);
+            let mut from = list["metadata"]["resourceVersion"]
+                .as_str()
+                .expect("a list has a version")
+                .to_owned();
+            let (client, versions, broken, kind) =
+                (kube.client.clone(), versions.clone(), broken.clone(), *kind);
             tasks.push(runtime().spawn(async move {
                 loop {
                     if let Err(cause) = follow(&client, kind, &path, &mut from, &versions).await {
-                        broken.lock().expect("not poisoned").get_or_insert(format!("{}: {cause}", kind.plural));
+                        broken
+                            .lock()
+                            .expect("not poisoned")
+                            .get_or_insert(format!("{}: {cause}", kind.plural));
                         return;
                     }
                 }
             }));
         }
-        Self { versions, broken, tasks }
+        Self {
+            versions,
+            broken,
+            tasks,
+        }
     }
 
     /// All versions so far, in the order of their resourceVersion (one etcd counts them all, so the order holds across kinds).
@@ -70,17 +84,31 @@ impl Recorder {
     }
 
     pub fn of(&self, kind: Kind, name: &str) -> Vec<Version> {
-        self.history().into_iter().filter(|v| v.kind == kind && v.name() == name).collect()
+        self.history()
+            .into_iter()
+            .filter(|v| v.kind == kind && v.name() == name)
+            .collect()
     }
 
     /// The first version after resourceVersion `after` that `wanted` takes: seen when the watch brings it, without asking the API server.
     #[track_caller]
-    pub fn wait_for(&self, what: &str, kind: Kind, after: u64, wanted: impl Fn(&Value) -> bool) -> Version {
+    pub fn wait_for(
+        &self,
+        what: &str,
+        kind: Kind,
+        after: u64,
+        wanted: impl Fn(&Value) -> bool,
+    ) -> Version {
         until(what, super::world::SOON, || {
             let all = self.versions.lock().expect("not poisoned");
             // Newest first: the history is long and what is waited for is at its end.
-            let recent = all.iter().rev().take_while(|v| v.kind != kind || v.resource_version() > after);
-            let found = recent.filter(|v| v.kind == kind && !v.deleted && wanted(&v.object)).last();
+            let recent = all
+                .iter()
+                .rev()
+                .take_while(|v| v.kind != kind || v.resource_version() > after);
+            let found = recent
+                .filter(|v| v.kind == kind && !v.deleted && wanted(&v.object))
+                .last();
             found.cloned().ok_or("not yet")
         })
     }
@@ -89,8 +117,17 @@ impl Recorder {
     pub fn catch_up(&self, kind: Kind, name: &str, version: &str) {
         let wanted: u64 = version.parse().unwrap_or(0);
         until("the recorder to catch up", Duration::from_secs(10), || {
-            let seen = self.of(kind, name).iter().map(Version::resource_version).max().unwrap_or(0);
-            if seen >= wanted { Ok(()) } else { Err(format!("{seen} of {wanted}")) }
+            let seen = self
+                .of(kind, name)
+                .iter()
+                .map(Version::resource_version)
+                .max()
+                .unwrap_or(0);
+            if seen >= wanted {
+                Ok(())
+            } else {
+                Err(format!("{seen} of {wanted}"))
+            }
         });
     }
 }
@@ -111,8 +148,12 @@ async fn follow(
     from: &mut String,
     versions: &Mutex<Vec<Version>>,
 ) -> Result<(), String> {
-    let uri = format!("{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={from}");
-    let request = Request::get(uri).body(Vec::new()).map_err(|e| e.to_string())?;
+    let uri = format!(
+        "{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={from}"
+    );
+    let request = Request::get(uri)
+        .body(Vec::new())
+        .map_err(|e| e.to_string())?;
     let Ok(stream) = client.request_events::<Value>(request).await else {
         // The API server restarts in some tests.
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -133,7 +174,12 @@ async fn follow(
         if let Some(version) = object["metadata"]["resourceVersion"].as_str() {
             *from = version.to_owned();
         }
-        versions.lock().map_err(|e| e.to_string())?.push(Version { at: Instant::now(), kind, deleted, object });
+        versions.lock().map_err(|e| e.to_string())?.push(Version {
+            at: Instant::now(),
+            kind,
+            deleted,
+            object,
+        });
     }
     Ok(())
 }

@@ -11,7 +11,9 @@ pub fn root() -> &'static Path {
         let base = std::env::temp_dir();
         for entry in std::fs::read_dir(&base).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let Some(pid) = name.strip_prefix("oc-").and_then(|p| p.parse::<u32>().ok()) else { continue };
+            let Some(pid) = name.strip_prefix("oc-").and_then(|p| p.parse::<u32>().ok()) else {
+                continue;
+            };
             if !Path::new(&format!("/proc/{pid}")).exists() {
                 let _ = std::fs::remove_dir_all(entry.path());
             }
@@ -52,10 +54,17 @@ impl Drop for Folder {
 /// A loopback port that nobody listens on and that no outgoing connection is given (the kernel hands those out from 32768 up).
 pub fn free_port() -> u16 {
     static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut taken = TAKEN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let mut candidate = 20_000 + (std::process::id().wrapping_mul(97) % 12_000) as u16 + taken.len() as u16;
+    let mut taken = TAKEN
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut candidate =
+        20_000 + (std::process::id().wrapping_mul(97) % 12_000) as u16 + taken.len() as u16;
     for _ in 0..12_000 {
-        candidate = if candidate >= 32_000 { 20_000 } else { candidate + 1 };
+        candidate = if candidate >= 32_000 {
+            20_000
+        } else {
+            candidate + 1
+        };
         if !taken.contains(&candidate) && TcpListener::bind(("127.0.0.1", candidate)).is_ok() {
             taken.insert(candidate);
             return candidate;

@@ -13,13 +13,24 @@ impl Central {
             // The Southbound takes each address but once.
             let address = format!("198.18.{}.{}", number / 250, number % 250 + 1);
             let private = format!("name={name}");
-            self.sbctl(&["chassis-add", name, "geneve", &address, "--", "create", "chassis_private", &private]);
+            self.sbctl(&[
+                "chassis-add",
+                name,
+                "geneve",
+                &address,
+                "--",
+                "create",
+                "chassis_private",
+                &private,
+            ]);
         }
     }
 
     /// A router with `ports` gateway ports, each with a Gateway_Chassis row per `(chassis, priority)`.
     pub fn seed_gateway_ports(&self, router: &str, ports: usize, gateways: &[(&str, u32)]) {
-        let mut call: Vec<String> = ["--", "--may-exist", "lr-add", router].map(String::from).to_vec();
+        let mut call: Vec<String> = ["--", "--may-exist", "lr-add", router]
+            .map(String::from)
+            .to_vec();
         for port in 0..ports {
             let (name, high, low) = (format!("{router}-p{port}"), port / 250, port % 250);
             call.extend(
@@ -34,7 +45,16 @@ impl Central {
                 .map(String::from),
             );
             for (chassis, priority) in gateways {
-                call.extend(["--", "lrp-set-gateway-chassis", &name, chassis, &priority.to_string()].map(String::from));
+                call.extend(
+                    [
+                        "--",
+                        "lrp-set-gateway-chassis",
+                        &name,
+                        chassis,
+                        &priority.to_string(),
+                    ]
+                    .map(String::from),
+                );
             }
         }
         self.nbctl(&call.iter().map(String::as_str).collect::<Vec<_>>());
@@ -42,10 +62,19 @@ impl Central {
 
     /// An HA chassis group with members, and a port of `router` that uses it.
     pub fn seed_ha_group(&self, router: &str, group: &str, members: &[(&str, u32)]) {
-        let mut call: Vec<String> = ["--", "ha-chassis-group-add", group].map(String::from).to_vec();
+        let mut call: Vec<String> = ["--", "ha-chassis-group-add", group]
+            .map(String::from)
+            .to_vec();
         for (chassis, priority) in members {
             call.extend(
-                ["--", "ha-chassis-group-add-chassis", group, chassis, &priority.to_string()].map(String::from),
+                [
+                    "--",
+                    "ha-chassis-group-add-chassis",
+                    group,
+                    chassis,
+                    &priority.to_string(),
+                ]
+                .map(String::from),
             );
         }
         self.nbctl(&call.iter().map(String::as_str).collect::<Vec<_>>());

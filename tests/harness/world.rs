@@ -46,7 +46,13 @@ impl World {
     pub fn new(test: &str, shape: Shape) -> Self {
         static WORLDS: AtomicUsize = AtomicUsize::new(0);
         let number = WORLDS.fetch_add(1, Ordering::Relaxed);
-        Self::named(number, shape, &format!("{test}-{number}"), "drain", "central")
+        Self::named(
+            number,
+            shape,
+            &format!("{test}-{number}"),
+            "drain",
+            "central",
+        )
     }
 
     /// A world with the names of the walk-through that our users follow.
@@ -61,21 +67,39 @@ impl World {
         )
     }
 
-    fn named(number: usize, shape: Shape, namespace: &str, chassis: &str, central_name: &str) -> Self {
+    fn named(
+        number: usize,
+        shape: Shape,
+        namespace: &str,
+        chassis: &str,
+        central_name: &str,
+    ) -> Self {
         let lane = Lane::take();
         let folder = Folder::new(&format!("w{number}"));
         let namespace = namespace.to_owned();
         let kube = lane.admin.clone();
         for lease in kube.list(kube_api::LEASE, SYSTEM_NAMESPACE, "") {
             // The lease of the test before, whose controller was killed: nobody is to wait for its end.
-            kube.delete(kube_api::LEASE, SYSTEM_NAMESPACE, lease["metadata"]["name"].as_str().unwrap_or_default());
+            kube.delete(
+                kube_api::LEASE,
+                SYSTEM_NAMESPACE,
+                lease["metadata"]["name"].as_str().unwrap_or_default(),
+            );
         }
         if kube.get(kube_api::NAMESPACE, "", &namespace).is_none() {
-            kube.create(kube_api::NAMESPACE, "", json!({"metadata": {"name": namespace}}));
+            kube.create(
+                kube_api::NAMESPACE,
+                "",
+                json!({"metadata": {"name": namespace}}),
+            );
         }
         // The API server refuses pods without it, and the controller that makes it does not run here.
         kube.delete(kube_api::SERVICE_ACCOUNT, &namespace, "default");
-        kube.create(kube_api::SERVICE_ACCOUNT, &namespace, json!({"metadata": {"name": "default"}}));
+        kube.create(
+            kube_api::SERVICE_ACCOUNT,
+            &namespace,
+            json!({"metadata": {"name": "default"}}),
+        );
         let recorder = Recorder::start(&kube, &namespace, &[OVN_CHASSIS, OVN_CHASSIS_NODE, JOB]);
         let central = Central::start(shape, folder.path());
         let world = Self {
@@ -133,7 +157,10 @@ impl World {
     }
 
     pub fn write_central_status(&self, ready: bool) {
-        let (northbound, southbound) = (self.central.northbound.addresses(), self.central.southbound.addresses());
+        let (northbound, southbound) = (
+            self.central.northbound.addresses(),
+            self.central.southbound.addresses(),
+        );
         let mut status = json!({
             "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }, "reason": "Test", "message": "as the test wants it"}],
             "northbound": {"internalDbAddress": northbound, "dbAddress": northbound},
@@ -143,7 +170,12 @@ impl World {
         if let Some(relay) = &self.central.relay {
             status["relayAddress"] = json!(format!("ssl:127.0.0.1:{}", relay.proxy.port));
         }
-        self.kube.merge_status(kube_api::OVN_CENTRAL, &self.namespace, &self.central_name, status);
+        self.kube.merge_status(
+            kube_api::OVN_CENTRAL,
+            &self.namespace,
+            &self.central_name,
+            status,
+        );
     }
 
     /// The spec that tests use, with `changes` merged over it.
@@ -181,22 +213,29 @@ impl World {
     }
 
     pub fn create_node_object(&self, name: &str, chassis: bool, gateway: bool) {
-        let mut labels =
-            json!({"kubernetes.io/hostname": name.chars().take(63).collect::<String>().trim_end_matches(['.', '-'])});
+        let mut labels = json!({"kubernetes.io/hostname": name.chars().take(63).collect::<String>().trim_end_matches(['.', '-'])});
         for (wanted, label) in [(chassis, CHASSIS_LABEL), (gateway, GATEWAY_LABEL)] {
             if wanted {
                 labels[label] = json!("true");
             }
         }
-        self.kube.create(NODE, "", json!({"metadata": {"name": name, "labels": labels}}));
+        self.kube.create(
+            NODE,
+            "",
+            json!({"metadata": {"name": name, "labels": labels}}),
+        );
     }
 
     pub fn node(&self, name: &str) -> &SimNode {
-        self.nodes.get(name).unwrap_or_else(|| panic!("no node {name} in this world"))
+        self.nodes
+            .get(name)
+            .unwrap_or_else(|| panic!("no node {name} in this world"))
     }
 
     pub fn node_mut(&mut self, name: &str) -> &mut SimNode {
-        self.nodes.get_mut(name).unwrap_or_else(|| panic!("no node {name} in this world"))
+        self.nodes
+            .get_mut(name)
+            .unwrap_or_else(|| panic!("no node {name} in this world"))
     }
 
     /// Starts one more replica of the controller, with the rights of its ServiceAccount; the first one leads. Returns its index.
@@ -207,13 +246,32 @@ impl World {
         self.lane.kubeconfig_as(
             &kubeconfig,
             &user,
-            &["system:serviceaccounts", &format!("system:serviceaccounts:{SYSTEM_NAMESPACE}"), "system:authenticated"],
+            &[
+                "system:serviceaccounts",
+                &format!("system:serviceaccounts:{SYSTEM_NAMESPACE}"),
+                "system:authenticated",
+            ],
         );
         let metrics = scratch::free_port();
         self.metrics_ports.push(metrics);
-        let mut program = Program::new(&format!("controller{index}"), binaries::ovn_chassis(), self.folder.path())
-            .args(["controller", "--lease-namespace", SYSTEM_NAMESPACE, "--identity", &format!("replica-{index}")])
-            .args(["--metrics-addr", &format!("127.0.0.1:{metrics}"), "--image", "registry.example/ovn-chassis:test"]);
+        let mut program = Program::new(
+            &format!("controller{index}"),
+            binaries::ovn_chassis(),
+            self.folder.path(),
+        )
+        .args([
+            "controller",
+            "--lease-namespace",
+            SYSTEM_NAMESPACE,
+            "--identity",
+            &format!("replica-{index}"),
+        ])
+        .args([
+            "--metrics-addr",
+            &format!("127.0.0.1:{metrics}"),
+            "--image",
+            "registry.example/ovn-chassis:test",
+        ]);
         if !arguments.contains(&"--dead-agent-wait-seconds") {
             program = program.args(["--dead-agent-wait-seconds", "3"]);
         }
@@ -247,9 +305,17 @@ impl World {
                 "--run-dir",
                 &path(&node.run_dir),
             ])
-            .args(["--encap-ip", &node.encap_ip, "--metrics-addr", &format!("127.0.0.1:{}", scratch::free_port())])
+            .args([
+                "--encap-ip",
+                &node.encap_ip,
+                "--metrics-addr",
+                &format!("127.0.0.1:{}", scratch::free_port()),
+            ])
             .env("KUBECONFIG", kubeconfig.display().to_string())
-            .env("POD_NAME", pod["metadata"]["name"].as_str().unwrap_or_default())
+            .env(
+                "POD_NAME",
+                pod["metadata"]["name"].as_str().unwrap_or_default(),
+            )
             .env("POD_NAMESPACE", namespace)
             .env("POD_UID", &node.pod_uid)
             .env("NODE_NAME", name)
@@ -267,7 +333,11 @@ impl World {
                 .ok_or("the controller has not created it")
         });
         let spec = json!({"nodeName": node, "serviceAccountName": account, "containers": [{"name": "agent", "image": "none.example/agent"}]});
-        self.kube.create(kube_api::POD, &self.namespace, json!({"metadata": {"generateName": "agent-"}, "spec": spec}))
+        self.kube.create(
+            kube_api::POD,
+            &self.namespace,
+            json!({"metadata": {"generateName": "agent-"}, "spec": spec}),
+        )
     }
 
     /// A pod as the DaemonSet `suffix` (`ovs` or `ovn-controller`) would put on the node. It ends when the test says so: deleting it marks it, as with a real kubelet.
@@ -284,41 +354,61 @@ impl World {
     pub fn add_pod(&self, node: &str, suffix: &str, ready: &str, state: Value) -> String {
         let name = format!("{}-{suffix}", self.chassis);
         let set = until("the DaemonSet", SOON, || {
-            self.kube.get(kube_api::DAEMON_SET, &self.namespace, &name).ok_or("the controller has not created it")
+            self.kube
+                .get(kube_api::DAEMON_SET, &self.namespace, &name)
+                .ok_or("the controller has not created it")
         });
         let owner = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": name, "uid": set["metadata"]["uid"], "controller": true});
         let template = &set["spec"]["template"]["metadata"];
         let metadata = json!({"generateName": format!("{name}-"), "labels": template["labels"], "annotations": template["annotations"], "ownerReferences": [owner]});
         let spec = json!({"nodeName": node, "containers": [{"name": "main", "image": "none.example/pod"}]});
-        let pod = self.kube.create(kube_api::POD, &self.namespace, json!({"metadata": metadata, "spec": spec}));
-        let name = pod["metadata"]["name"].as_str().expect("a pod has a name").to_owned();
+        let pod = self.kube.create(
+            kube_api::POD,
+            &self.namespace,
+            json!({"metadata": metadata, "spec": spec}),
+        );
+        let name = pod["metadata"]["name"]
+            .as_str()
+            .expect("a pod has a name")
+            .to_owned();
         self.kubelet_says(&name, ready, state);
         name
     }
 
     /// What kubelet reports of a pod's container and of its readiness (`True` or `False`).
     pub fn kubelet_says(&self, pod: &str, ready: &str, state: Value) {
-        let phase = if state["running"].is_null() { "Pending" } else { "Running" };
+        let phase = if state["running"].is_null() {
+            "Pending"
+        } else {
+            "Running"
+        };
         let container = json!({"name": "main", "image": "none.example/pod", "imageID": "", "ready": ready == "True", "restartCount": 0, "state": state});
         let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}], "containerStatuses": [container]});
-        self.kube.merge_status(kube_api::POD, &self.namespace, pod, status);
+        self.kube
+            .merge_status(kube_api::POD, &self.namespace, pod, status);
     }
 
     /// The node's agent says, as the one in `pod`, that all is well. The real one ends: it finds no datapath here.
     pub fn agent_is_well(&mut self, node: &str, pod: &str) {
         self.node_mut(node).agent.as_mut().expect("an agent").kill();
-        let uid = self.kube.get(kube_api::POD, &self.namespace, pod).expect("the pod")["metadata"]["uid"].clone();
+        let uid = self
+            .kube
+            .get(kube_api::POD, &self.namespace, pod)
+            .expect("the pod")["metadata"]["uid"]
+            .clone();
         let now = "2026-01-01T00:00:00Z";
         let conditions = ["Applied", "OVSReady", "ControllerReady"].map(
             |kind| json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": now}),
         );
         let status = json!({"conditions": conditions, "reportedBy": uid});
-        self.kube.merge_status(OVN_CHASSIS_NODE, &self.namespace, node, status);
+        self.kube
+            .merge_status(OVN_CHASSIS_NODE, &self.namespace, node, status);
     }
 
     /// Whether the node's object lets a standby take over.
     pub fn is_granted(&self, node: &str) -> bool {
-        self.chassis_node(node).is_some_and(|object| object["spec"]["handover"]["grants"].is_array())
+        self.chassis_node(node)
+            .is_some_and(|object| object["spec"]["handover"]["grants"].is_array())
     }
 
     /// The pod is gone, as kubelet would report it once its containers have ended.
@@ -333,30 +423,44 @@ impl World {
     /// Our ownership label of the node, which both DaemonSets select on.
     pub fn owner_label(&self, node: &str) -> Option<String> {
         let object = self.kube.get(NODE, "", node)?;
-        object["metadata"]["labels"]["ovn.openstack.c5c3.io/chassis-owner"].as_str().map(str::to_owned)
+        object["metadata"]["labels"]["ovn.openstack.c5c3.io/chassis-owner"]
+            .as_str()
+            .map(str::to_owned)
     }
 
     pub fn agent_token(&self, namespace: &str, account: &str, pod: &Value) -> String {
-        let bound =
-            json!({"kind": "Pod", "apiVersion": "v1", "name": pod["metadata"]["name"], "uid": pod["metadata"]["uid"]});
+        let bound = json!({"kind": "Pod", "apiVersion": "v1", "name": pod["metadata"]["name"], "uid": pod["metadata"]["uid"]});
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"boundObjectRef": bound, "expirationSeconds": 3600}});
-        let path = format!("{}/token", kube_api::SERVICE_ACCOUNT.path(namespace, account));
+        let path = format!(
+            "{}/token",
+            kube_api::SERVICE_ACCOUNT.path(namespace, account)
+        );
         let answer = self
             .kube
             .request("POST", &path, "application/json", Some(&request))
             .unwrap_or_else(|e| panic!("cannot get a token of {account}: {e}"));
-        answer["status"]["token"].as_str().expect("a token").to_owned()
+        answer["status"]["token"]
+            .as_str()
+            .expect("a token")
+            .to_owned()
     }
 }
 
 /// First eight hex digits of the SHA-256, as the guide computes them with sha256sum.
 pub fn hash8(name: &str) -> String {
     use sha2::Digest;
-    sha2::Sha256::digest(name.as_bytes()).iter().take(4).map(|b| format!("{b:02x}")).collect()
+    sha2::Sha256::digest(name.as_bytes())
+        .iter()
+        .take(4)
+        .map(|b| format!("{b:02x}"))
+        .collect()
 }
 
 pub fn record_in<'a>(chassis: &'a Value, node: &str) -> Option<&'a Value> {
-    chassis["status"]["nodes"].as_array()?.iter().find(|n| n["name"] == node)
+    chassis["status"]["nodes"]
+        .as_array()?
+        .iter()
+        .find(|n| n["name"] == node)
 }
 
 pub fn job_has(job: &Value, condition: &str) -> bool {
@@ -397,11 +501,19 @@ impl World {
         show(OVN_CHASSIS_NODE);
         show(JOB);
         for controller in &self.controllers {
-            eprintln!("--- log of {}:\n{}", controller.program.name, controller.log_tail(60));
+            eprintln!(
+                "--- log of {}:\n{}",
+                controller.program.name,
+                controller.log_tail(60)
+            );
         }
         for node in self.nodes.values() {
             if let Some(agent) = &node.agent {
-                eprintln!("--- log of the agent on {}:\n{}", node.name, agent.log_tail(25));
+                eprintln!(
+                    "--- log of the agent on {}:\n{}",
+                    node.name,
+                    agent.log_tail(25)
+                );
             }
         }
     }

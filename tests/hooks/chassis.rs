@@ -28,19 +28,29 @@ impl Southbound {
             .spawn()
             .unwrap();
         let southbound = Self { server, socket };
-        until("the Southbound answers", || southbound.try_sbctl(&["init"]).is_some());
+        until("the Southbound answers", || {
+            southbound.try_sbctl(&["init"]).is_some()
+        });
         southbound
     }
 
     fn try_sbctl(&self, arguments: &[&str]) -> Option<String> {
         let db = format!("--db=unix:{}", self.socket.display());
-        let output = Command::new("ovn-sbctl").args([&db, "--timeout=5"]).args(arguments).output().unwrap();
-        output.status.success().then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
+        let output = Command::new("ovn-sbctl")
+            .args([&db, "--timeout=5"])
+            .args(arguments)
+            .output()
+            .unwrap();
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
     }
 
     /// The UUID of the node's row.
     fn chassis(&self) -> String {
-        self.try_sbctl(&["--bare", "--columns=_uuid", "find", "chassis", "name=id-1"]).unwrap()
+        self.try_sbctl(&["--bare", "--columns=_uuid", "find", "chassis", "name=id-1"])
+            .unwrap()
     }
 }
 
@@ -118,16 +128,26 @@ fn the_guides_command_reaches_ovn_controller_by_its_plain_name() {
             .output()
             .unwrap()
     };
-    until("it is connected", || String::from_utf8_lossy(&ask().stdout).trim() == "connected");
+    until("it is connected", || {
+        String::from_utf8_lossy(&ask().stdout).trim() == "connected"
+    });
     // Killed, it leaves its socket; the next one does not trip over it.
     kill_process(node.pid(CONTROLLER));
     assert_eq!(container.exit_code(), 137);
     let _again = pod.start(CONTROLLER);
     pod.until_ready(CONTROLLER);
-    until("it is connected", || String::from_utf8_lossy(&ask().stdout).trim() == "connected");
+    until("it is connected", || {
+        String::from_utf8_lossy(&ask().stdout).trim() == "connected"
+    });
     let sockets = std::fs::read_dir(node.path("ovn"))
         .unwrap()
-        .filter(|e| e.as_ref().unwrap().file_name().to_string_lossy().ends_with(".ctl"))
+        .filter(|e| {
+            e.as_ref()
+                .unwrap()
+                .file_name()
+                .to_string_lossy()
+                .ends_with(".ctl")
+        })
         .count();
     assert!(sockets <= 2, "{sockets} sockets");
 }

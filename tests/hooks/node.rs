@@ -37,7 +37,13 @@ impl Node {
         for name in ["ovs", "ovn", "etc", "run", "logs"] {
             std::fs::create_dir(folder.path().join(name)).unwrap();
         }
-        Self { folder, programs: None, network: None, certificate_dir: None, group: 0 }
+        Self {
+            folder,
+            programs: None,
+            network: None,
+            certificate_dir: None,
+            group: 0,
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -52,12 +58,23 @@ impl Node {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ovn-chassis"));
         command.arg("hook").args(arguments);
         let path = std::env::var("PATH").unwrap();
-        let path = self.programs.iter().fold(path, |path, first| format!("{}:{path}", first.display()));
+        let path = self
+            .programs
+            .iter()
+            .fold(path, |path, first| format!("{}:{path}", first.display()));
         // Nothing of the machine's, no address of an API server: case 6, a hook needs neither agent nor API server.
         command.env_clear().env("PATH", path).env("POD_UID", uid);
-        command.env("OVS_RUNDIR", self.path("ovs")).env("OVN_RUNDIR", self.path("ovn"));
-        command.env("OVS_DBDIR", self.path("etc")).env("OVN_CHASSIS_RUN_DIR", self.path("run"));
-        command.envs(self.certificate_dir.iter().map(|folder| ("OVN_CHASSIS_CERTIFICATE_DIR", folder)));
+        command
+            .env("OVS_RUNDIR", self.path("ovs"))
+            .env("OVN_RUNDIR", self.path("ovn"));
+        command
+            .env("OVS_DBDIR", self.path("etc"))
+            .env("OVN_CHASSIS_RUN_DIR", self.path("run"));
+        command.envs(
+            self.certificate_dir
+                .iter()
+                .map(|folder| ("OVN_CHASSIS_CERTIFICATE_DIR", folder)),
+        );
         command
     }
 
@@ -72,11 +89,17 @@ impl Node {
     }
 
     pub fn pids(&self) -> Vec<Option<i32>> {
-        [OVSDB, VSWITCHD, CONTROLLER].iter().map(|daemon| self.pid(daemon)).collect()
+        [OVSDB, VSWITCHD, CONTROLLER]
+            .iter()
+            .map(|daemon| self.pid(daemon))
+            .collect()
     }
 
     pub fn holder(&self, claim: &str) -> String {
-        std::fs::read_to_string(self.path("run").join(format!("{claim}.claim"))).unwrap_or_default().trim().to_owned()
+        std::fs::read_to_string(self.path("run").join(format!("{claim}.claim")))
+            .unwrap_or_default()
+            .trim()
+            .to_owned()
     }
 
     pub fn grant(&self, uids: &[&str]) {
@@ -101,12 +124,15 @@ impl Node {
 
     #[track_caller]
     pub fn vsctl(&self, arguments: &[&str]) -> String {
-        self.try_vsctl(arguments).unwrap_or_else(|error| panic!("ovs-vsctl {arguments:?}: {error}"))
+        self.try_vsctl(arguments)
+            .unwrap_or_else(|error| panic!("ovs-vsctl {arguments:?}: {error}"))
     }
 
     /// Gives the node its settings, as the agent would.
     pub fn configure(&self, remote: &str) {
-        until("the database answers", || self.try_vsctl(&["--no-wait", "init"]).is_ok());
+        until("the database answers", || {
+            self.try_vsctl(&["--no-wait", "init"]).is_ok()
+        });
         let remote = format!("external_ids:ovn-remote=\"{remote}\"");
         let ids = [
             "external_ids:system-id=id-1",
@@ -136,7 +162,8 @@ impl Node {
         ];
         columns
             .map(|(table, columns)| {
-                let text = self.vsctl(&["--no-wait", &format!("--columns={columns}"), "list", table]);
+                let text =
+                    self.vsctl(&["--no-wait", &format!("--columns={columns}"), "list", table]);
                 // Which row is listed first says nothing: a table's order is that of its hash buckets.
                 let rows: BTreeSet<&str> = text.split("\n\n").map(str::trim).collect();
                 rows.into_iter().collect::<Vec<_>>().join("\n\n")
@@ -147,8 +174,10 @@ impl Node {
     /// The version of the schema that the running database has.
     pub fn schema_version(&self) -> String {
         let socket = format!("unix:{}", self.path("ovs/db.sock").display());
-        let output =
-            Command::new("ovsdb-client").args(["get-schema-version", &socket, "Open_vSwitch"]).output().unwrap();
+        let output = Command::new("ovsdb-client")
+            .args(["get-schema-version", &socket, "Open_vSwitch"])
+            .output()
+            .unwrap();
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
@@ -223,23 +252,48 @@ impl<'a> Pod<'a> {
     }
 
     fn start_container(&self, daemon: &str, more: &[&str], own_namespace: bool) -> Container {
-        let log = self.node.path("logs").join(format!("{}-{daemon}", self.uid));
-        let out = File::options().create(true).append(true).open(&log).unwrap();
+        let log = self
+            .node
+            .path("logs")
+            .join(format!("{}-{daemon}", self.uid));
+        let out = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .unwrap();
         let mut command = self.node.hook(self.uid, &["start", daemon]);
-        command.arg(format!("--orphan-grace-ms={}", GRACE.as_millis())).args(more).arg("--");
+        command
+            .arg(format!("--orphan-grace-ms={}", GRACE.as_millis()))
+            .args(more)
+            .arg("--");
         if daemon == VSWITCHD && self.node.network.is_none() {
             // Datapath and devices in user space: this machine's kernel is not touched.
             command.args(["--enable-dummy=system", "--disable-system"]);
         }
         if own_namespace {
-            command = within(&["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"], &command);
+            command = within(
+                &["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"],
+                &command,
+            );
         }
         if let Some(network) = &self.node.network {
-            command = within(&["nsenter", &format!("--net={}", network.display())], &command);
+            command = within(
+                &["nsenter", &format!("--net={}", network.display())],
+                &command,
+            );
         }
         command.gid(self.node.group);
-        let child = command.stdin(Stdio::null()).stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap();
-        Container { child, log, ended: None }
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(out.try_clone().unwrap())
+            .stderr(out)
+            .spawn()
+            .unwrap();
+        Container {
+            child,
+            log,
+            ended: None,
+        }
     }
 
     /// All of the `ovs` pod, once its daemons answer.
@@ -255,7 +309,9 @@ impl<'a> Pod<'a> {
 
     #[track_caller]
     pub fn until_ready(&self, daemon: &str) {
-        until(&format!("{daemon} of pod {} is ready", self.uid), || self.ready(daemon).code == 0);
+        until(&format!("{daemon} of pod {} is ready", self.uid), || {
+            self.ready(daemon).code == 0
+        });
     }
 
     pub fn pre_stop(&self, daemon: &str) -> Outcome {
@@ -263,16 +319,35 @@ impl<'a> Pod<'a> {
     }
 
     pub fn pre_stop_within(&self, daemon: &str, seconds: u64) -> Outcome {
-        self.finish(self.node.hook(self.uid, &["pre-stop", daemon, "--within", &seconds.to_string()]))
+        self.finish(self.node.hook(
+            self.uid,
+            &["pre-stop", daemon, "--within", &seconds.to_string()],
+        ))
     }
 
     /// A hook that runs beside the test.
     pub fn begin_pre_stop(&self, daemon: &str) -> Container {
-        let log = self.node.path("logs").join(format!("{}-{daemon}-pre-stop", self.uid));
-        let out = File::options().create(true).append(true).open(&log).unwrap();
+        let log = self
+            .node
+            .path("logs")
+            .join(format!("{}-{daemon}-pre-stop", self.uid));
+        let out = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .unwrap();
         let mut command = self.node.hook(self.uid, &["pre-stop", daemon]);
-        let child = command.stdin(Stdio::null()).stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap();
-        Container { child, log, ended: None }
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(out.try_clone().unwrap())
+            .stderr(out)
+            .spawn()
+            .unwrap();
+        Container {
+            child,
+            log,
+            ended: None,
+        }
     }
 
     pub fn ready(&self, daemon: &str) -> Outcome {
@@ -282,16 +357,29 @@ impl<'a> Pod<'a> {
     fn finish(&self, mut command: Command) -> Outcome {
         let begun = Instant::now();
         let output = command.stdin(Stdio::null()).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-        Outcome { code: output.status.code().unwrap_or(-1), took: begun.elapsed(), text }
+        let text = String::from_utf8_lossy(&output.stdout).into_owned()
+            + &String::from_utf8_lossy(&output.stderr);
+        Outcome {
+            code: output.status.code().unwrap_or(-1),
+            took: begun.elapsed(),
+            text,
+        }
     }
 }
 
 /// The same command, started by another one.
 fn within(outer: &[&str], command: &Command) -> Command {
     let mut whole = Command::new(outer[0]);
-    whole.args(&outer[1..]).arg(command.get_program()).args(command.get_args()).env_clear();
-    whole.envs(command.get_envs().filter_map(|(key, value)| Some((key, value?))));
+    whole
+        .args(&outer[1..])
+        .arg(command.get_program())
+        .args(command.get_args())
+        .env_clear();
+    whole.envs(
+        command
+            .get_envs()
+            .filter_map(|(key, value)| Some((key, value?))),
+    );
     whole
 }
 
@@ -355,10 +443,13 @@ impl Drop for Container {
 pub fn process(container: &Container, program: &str) -> Option<i32> {
     let mut todo = vec![container.id().to_string()];
     while let Some(pid) = todo.pop() {
-        if std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == program) {
+        if std::fs::read_to_string(format!("/proc/{pid}/comm"))
+            .is_ok_and(|name| name.trim() == program)
+        {
             return pid.parse().ok();
         }
-        let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+        let children =
+            std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         todo.extend(children.split_whitespace().map(str::to_owned));
     }
     None
@@ -367,9 +458,19 @@ pub fn process(container: &Container, program: &str) -> Option<i32> {
 /// What `ovs-vswitchd` answers.
 pub fn appctl(node: &Node, arguments: &[&str]) -> String {
     let mut command = Command::new("timeout");
-    command.args(["10", "ovs-appctl", "-t"]).arg(node.path("ovs/ovs-vswitchd.ctl"));
-    let output = command.args(arguments).stdin(Stdio::null()).output().unwrap();
-    assert!(output.status.success(), "ovs-appctl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    command
+        .args(["10", "ovs-appctl", "-t"])
+        .arg(node.path("ovs/ovs-vswitchd.ctl"));
+    let output = command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "ovs-appctl {arguments:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -398,5 +499,9 @@ pub fn stays(what: &str, during: Duration, mut condition: impl FnMut() -> bool) 
 }
 
 pub fn kill_process(pid: Option<i32>) {
-    kill(Pid::from_raw(pid.expect("a living process")), Signal::SIGKILL).unwrap();
+    kill(
+        Pid::from_raw(pid.expect("a living process")),
+        Signal::SIGKILL,
+    )
+    .unwrap();
 }

@@ -11,7 +11,11 @@ use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, until};
 /// The number that a daemon wrote into its pid file.
 fn number(node: &Node, daemon: &str) -> u32 {
     let folder = if daemon == CONTROLLER { "ovn" } else { "ovs" };
-    std::fs::read_to_string(node.path(folder).join(format!("{daemon}.pid"))).unwrap().trim().parse().unwrap()
+    std::fs::read_to_string(node.path(folder).join(format!("{daemon}.pid")))
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap()
 }
 
 /// The entrypoint itself, as this machine numbers it.
@@ -21,7 +25,14 @@ fn process_1(container: &Container) -> i32 {
 
 fn living_process_1(container: &Container) -> Option<i32> {
     let children = format!("/proc/{0}/task/{0}/children", container.id());
-    Some(std::fs::read_to_string(children).ok()?.split_whitespace().next()?.parse().unwrap())
+    Some(
+        std::fs::read_to_string(children)
+            .ok()?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .unwrap(),
+    )
 }
 
 fn processes_of(container: &Container) -> Vec<String> {
@@ -59,11 +70,18 @@ fn a_killed_process_1_takes_its_daemon_along_and_small_numbers_are_told_apart() 
     }
     // Numbers that are alive again in the next container: the entrypoint itself is 1.
     for (folder, daemon) in [("ovs", OVSDB), ("ovs", VSWITCHD), ("ovn", CONTROLLER)] {
-        assert!(node.path(folder).join(format!("{daemon}.pid")).exists(), "killed daemons leave their pid files");
+        assert!(
+            node.path(folder).join(format!("{daemon}.pid")).exists(),
+            "killed daemons leave their pid files"
+        );
         std::fs::write(node.path(folder).join(format!("{daemon}.pid")), "1\n").unwrap();
     }
     let mut containers = start_all(&node, &pod);
-    assert!(containers.iter().all(|container| container.log().contains("removed the stale")));
+    assert!(
+        containers
+            .iter()
+            .all(|container| container.log().contains("removed the stale"))
+    );
 
     for daemon in [CONTROLLER, VSWITCHD, OVSDB] {
         let hook = pod.pre_stop(daemon);
@@ -76,7 +94,10 @@ fn a_killed_process_1_takes_its_daemon_along_and_small_numbers_are_told_apart() 
         }
         assert_eq!(container.exit_code(), 0);
     }
-    assert_eq!((node.holder("ovs"), node.holder("ovn-controller")), (String::new(), String::new()));
+    assert_eq!(
+        (node.holder("ovs"), node.holder("ovn-controller")),
+        (String::new(), String::new())
+    );
 }
 
 #[test]
@@ -88,8 +109,16 @@ fn orphans_are_collected_and_the_daemons_own_end_is_not_lost_among_them() {
     let inside = process_1(&database).to_string();
     // What a hook that was cut off leaves behind: children without a parent.
     for _ in 0..5 {
-        let left =
-            Command::new("nsenter").args(["-t", &inside, "-p", "sh", "-c", "(sleep 0.05; exit 3) & exit 0"]).status();
+        let left = Command::new("nsenter")
+            .args([
+                "-t",
+                &inside,
+                "-p",
+                "sh",
+                "-c",
+                "(sleep 0.05; exit 3) & exit 0",
+            ])
+            .status();
         assert!(left.unwrap().success());
     }
     until("nobody but process 1 and the daemon is left", || {

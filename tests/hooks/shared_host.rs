@@ -14,7 +14,10 @@ struct Foreign(Child);
 impl Foreign {
     fn start(program: &str, arguments: &[String]) -> Self {
         let mut command = Command::new(program);
-        command.args(arguments).args(["-vsyslog:off", "-vconsole:off"]).stdin(Stdio::null());
+        command
+            .args(arguments)
+            .args(["-vsyslog:off", "-vconsole:off"])
+            .stdin(Stdio::null());
         Self(command.spawn().unwrap())
     }
 
@@ -55,7 +58,13 @@ fn field33_somebody_elses_ovsdb_server_is_met_whatever_its_files_are_called() {
     ] {
         let node = Node::new();
         let path = |name: &str| node.path(name).display().to_string();
-        assert!(Command::new("ovsdb-tool").args(["create", &path(database)]).status().unwrap().success());
+        assert!(
+            Command::new("ovsdb-tool")
+                .args(["create", &path(database)])
+                .status()
+                .unwrap()
+                .success()
+        );
         let arguments = [
             path(database),
             format!("--remote=punix:{}", path(socket)),
@@ -63,8 +72,14 @@ fn field33_somebody_elses_ovsdb_server_is_met_whatever_its_files_are_called() {
             "--unixctl=none".into(),
         ];
         let mut foreign = Foreign::start(OVSDB, &arguments);
-        until("it listens", || std::os::unix::net::UnixStream::connect(node.path(socket)).is_ok());
-        refuses(&node, &mut foreign, &["another ovsdb-server", &path(pid_file)]);
+        until("it listens", || {
+            std::os::unix::net::UnixStream::connect(node.path(socket)).is_ok()
+        });
+        refuses(
+            &node,
+            &mut foreign,
+            &["another ovsdb-server", &path(pid_file)],
+        );
     }
 }
 
@@ -80,7 +95,9 @@ fn field33_an_ovs_vswitchd_whose_server_is_away_does_not_get_ours_instead() {
         "--disable-system".into(),
     ];
     let mut foreign = Foreign::start(VSWITCHD, &arguments);
-    until("it answers", || std::os::unix::net::UnixStream::connect(node.path("ovs/ovs-vswitchd.77.ctl")).is_ok());
+    until("it answers", || {
+        std::os::unix::net::UnixStream::connect(node.path("ovs/ovs-vswitchd.77.ctl")).is_ok()
+    });
     refuses(&node, &mut foreign, &["another ovs-vswitchd"]);
 }
 
@@ -103,15 +120,30 @@ fn field33_an_ovs_vswitchd_with_folders_of_its_own_has_the_same_kernel() {
     ];
     let mut foreign = Foreign::start("nsenter", &arguments);
     let socket = path(&format!("ovs-vswitchd.{}.ctl", foreign.0.id()));
-    until("it answers", || std::os::unix::net::UnixStream::connect(&socket).is_ok());
+    until("it answers", || {
+        std::os::unix::net::UnixStream::connect(&socket).is_ok()
+    });
     // This device tells that the kernel forwards for it.
     let network = network.path();
     let name = network.file_name().unwrap().to_str().unwrap();
-    ip(&["-n", name, "link", "add", "ovs-system", "type", "veth", "peer", "name", "peer"]);
+    ip(&[
+        "-n",
+        name,
+        "link",
+        "add",
+        "ovs-system",
+        "type",
+        "veth",
+        "peer",
+        "name",
+        "peer",
+    ]);
     refuses(&node, &mut foreign, &["another ovs-vswitchd", &socket]);
     drop(foreign);
     let _server = node.pod("pod-a").start(OVSDB);
-    until("the database answers", || node.try_vsctl(&["--no-wait", "show"]).is_ok());
+    until("the database answers", || {
+        node.try_vsctl(&["--no-wait", "show"]).is_ok()
+    });
 }
 
 #[test]
@@ -123,9 +155,14 @@ fn field58_a_database_behind_a_link_is_the_one_that_is_used() {
     let pod = node.pod("pod-a");
     for round in ["made where the link leads", "found there"] {
         let mut server = pod.start(OVSDB);
-        until("the database answers", || node.try_vsctl(&["--no-wait", "init"]).is_ok());
+        until("the database answers", || {
+            node.try_vsctl(&["--no-wait", "init"]).is_ok()
+        });
         if round == "found there" {
-            assert_eq!(node.vsctl(&["get", "open_vswitch", ".", "external_ids:theirs"]), "kept");
+            assert_eq!(
+                node.vsctl(&["get", "open_vswitch", ".", "external_ids:theirs"]),
+                "kept"
+            );
         }
         node.configure("unix:/nonexistent");
         assert!(link.is_symlink() && real.is_file(), "{round}");
@@ -138,18 +175,34 @@ fn field58_a_database_behind_a_link_is_the_one_that_is_used() {
 fn field49_an_unreadable_database_is_kept_aside_and_a_new_one_takes_its_place() {
     let node = Node::new();
     let database = node.path("etc/conf.db");
-    assert!(Command::new("ovsdb-tool").arg("create").arg(&database).status().unwrap().success());
+    assert!(
+        Command::new("ovsdb-tool")
+            .arg("create")
+            .arg(&database)
+            .status()
+            .unwrap()
+            .success()
+    );
     let whole = std::fs::read(&database).unwrap();
     let zeros = vec![0; 8192];
-    let broken: [&[u8]; 5] =
-        [b"", &whole[..whole.len() / 2], &zeros, b"not a database\n", &[&zeros[..100], &whole[100..]].concat()];
+    let broken: [&[u8]; 5] = [
+        b"",
+        &whole[..whole.len() / 2],
+        &zeros,
+        b"not a database\n",
+        &[&zeros[..100], &whole[100..]].concat(),
+    ];
     for (number, content) in (1..).zip(broken) {
         std::fs::write(&database, content).unwrap();
         let pod = node.pod("pod-a");
         let mut server = pod.start(OVSDB);
         node.configure("unix:/nonexistent");
         let aside = node.path(&format!("etc/conf.db.broken-{number}"));
-        assert!(server.log().contains(&aside.display().to_string()), "{}", server.log());
+        assert!(
+            server.log().contains(&aside.display().to_string()),
+            "{}",
+            server.log()
+        );
         assert_eq!(std::fs::read(&aside).unwrap(), content);
         assert_eq!(pod.pre_stop(OVSDB).code, 0);
         server.terminate();
@@ -158,7 +211,9 @@ fn field49_an_unreadable_database_is_kept_aside_and_a_new_one_takes_its_place() 
     let settings = std::fs::read(&database).unwrap();
     std::fs::write(&database, &settings[..settings.len() - 10]).unwrap();
     let _server = node.pod("pod-a").start(OVSDB);
-    until("the database answers", || node.try_vsctl(&["--no-wait", "show"]).is_ok());
+    until("the database answers", || {
+        node.try_vsctl(&["--no-wait", "show"]).is_ok()
+    });
     assert!(!node.path("etc/conf.db.broken-6").exists());
 }
 
@@ -170,9 +225,17 @@ fn field53_daemons_may_open_as_many_files_as_the_host_allows() {
     let node = Node::new();
     let _containers = node.pod("pod-a").start_ovs();
     for daemon in [OVSDB, VSWITCHD] {
-        let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.pid(daemon).unwrap())).unwrap();
-        let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
-        assert_eq!(line.split_whitespace().nth(3), Some(hard.to_string().as_str()), "{daemon}: {line}");
+        let limits =
+            std::fs::read_to_string(format!("/proc/{}/limits", node.pid(daemon).unwrap())).unwrap();
+        let line = limits
+            .lines()
+            .find(|line| line.starts_with("Max open files"))
+            .unwrap();
+        assert_eq!(
+            line.split_whitespace().nth(3),
+            Some(hard.to_string().as_str()),
+            "{daemon}: {line}"
+        );
     }
 }
 
@@ -183,20 +246,38 @@ fn field54_the_sockets_serve_their_group_after_each_start() {
     std::fs::set_permissions(node.path(""), std::fs::Permissions::from_mode(0o755)).unwrap();
     let as_neutron = |tool: &[&str]| {
         let mut command = Command::new("setpriv");
-        command.args(["--reuid=42424", "--regid=42424", "--clear-groups", "--"]).args(tool);
-        let output = command.env("OVS_RUNDIR", node.path("ovs")).output().unwrap();
-        assert!(output.status.success(), "{tool:?}: {}", String::from_utf8_lossy(&output.stderr));
+        command
+            .args(["--reuid=42424", "--regid=42424", "--clear-groups", "--"])
+            .args(tool);
+        let output = command
+            .env("OVS_RUNDIR", node.path("ovs"))
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{tool:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     };
     for uid in ["pod-a", "pod-b"] {
         let pod = node.pod(uid);
         let mut containers = pod.start_ovs();
         let socket = format!("--db=unix:{}", node.path("ovs/db.sock").display());
-        as_neutron(&["ovs-vsctl", "--timeout=5", &socket, "--may-exist", "add-br", "br-int"]);
+        as_neutron(&[
+            "ovs-vsctl",
+            "--timeout=5",
+            &socket,
+            "--may-exist",
+            "add-br",
+            "br-int",
+        ]);
         as_neutron(&["ovs-ofctl", "dump-flows", "br-int"]);
         assert_eq!(node.path("ovs/db.sock").metadata().unwrap().gid(), 42424);
         for daemon in [VSWITCHD, OVSDB] {
             assert_eq!(pod.pre_stop(daemon).code, 0);
         }
-        containers.iter_mut().for_each(|container| assert_eq!(container.terminate(), 0));
+        containers
+            .iter_mut()
+            .for_each(|container| assert_eq!(container.terminate(), 0));
     }
 }

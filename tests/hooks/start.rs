@@ -17,11 +17,23 @@ fn first_start_waits_for_the_settings_and_the_database_does_not() {
     until("the database answers", || pod.ready(OVSDB).code == 0);
     let not_ready = pod.ready(VSWITCHD);
     assert_eq!(not_ready.code, 1);
-    assert!(not_ready.text.contains("waits for the settings"), "{}", not_ready.text);
-    node.vsctl(&["--no-wait", "set", "open_vswitch", ".", "external_ids:system-id=id-1"]);
-    stays("a system-id alone is not enough", Duration::from_millis(500), || {
-        node.pid(VSWITCHD).is_none() && node.pid(CONTROLLER).is_none()
-    });
+    assert!(
+        not_ready.text.contains("waits for the settings"),
+        "{}",
+        not_ready.text
+    );
+    node.vsctl(&[
+        "--no-wait",
+        "set",
+        "open_vswitch",
+        ".",
+        "external_ids:system-id=id-1",
+    ]);
+    stays(
+        "a system-id alone is not enough",
+        Duration::from_millis(500),
+        || node.pid(VSWITCHD).is_none() && node.pid(CONTROLLER).is_none(),
+    );
     node.configure("unix:/nonexistent");
     pod.until_ready(VSWITCHD);
     pod.until_ready(CONTROLLER);
@@ -45,11 +57,19 @@ fn sigterm_before_the_first_start_ends_the_container_at_once() {
 fn a_pid_file_whose_number_lives_again_as_something_else_is_no_obstacle() {
     let node = Node::new();
     for daemon in [OVSDB, VSWITCHD] {
-        std::fs::write(node.path("ovs").join(format!("{daemon}.pid")), format!("{}\n", std::process::id())).unwrap();
+        std::fs::write(
+            node.path("ovs").join(format!("{daemon}.pid")),
+            format!("{}\n", std::process::id()),
+        )
+        .unwrap();
     }
     let pod = node.pod("pod-a");
     let containers = pod.start_ovs();
-    assert!(containers[0].log().contains("removed the stale"), "{}", containers[0].log());
+    assert!(
+        containers[0].log().contains("removed the stale"),
+        "{}",
+        containers[0].log()
+    );
     assert_ne!(node.pid(OVSDB), Some(std::process::id() as i32));
 }
 
@@ -58,17 +78,31 @@ fn a_living_daemon_without_our_lock_is_left_alone_and_named() {
     let node = Node::new();
     let mut foreign = {
         let mut command = std::process::Command::new("ovsdb-server");
-        std::process::Command::new("ovsdb-tool").arg("create").arg(node.path("etc/conf.db")).status().unwrap();
-        command.arg(node.path("etc/conf.db")).arg(format!("--pidfile={}", node.path("ovs/ovsdb-server.pid").display()));
+        std::process::Command::new("ovsdb-tool")
+            .arg("create")
+            .arg(node.path("etc/conf.db"))
+            .status()
+            .unwrap();
+        command.arg(node.path("etc/conf.db")).arg(format!(
+            "--pidfile={}",
+            node.path("ovs/ovsdb-server.pid").display()
+        ));
         command
             .args(["--unixctl=none", "-vsyslog:off"])
-            .arg(format!("--remote=punix:{}", node.path("ovs/db.sock").display()));
+            .arg(format!(
+                "--remote=punix:{}",
+                node.path("ovs/db.sock").display()
+            ));
         command.spawn().unwrap()
     };
     until("the foreign daemon is up", || node.pid(OVSDB).is_some());
     let mut database = node.pod("pod-a").start(OVSDB);
     assert_eq!(database.exit_code(), 1);
-    assert!(database.log().contains("another ovsdb-server (process"), "{}", database.log());
+    assert!(
+        database.log().contains("another ovsdb-server (process"),
+        "{}",
+        database.log()
+    );
     assert!(foreign.try_wait().unwrap().is_none());
     foreign.kill().unwrap();
     foreign.wait().unwrap();
@@ -80,7 +114,11 @@ fn field31_an_older_database_is_converted_under_a_backup() {
     let schema = std::fs::read_to_string("/usr/share/openvswitch/vswitch.ovsschema").unwrap();
     let mut schema: serde_json::Value = serde_json::from_str(&schema).unwrap();
     schema["version"] = "7.0.0".into();
-    schema["tables"]["Bridge"]["columns"].as_object_mut().unwrap().remove("stp_enable").unwrap();
+    schema["tables"]["Bridge"]["columns"]
+        .as_object_mut()
+        .unwrap()
+        .remove("stp_enable")
+        .unwrap();
     std::fs::write(node.path("old.ovsschema"), schema.to_string()).unwrap();
     let pod = node.pod("pod-a");
     let old = node.path("old.ovsschema").display().to_string();
@@ -91,13 +129,31 @@ fn field31_an_older_database_is_converted_under_a_backup() {
     assert_eq!(first.terminate(), 0);
     let second = pod.start(OVSDB);
     pod.until_ready(OVSDB);
-    assert!(second.log().contains("from schema 7.0.0 to"), "{}", second.log());
-    assert_eq!(node.vsctl(&["--no-wait", "get", "open_vswitch", ".", "external_ids:theirs"]), "kept");
+    assert!(
+        second.log().contains("from schema 7.0.0 to"),
+        "{}",
+        second.log()
+    );
+    assert_eq!(
+        node.vsctl(&[
+            "--no-wait",
+            "get",
+            "open_vswitch",
+            ".",
+            "external_ids:theirs"
+        ]),
+        "kept"
+    );
     assert_ne!(node.schema_version(), "7.0.0");
     let backups = std::fs::read_dir(node.path("etc")).unwrap();
     assert_eq!(
         backups
-            .filter(|e| e.as_ref().unwrap().file_name().to_string_lossy().starts_with("conf.db.backup7.0.0-"))
+            .filter(|e| e
+                .as_ref()
+                .unwrap()
+                .file_name()
+                .to_string_lossy()
+                .starts_with("conf.db.backup7.0.0-"))
             .count(),
         1
     );
@@ -114,17 +170,31 @@ fn a_tool_that_is_killed_says_nothing_about_the_database() {
     let programs = node.path("bin");
     std::fs::create_dir(&programs).unwrap();
     let tool = programs.join("ovsdb-tool");
-    let script = "#!/bin/sh\n[ \"$1\" != db-name ] || kill -9 $$\nexec /usr/bin/ovsdb-tool \"$@\"\n";
+    let script =
+        "#!/bin/sh\n[ \"$1\" != db-name ] || kill -9 $$\nexec /usr/bin/ovsdb-tool \"$@\"\n";
     std::fs::write(&tool, script).unwrap();
     std::fs::set_permissions(&tool, std::fs::Permissions::from_mode(0o755)).unwrap();
     node.programs = Some(programs);
     let mut second = node.pod("pod-a").start(OVSDB);
     assert_eq!(second.exit_code(), 1);
-    assert!(!node.path("etc/conf.db.broken-1").exists(), "{}", second.log());
+    assert!(
+        !node.path("etc/conf.db.broken-1").exists(),
+        "{}",
+        second.log()
+    );
     node.programs = None;
     let _third = node.pod("pod-a").start(OVSDB);
     node.pod("pod-a").until_ready(OVSDB);
-    assert_eq!(node.vsctl(&["--no-wait", "get", "open_vswitch", ".", "external_ids:theirs"]), "kept");
+    assert_eq!(
+        node.vsctl(&[
+            "--no-wait",
+            "get",
+            "open_vswitch",
+            ".",
+            "external_ids:theirs"
+        ]),
+        "kept"
+    );
 }
 
 #[test]
@@ -133,7 +203,11 @@ fn an_image_that_cannot_run_its_programs_takes_no_claim_and_is_never_ready() {
     let broken = node.path("bin");
     std::fs::create_dir(&broken).unwrap();
     let program = broken.join(VSWITCHD);
-    std::fs::write(&program, "#!/bin/sh\necho 'libssl.so.9: cannot open shared object file' >&2\nexit 127\n").unwrap();
+    std::fs::write(
+        &program,
+        "#!/bin/sh\necho 'libssl.so.9: cannot open shared object file' >&2\nexit 127\n",
+    )
+    .unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let containers = node.pod("pod-a").start_ovs();
     let before = node.pids();
@@ -142,7 +216,10 @@ fn an_image_that_cannot_run_its_programs_takes_no_claim_and_is_never_ready() {
     let mut container = node.pod("pod-b").start(VSWITCHD);
     assert_eq!(container.exit_code(), 1);
     assert!(
-        container.log().contains("the image cannot run ovs-vswitchd") && container.log().contains("libssl.so.9"),
+        container
+            .log()
+            .contains("the image cannot run ovs-vswitchd")
+            && container.log().contains("libssl.so.9"),
         "{}",
         container.log()
     );
@@ -185,14 +262,19 @@ fn field09_a_daemon_that_ran_for_a_time_is_started_again_in_its_container_but_no
     let node = Node::new();
     let pod = node.pod("pod-a");
     let at_once = ["--steady-after-ms", "0"];
-    let mut containers = [pod.start_with(OVSDB, &at_once), pod.start_with(VSWITCHD, &at_once)];
+    let mut containers = [
+        pod.start_with(OVSDB, &at_once),
+        pod.start_with(VSWITCHD, &at_once),
+    ];
     node.configure("unix:/nonexistent");
     pod.until_ready(VSWITCHD);
     let settings = node.database();
     for daemon in [VSWITCHD, OVSDB] {
         let before = node.pid(daemon);
         kill_process(before);
-        until("another one runs", || node.pid(daemon).is_some_and(|pid| Some(pid) != before));
+        until("another one runs", || {
+            node.pid(daemon).is_some_and(|pid| Some(pid) != before)
+        });
         pod.until_ready(VSWITCHD);
         assert_eq!(node.holder("ovs"), "pod-a");
         assert_eq!(node.database(), settings);
@@ -210,7 +292,9 @@ fn a_second_entrypoint_of_the_same_daemon_waits_instead_of_starting_another() {
     let _containers = pod.start_ovs();
     let before = node.pids();
     let mut second = pod.start(VSWITCHD);
-    stays("nothing changes", GRACE * 2, || node.pids() == before && second.is_running());
+    stays("nothing changes", GRACE * 2, || {
+        node.pids() == before && second.is_running()
+    });
     second.signal(Signal::SIGTERM);
     assert_eq!(second.exit_code(), 0);
     assert_eq!(node.pids(), before);

@@ -11,7 +11,8 @@ use super::node::{GRACE, Node, OVSDB, VSWITCHD, kill_process, stays, until};
 const QUICK: Duration = Duration::from_secs(5);
 
 #[test]
-fn field01_field06_hooks_ask_no_api_server_end_the_pod_inside_its_grace_and_a_second_run_changes_nothing() {
+fn field01_field06_hooks_ask_no_api_server_end_the_pod_inside_its_grace_and_a_second_run_changes_nothing()
+ {
     let node = Node::new();
     let pod = node.pod("pod-a");
     let mut containers = pod.start_ovs();
@@ -23,7 +24,11 @@ fn field01_field06_hooks_ask_no_api_server_end_the_pod_inside_its_grace_and_a_se
     }
     assert_eq!(node.holder("ovs"), "");
     // The hook is never process 1's death: the container stays until kubelet's SIGTERM.
-    assert!(containers.iter_mut().all(|container| container.is_running()));
+    assert!(
+        containers
+            .iter_mut()
+            .all(|container| container.is_running())
+    );
     let after = node.run_folder();
     for daemon in [VSWITCHD, OVSDB] {
         let again = pod.pre_stop(daemon);
@@ -33,7 +38,11 @@ fn field01_field06_hooks_ask_no_api_server_end_the_pod_inside_its_grace_and_a_se
     assert_eq!(node.run_folder(), after);
     for container in &mut containers {
         assert_eq!(container.terminate(), 0);
-        assert!(container.log().contains("on its hook's word"), "{}", container.log());
+        assert!(
+            container.log().contains("on its hook's word"),
+            "{}",
+            container.log()
+        );
     }
 }
 
@@ -53,7 +62,9 @@ fn ovsdb_server_goes_last() {
     let pod = node.pod("pod-a");
     let _containers = pod.start_ovs();
     let mut hook = pod.begin_pre_stop(OVSDB);
-    stays("ovsdb-server waits for ovs-vswitchd", GRACE * 2, || node.pid(OVSDB).is_some() && hook.is_running());
+    stays("ovsdb-server waits for ovs-vswitchd", GRACE * 2, || {
+        node.pid(OVSDB).is_some() && hook.is_running()
+    });
     assert_eq!(node.holder("ovs"), "pod-a");
     assert_eq!(pod.pre_stop(VSWITCHD).code, 0);
     assert_eq!(hook.exit_code(), 0);
@@ -103,7 +114,11 @@ fn field03_sigterm_without_a_hook_is_the_same_gentle_stop() {
     containers[1].signal(Signal::SIGTERM);
     assert_eq!(containers[1].exit_code(), 0);
     // ovs-vswitchd says which way it went: by command, never by the signal.
-    assert!(!containers[1].log().contains("terminating with signal"), "{}", containers[1].log());
+    assert!(
+        !containers[1].log().contains("terminating with signal"),
+        "{}",
+        containers[1].log()
+    );
     assert_eq!(node.pid(VSWITCHD), None);
     assert_eq!(node.holder("ovs"), "pod-a");
     assert_eq!(containers[0].terminate(), 0);
@@ -123,7 +138,11 @@ fn a_daemon_that_hangs_fails_the_hook_in_time_and_is_killed_after_sigterm() {
     assert!(probe.took < Duration::from_secs(6), "{:?}", probe.took);
     let hook = pod.pre_stop_within(VSWITCHD, 2);
     assert_eq!(hook.code, 1);
-    assert!(hook.text.contains("ovs-vswitchd is still there after"), "{}", hook.text);
+    assert!(
+        hook.text.contains("ovs-vswitchd is still there after"),
+        "{}",
+        hook.text
+    );
     assert!(hook.took < Duration::from_secs(4), "{:?}", hook.took);
     assert_eq!(node.pid(VSWITCHD), Some(stuck));
     assert_eq!(containers[1].terminate(), 0);

@@ -2,25 +2,49 @@
 
 use std::time::Duration;
 
-use super::node::{Container, Node, OVSDB, Pod, VSWITCHD, appctl, kill_process, process, stays, until};
+use super::node::{
+    Container, Node, OVSDB, Pod, VSWITCHD, appctl, kill_process, process, stays, until,
+};
 
 /// The bound of the flag, so that nobody has to take it away.
 const A_WHILE: &str = "--flow-restore-wait-at-most-ms=3000";
 
 fn start_ovs(pod: &Pod<'_>) -> Vec<Container> {
-    vec![pod.start_as_process_1(OVSDB), pod.start_as_process_1_with(VSWITCHD, &[A_WHILE])]
+    vec![
+        pod.start_as_process_1(OVSDB),
+        pod.start_as_process_1_with(VSWITCHD, &[A_WHILE]),
+    ]
 }
 
 /// Two interfaces with sessions that nobody answers, as those of a restarted daemon are at first.
 fn add_tunnels(node: &Node) {
-    node.vsctl(&["add-br", "br-int", "--", "set", "bridge", "br-int", "fail-mode=secure"]);
+    node.vsctl(&[
+        "add-br",
+        "br-int",
+        "--",
+        "set",
+        "bridge",
+        "br-int",
+        "fail-mode=secure",
+    ]);
     for name in ["alive", "dead"] {
         let bfd = ["bfd:enable=true", "bfd:min_tx=100", "bfd:min_rx=100"];
-        let mut arguments = vec!["add-port", "br-int", name, "--", "set", "interface", name, "type=dummy"];
+        let mut arguments = vec![
+            "add-port",
+            "br-int",
+            name,
+            "--",
+            "set",
+            "interface",
+            name,
+            "type=dummy",
+        ];
         arguments.extend(bfd);
         node.vsctl(&arguments);
     }
-    until("there are sessions", || forwards(node, "alive").is_some() && forwards(node, "dead").is_some());
+    until("there are sessions", || {
+        forwards(node, "alive").is_some() && forwards(node, "dead").is_some()
+    });
 }
 
 fn forwards(node: &Node, tunnel: &str) -> Option<bool> {
@@ -56,13 +80,23 @@ fn a_tunnel_that_forwarded_goes_on_until_its_session_had_its_time() {
     let new = node.pod("pod-b");
     let mut containers = start_ovs(&new);
     new.until_ready(VSWITCHD);
-    until("the tunnel forwards without a session", || forwards(&node, "alive") == Some(true));
-    // Nobody said of this one that it forwards: its far end may be dead.
-    stays("the other one is left alone", Duration::from_secs(2), || {
-        forwards(&node, "alive") == Some(true) && forwards(&node, "dead") == Some(false)
+    until("the tunnel forwards without a session", || {
+        forwards(&node, "alive") == Some(true)
     });
-    until("the session decides again", || forwards(&node, "alive") == Some(false));
-    until("and says so", || containers[1].log().contains("tunnel alive: no session within 10 s"));
+    // Nobody said of this one that it forwards: its far end may be dead.
+    stays(
+        "the other one is left alone",
+        Duration::from_secs(2),
+        || forwards(&node, "alive") == Some(true) && forwards(&node, "dead") == Some(false),
+    );
+    until("the session decides again", || {
+        forwards(&node, "alive") == Some(false)
+    });
+    until("and says so", || {
+        containers[1]
+            .log()
+            .contains("tunnel alive: no session within 10 s")
+    });
 
     // A daemon that was killed said nothing: its successor's sessions decide from the start.
     is_up(&node, "alive");
@@ -71,25 +105,54 @@ fn a_tunnel_that_forwarded_goes_on_until_its_session_had_its_time() {
     let _again = new.start_as_process_1_with(VSWITCHD, &[A_WHILE]);
     new.until_ready(VSWITCHD);
     until("there are sessions", || forwards(&node, "alive").is_some());
-    stays("nothing is kept", Duration::from_secs(2), || forwards(&node, "alive") == Some(false));
+    stays("nothing is kept", Duration::from_secs(2), || {
+        forwards(&node, "alive") == Some(false)
+    });
 }
 
 #[test]
 fn a_new_ovsdb_server_knows_from_the_start_which_tunnels_are_up() {
     let node = Node::new();
     let pod = node.pod("pod-a");
-    let _containers = [pod.start_with(OVSDB, &["--steady-after-ms", "0"]), pod.start(VSWITCHD)];
+    let _containers = [
+        pod.start_with(OVSDB, &["--steady-after-ms", "0"]),
+        pod.start(VSWITCHD),
+    ];
     node.configure("unix:/nonexistent");
     pod.until_ready(VSWITCHD);
     for (bridge, port, peer) in [("br-a", "here", "there"), ("br-b", "there", "here")] {
-        let ends = [&format!("options:peer={peer}"), "bfd:enable=true", "bfd:min_tx=100", "bfd:min_rx=100"];
-        let mut arguments = vec!["--no-wait", "add-br", bridge, "--", "add-port", bridge, port, "--"];
+        let ends = [
+            &format!("options:peer={peer}"),
+            "bfd:enable=true",
+            "bfd:min_tx=100",
+            "bfd:min_rx=100",
+        ];
+        let mut arguments = vec![
+            "--no-wait",
+            "add-br",
+            bridge,
+            "--",
+            "add-port",
+            bridge,
+            port,
+            "--",
+        ];
         arguments.extend(["set", "interface", port, "type=patch"]);
         arguments.extend(ends);
         node.vsctl(&arguments);
     }
-    let state = || node.try_vsctl(&["--if-exists", "get", "interface", "here", "bfd_status:state"]);
-    until("the session is up", || state().is_ok_and(|state| state == "up"));
+    let state = || {
+        node.try_vsctl(&[
+            "--if-exists",
+            "get",
+            "interface",
+            "here",
+            "bfd_status:state",
+        ])
+    };
+    until("the session is up", || {
+        state().is_ok_and(|state| state == "up")
+    });
     kill_process(node.pid(OVSDB));
     let mut first = None;
     until("the new server answers", || {

@@ -12,9 +12,15 @@ fn a_standby_takes_nothing_and_its_end_leaves_no_trace() {
     let before = node.pids();
     let standby = node.pod("pod-b");
     let mut waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    until("both stand by", || waiting.iter().all(|container| container.log().contains("standing by; pod pod-a")));
+    until("both stand by", || {
+        waiting
+            .iter()
+            .all(|container| container.log().contains("standing by; pod pod-a"))
+    });
     let folder = node.run_folder();
-    stays("the standby waits", GRACE * 2, || waiting.iter_mut().all(|container| container.is_running()));
+    stays("the standby waits", GRACE * 2, || {
+        waiting.iter_mut().all(|container| container.is_running())
+    });
 
     for daemon in [OVSDB, VSWITCHD] {
         let hook = standby.pre_stop(daemon);
@@ -42,7 +48,9 @@ fn a_standby_is_ready_only_once_it_is_granted() {
     let refused = standby.ready(VSWITCHD);
     assert_eq!(refused.code, 1);
     assert!(
-        refused.text.contains("pod pod-a works, and the controller has not let this pod take over yet"),
+        refused
+            .text
+            .contains("pod pod-a works, and the controller has not let this pod take over yet"),
         "{}",
         refused.text
     );
@@ -50,7 +58,9 @@ fn a_standby_is_ready_only_once_it_is_granted() {
     // A probe that runs already does not let the roll wait for the next one.
     let granted = std::thread::scope(|scope| {
         let probe = scope.spawn(|| standby.ready(VSWITCHD));
-        stays("the probe waits", Duration::from_millis(500), || !probe.is_finished());
+        stays("the probe waits", Duration::from_millis(500), || {
+            !probe.is_finished()
+        });
         node.grant(&["pod-c", "pod-b"]);
         probe.join().unwrap()
     });
@@ -74,15 +84,28 @@ fn a_standby_without_the_nodes_own_certificate_takes_nothing_over() {
     node.certificate_dir = Some(node.path("tls"));
     let standby = node.pod("pod-b");
     let waiting = standby.start(CONTROLLER);
-    until("it waits", || waiting.log().contains("waiting for this node's own certificate"));
+    until("it waits", || {
+        waiting
+            .log()
+            .contains("waiting for this node's own certificate")
+    });
     node.grant(&["pod-b"]);
     let refused = standby.ready(CONTROLLER);
-    assert!(refused.code == 1 && refused.text.contains("waits for this node's own certificate"), "{}", refused.text);
+    assert!(
+        refused.code == 1
+            && refused
+                .text
+                .contains("waits for this node's own certificate"),
+        "{}",
+        refused.text
+    );
     assert_eq!(node.pid(CONTROLLER), before);
 
     std::fs::create_dir(node.path("tls")).unwrap();
     std::fs::write(node.path("tls/tls.key"), "").unwrap();
-    until("it stands by", || waiting.log().contains("standing by; pod pod-a"));
+    until("it stands by", || {
+        waiting.log().contains("standing by; pod pod-a")
+    });
     standby.until_ready(CONTROLLER);
 }
 
@@ -94,11 +117,17 @@ fn one_killed_daemon_is_not_the_standbys_chance() {
     let database = node.pid(OVSDB);
     let standby = node.pod("pod-b");
     let mut waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    until("both stand by", || waiting.iter().all(|container| container.log().contains("standing by")));
+    until("both stand by", || {
+        waiting
+            .iter()
+            .all(|container| container.log().contains("standing by"))
+    });
     kill_process(node.pid(VSWITCHD));
     assert_eq!(containers[1].exit_code(), 137);
     // Much longer than the grace of an orphan: the other container of the pod is alive.
-    stays("nobody takes over", GRACE * 3, || node.pid(VSWITCHD).is_none() && node.holder("ovs") == "pod-a");
+    stays("nobody takes over", GRACE * 3, || {
+        node.pid(VSWITCHD).is_none() && node.holder("ovs") == "pod-a"
+    });
     let _again = active.start(VSWITCHD);
     active.until_ready(VSWITCHD);
     assert_eq!(node.pid(OVSDB), database);
@@ -106,7 +135,8 @@ fn one_killed_daemon_is_not_the_standbys_chance() {
 }
 
 #[test]
-fn field11_a_hand_over_starts_the_successor_at_once_and_touches_no_bridge_nor_do_old_hooks_touch_it() {
+fn field11_a_hand_over_starts_the_successor_at_once_and_touches_no_bridge_nor_do_old_hooks_touch_it()
+ {
     let node = Node::new();
     let old = node.pod("pod-a");
     let mut containers = old.start_ovs();
@@ -161,7 +191,11 @@ fn a_pod_that_was_killed_as_a_whole_is_succeeded_by_the_standby() {
     let before = node.pids();
     let standby = node.pod("pod-b");
     let waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    until("both stand by", || waiting.iter().all(|container| container.log().contains("standing by")));
+    until("both stand by", || {
+        waiting
+            .iter()
+            .all(|container| container.log().contains("standing by"))
+    });
     // Entrypoints first: their daemons still live, and hold their locks.
     for container in &containers {
         container.signal(nix::sys::signal::Signal::SIGKILL);
@@ -170,7 +204,9 @@ fn a_pod_that_was_killed_as_a_whole_is_succeeded_by_the_standby() {
         assert_eq!(container.exit_code(), -9);
     }
     until("the claim passes", || node.holder("ovs") == "pod-b");
-    stays("no second daemon beside a living one", GRACE, || node.pids() == before);
+    stays("no second daemon beside a living one", GRACE, || {
+        node.pids() == before
+    });
     kill_process(before[1]);
     kill_process(before[0]);
     standby.until_ready(OVSDB);

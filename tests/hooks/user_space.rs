@@ -30,14 +30,20 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        let _ = Command::new("ip").args(["netns", "delete", &self.0]).status();
+        let _ = Command::new("ip")
+            .args(["netns", "delete", &self.0])
+            .status();
     }
 }
 
 #[track_caller]
 pub fn ip(arguments: &[&str]) {
     let output = Command::new("ip").args(arguments).output().unwrap();
-    assert!(output.status.success(), "ip {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "ip {arguments:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// Two workloads, each at the end of a cable that begins on the node.
@@ -51,13 +57,21 @@ impl<'a> Workloads<'a> {
         let networks = [Network::new("workload-1"), Network::new("workload-2")];
         for (number, network) in networks.iter().enumerate() {
             let (port, address) = (format!("p{number}"), format!("192.0.2.{}/24", number + 1));
-            ip(&["link", "add", &port, "netns", &on.0, "type", "veth", "peer", "name", "eth0", "netns", &network.0]);
+            ip(&[
+                "link", "add", &port, "netns", &on.0, "type", "veth", "peer", "name", "eth0",
+                "netns", &network.0,
+            ]);
             ip(&["-n", &on.0, "link", "set", &port, "up"]);
             ip(&["-n", &network.0, "address", "add", &address, "dev", "eth0"]);
             ip(&["-n", &network.0, "link", "set", "eth0", "up"]);
         }
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/roll/traffic.c");
-        let built = Command::new("gcc").args(["-O2", "-o"]).arg(node.path("traffic")).arg(source).status().unwrap();
+        let built = Command::new("gcc")
+            .args(["-O2", "-o"])
+            .arg(node.path("traffic"))
+            .arg(source)
+            .status()
+            .unwrap();
         assert!(built.success());
         Self { node, networks }
     }
@@ -78,7 +92,10 @@ impl<'a> Workloads<'a> {
         kill(Pid::from_raw(asking.id() as i32), Signal::SIGTERM).unwrap();
         let output = asking.wait_with_output().unwrap();
         let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-        (told["sent"].as_u64().unwrap(), told["lost"].as_u64().unwrap())
+        (
+            told["sent"].as_u64().unwrap(),
+            told["lost"].as_u64().unwrap(),
+        )
     }
 
     #[track_caller]
@@ -105,15 +122,30 @@ fn a_node_with_its_datapath_in_user_space_is_rolled_the_old_way() {
 
     let old = node.pod("pod-a");
     let mut containers = start(&old);
-    until("the database answers", || node.try_vsctl(&["--no-wait", "init"]).is_ok());
+    until("the database answers", || {
+        node.try_vsctl(&["--no-wait", "init"]).is_ok()
+    });
     // As the agent does it: the bridge is there when the settings are complete.
-    node.vsctl(&["--no-wait", "add-br", "br-int", "--", "set", "bridge", "br-int", "datapath_type=netdev"]);
+    node.vsctl(&[
+        "--no-wait",
+        "add-br",
+        "br-int",
+        "--",
+        "set",
+        "bridge",
+        "br-int",
+        "datapath_type=netdev",
+    ]);
     node.configure("unix:/nonexistent");
     old.until_ready(VSWITCHD);
     node.vsctl(&["add-port", "br-int", "p0", "--", "add-port", "br-int", "p1"]);
     workloads.reach_each_other();
     let datapaths = || appctl(&node, &["dpif/show"]);
-    assert!(datapaths().starts_with("netdev@ovs-netdev:"), "{}", datapaths());
+    assert!(
+        datapaths().starts_with("netdev@ovs-netdev:"),
+        "{}",
+        datapaths()
+    );
     let database = node.database();
 
     // The whole old pod ends, then the new one starts: `maxSurge: 0`.
@@ -131,14 +163,22 @@ fn a_node_with_its_datapath_in_user_space_is_rolled_the_old_way() {
     // There are no flows of a kernel that would be worth a wait.
     assert_eq!(flag(&node), "");
     for vswitchd in [&containers[1], &running[1]] {
-        assert!(!vswitchd.log().contains("kernel module openvswitch"), "{}", vswitchd.log());
+        assert!(
+            !vswitchd.log().contains("kernel module openvswitch"),
+            "{}",
+            vswitchd.log()
+        );
     }
     workloads.reach_each_other();
     let (sent, lost) = Workloads::end(asking);
     eprintln!("a roll in user space lost {lost} of {sent} echoes");
     assert!(sent > lost);
     assert_eq!(node.database(), database);
-    assert!(datapaths().starts_with("netdev@ovs-netdev:"), "{}", datapaths());
+    assert!(
+        datapaths().starts_with("netdev@ovs-netdev:"),
+        "{}",
+        datapaths()
+    );
 
     // A start of `ovn-controller` notes no hand-over of the datapath.
     let _controller = new.start(CONTROLLER);

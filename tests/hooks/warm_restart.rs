@@ -9,16 +9,33 @@ use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, kill_proces
 const A_WHILE: &str = "--flow-restore-wait-at-most-ms=4000";
 
 pub fn flag(node: &Node) -> String {
-    node.vsctl(&["--no-wait", "--if-exists", "get", "open_vswitch", ".", "other_config:flow-restore-wait"])
+    node.vsctl(&[
+        "--no-wait",
+        "--if-exists",
+        "get",
+        "open_vswitch",
+        ".",
+        "other_config:flow-restore-wait",
+    ])
 }
 
 pub fn hand_over(node: &Node, daemon: &str) -> String {
-    std::fs::read_to_string(node.path("run").join(format!("{daemon}.hand-over"))).unwrap_or_default()
+    std::fs::read_to_string(node.path("run").join(format!("{daemon}.hand-over")))
+        .unwrap_or_default()
 }
 
 /// The bridge with one flow, as `ovn-controller` leaves it.
 fn fill_bridge(node: &Node) {
-    node.vsctl(&["--may-exist", "add-br", "br-int", "--", "set", "bridge", "br-int", "fail-mode=secure"]);
+    node.vsctl(&[
+        "--may-exist",
+        "add-br",
+        "br-int",
+        "--",
+        "set",
+        "bridge",
+        "br-int",
+        "fail-mode=secure",
+    ]);
     let added = Command::new("ovs-ofctl")
         .env("OVS_RUNDIR", node.path("ovs"))
         .args(["add-flow", "br-int", "priority=1,actions=drop"])
@@ -46,11 +63,28 @@ fn field05_the_watchdog_takes_the_flag_away_without_an_agent() {
     assert_eq!(flag(&node), "");
     assert_eq!(hand_over(&node, VSWITCHD), "");
     fill_bridge(&node);
-    node.vsctl(&["--no-wait", "set", "open_vswitch", ".", "other_config:theirs=kept"]);
+    node.vsctl(&[
+        "--no-wait",
+        "set",
+        "open_vswitch",
+        ".",
+        "other_config:theirs=kept",
+    ]);
     // What some releases of ovn-controller leave there for the next boot, and take for their own until it is off.
-    let mark = ["open_vswitch", ".", "external_ids:ovn-managed-flow-restore-wait"];
+    let mark = [
+        "open_vswitch",
+        ".",
+        "external_ids:ovn-managed-flow-restore-wait",
+    ];
     let marked = format!("{}=true", mark[2]);
-    node.vsctl(&["--no-wait", "set", mark[0], mark[1], "other_config:flow-restore-wait=true", &marked]);
+    node.vsctl(&[
+        "--no-wait",
+        "set",
+        mark[0],
+        mark[1],
+        "other_config:flow-restore-wait=true",
+        &marked,
+    ]);
 
     // Killed alone, as by the kernel: no hook ran, and the next start still keeps the flows.
     kill_process(node.pid(VSWITCHD));
@@ -58,16 +92,33 @@ fn field05_the_watchdog_takes_the_flag_away_without_an_agent() {
     let again = pod.start_with(VSWITCHD, &[A_WHILE]);
     until("the daemon is back", || node.pid(VSWITCHD).is_some());
     assert_eq!(flag(&node), "\"true\"");
-    assert_eq!(node.vsctl(&["--no-wait", "--if-exists", "get", mark[0], mark[1], mark[2]]), "", "ours until it is off");
-    assert!(hand_over(&node, VSWITCHD).starts_with("held "), "{}", hand_over(&node, VSWITCHD));
-    until("the watchdog takes the flag away", || flag(&node).is_empty());
-    until("and says so", || again.log().contains("the watchdog took it away"));
+    assert_eq!(
+        node.vsctl(&["--no-wait", "--if-exists", "get", mark[0], mark[1], mark[2]]),
+        "",
+        "ours until it is off"
+    );
+    assert!(
+        hand_over(&node, VSWITCHD).starts_with("held "),
+        "{}",
+        hand_over(&node, VSWITCHD)
+    );
+    until("the watchdog takes the flag away", || {
+        flag(&node).is_empty()
+    });
+    until("and says so", || {
+        again.log().contains("the watchdog took it away")
+    });
     assert!(hand_over(&node, VSWITCHD).starts_with("overdue "));
-    assert_eq!(node.vsctl(&["--no-wait", "get", "open_vswitch", ".", "other_config"]), "{theirs=kept}");
+    assert_eq!(
+        node.vsctl(&["--no-wait", "get", "open_vswitch", ".", "other_config"]),
+        "{theirs=kept}"
+    );
     // Once is enough.
     let database = node.database();
     let line = hand_over(&node, VSWITCHD);
-    stays("nothing more happens", Duration::from_millis(1500), || hand_over(&node, VSWITCHD) == line);
+    stays("nothing more happens", Duration::from_millis(1500), || {
+        hand_over(&node, VSWITCHD) == line
+    });
     assert_eq!(node.database(), database);
     pod.until_ready(VSWITCHD);
 }
@@ -79,12 +130,23 @@ fn the_datapath_does_not_stop_while_ovn_controller_fills_the_tables_and_not_for_
     let mut containers = start_ovs(&pod, &node, &[]);
     fill_bridge(&node);
     let _controller = pod.start(CONTROLLER);
-    until("its start is noted", || hand_over(&node, CONTROLLER).starts_with("held "));
+    until("its start is noted", || {
+        hand_over(&node, CONTROLLER).starts_with("held ")
+    });
     // No agent says that the flows are in: the hook waits for half of its time and goes on.
     let hook = pod.pre_stop_within(VSWITCHD, 6);
     assert_eq!(hook.code, 0, "{}", hook.text);
-    assert!(hook.text.contains("waits for the hand-over of ovn-controller"), "{}", hook.text);
-    assert!(hook.took >= Duration::from_secs(3) && hook.took < Duration::from_secs(6), "{:?}", hook.took);
+    assert!(
+        hook.text
+            .contains("waits for the hand-over of ovn-controller"),
+        "{}",
+        hook.text
+    );
+    assert!(
+        hook.took >= Duration::from_secs(3) && hook.took < Duration::from_secs(6),
+        "{:?}",
+        hook.took
+    );
     assert_eq!(node.pid(VSWITCHD), None);
     assert!(hand_over(&node, VSWITCHD).starts_with("stopping "));
     assert_eq!(containers[1].terminate(), 0);
@@ -98,7 +160,14 @@ fn a_started_ovn_controller_leaves_the_old_flows_alone_for_a_while_where_there_a
     let pod = node.pod("pod-a");
     let mut ovs = start_ovs(&pod, &node, &[]);
     let get = |table: &str, row: &str, key: &str| {
-        node.vsctl(&["--no-wait", "--if-exists", "get", table, row, &format!("external_ids:{key}")])
+        node.vsctl(&[
+            "--no-wait",
+            "--if-exists",
+            "get",
+            table,
+            row,
+            &format!("external_ids:{key}"),
+        ])
     };
     let wait = || get("open_vswitch", ".", "ovn-ofctrl-wait-before-clear");
     let set = |value: &str| {

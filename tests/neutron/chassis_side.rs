@@ -29,29 +29,55 @@ impl Drop for Played {
 }
 
 fn southbound(world: &World) -> Client {
-    client(&world.central.southbound.members[0].socket, "OVN_Southbound")
+    client(
+        &world.central.southbound.members[0].socket,
+        "OVN_Southbound",
+    )
 }
 
 async fn follow(client: &Client, tables: &[(&str, &[&str])]) -> View {
-    let tables = tables.iter().map(|(table, columns)| ((*table).to_owned(), Followed::columns(columns)));
-    client.follow(tables.collect::<BTreeMap<_, _>>()).await.unwrap()
+    let tables = tables
+        .iter()
+        .map(|(table, columns)| ((*table).to_owned(), Followed::columns(columns)));
+    client
+        .follow(tables.collect::<BTreeMap<_, _>>())
+        .await
+        .unwrap()
 }
 
 /// Registers a node under its id and keeps the registration as the node's database has it, until dropped.
 pub fn register(world: &World, node: &SimNode) -> Played {
     let id = node.system_id();
     world.central.seed_chassis(&[&id]);
-    let row =
-        world.central.sbctl(&["--bare", "--no-headings", "--columns=_uuid", "find", "chassis", &format!("name={id}")]);
+    let row = world.central.sbctl(&[
+        "--bare",
+        "--no-headings",
+        "--columns=_uuid",
+        "find",
+        "chassis",
+        &format!("name={id}"),
+    ]);
     // No host name: Neutron would keep a record of the host, and its SQLite takes one writer at a time.
-    world.central.sbctl(&["set", "chassis_private", &id, &format!("chassis={}", row.trim())]);
-    let (southbound, local) = (southbound(world), client(&node.ovs_rundir.join("db.sock"), "Open_vSwitch"));
+    world.central.sbctl(&[
+        "set",
+        "chassis_private",
+        &id,
+        &format!("chassis={}", row.trim()),
+    ]);
+    let (southbound, local) = (
+        southbound(world),
+        client(&node.ovs_rundir.join("db.sock"), "Open_vSwitch"),
+    );
     Played(runtime().spawn(async move {
         let mut view = follow(&local, &[("Open_vSwitch", &["external_ids"])]).await;
         let mut written = None;
         while view.changed().await {
-            let Some(replica) = view.current() else { continue };
-            let Some(row) = replica.table("Open_vSwitch").values().next() else { continue };
+            let Some(replica) = view.current() else {
+                continue;
+            };
+            let Some(row) = replica.table("Open_vSwitch").values().next() else {
+                continue;
+            };
             let keys = ["ovn-cms-options", "ovn-bridge-mappings"];
             let config: Vec<(String, String)> = keys
                 .iter()
@@ -78,18 +104,27 @@ pub fn register(world: &World, node: &SimNode) -> Played {
 /// Gateway ports whose binding is not where their group's best candidate is, and where that is.
 fn misplaced(replica: &Replica) -> Vec<(Uuid, Option<Uuid>)> {
     let best = |group: Uuid| {
-        let members = replica.row("HA_Chassis_Group", group)?.uuids("ha_chassis").ok()?;
+        let members = replica
+            .row("HA_Chassis_Group", group)?
+            .uuids("ha_chassis")
+            .ok()?;
         let mut candidates: Vec<(i64, Uuid)> = members
             .into_iter()
             .filter_map(|member| {
                 let row = replica.row("HA_Chassis", member)?;
-                Some((row.integer("priority").ok()?, row.optional_uuid("chassis").ok()??))
+                Some((
+                    row.integer("priority").ok()?,
+                    row.optional_uuid("chassis").ok()??,
+                ))
             })
             .collect();
         candidates.sort();
         candidates.pop().map(|(_, chassis)| chassis)
     };
-    let ports = replica.table("Port_Binding").iter().filter(|(_, row)| row.text("type") == Ok("chassisredirect"));
+    let ports = replica
+        .table("Port_Binding")
+        .iter()
+        .filter(|(_, row)| row.text("type") == Ok("chassisredirect"));
     ports
         .filter_map(|(uuid, row)| {
             let wanted = row.optional_uuid("ha_chassis_group").ok()?.and_then(best);
@@ -109,7 +144,9 @@ pub fn bind_gateway_ports(world: &World) -> Played {
         ];
         let mut view = follow(&southbound, &tables).await;
         while view.changed().await {
-            let Some(replica) = view.current() else { continue };
+            let Some(replica) = view.current() else {
+                continue;
+            };
             let bind: Vec<Operation> = misplaced(&replica)
                 .into_iter()
                 .map(|(port, chassis)| {

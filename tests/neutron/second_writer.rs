@@ -28,7 +28,11 @@ fn rows(world: &World) -> BTreeMap<String, usize> {
 fn wait_rows(world: &World, wanted: &BTreeMap<String, usize>) {
     until(&format!("the rows {wanted:?}"), SOON * 2, || {
         let now = rows(world);
-        if now == *wanted { Ok(()) } else { Err(format!("{now:?}")) }
+        if now == *wanted {
+            Ok(())
+        } else {
+            Err(format!("{now:?}"))
+        }
     });
 }
 
@@ -37,7 +41,12 @@ fn wait_rows(world: &World, wanted: &BTreeMap<String, usize>) {
 fn assert_stays_without(world: &World, id: &str, during: Duration) {
     let begun = Instant::now();
     while begun.elapsed() < during {
-        assert!(!rows(world).contains_key(id), "a row is back after {:?}: {:?}", begun.elapsed(), rows(world));
+        assert!(
+            !rows(world).contains_key(id),
+            "a row is back after {:?}: {:?}",
+            begun.elapsed(),
+            rows(world)
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -45,18 +54,40 @@ fn assert_stays_without(world: &World, id: &str, during: Duration) {
 /// What the Northbound says of every candidate of every gateway port, a line each.
 fn candidates(world: &World) -> BTreeSet<String> {
     let columns = "--columns=_uuid,chassis_name,priority,external_ids";
-    let list = |table| world.central.nbctl(&["--format=csv", "--data=bare", "--no-headings", columns, "list", table]);
-    (list("gateway_chassis") + &list("ha_chassis")).lines().map(str::to_owned).collect()
+    let list = |table| {
+        world.central.nbctl(&[
+            "--format=csv",
+            "--data=bare",
+            "--no-headings",
+            columns,
+            "list",
+            table,
+        ])
+    };
+    (list("gateway_chassis") + &list("ha_chassis"))
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Gateway ports that the Southbound shows on a chassis.
 fn bound(world: &World, id: &str) -> BTreeSet<String> {
     let find = |column: &str, table, conditions: &[&str]| {
         let column = format!("--columns={column}");
-        world.central.sbctl(&[&["--bare", "--no-headings", &column, "find", table][..], conditions].concat())
+        world.central.sbctl(
+            &[
+                &["--bare", "--no-headings", &column, "find", table][..],
+                conditions,
+            ]
+            .concat(),
+        )
     };
     let row = find("_uuid", "chassis", &[&format!("name={id}")]);
-    let ports = find("logical_port", "port_binding", &["type=chassisredirect", &format!("chassis={}", row.trim())]);
+    let ports = find(
+        "logical_port",
+        "port_binding",
+        &["type=chassisredirect", &format!("chassis={}", row.trim())],
+    );
     ports.split_whitespace().map(str::to_owned).collect()
 }
 
@@ -73,7 +104,9 @@ fn roll(world: &mut World, node: &str, bindings: Played, meanwhile: impl FnOnce(
     let wait_lowered = |world: &World| {
         until("the priority to be lowered on every router", SOON, || {
             let all = candidates(world);
-            let high = all.iter().find(|line| line.contains(&id) && !line.contains(&format!("{id},0,")));
+            let high = all
+                .iter()
+                .find(|line| line.contains(&id) && !line.contains(&format!("{id},0,")));
             high.map_or(Ok(()), |line| Err(line.clone()))
         });
     };
@@ -89,7 +122,10 @@ fn roll(world: &mut World, node: &str, bindings: Played, meanwhile: impl FnOnce(
     world.end_pod(&old);
     world.agent_is_well(node, &new);
     until_true("the turn to end", SOON, || !world.is_granted(node));
-    let noted: Vec<_> = candidates(world).into_iter().filter(|line| line.contains("ovn-chassis")).collect();
+    let noted: Vec<_> = candidates(world)
+        .into_iter()
+        .filter(|line| line.contains("ovn-chassis"))
+        .collect();
     assert!(noted.is_empty(), "{noted:#?}");
     world.start_agent(node);
     bindings
@@ -107,7 +143,9 @@ fn field24_a_gateway_drains_returns_and_leaves_beside_a_real_neutron() {
     let names = ["neutron-a", "neutron-b", "neutron-c"];
     let mut begun = Instant::now();
     let mut world = World::new("neutron", Shape::default());
-    world.create_chassis(json!({"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}));
+    world.create_chassis(
+        json!({"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}),
+    );
     for name in names {
         world.add_node(name, true, true);
     }
@@ -118,15 +156,28 @@ fn field24_a_gateway_drains_returns_and_leaves_beside_a_real_neutron() {
     for name in names {
         world.wait_applied(name);
     }
-    let ids: Vec<String> = names.iter().map(|name| world.recorded_system_id(name)).collect();
+    let ids: Vec<String> = names
+        .iter()
+        .map(|name| world.recorded_system_id(name))
+        .collect();
     let ours: BTreeSet<String> = ids.iter().cloned().collect();
-    let all = |rows: [usize; 3]| ids.iter().cloned().zip(rows).filter(|(_, n)| *n > 0).collect::<BTreeMap<_, _>>();
-    let mut registered: Vec<_> = names.iter().map(|name| Some(register(&world, world.node(name)))).collect();
+    let all = |rows: [usize; 3]| {
+        ids.iter()
+            .cloned()
+            .zip(rows)
+            .filter(|(_, n)| *n > 0)
+            .collect::<BTreeMap<_, _>>()
+    };
+    let mut registered: Vec<_> = names
+        .iter()
+        .map(|name| Some(register(&world, world.node(name))))
+        .collect();
     let bindings = bind_gateway_ports(&world);
     let mut neutron = Neutron::start(world.folder.join("neutron"), &world.central);
     let outside = neutron.create_outside();
-    let mut routers: Vec<String> =
-        (0..ROUTERS).map(|n| neutron.create_router(&format!("router{n}"), &outside)).collect();
+    let mut routers: Vec<String> = (0..ROUTERS)
+        .map(|n| neutron.create_router(&format!("router{n}"), &outside))
+        .collect();
     wait_rows(&world, &all([ROUTERS, ROUTERS, ROUTERS]));
     let complaints = neutron.differences();
     said("Neutron runs and schedules routers", &mut begun);
@@ -141,27 +192,45 @@ fn field24_a_gateway_drains_returns_and_leaves_beside_a_real_neutron() {
     });
     until("the role to be back", SOON, || {
         let now = bound(&world, &ids[2]);
-        if here.is_subset(&now) && now.len() == here.len() + 1 { Ok(()) } else { Err(format!("{now:?} of {here:?}")) }
+        if here.is_subset(&now) && now.len() == here.len() + 1 {
+            Ok(())
+        } else {
+            Err(format!("{now:?} of {here:?}"))
+        }
     });
     neutron.delete_router(&router);
     until("every priority to be what it was", SOON, || {
         let now = candidates(&world);
-        if now == before { Ok(()) } else { Err(format!("{now:#?}, not {before:#?}")) }
+        if now == before {
+            Ok(())
+        } else {
+            Err(format!("{now:#?}, not {before:#?}"))
+        }
     });
     assert_eq!(neutron.differences(), complaints);
     said("rolled", &mut begun);
 
     // A gateway that joins meanwhile has Neutron number all candidates anew, in the order that it finds. That stands.
     let others = |world: &World| -> BTreeSet<String> {
-        candidates(world).into_iter().filter(|line| !line.contains(&ids[0])).collect()
+        candidates(world)
+            .into_iter()
+            .filter(|line| !line.contains(&ids[0]))
+            .collect()
     };
     let mut chosen = BTreeSet::new();
     let _bindings = roll(&mut world, names[0], bindings, |world| {
-        let config = ["ovn-cms-options=enable-chassis-as-gw", "ovn-bridge-mappings=\"physnet1:br-ex\""];
+        let config = [
+            "ovn-cms-options=enable-chassis-as-gw",
+            "ovn-bridge-mappings=\"physnet1:br-ex\"",
+        ];
         let config = config.map(|pair| format!("other_config:{pair}"));
         world.central.seed_chassis(&["joined"]);
-        world.central.sbctl(&["set", "chassis", "joined", &config[0], &config[1]]);
-        until_true("it to be a candidate everywhere", SOON, || rows(world).get("joined") == Some(&ROUTERS));
+        world
+            .central
+            .sbctl(&["set", "chassis", "joined", &config[0], &config[1]]);
+        until_true("it to be a candidate everywhere", SOON, || {
+            rows(world).get("joined") == Some(&ROUTERS)
+        });
         chosen = others(world);
     });
     assert_eq!(others(&world), chosen, "nothing of the others has changed");
@@ -183,19 +252,36 @@ fn field24_a_gateway_drains_returns_and_leaves_beside_a_real_neutron() {
     said("drained", &mut begun);
 
     // Somebody puts a row back: it is found and removed, later each time, and said.
-    let groups = world.central.nbctl(&["--bare", "--no-headings", "--columns=name", "list", "ha_chassis_group"]);
-    let group =
-        groups.split_whitespace().find(|name| name.contains("neutron")).expect("a group of Neutron's").to_owned();
+    let groups = world.central.nbctl(&[
+        "--bare",
+        "--no-headings",
+        "--columns=name",
+        "list",
+        "ha_chassis_group",
+    ]);
+    let group = groups
+        .split_whitespace()
+        .find(|name| name.contains("neutron"))
+        .expect("a group of Neutron's")
+        .to_owned();
     for _ in 0..3 {
-        world.central.nbctl(&["ha-chassis-group-add-chassis", &group, &ids[0], "1"]);
-        until("the row to be removed", SOON, || match rows(&world).get(&ids[0]) {
-            None => Ok(()),
-            Some(number) => Err(format!("{number} rows")),
+        world
+            .central
+            .nbctl(&["ha-chassis-group-add-chassis", &group, &ids[0], "1"]);
+        until("the row to be removed", SOON, || {
+            match rows(&world).get(&ids[0]) {
+                None => Ok(()),
+                Some(number) => Err(format!("{number} rows")),
+            }
         });
     }
     until("the node's message to say so", SOON, || {
         let message = world.record(names[0]).unwrap_or_default()["message"].to_string();
-        if message.contains("gateway rows that somebody put back were removed") { Ok(()) } else { Err(message) }
+        if message.contains("gateway rows that somebody put back were removed") {
+            Ok(())
+        } else {
+            Err(message)
+        }
     });
     said("rows put back", &mut begun);
 
@@ -211,9 +297,11 @@ fn field24_a_gateway_drains_returns_and_leaves_beside_a_real_neutron() {
     // Leaving with both labels at once; its ovn-controller ends with its pods, before the registration goes.
     world.label(names[1], &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
     neutron.delete_router(&routers.remove(0));
-    until("its pods to be let go", SOON, || match world.owner_label(names[1]) {
-        None => Ok(()),
-        Some(label) => Err(label),
+    until("its pods to be let go", SOON, || {
+        match world.owner_label(names[1]) {
+            None => Ok(()),
+            Some(label) => Err(label),
+        }
     });
     registered[1] = None;
     world.wait_job("chassis-del", names[1], "Complete");
@@ -221,15 +309,29 @@ fn field24_a_gateway_drains_returns_and_leaves_beside_a_real_neutron() {
     let number = routers.len();
     wait_rows(&world, &all([number, 0, number]));
     assert_stays_without(&world, &ids[1], QUIET);
-    assert!(!world.central.chassis_names().contains(&ids[1]), "{:?}", world.central.chassis_names());
+    assert!(
+        !world.central.chassis_names().contains(&ids[1]),
+        "{:?}",
+        world.central.chassis_names()
+    );
     said("left", &mut begun);
 
-    let more: Vec<_> = neutron.differences().difference(&complaints).cloned().collect();
-    assert!(more.is_empty(), "Neutron finds what is not its own: {more:#?}");
+    let more: Vec<_> = neutron
+        .differences()
+        .difference(&complaints)
+        .cloned()
+        .collect();
+    assert!(
+        more.is_empty(),
+        "Neutron finds what is not its own: {more:#?}"
+    );
     let log = world.folder.join("nb0.db");
     let (transactions, found) = trespasses(&log, &ours);
     assert!(transactions > 0, "our transactions carry a comment");
-    assert!(found.is_empty(), "{transactions} transactions of ours changed what is not ours: {found:#?}");
+    assert!(
+        found.is_empty(),
+        "{transactions} transactions of ours changed what is not ours: {found:#?}"
+    );
     println!("{transactions} transactions of ours, none on anything of others");
     said("checked", &mut begun);
 }

@@ -40,17 +40,36 @@ fn start_records(folder: &Path) -> (Daemon, String) {
     run(&mut install, STARTS_WITHIN).expect("MariaDB's own tables");
     let socket = files.join("socket");
     let records = Program::new("records", "/usr/sbin/mariadbd", folder)
-        .args(["--no-defaults", "--user=root", "--skip-networking", "--skip-grant-tables", &place])
+        .args([
+            "--no-defaults",
+            "--user=root",
+            "--skip-networking",
+            "--skip-grant-tables",
+            &place,
+        ])
         // What is lost with a crash of the machine is of no use after it.
-        .args(["--innodb-flush-log-at-trx-commit=0", "--innodb-buffer-pool-size=64M"])
+        .args([
+            "--innodb-flush-log-at-trx-commit=0",
+            "--innodb-buffer-pool-size=64M",
+        ])
         .arg(format!("--socket={}", socket.display()))
         .start();
-    until("MariaDB to answer", STARTS_WITHIN, || std::os::unix::net::UnixStream::connect(&socket));
-    (records, format!("mysql+pymysql://root@localhost/neutron?unix_socket={}", socket.display()))
+    until("MariaDB to answer", STARTS_WITHIN, || {
+        std::os::unix::net::UnixStream::connect(&socket)
+    });
+    (
+        records,
+        format!(
+            "mysql+pymysql://root@localhost/neutron?unix_socket={}",
+            socket.display()
+        ),
+    )
 }
 
 fn configuration(folder: &Path, records: &str, venv: &Path, central: &Central) -> String {
-    let socket = |members: &[crate::harness::central::Member]| format!("unix:{}", members[0].socket.display());
+    let socket = |members: &[crate::harness::central::Member]| {
+        format!("unix:{}", members[0].socket.display())
+    };
     let (folder, paste) = (folder.display(), venv.join("etc/neutron/api-paste.ini"));
     format!(
         "[DEFAULT]\ncore_plugin = ml2\nservice_plugins = ovn-router\nauth_strategy = noauth\ntransport_url = fake://\n\
@@ -71,13 +90,27 @@ fn configuration(folder: &Path, records: &str, venv: &Path, central: &Central) -
 fn ask(port: u16, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
     let mut curl = Command::new("curl");
     curl.args(["-sS", "--fail-with-body", "--max-time", "150", "-X", method])
-        .args(["-H", "X-Roles: admin", "-H", &format!("X-Project-Id: {PROJECT}")])
+        .args([
+            "-H",
+            "X-Roles: admin",
+            "-H",
+            &format!("X-Project-Id: {PROJECT}"),
+        ])
         .arg(format!("http://127.0.0.1:{port}/v2.0/{path}"));
     if let Some(body) = body {
-        curl.args(["-H", "Content-Type: application/json", "-d", &body.to_string()]);
+        curl.args([
+            "-H",
+            "Content-Type: application/json",
+            "-d",
+            &body.to_string(),
+        ]);
     }
     let answer = run(&mut curl, Duration::from_secs(155))?;
-    if answer.trim().is_empty() { Ok(Value::Null) } else { serde_json::from_str(&answer).map_err(|e| e.to_string()) }
+    if answer.trim().is_empty() {
+        Ok(Value::Null)
+    } else {
+        serde_json::from_str(&answer).map_err(|e| e.to_string())
+    }
 }
 
 fn wait(api: &Daemon, port: u16) {
@@ -89,11 +122,16 @@ fn wait(api: &Daemon, port: u16) {
 impl Neutron {
     /// Starts it on an empty database of its own and waits until it answers.
     pub fn start(folder: PathBuf, central: &Central) -> Self {
-        let venv = std::env::var_os("NEUTRON_VENV").expect("NEUTRON_VENV names what tests/neutron/install made");
+        let venv = std::env::var_os("NEUTRON_VENV")
+            .expect("NEUTRON_VENV names what tests/neutron/install made");
         let venv = PathBuf::from(venv);
         std::fs::create_dir_all(folder.join("state/lock")).unwrap();
         let (records, url) = start_records(&folder);
-        std::fs::write(folder.join("neutron.conf"), configuration(&folder, &url, &venv, central)).unwrap();
+        std::fs::write(
+            folder.join("neutron.conf"),
+            configuration(&folder, &url, &venv, central),
+        )
+        .unwrap();
         let tables = "import sys, sqlalchemy\n\
                       from neutron.db.migration.models import head\n\
                       server = sqlalchemy.create_engine(sys.argv[1].replace('/neutron?', '/?'))\n\
@@ -104,18 +142,49 @@ impl Neutron {
         run(&mut python, STARTS_WITHIN).expect("Neutron's tables");
         let port = scratch::free_port();
         let api = Program::new("neutron-api", venv.join("bin/uwsgi"), &folder)
-            .args(["--http-socket", &format!("127.0.0.1:{port}"), "--module", "neutron.wsgi.api:application"])
-            .args(["--master", "--die-on-term", "--lazy-apps", "--enable-threads"])
-            .args(["--processes", "1", "--threads", "1", "--set-ph", "start-time=%t"])
+            .args([
+                "--http-socket",
+                &format!("127.0.0.1:{port}"),
+                "--module",
+                "neutron.wsgi.api:application",
+            ])
+            .args([
+                "--master",
+                "--die-on-term",
+                "--lazy-apps",
+                "--enable-threads",
+            ])
+            .args([
+                "--processes",
+                "1",
+                "--threads",
+                "1",
+                "--set-ph",
+                "start-time=%t",
+            ])
             .env("OS_NEUTRON_CONFIG_DIR", folder.display().to_string())
             .env("OS_NEUTRON_CONFIG_FILES", "neutron.conf")
             .start();
         wait(&api, port);
         // Only now: both fill the records when they start.
-        let maintenance = Program::new("neutron-maintenance", venv.join("bin/neutron-ovn-maintenance-worker"), &folder)
-            .args(["--config-file", &folder.join("neutron.conf").display().to_string()])
-            .start();
-        Self { api, _maintenance: maintenance, _records: records, port, folder, venv }
+        let maintenance = Program::new(
+            "neutron-maintenance",
+            venv.join("bin/neutron-ovn-maintenance-worker"),
+            &folder,
+        )
+        .args([
+            "--config-file",
+            &folder.join("neutron.conf").display().to_string(),
+        ])
+        .start();
+        Self {
+            api,
+            _maintenance: maintenance,
+            _records: records,
+            port,
+            folder,
+            venv,
+        }
     }
 
     fn tool(&self, name: &str) -> PathBuf {
@@ -130,7 +199,9 @@ impl Neutron {
     pub fn restart_api(&mut self) {
         self.api.kill();
         // Its worker ends a moment later.
-        until("the port to be free", STARTS_WITHIN, || std::net::TcpListener::bind(("127.0.0.1", self.port)));
+        until("the port to be free", STARTS_WITHIN, || {
+            std::net::TcpListener::bind(("127.0.0.1", self.port))
+        });
         self.api.start_again();
     }
 
@@ -154,7 +225,10 @@ impl Neutron {
     fn create(&self, kind: &str, mut fields: Value) -> String {
         fields["project_id"] = json!(PROJECT);
         let answer = self.call("POST", &format!("{kind}s"), Some(&json!({ kind: fields })));
-        answer[kind]["id"].as_str().unwrap_or_else(|| panic!("{kind}: {answer}")).to_owned()
+        answer[kind]["id"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{kind}: {answer}"))
+            .to_owned()
     }
 
     /// An outside network for routers to have their gateways on.
@@ -171,7 +245,10 @@ impl Neutron {
     }
 
     pub fn create_router(&self, name: &str, outside: &str) -> String {
-        self.create("router", json!({"name": name, "external_gateway_info": {"network_id": outside}}))
+        self.create(
+            "router",
+            json!({"name": name, "external_gateway_info": {"network_id": outside}}),
+        )
     }
 
     pub fn delete_router(&self, id: &str) {
@@ -181,8 +258,16 @@ impl Neutron {
     /// What Neutron's own check of the databases against its records complains about.
     pub fn differences(&self) -> BTreeSet<String> {
         let mut check = Command::new(self.tool("neutron-ovn-db-sync-util"));
-        check.args(["--config-file", &self.configuration(), "--ovn-neutron_sync_mode", "log"]);
-        check.args(["--log-file", &self.folder.join("sync.log").display().to_string()]);
+        check.args([
+            "--config-file",
+            &self.configuration(),
+            "--ovn-neutron_sync_mode",
+            "log",
+        ]);
+        check.args([
+            "--log-file",
+            &self.folder.join("sync.log").display().to_string(),
+        ]);
         let _ = std::fs::remove_file(self.folder.join("sync.log"));
         run(&mut check, STARTS_WITHIN).expect("neutron-ovn-db-sync-util");
         let log = std::fs::read_to_string(self.folder.join("sync.log")).expect("its log");
@@ -190,7 +275,11 @@ impl Neutron {
         let complaint = |line: &str| {
             let warns = line.contains(" WARNING ") || line.contains(" ERROR ");
             // After the logger comes the request in brackets, another one each time.
-            let (_, text) = line.split_once("ovn_db_sync [").filter(|_| warns)?.1.split_once("] ")?;
+            let (_, text) = line
+                .split_once("ovn_db_sync [")
+                .filter(|_| warns)?
+                .1
+                .split_once("] ")?;
             // Which hosts it knows is a record of its own, which a registration makes and brings up to date.
             (!text.contains("SegmentHostMapping")).then(|| text.to_owned())
         };

@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use ovn_chassis::ovsdb::TlsMaterial;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+};
 
 pub struct Authority {
     pub pem: String,
@@ -32,14 +34,21 @@ impl Authority {
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().unwrap();
         let pem = parameters.self_signed(&key).unwrap().pem();
-        Self { pem, issuer: Issuer::new(parameters, key) }
+        Self {
+            pem,
+            issuer: Issuer::new(parameters, key),
+        }
     }
 
     pub fn issue(&self, addresses: &[IpAddr], names: &[&str], validity: Validity) -> Pair {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut parameters = CertificateParams::new(names).unwrap();
-        parameters.subject_alt_names.extend(addresses.iter().map(|address| SanType::IpAddress(*address)));
-        parameters.distinguished_name.push(DnType::CommonName, "ovsdb test");
+        parameters
+            .subject_alt_names
+            .extend(addresses.iter().map(|address| SanType::IpAddress(*address)));
+        parameters
+            .distinguished_name
+            .push(DnType::CommonName, "ovsdb test");
         parameters.not_before = rcgen::date_time_ymd(2000, 1, 1);
         parameters.not_after = match validity {
             Validity::Now => rcgen::date_time_ymd(2090, 1, 1),
@@ -47,7 +56,10 @@ impl Authority {
         };
         let key = KeyPair::generate().unwrap();
         let certificate = parameters.signed_by(&key, &self.issuer).unwrap();
-        Pair { certificate: certificate.pem(), key: key.serialize_pem() }
+        Pair {
+            certificate: certificate.pem(),
+            key: key.serialize_pem(),
+        }
     }
 
     /// What a client of a server of this authority uses.

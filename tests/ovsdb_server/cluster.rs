@@ -3,7 +3,9 @@ use std::time::Duration;
 
 use ovn_chassis::ovn::OvnError;
 use ovn_chassis::ovn::southbound::commit_chassis_del;
-use ovn_chassis::ovsdb::{Client, ClientError, Followed, Operation, Row, ServerNames, Settings, Status};
+use ovn_chassis::ovsdb::{
+    Client, ClientError, Followed, Operation, Row, ServerNames, Settings, Status,
+};
 use tokio::sync::watch;
 
 use super::certificates::Authority;
@@ -14,7 +16,10 @@ use super::southbound::deregister;
 use super::{PATIENCE, away_because, connected, settings, status_until};
 
 fn tls(remotes: &str, database: &str, authority: &Authority) -> Settings {
-    settings(remotes, database).with_tls(watch::channel(Some(authority.client())).1, ServerNames::Verify)
+    settings(remotes, database).with_tls(
+        watch::channel(Some(authority.client())).1,
+        ServerNames::Verify,
+    )
 }
 
 fn endpoint_of(status: &Status) -> Option<String> {
@@ -30,22 +35,41 @@ async fn the_leader_is_found_and_followed_when_it_is_killed() {
     let authority = Authority::new("ca");
     let mut cluster = Cluster::start(folder.path(), NORTHBOUND, 3, Transport::Tls(&authority));
     let client = Client::spawn(tls(&cluster.remotes(), cluster.database(), &authority));
-    let insert = |name: &str| [Operation::insert("Logical_Switch", Row::new().with("name", name))];
+    let insert = |name: &str| {
+        [Operation::insert(
+            "Logical_Switch",
+            Row::new().with("name", name),
+        )]
+    };
     client.transact(&insert("before"), PATIENCE).await.unwrap();
     let tables = BTreeMap::from([("Logical_Switch".to_owned(), Followed::columns(&["name"]))]);
     let mut view = client.follow(tables).await.unwrap();
-    view.until(PATIENCE, |replica| replica.table("Logical_Switch").len() == 1).await.unwrap();
+    view.until(PATIENCE, |replica| {
+        replica.table("Logical_Switch").len() == 1
+    })
+    .await
+    .unwrap();
 
     let leader = cluster.leader();
-    assert_eq!(endpoint_of(&client.status().borrow()), Some(cluster.members[leader].remote()));
+    assert_eq!(
+        endpoint_of(&client.status().borrow()),
+        Some(cluster.members[leader].remote())
+    );
     cluster.members[leader].kill();
     status_until(&client, |status| matches!(status, Status::Away { .. })).await;
     // Asked before there is a new leader: waits for it, and is done once.
     client.transact(&insert("after"), PATIENCE).await.unwrap();
     let successor = cluster.leader();
     assert_ne!(successor, leader);
-    assert_eq!(endpoint_of(&client.status().borrow()), Some(cluster.members[successor].remote()));
-    view.until(PATIENCE, |replica| replica.table("Logical_Switch").len() == 2).await.unwrap();
+    assert_eq!(
+        endpoint_of(&client.status().borrow()),
+        Some(cluster.members[successor].remote())
+    );
+    view.until(PATIENCE, |replica| {
+        replica.table("Logical_Switch").len() == 2
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -59,11 +83,19 @@ async fn a_leader_that_steps_down_is_left_for_the_new_one() {
     // A paused leader loses its office and hears of it when it goes on.
     cluster.members[leader].pause();
     let successor = super::launch::eventually("a new leader", PATIENCE, || {
-        cluster.members.iter().enumerate().filter(|(at, _)| *at != leader).find(|(_, member)| member.is_leader())
+        cluster
+            .members
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| *at != leader)
+            .find(|(_, member)| member.is_leader())
     });
     cluster.members[leader].resume();
     let second = successor.1.remote();
-    let status = status_until(&client, |status| endpoint_of(status).is_some_and(|endpoint| endpoint != first)).await;
+    let status = status_until(&client, |status| {
+        endpoint_of(status).is_some_and(|endpoint| endpoint != first)
+    })
+    .await;
     assert_eq!(endpoint_of(&status), Some(second));
 }
 
@@ -72,12 +104,20 @@ async fn followers_alone_are_not_acted_through() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(folder.path(), NORTHBOUND, 3, Transport::Tcp);
     let leader = cluster.leader();
-    let followers: Vec<String> =
-        cluster.members.iter().enumerate().filter(|(at, _)| *at != leader).map(|(_, member)| member.remote()).collect();
+    let followers: Vec<String> = cluster
+        .members
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| *at != leader)
+        .map(|(_, member)| member.remote())
+        .collect();
     let client = Client::spawn(settings(&followers.join(","), cluster.database()));
     away_because(&client, "it is a follower, not the leader").await;
     let nothing = [Operation::select("Logical_Switch", vec![], &["name"])];
-    let error = client.transact(&nothing, Duration::from_millis(300)).await.unwrap_err();
+    let error = client
+        .transact(&nothing, Duration::from_millis(300))
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("not the leader"), "{error}");
 }
 
@@ -93,7 +133,10 @@ async fn field30_a_member_cut_off_from_its_cluster_is_left() {
     }
     status_until(&client, |status| matches!(status, Status::Away { .. })).await;
     let nothing = [Operation::select("Logical_Switch", vec![], &["name"])];
-    let error = client.transact(&nothing, Duration::from_millis(300)).await.unwrap_err();
+    let error = client
+        .transact(&nothing, Duration::from_millis(300))
+        .await
+        .unwrap_err();
     assert!(matches!(error, ClientError::Unavailable { .. }), "{error}");
 }
 
@@ -103,12 +146,19 @@ async fn a_relay_is_never_the_way_to_delete_a_chassis() {
     let authority = Authority::new("ca");
     let transport = Transport::Tls(&authority);
     let cluster = Cluster::start(&folder.path().join("sb"), SOUTHBOUND, 3, transport);
-    let relay = Server::relay(&folder.path().join("relay"), SOUTHBOUND, &cluster.remotes(), transport);
+    let relay = Server::relay(
+        &folder.path().join("relay"),
+        SOUTHBOUND,
+        &cluster.remotes(),
+        transport,
+    );
     cluster.members[cluster.leader()].ctl(&["chassis-add", "gw1", "geneve", "192.0.2.1"]);
 
     let client = Client::spawn(tls(&relay.remote(), "OVN_Southbound", &authority));
     away_because(&client, "it is a relay").await;
-    let refused = commit_chassis_del(&client, &"gw1".into(), None, Duration::from_millis(300)).await.unwrap_err();
+    let refused = commit_chassis_del(&client, &"gw1".into(), None, Duration::from_millis(300))
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("it is a relay"), "{refused}");
 
     // With the members behind it in the list, they are taken.
@@ -140,15 +190,31 @@ async fn a_monitor_resumes_where_it_was() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(folder.path(), NORTHBOUND, 1, Transport::Tcp);
     let listen = "127.0.0.1:0".parse().unwrap();
-    let proxy = Proxy::start(listen, std::net::SocketAddr::new(cluster.members[0].address, PORT)).await;
-    let client = Client::spawn(settings(&format!("tcp:{}", proxy.address), "OVN_Northbound"));
+    let proxy = Proxy::start(
+        listen,
+        std::net::SocketAddr::new(cluster.members[0].address, PORT),
+    )
+    .await;
+    let client = Client::spawn(settings(
+        &format!("tcp:{}", proxy.address),
+        "OVN_Northbound",
+    ));
     let plan: Vec<Operation> = (0..500)
-        .map(|number| Operation::insert("Logical_Switch", Row::new().with("name", format!("switch-{number:04}"))))
+        .map(|number| {
+            Operation::insert(
+                "Logical_Switch",
+                Row::new().with("name", format!("switch-{number:04}")),
+            )
+        })
         .collect();
     client.transact(&plan, PATIENCE).await.unwrap();
     let tables = BTreeMap::from([("Logical_Switch".to_owned(), Followed::columns(&["name"]))]);
     let mut view = client.follow(tables).await.unwrap();
-    view.until(PATIENCE, |replica| replica.table("Logical_Switch").len() == 500).await.unwrap();
+    view.until(PATIENCE, |replica| {
+        replica.table("Logical_Switch").len() == 500
+    })
+    .await
+    .unwrap();
     let heard_before = proxy.heard.borrow().len();
     let traffic_before = proxy.traffic.total();
 
@@ -156,16 +222,27 @@ async fn a_monitor_resumes_where_it_was() {
     status_until(&client, |status| matches!(status, Status::Away { .. })).await;
     assert!(view.current().is_none());
     cluster.members[0].start();
-    let again = [Operation::insert("Logical_Switch", Row::new().with("name", "one-more"))];
+    let again = [Operation::insert(
+        "Logical_Switch",
+        Row::new().with("name", "one-more"),
+    )];
     client.transact(&again, PATIENCE).await.unwrap();
-    view.until(PATIENCE, |replica| replica.table("Logical_Switch").len() == 501).await.unwrap();
+    view.until(PATIENCE, |replica| {
+        replica.table("Logical_Switch").len() == 501
+    })
+    .await
+    .unwrap();
     let traffic = proxy.traffic.total() - traffic_before;
     let heard = proxy.heard.borrow().clone();
     let since = String::from_utf8_lossy(&heard[heard_before..]).into_owned();
     assert!(!since.contains("switch-0123"), "all rows were sent again");
     assert!(since.contains("[true,\""), "the server did not resume");
     // Every row again would be 40,000 bytes for the names alone; most of what passes is the schema.
-    assert!(since.len() as u64 <= traffic, "{} of {traffic} bytes", since.len());
+    assert!(
+        since.len() as u64 <= traffic,
+        "{} of {traffic} bytes",
+        since.len()
+    );
 }
 
 /// The evacuation as a whole against a leader that dies at any moment: whatever the first try came to, calling it again
@@ -182,8 +259,10 @@ async fn an_evacuation_survives_the_death_of_the_leader() {
         let port = format!("lrp{number}");
         let mac = format!("00:00:00:00:00:{number:02x}");
         let net = format!("10.0.{number}.1/24");
-        let (to, from) =
-            (["lrp-set-gateway-chassis", &port, "gw1", "3"], ["lrp-set-gateway-chassis", &port, "gw2", "2"]);
+        let (to, from) = (
+            ["lrp-set-gateway-chassis", &port, "gw1", "3"],
+            ["lrp-set-gateway-chassis", &port, "gw2", "2"],
+        );
         let add = ["lrp-add", "lr0", &port, &mac, &net];
         let all = [&add[..], &["--"], &to[..], &["--"], &from[..]].concat();
         cluster.members[seeder].ctl(&all);
@@ -204,7 +283,12 @@ async fn an_evacuation_survives_the_death_of_the_leader() {
     evacuate(&client, &chassis).await.unwrap();
     assert_eq!(evacuate(&client, &chassis).await.unwrap(), 0);
     let survivor = cluster.leader();
-    let left = cluster.members[survivor].ctl(&["--bare", "--columns=chassis_name", "list", "Gateway_Chassis"]);
+    let left = cluster.members[survivor].ctl(&[
+        "--bare",
+        "--columns=chassis_name",
+        "list",
+        "Gateway_Chassis",
+    ]);
     let left: Vec<&str> = left.split_whitespace().collect();
     assert_eq!(left, vec!["gw2"; 20]);
 }

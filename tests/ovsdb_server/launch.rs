@@ -33,13 +33,19 @@ pub fn eventually<T>(what: &str, deadline: Duration, mut ready: impl FnMut() -> 
         if let Some(value) = ready() {
             return value;
         }
-        assert!(begin.elapsed() < deadline, "{what}: not within {deadline:?}");
+        assert!(
+            begin.elapsed() < deadline,
+            "{what}: not within {deadline:?}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 pub fn run(program: &str, arguments: &[&str]) -> String {
-    let output = Command::new(program).args(arguments).output().unwrap_or_else(|error| panic!("{program}: {error}"));
+    let output = Command::new(program)
+        .args(arguments)
+        .output()
+        .unwrap_or_else(|error| panic!("{program}: {error}"));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{program} {arguments:?}: {stderr}");
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -50,7 +56,14 @@ pub struct Process(pub Child);
 
 impl Process {
     pub fn spawn(command: &mut Command) -> Self {
-        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+        Self(
+            command
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
     }
 
     pub fn signal(&self, signal: &str) {
@@ -116,10 +129,21 @@ impl Server {
             arguments = tls_arguments(folder, authority, pair);
         }
         let tls = matches!(transport, Transport::Tls(_));
-        Self { folder: folder.to_owned(), address, database, arguments, process: None, tls }
+        Self {
+            folder: folder.to_owned(),
+            address,
+            database,
+            arguments,
+            process: None,
+            tls,
+        }
     }
 
-    pub fn standalone(folder: &Path, database: (&'static str, &'static str), transport: Transport) -> Self {
+    pub fn standalone(
+        folder: &Path,
+        database: (&'static str, &'static str),
+        transport: Transport,
+    ) -> Self {
         let mut server = Self::prepare(folder, database, transport, None);
         run("ovsdb-tool", &["create", &server.file(), database.1]);
         server.start();
@@ -135,9 +159,16 @@ impl Server {
     }
 
     /// A relay of the database behind `remotes`.
-    pub fn relay(folder: &Path, database: (&'static str, &'static str), remotes: &str, transport: Transport) -> Self {
+    pub fn relay(
+        folder: &Path,
+        database: (&'static str, &'static str),
+        remotes: &str,
+        transport: Transport,
+    ) -> Self {
         let mut server = Self::prepare(folder, database, transport, None);
-        server.arguments.push(format!("relay:{}:{remotes}", database.0));
+        server
+            .arguments
+            .push(format!("relay:{}:{remotes}", database.0));
         server.start();
         server
     }
@@ -171,7 +202,11 @@ impl Server {
             .arg(format!("--remote=punix:{}", self.socket().display()))
             .arg(format!("--remote={scheme}:{PORT}:{}", self.address))
             .args(&self.arguments);
-        if !self.arguments.iter().any(|argument| argument.starts_with("relay:")) {
+        if !self
+            .arguments
+            .iter()
+            .any(|argument| argument.starts_with("relay:"))
+        {
             command.arg(self.file());
         }
         self.process = Some(Process::spawn(&mut command));
@@ -180,7 +215,9 @@ impl Server {
             std::os::unix::net::UnixStream::connect(&socket).ok()
         });
         let port = std::net::SocketAddr::new(self.address, PORT);
-        eventually("the server's port", Duration::from_secs(90), || std::net::TcpStream::connect(port).ok());
+        eventually("the server's port", Duration::from_secs(90), || {
+            std::net::TcpStream::connect(port).ok()
+        });
     }
 
     pub fn kill(&mut self) {
@@ -201,23 +238,39 @@ impl Server {
 
     pub fn appctl(&self, arguments: &[&str]) -> String {
         let control = self.folder.join("ctl").display().to_string();
-        run("ovs-appctl", &[&["-t", control.as_str()], arguments].concat())
+        run(
+            "ovs-appctl",
+            &[&["-t", control.as_str()], arguments].concat(),
+        )
     }
 
     pub fn is_leader(&self) -> bool {
-        self.is_running() && self.appctl(&["cluster/status", self.database.0]).contains("Role: leader")
+        self.is_running()
+            && self
+                .appctl(&["cluster/status", self.database.0])
+                .contains("Role: leader")
     }
 
     /// `ovn-nbctl` or `ovn-sbctl` on the unix socket.
     pub fn ctl(&self, arguments: &[&str]) -> String {
-        let program = if self.database == NORTHBOUND { "ovn-nbctl" } else { "ovn-sbctl" };
+        let program = if self.database == NORTHBOUND {
+            "ovn-nbctl"
+        } else {
+            "ovn-sbctl"
+        };
         let database = format!("--db={}", self.unix());
-        run(program, &[&["--no-leader-only", database.as_str()], arguments].concat())
+        run(
+            program,
+            &[&["--no-leader-only", database.as_str()], arguments].concat(),
+        )
     }
 
     /// Every row of every table, byte for byte, for comparing before and after.
     pub fn dump(&self) -> String {
-        run("ovsdb-client", &["-f", "json", "dump", &self.unix(), self.database.0])
+        run(
+            "ovsdb-client",
+            &["-f", "json", "dump", &self.unix(), self.database.0],
+        )
     }
 }
 
@@ -228,19 +281,35 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn start(folder: &Path, database: (&'static str, &'static str), size: usize, transport: Transport) -> Self {
-        let scheme = if matches!(transport, Transport::Tls(_)) { "ssl" } else { "tcp" };
+    pub fn start(
+        folder: &Path,
+        database: (&'static str, &'static str),
+        size: usize,
+        transport: Transport,
+    ) -> Self {
+        let scheme = if matches!(transport, Transport::Tls(_)) {
+            "ssl"
+        } else {
+            "tcp"
+        };
         let mut members: Vec<Server> = Vec::new();
         for number in 0..size {
-            let mut server = Server::prepare(&folder.join(number.to_string()), database, transport, None);
+            let mut server =
+                Server::prepare(&folder.join(number.to_string()), database, transport, None);
             let own = format!("{scheme}:{}:{RAFT_PORT}", server.address);
             match members.first() {
                 None => {
-                    run("ovsdb-tool", &["create-cluster", &server.file(), database.1, &own]);
+                    run(
+                        "ovsdb-tool",
+                        &["create-cluster", &server.file(), database.1, &own],
+                    );
                 }
                 Some(first) => {
                     let other = format!("{scheme}:{}:{RAFT_PORT}", first.address);
-                    run("ovsdb-tool", &["join-cluster", &server.file(), database.0, &own, &other]);
+                    run(
+                        "ovsdb-tool",
+                        &["join-cluster", &server.file(), database.0, &own, &other],
+                    );
                 }
             }
             server.start();
@@ -249,7 +318,10 @@ impl Cluster {
         let cluster = Self { members, database };
         for member in &cluster.members {
             eventually("cluster membership", Duration::from_secs(30), || {
-                member.appctl(&["cluster/status", database.0]).contains("Status: cluster member").then_some(())
+                member
+                    .appctl(&["cluster/status", database.0])
+                    .contains("Status: cluster member")
+                    .then_some(())
             });
         }
         cluster.leader();
@@ -257,12 +329,18 @@ impl Cluster {
     }
 
     pub fn remotes(&self) -> String {
-        self.members.iter().map(Server::remote).collect::<Vec<_>>().join(",")
+        self.members
+            .iter()
+            .map(Server::remote)
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Waits until there is a leader and says which member it is.
     pub fn leader(&self) -> usize {
-        eventually("a leader", Duration::from_secs(30), || self.members.iter().position(Server::is_leader))
+        eventually("a leader", Duration::from_secs(30), || {
+            self.members.iter().position(Server::is_leader)
+        })
     }
 
     pub fn database(&self) -> &'static str {

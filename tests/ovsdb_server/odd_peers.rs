@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{Client, ClientError, Fault, Followed, Operation, Settings, Status, TransactError};
+use ovn_chassis::ovsdb::{
+    Client, ClientError, Fault, Followed, Operation, Settings, Status, TransactError,
+};
 use serde_json::{Value, json};
 
 use super::peer::{Peer, Talk};
@@ -32,9 +34,18 @@ async fn bytes_that_are_no_json_rpc() {
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak OVSDB"),
         (b"\x15\x03\x03\x00\x02\x02\x28", "does not speak OVSDB"),
         (b"{\"id\": tru}", "message is not JSON"),
-        (b"{\"hello\": \"world\"}", "no JSON-RPC request, reply or notification"),
-        (b"{\"id\":1,\"result\":{\"Database\":{\"x\":{\"new\":7}}},\"error\":null}", "expected a row as an object"),
-        (b"{\"id\":1,\"result\":{},\"error\":null}", "holds no database `T`"),
+        (
+            b"{\"hello\": \"world\"}",
+            "no JSON-RPC request, reply or notification",
+        ),
+        (
+            b"{\"id\":1,\"result\":{\"Database\":{\"x\":{\"new\":7}}},\"error\":null}",
+            "expected a row as an object",
+        ),
+        (
+            b"{\"id\":1,\"result\":{},\"error\":null}",
+            "holds no database `T`",
+        ),
     ];
     for (bytes, words) in cases {
         let peer = Peer::listen().await;
@@ -78,7 +89,8 @@ async fn echoes_go_both_ways_and_silence_ends_the_connection() {
     let client = Client::spawn(wanted);
     let mut talk = peer.welcome().await;
     connected(&client).await;
-    talk.send(json!({"id": "echo", "method": "echo", "params": [1, "two"]})).await;
+    talk.send(json!({"id": "echo", "method": "echo", "params": [1, "two"]}))
+        .await;
     let reply = loop {
         let message = talk.next().await.unwrap();
         if message["id"] == "echo" {
@@ -90,12 +102,22 @@ async fn echoes_go_both_ways_and_silence_ends_the_connection() {
     };
     assert_eq!(reply["result"], json!([1, "two"]));
     let away = status_until(&client, |status| matches!(status, Status::Away { .. })).await;
-    assert!(matches!(&away, Status::Away { fault, .. } if matches!(**fault, Fault::Silent(_))), "{away}");
+    assert!(
+        matches!(&away, Status::Away { fault, .. } if matches!(**fault, Fault::Silent(_))),
+        "{away}"
+    );
 }
 
 #[tokio::test]
 async fn replies_that_do_not_match_their_request_are_no_success() {
-    for reply in [json!([]), json!([{}]), json!([{"rows": 7}]), json!({"rows": []}), json!(null), json!([null])] {
+    for reply in [
+        json!([]),
+        json!([{}]),
+        json!([{"rows": 7}]),
+        json!({"rows": []}),
+        json!(null),
+        json!([null]),
+    ] {
         let peer = Peer::listen().await;
         let client = Client::spawn(impatient(&peer));
         let answering = async {
@@ -108,7 +130,10 @@ async fn replies_that_do_not_match_their_request_are_no_success() {
         let (_talk, outcome) = tokio::join!(answering, client.transact(&plan, PATIENCE));
         let error = outcome.unwrap_err();
         let malformed = |source: &TransactError| matches!(source, TransactError::Malformed { .. });
-        assert!(matches!(&error, ClientError::Refused { source, .. } if malformed(source)), "{reply}: {error}");
+        assert!(
+            matches!(&error, ClientError::Refused { source, .. } if malformed(source)),
+            "{reply}: {error}"
+        );
     }
 }
 
@@ -124,7 +149,10 @@ async fn a_connection_lost_before_the_answer_says_that_it_may_have_been_done() {
     let ((), outcome) = tokio::join!(hanging_up, client.transact(&plan, PATIENCE));
     let error = outcome.unwrap_err();
     assert!(matches!(error, ClientError::Lost { .. }), "{error}");
-    assert!(error.to_string().contains("closed the connection"), "{error}");
+    assert!(
+        error.to_string().contains("closed the connection"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -135,12 +163,17 @@ async fn an_answer_that_comes_after_its_caller_has_left_harms_nobody() {
         let mut talk = peer.welcome().await;
         let first = talk.expect("transact").await;
         let second = talk.expect("transact").await;
-        talk.answer(&first, json!([{"rows": [{"name": "late"}]}])).await;
-        talk.answer(&second, json!([{"rows": [{"name": "right"}]}])).await;
+        talk.answer(&first, json!([{"rows": [{"name": "late"}]}]))
+            .await;
+        talk.answer(&second, json!([{"rows": [{"name": "right"}]}]))
+            .await;
         talk
     };
     let asking = async {
-        let error = client.transact(&select(), Duration::from_millis(100)).await.unwrap_err();
+        let error = client
+            .transact(&select(), Duration::from_millis(100))
+            .await
+            .unwrap_err();
         assert!(matches!(error, ClientError::Deadline { .. }), "{error}");
         client.transact(&select(), PATIENCE).await.unwrap()
     };
@@ -156,7 +189,11 @@ const A: &str = "00000000-0000-0000-0000-00000000000a";
 
 async fn schema(talk: &mut Talk) {
     let request = talk.expect("get_schema").await;
-    talk.answer(&request, json!({"tables": {"X": {"columns": {"name": {"type": "string"}}}}})).await;
+    talk.answer(
+        &request,
+        json!({"tables": {"X": {"columns": {"name": {"type": "string"}}}}}),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -170,7 +207,8 @@ async fn an_update_of_a_row_that_was_never_sent_ends_the_connection_and_the_view
     talk.answer(&request, json!([false, A, {}])).await;
     view.until(PATIENCE, |_| true).await.unwrap();
     let wrong = json!([0, A, {"X": {A: {"modify": {"name": "x"}}}}]);
-    talk.send(json!({"id": null, "method": "update3", "params": wrong})).await;
+    talk.send(json!({"id": null, "method": "update3", "params": wrong}))
+        .await;
     away_because(&client, "a change of a row that was never sent").await;
     assert!(view.current().is_none());
 }
@@ -188,8 +226,13 @@ async fn field30_a_server_whose_index_went_back_is_not_believed() {
     // It steps down; the next member claims to lead and has forgotten what the first one had.
     let row = "00000000-0000-0000-0000-000000000001";
     let stepped = json!(["_server", {"Database": {row: {"new": member("clustered", false, 120)}}}]);
-    talk.send(json!({"id": null, "method": "update", "params": stepped})).await;
+    talk.send(json!({"id": null, "method": "update", "params": stepped}))
+        .await;
     let mut talk = behind.accept().await;
     talk.introduce(member("clustered", true, 99)).await;
-    away_because(&client, "its log ends at 99, another member had 100 already").await;
+    away_because(
+        &client,
+        "its log ends at 99, another member had 100 already",
+    )
+    .await;
 }

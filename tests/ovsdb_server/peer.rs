@@ -18,7 +18,9 @@ pub struct Talk {
 
 impl Peer {
     pub async fn listen() -> Self {
-        Self { listener: TcpListener::bind("127.0.0.1:0").await.unwrap() }
+        Self {
+            listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        }
     }
 
     pub fn remote(&self) -> String {
@@ -28,15 +30,20 @@ impl Peer {
 
     pub async fn accept(&self) -> Talk {
         let (stream, _) = self.listener.accept().await.unwrap();
-        Talk { stream, buffer: Vec::new() }
+        Talk {
+            stream,
+            buffer: Vec::new(),
+        }
     }
 
     /// Accepts a client and tells it that database `T` is here and we are its fit server.
     pub async fn welcome(&self) -> Talk {
         let mut talk = self.accept().await;
-        talk.introduce(json!({"name": "T", "model": "standalone", "connected": true, "leader": true,
-            "index": ["set", []], "cid": ["set", []], "sid": ["set", []]}))
-            .await;
+        talk.introduce(
+            json!({"name": "T", "model": "standalone", "connected": true, "leader": true,
+            "index": ["set", []], "cid": ["set", []], "sid": ["set", []]}),
+        )
+        .await;
         talk
     }
 }
@@ -45,7 +52,8 @@ impl Talk {
     /// The next message that is no echo request; those are answered.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
-            let mut parser = serde_json::Deserializer::from_slice(&self.buffer).into_iter::<Value>();
+            let mut parser =
+                serde_json::Deserializer::from_slice(&self.buffer).into_iter::<Value>();
             match parser.next() {
                 Some(Ok(message)) => {
                     let used = parser.byte_offset();
@@ -65,7 +73,10 @@ impl Talk {
 
     /// The next request, which must be `method`.
     pub async fn expect(&mut self, method: &str) -> Value {
-        let message = self.next().await.unwrap_or_else(|| panic!("the client left before `{method}`"));
+        let message = self
+            .next()
+            .await
+            .unwrap_or_else(|| panic!("the client left before `{method}`"));
         assert_eq!(message["method"], method, "{message}");
         message
     }
@@ -80,7 +91,8 @@ impl Talk {
     }
 
     pub async fn answer(&mut self, request: &Value, result: Value) {
-        self.send(json!({"id": request["id"], "result": result, "error": null})).await;
+        self.send(json!({"id": request["id"], "result": result, "error": null}))
+            .await;
     }
 
     /// Answers the client's question who we are.

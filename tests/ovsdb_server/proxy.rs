@@ -44,15 +44,32 @@ impl Proxy {
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                let Ok(upstream) = TcpStream::connect(server).await else { continue };
+                let Ok(upstream) = TcpStream::connect(server).await else {
+                    continue;
+                };
                 let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
                 let (client_reader, client_writer) = client.into_split();
                 let (server_reader, server_writer) = upstream.into_split();
-                connections.spawn(pass(client_reader, server_writer, counted.to_server.clone(), None));
-                connections.spawn(pass(server_reader, client_writer, counted.to_client.clone(), Some(keep.clone())));
+                connections.spawn(pass(
+                    client_reader,
+                    server_writer,
+                    counted.to_server.clone(),
+                    None,
+                ));
+                connections.spawn(pass(
+                    server_reader,
+                    client_writer,
+                    counted.to_client.clone(),
+                    Some(keep.clone()),
+                ));
             }
         });
-        Self { address, traffic, heard, _tasks: tasks }
+        Self {
+            address,
+            traffic,
+            heard,
+            _tasks: tasks,
+        }
     }
 }
 

@@ -21,7 +21,11 @@ async fn a_server_proves_its_address() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("ca");
     let server = Server::standalone(folder.path(), NORTHBOUND, Transport::Tls(&authority));
-    let client = Client::spawn(tls_settings(&server, authority.client(), ServerNames::Verify));
+    let client = Client::spawn(tls_settings(
+        &server,
+        authority.client(),
+        ServerNames::Verify,
+    ));
     connected(&client).await;
 }
 
@@ -29,12 +33,24 @@ async fn a_server_proves_its_address() {
 async fn a_certificate_for_another_address_is_refused_unless_only_the_chain_is_asked_for() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("ca");
-    let pair = authority.issue(&["192.0.2.1".parse().unwrap()], &["db.example"], Validity::Now);
+    let pair = authority.issue(
+        &["192.0.2.1".parse().unwrap()],
+        &["db.example"],
+        Validity::Now,
+    );
     let server = Server::with_certificate(folder.path(), &authority, &pair);
-    let strict = Client::spawn(tls_settings(&server, authority.client(), ServerNames::Verify));
+    let strict = Client::spawn(tls_settings(
+        &server,
+        authority.client(),
+        ServerNames::Verify,
+    ));
     let message = away_because(&strict, "does not carry that address or name").await;
     assert!(message.starts_with(&server.remote()), "{message}");
-    let chain = Client::spawn(tls_settings(&server, authority.client(), ServerNames::ChainOnly));
+    let chain = Client::spawn(tls_settings(
+        &server,
+        authority.client(),
+        ServerNames::ChainOnly,
+    ));
     connected(&chain).await;
 }
 
@@ -43,19 +59,38 @@ async fn wrong_authorities_and_expired_certificates_are_told_apart() {
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new("ours");
     let theirs = Authority::new("theirs");
-    let server = Server::standalone(&folder.path().join("good"), NORTHBOUND, Transport::Tls(&ours));
+    let server = Server::standalone(
+        &folder.path().join("good"),
+        NORTHBOUND,
+        Transport::Tls(&ours),
+    );
     for names in [ServerNames::Verify, ServerNames::ChainOnly] {
         let stranger = Client::spawn(tls_settings(&server, theirs.client(), names));
         away_because(&stranger, "is not signed by our CA (ca.crt)").await;
     }
     let foreign = theirs.issue(&[], &["client.example"], Validity::Now);
-    let foreign = TlsMaterial { ca: ours.pem.clone().into_bytes(), ..theirs.material(&foreign) };
+    let foreign = TlsMaterial {
+        ca: ours.pem.clone().into_bytes(),
+        ..theirs.material(&foreign)
+    };
     let unknown = Client::spawn(tls_settings(&server, foreign, ServerNames::Verify));
-    away_because(&unknown, "refuses our client certificate: the server does not know its CA").await;
+    away_because(
+        &unknown,
+        "refuses our client certificate: the server does not know its CA",
+    )
+    .await;
 
     let past = ours.issue(&[], &["client.example"], Validity::Past);
-    let expired = Client::spawn(tls_settings(&server, ours.material(&past), ServerNames::Verify));
-    away_because(&expired, "client certificate (tls.crt) expired on 2004-02-28; renew it").await;
+    let expired = Client::spawn(tls_settings(
+        &server,
+        ours.material(&past),
+        ServerNames::Verify,
+    ));
+    away_because(
+        &expired,
+        "client certificate (tls.crt) expired on 2004-02-28; renew it",
+    )
+    .await;
 
     let old = ours.issue(&[], &["db.example"], Validity::Past);
     let old_server = Server::with_certificate(&folder.path().join("old"), &ours, &old);
@@ -71,7 +106,8 @@ async fn a_rotated_secret_is_used_at_once() {
     let authority = Authority::new("ca");
     let server = Server::standalone(folder.path(), NORTHBOUND, Transport::Tls(&authority));
     let (secret, source) = watch::channel(None);
-    let mut wanted = settings(&server.remote(), "OVN_Northbound").with_tls(source, ServerNames::Verify);
+    let mut wanted =
+        settings(&server.remote(), "OVN_Northbound").with_tls(source, ServerNames::Verify);
     // Longer than the test's patience: only the new Secret can end the pause.
     wanted.backoff_least = Duration::from_secs(600);
     wanted.backoff_most = Duration::from_secs(600);
@@ -90,7 +126,8 @@ async fn tls_to_a_plain_port_and_plain_to_a_tls_port_are_recognised() {
     let authority = Authority::new("ca");
     let plain = Server::standalone(&folder.path().join("plain"), NORTHBOUND, Transport::Tcp);
     let wrong = plain.remote().replace("tcp:", "ssl:");
-    let mut wanted = settings(&wrong, "OVN_Northbound").with_tls(held(authority.client()), ServerNames::Verify);
+    let mut wanted =
+        settings(&wrong, "OVN_Northbound").with_tls(held(authority.client()), ServerNames::Verify);
     wanted.connect_deadline = Duration::from_secs(1);
     let client = Client::spawn(wanted);
     let message = super::status_until(&client, |status| {
@@ -100,9 +137,19 @@ async fn tls_to_a_plain_port_and_plain_to_a_tls_port_are_recognised() {
     .await
     .to_string();
     assert!(message.starts_with(&wrong), "{message}");
-    let tls = Server::standalone(&folder.path().join("tls"), NORTHBOUND, Transport::Tls(&authority));
-    let client = Client::spawn(settings(&tls.remote().replace("ssl:", "tcp:"), "OVN_Northbound"));
-    super::status_until(&client, |status| !status.to_string().contains("not connected yet")).await;
+    let tls = Server::standalone(
+        &folder.path().join("tls"),
+        NORTHBOUND,
+        Transport::Tls(&authority),
+    );
+    let client = Client::spawn(settings(
+        &tls.remote().replace("ssl:", "tcp:"),
+        "OVN_Northbound",
+    ));
+    super::status_until(&client, |status| {
+        !status.to_string().contains("not connected yet")
+    })
+    .await;
 }
 
 /// Certificates as OVS' own tool makes them carry no name at all.
@@ -113,8 +160,16 @@ async fn certificates_of_ovs_pki_work_with_the_chain_alone() {
     let log = format!("--log={}", folder.path().join("log").display());
     let pki = |arguments: &[&str]| {
         let arguments = [&["--force", dir.as_str(), log.as_str()], arguments].concat();
-        let done = std::process::Command::new("ovs-pki").args(&arguments).current_dir(folder.path()).output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        let done = std::process::Command::new("ovs-pki")
+            .args(&arguments)
+            .current_dir(folder.path())
+            .output()
+            .unwrap();
+        assert!(
+            done.status.success(),
+            "{}",
+            String::from_utf8_lossy(&done.stderr)
+        );
     };
     pki(&["init"]);
     pki(&["req+sign", "db", "switch"]);
@@ -124,11 +179,25 @@ async fn certificates_of_ovs_pki_work_with_the_chain_alone() {
     let both = read("pki/switchca/cacert.pem") + &read("pki/controllerca/cacert.pem");
     let mut authority = Authority::new("unused");
     authority.pem = both;
-    let pair = super::certificates::Pair { certificate: read("db-cert.pem"), key: read("db-privkey.pem") };
+    let pair = super::certificates::Pair {
+        certificate: read("db-cert.pem"),
+        key: read("db-privkey.pem"),
+    };
     let server = Server::with_certificate(&folder.path().join("db"), &authority, &pair);
-    let client = super::certificates::Pair { certificate: read("client-cert.pem"), key: read("client-privkey.pem") };
-    let strict = Client::spawn(tls_settings(&server, authority.material(&client), ServerNames::Verify));
+    let client = super::certificates::Pair {
+        certificate: read("client-cert.pem"),
+        key: read("client-privkey.pem"),
+    };
+    let strict = Client::spawn(tls_settings(
+        &server,
+        authority.material(&client),
+        ServerNames::Verify,
+    ));
     away_because(&strict, "verify the chain only").await;
-    let chain = Client::spawn(tls_settings(&server, authority.material(&client), ServerNames::ChainOnly));
+    let chain = Client::spawn(tls_settings(
+        &server,
+        authority.material(&client),
+        ServerNames::ChainOnly,
+    ));
     connected(&chain).await;
 }

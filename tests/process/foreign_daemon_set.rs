@@ -8,7 +8,10 @@ use crate::harness::world::{SOON, World};
 
 fn rolling(world: &World, suffix: &str) -> Value {
     let name = format!("{}-{suffix}", world.chassis);
-    let set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap_or(Value::Null);
+    let set = world
+        .kube
+        .get(DAEMON_SET, &world.namespace, &name)
+        .unwrap_or(Value::Null);
     set["spec"]["updateStrategy"]["rollingUpdate"].clone()
 }
 
@@ -33,20 +36,33 @@ fn a_daemon_set_of_another_operator_is_left_alone_and_named_until_it_is_gone() {
     world.start_controller(&[], &[]);
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
     let message = condition["message"].as_str().unwrap();
-    assert!(message.contains(&name) && message.contains("--cascade=orphan"), "{message}");
+    assert!(
+        message.contains(&name) && message.contains("--cascade=orphan"),
+        "{message}"
+    );
     // The rest of the work goes on.
     world.start_agent("name-taken-a");
     world.wait_applied("name-taken-a");
     until("the other DaemonSet", SOON, || {
-        if rolling(&world, "ovn-controller").is_null() { Err("not there") } else { Ok(()) }
+        if rolling(&world, "ovn-controller").is_null() {
+            Err("not there")
+        } else {
+            Ok(())
+        }
     });
     let now = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
-    assert_eq!(now["metadata"]["resourceVersion"], theirs["metadata"]["resourceVersion"], "left alone");
+    assert_eq!(
+        now["metadata"]["resourceVersion"], theirs["metadata"]["resourceVersion"],
+        "left alone"
+    );
 
     world.kube.delete(DAEMON_SET, &world.namespace, &name);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
     until("our own DaemonSet", SOON, || {
-        let set = world.kube.get(DAEMON_SET, &world.namespace, &name).ok_or_else(|| "none".to_owned())?;
+        let set = world
+            .kube
+            .get(DAEMON_SET, &world.namespace, &name)
+            .ok_or_else(|| "none".to_owned())?;
         if set["spec"]["selector"]["matchLabels"]["app.kubernetes.io/name"] == "ovn-chassis" {
             Ok(())
         } else {

@@ -16,7 +16,9 @@ fn the_commands_of_the_maintenance_page_do_what_it_says() {
     let mut world = World::as_in_the_guide(Shape::default().without_northd());
     prepare_home(&world);
     world.create_chassis(json!({}));
-    NODES.iter().for_each(|node| world.create_node_object(node, true, true));
+    NODES
+        .iter()
+        .for_each(|node| world.create_node_object(node, true, true));
     world.start_controller(&[], &[]);
     let agents = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
     NODES.iter().for_each(|node| world.wait_applied(node));
@@ -34,7 +36,12 @@ fn the_commands_of_the_maintenance_page_do_what_it_says() {
         }
         shell(&world, block).unwrap_or_else(|error| panic!("{error}"))
     };
-    let read = || blocks("docs/maintenance.md", "sh").iter().map(run).collect();
+    let read = || {
+        blocks("docs/maintenance.md", "sh")
+            .iter()
+            .map(run)
+            .collect()
+    };
     let said: Vec<String> = with_nodes(&world, &NODES, &PORTS, read);
     agents.abort();
     let all = said.join("\n");

@@ -39,9 +39,15 @@ struct Scene {
 
 impl Scene {
     fn new(test: &str) -> Self {
-        let scene = Self { lane: Lane::take(), folder: Folder::new(test) };
+        let scene = Self {
+            lane: Lane::take(),
+            folder: Folder::new(test),
+        };
         let node = format!("{test}-first");
-        scene.lane.admin.create(NODE, "", json!({"metadata": {"name": node}}));
+        scene
+            .lane
+            .admin
+            .create(NODE, "", json!({"metadata": {"name": node}}));
         let kubelet = scene.account_of(&node);
         until("the policy to be in force", SOON, || {
             let label = json!({"metadata": {"labels": {OURS[0]: "true"}}});
@@ -57,19 +63,31 @@ impl Scene {
     /// The API as the kubelet of this node sees it.
     fn account_of(&self, node: &str) -> KubeApi {
         let file = self.folder.join(format!("{node}.kubeconfig"));
-        self.lane.kubeconfig_as(&file, &format!("system:node:{node}"), &["system:nodes", "system:authenticated"]);
+        self.lane.kubeconfig_as(
+            &file,
+            &format!("system:node:{node}"),
+            &["system:nodes", "system:authenticated"],
+        );
         KubeApi::from_kubeconfig(&file)
     }
 
     /// A Node that has all these keys as labels and as annotations.
     fn add_node(&self, name: &str, keys: &[&str]) {
-        let entries: serde_json::Map<String, Value> = keys.iter().map(|key| ((*key).into(), json!("old"))).collect();
+        let entries: serde_json::Map<String, Value> = keys
+            .iter()
+            .map(|key| ((*key).into(), json!("old")))
+            .collect();
         let metadata = json!({"name": name, "labels": entries, "annotations": entries});
-        self.lane.admin.create(NODE, "", json!({ "metadata": metadata }));
+        self.lane
+            .admin
+            .create(NODE, "", json!({ "metadata": metadata }));
     }
 
     fn stored(&self, node: &str) -> Value {
-        self.lane.admin.get(NODE, "", node).expect("the Node is there")
+        self.lane
+            .admin
+            .get(NODE, "", node)
+            .expect("the Node is there")
     }
 }
 
@@ -78,18 +96,35 @@ fn merge(api: &KubeApi, node: &str, part: &str, patch: Value) -> Result<Value, R
     api.request("PATCH", &path, "application/merge-patch+json", Some(&patch))
 }
 
-fn apply(api: &KubeApi, node: &str, part: &str, map: &str, entries: Value) -> Result<Value, Refused> {
-    let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": node, map: entries}});
+fn apply(
+    api: &KubeApi,
+    node: &str,
+    part: &str,
+    map: &str,
+    entries: Value,
+) -> Result<Value, Refused> {
+    let object =
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": node, map: entries}});
     let path = format!("{}{part}?fieldManager=test&force=true", NODE.path("", node));
-    api.request("PATCH", &path, "application/apply-patch+yaml", Some(&object))
+    api.request(
+        "PATCH",
+        &path,
+        "application/apply-patch+yaml",
+        Some(&object),
+    )
 }
 
 #[track_caller]
 fn refused(what: &str, answer: Result<Value, Refused>, words: &[&str]) {
-    let Err(refused) = answer else { panic!("{what} was allowed") };
+    let Err(refused) = answer else {
+        panic!("{what} was allowed")
+    };
     assert_eq!(refused.code, 403, "{what}: {refused}");
     for word in [&[POLICY], words].concat() {
-        assert!(refused.message.contains(word), "{what}: the message lacks {word:?}: {refused}");
+        assert!(
+            refused.message.contains(word),
+            "{what}: the message lacks {word:?}: {refused}"
+        );
     }
 }
 
@@ -107,18 +142,50 @@ fn a_node_changes_none_of_our_labels_and_annotations() {
             let what = |verb: &str| format!("{verb} the {one} {key} by nodes{part}");
             let says = [one, key];
             let entry = |value: Value| json!({"metadata": {map: {key: value}}});
-            refused(&what("adding"), merge(&lacks, without, part, entry(json!("new"))), &says);
-            refused(&what("applying"), apply(&lacks, without, part, map, json!({key: "new"})), &says);
-            refused(&what("changing"), merge(&has, with, part, entry(json!("new"))), &says);
-            refused(&what("taking over"), apply(&has, with, part, map, json!({key: "new"})), &says);
-            refused(&what("removing"), merge(&has, with, part, entry(Value::Null)), &says);
+            refused(
+                &what("adding"),
+                merge(&lacks, without, part, entry(json!("new"))),
+                &says,
+            );
+            refused(
+                &what("applying"),
+                apply(&lacks, without, part, map, json!({key: "new"})),
+                &says,
+            );
+            refused(
+                &what("changing"),
+                merge(&has, with, part, entry(json!("new"))),
+                &says,
+            );
+            refused(
+                &what("taking over"),
+                apply(&has, with, part, map, json!({key: "new"})),
+                &says,
+            );
+            refused(
+                &what("removing"),
+                merge(&has, with, part, entry(Value::Null)),
+                &says,
+            );
         }
-        refused("removing all", merge(&has, with, part, json!({"metadata": {map: null}})), &[one]);
+        refused(
+            "removing all",
+            merge(&has, with, part, json!({"metadata": {map: null}})),
+            &[one],
+        );
     }
-    assert_eq!([with, without].map(|node| scene.stored(node)), before, "what was refused changed something");
+    assert_eq!(
+        [with, without].map(|node| scene.stored(node)),
+        before,
+        "what was refused changed something"
+    );
 
     let label = json!({"metadata": {"labels": {"openstack.c5c3.io/gateway": "true"}}});
-    refused("a role", merge(&lacks, without, "", label.clone()), &[&format!("kubectl label node {without}")]);
+    refused(
+        "a role",
+        merge(&lacks, without, "", label.clone()),
+        &[&format!("kubectl label node {without}")],
+    );
     merge(&scene.lane.admin, without, "", label).expect("an administrator gives the role");
 }
 
@@ -138,30 +205,60 @@ fn a_node_goes_on_with_everything_else() {
         for (map, part) in MAPS.iter().flat_map(|map| PARTS.map(|part| (*map, part))) {
             for key in FOREIGN {
                 for value in [json!("one"), json!("two"), Value::Null] {
-                    merge(&kubelet, node, part, json!({"metadata": {map: {key: value}}}))
-                        .unwrap_or_else(|e| panic!("{node}: {map} {key}={value} by nodes{part}: {e}"));
+                    merge(
+                        &kubelet,
+                        node,
+                        part,
+                        json!({"metadata": {map: {key: value}}}),
+                    )
+                    .unwrap_or_else(|e| panic!("{node}: {map} {key}={value} by nodes{part}: {e}"));
                 }
             }
         }
         // The whole object, as older kubelets write it.
         let mut object = scene.stored(node);
         object["status"]["conditions"][0]["lastHeartbeatTime"] = json!("2026-01-01T00:00:10Z");
-        object["metadata"]["annotations"]["volumes.kubernetes.io/controller-managed-attach-detach"] = json!("true");
+        object["metadata"]["annotations"]["volumes.kubernetes.io/controller-managed-attach-detach"] =
+            json!("true");
         let path = format!("{}/status", NODE.path("", node));
-        kubelet.request("PUT", &path, "application/json", Some(&object)).expect("an update of the whole object");
+        kubelet
+            .request("PUT", &path, "application/json", Some(&object))
+            .expect("an update of the whole object");
     }
 
     // As many entries as Kubernetes takes cost the policy less than its limit.
     let node = "node-else-crowded";
     scene.add_node(node, &OURS);
-    let many: serde_json::Map<String, Value> = (0..12_000).map(|n| (format!("example.com/{n}"), json!("x"))).collect();
-    merge(&scene.lane.admin, node, "", json!({"metadata": {"annotations": many, "labels": many}}))
-        .expect("many entries");
+    let many: serde_json::Map<String, Value> = (0..12_000)
+        .map(|n| (format!("example.com/{n}"), json!("x")))
+        .collect();
+    merge(
+        &scene.lane.admin,
+        node,
+        "",
+        json!({"metadata": {"annotations": many, "labels": many}}),
+    )
+    .expect("many entries");
     let kubelet = scene.account_of(node);
-    merge(&kubelet, node, "/status", heartbeat("2026-01-01T00:00:00Z")).expect("a heartbeat of a crowded Node");
-    merge(&kubelet, node, "/status", json!({"metadata": {"annotations": {"example.com/own": "1"}}}))
-        .expect("an annotation of a crowded Node");
-    refused("a role", merge(&kubelet, node, "", json!({"metadata": {"labels": {OURS[0]: "new"}}})), &[OURS[0]]);
+    merge(&kubelet, node, "/status", heartbeat("2026-01-01T00:00:00Z"))
+        .expect("a heartbeat of a crowded Node");
+    merge(
+        &kubelet,
+        node,
+        "/status",
+        json!({"metadata": {"annotations": {"example.com/own": "1"}}}),
+    )
+    .expect("an annotation of a crowded Node");
+    refused(
+        "a role",
+        merge(
+            &kubelet,
+            node,
+            "",
+            json!({"metadata": {"labels": {OURS[0]: "new"}}}),
+        ),
+        &[OURS[0]],
+    );
 }
 
 #[test]
@@ -170,7 +267,9 @@ fn a_node_registers_with_labels_and_without_what_only_others_write() {
     let register = |node: &str, metadata: Value| {
         let mut metadata = metadata;
         metadata["name"] = json!(node);
-        scene.account_of(node).try_create(NODE, "", json!({ "metadata": metadata }))
+        scene
+            .account_of(node)
+            .try_create(NODE, "", json!({ "metadata": metadata }))
     };
     let roles = json!({
         "kubernetes.io/hostname": "node-new-a", "openstack.c5c3.io/chassis": "true", "openstack.c5c3.io/gateway": "true",
@@ -182,12 +281,26 @@ fn a_node_registers_with_labels_and_without_what_only_others_write() {
     register("node-new-b", json!({})).expect("a kubelet without labels");
 
     let owner = json!({"labels": {"ovn.openstack.c5c3.io/chassis-owner": "x"}});
-    refused("the controller's label", register("node-new-c", owner.clone()), &["chassis-owner", "only the controller"]);
+    refused(
+        "the controller's label",
+        register("node-new-c", owner.clone()),
+        &["chassis-owner", "only the controller"],
+    );
     for key in OURS {
         let annotated = json!({"annotations": {key: "x"}});
-        refused(key, register("node-new-c", annotated), &[key, "kubectl annotate node node-new-c"]);
+        refused(
+            key,
+            register("node-new-c", annotated),
+            &[key, "kubectl annotate node node-new-c"],
+        );
     }
-    let applied = apply(&scene.account_of("node-new-c"), "node-new-c", "", "annotations", json!({OURS[3]: "x"}));
+    let applied = apply(
+        &scene.account_of("node-new-c"),
+        "node-new-c",
+        "",
+        "annotations",
+        json!({OURS[3]: "x"}),
+    );
     refused("registering by apply", applied, &[OURS[3]]);
     assert_eq!(scene.lane.admin.get(NODE, "", "node-new-c"), None);
 

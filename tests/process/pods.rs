@@ -8,17 +8,37 @@ use crate::harness::world::{SOON, World};
 
 #[test]
 fn an_image_that_cannot_be_pulled_is_named_until_its_pod_is_gone() {
-    let world = World::ready("cannot-start", Shape::default().without_northd(), &["cannot-start-a"], &[]);
+    let world = World::ready(
+        "cannot-start",
+        Shape::default().without_northd(),
+        &["cannot-start-a"],
+        &[],
+    );
     world.add_daemon_pod("cannot-start-a", "ovs");
     let standby = world.add_standby_pod("cannot-start-a", "ovs");
-    world.kubelet_says(&standby, "False", json!({"waiting": {"reason": "ImagePullBackOff"}}));
+    world.kubelet_says(
+        &standby,
+        "False",
+        json!({"waiting": {"reason": "ImagePullBackOff"}}),
+    );
     world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
     until("the condition to name node, pod and image", SOON, || {
         let object = world.chassis_object();
-        let message =
-            kube_api::condition(&object, "MaintenanceReady").cloned().unwrap_or_default()["message"].to_string();
-        let words = ["cannot-start-a: ", &standby, "none.example/pod", "spec.image"];
-        if words.iter().all(|word| message.contains(word)) { Ok(()) } else { Err(message) }
+        let message = kube_api::condition(&object, "MaintenanceReady")
+            .cloned()
+            .unwrap_or_default()["message"]
+            .to_string();
+        let words = [
+            "cannot-start-a: ",
+            &standby,
+            "none.example/pod",
+            "spec.image",
+        ];
+        if words.iter().all(|word| message.contains(word)) {
+            Ok(())
+        } else {
+            Err(message)
+        }
     });
 
     world.end_pod(&standby);
@@ -33,15 +53,27 @@ fn a_node_whose_pod_is_not_ready_any_more_does_not_keep_its_last_words() {
     // The last that was heard of it: all is well.
     world.node_mut(NODE).agent.as_mut().unwrap().kill();
     let well = json!({"type": "OVSReady", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2001-01-01T00:00:00Z"});
-    world.kube.merge_status(OVN_CHASSIS_NODE, &world.namespace, NODE, json!({"conditions": [well]}));
+    world.kube.merge_status(
+        OVN_CHASSIS_NODE,
+        &world.namespace,
+        NODE,
+        json!({"conditions": [well]}),
+    );
     let ready = |status: &str, since: &str| {
         let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
-        world.kube.merge_status(POD, &world.namespace, &pod, json!({"conditions": [condition]}));
+        world.kube.merge_status(
+            POD,
+            &world.namespace,
+            &pod,
+            json!({"conditions": [condition]}),
+        );
     };
     let says = |wanted: bool| {
         until("the condition", SOON, || {
             let shown = kube_api::show_condition(&world.chassis_object(), "OVSReady");
-            let named = shown.contains(&format!("{NODE}: pod {pod} has not been ready since 2001-02-03T04:05:06Z"));
+            let named = shown.contains(&format!(
+                "{NODE}: pod {pod} has not been ready since 2001-02-03T04:05:06Z"
+            ));
             if named == wanted { Ok(()) } else { Err(shown) }
         });
     };

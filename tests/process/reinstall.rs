@@ -5,27 +5,52 @@ use serde_json::{Value, json};
 
 use crate::harness::central::Shape;
 use crate::harness::kube_api::{
-    CONFIG_MAP, CRD, DAEMON_SET, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET, SERVICE_ACCOUNT,
+    CONFIG_MAP, CRD, DAEMON_SET, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
+    SERVICE_ACCOUNT,
 };
 use crate::harness::until;
 use crate::harness::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
 
 fn kubectl(world: &World, verb: &[&str], folder: &str) {
     let folder = format!("{}/manifests/{folder}", env!("CARGO_MANIFEST_DIR"));
-    world.lane.kubectl(&[verb, &["-k", &folder]].concat()).unwrap_or_else(|e| panic!("{verb:?} {folder}: {e}"));
+    world
+        .lane
+        .kubectl(&[verb, &["-k", &folder]].concat())
+        .unwrap_or_else(|e| panic!("{verb:?} {folder}: {e}"));
 }
 
 /// What belongs to users and to their chassis: kind, name, uid, and whether it is being deleted.
 fn belongings(world: &World) -> Vec<[Value; 4]> {
-    let here = [OVN_CHASSIS, OVN_CHASSIS_NODE, DAEMON_SET, CONFIG_MAP, SERVICE_ACCOUNT, SECRET, NODE, CRD, NAMESPACE]
-        .map(|kind| (kind, world.namespace.as_str()));
+    let here = [
+        OVN_CHASSIS,
+        OVN_CHASSIS_NODE,
+        DAEMON_SET,
+        CONFIG_MAP,
+        SERVICE_ACCOUNT,
+        SECRET,
+        NODE,
+        CRD,
+        NAMESPACE,
+    ]
+    .map(|kind| (kind, world.namespace.as_str()));
     let kinds = here.into_iter().chain([(SECRET, SYSTEM_NAMESPACE)]);
     let objects = kinds.flat_map(|(kind, namespace)| {
         let objects = world.kube.list(kind, namespace, "");
         assert!(!objects.is_empty(), "no {} in {namespace}", kind.kind);
-        objects.into_iter().map(move |object| (kind, object["metadata"].clone()))
+        objects
+            .into_iter()
+            .map(move |object| (kind, object["metadata"].clone()))
     });
-    objects.map(|(k, m)| [json!(k.kind), m["name"].clone(), m["uid"].clone(), m["deletionTimestamp"].clone()]).collect()
+    objects
+        .map(|(k, m)| {
+            [
+                json!(k.kind),
+                m["name"].clone(),
+                m["uid"].clone(),
+                m["deletionTimestamp"].clone(),
+            ]
+        })
+        .collect()
 }
 
 #[test]
@@ -48,9 +73,11 @@ fn field57_chassis_outlive_the_controller_and_obey_the_next_one() {
     node.agent.as_mut().expect("an agent").kill();
     node.lose_database();
     node.agent.as_mut().expect("an agent").start_again();
-    until("the node's settings to be back", SOON, || match world.node(A).external_id("ovn-remote") {
-        found if found == remote && !found.is_empty() => Ok(()),
-        other => Err(other),
+    until("the node's settings to be back", SOON, || {
+        match world.node(A).external_id("ovn-remote") {
+            found if found == remote && !found.is_empty() => Ok(()),
+            other => Err(other),
+        }
     });
 
     kubectl(&world, &["apply", "--server-side"], "crds");
@@ -61,6 +88,13 @@ fn field57_chassis_outlive_the_controller_and_obey_the_next_one() {
     world.wait_evacuated(A);
     world
         .lane
-        .kubectl(&["delete", "-f", concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/base/controller.yaml")])
+        .kubectl(&[
+            "delete",
+            "-f",
+            concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/manifests/base/controller.yaml"
+            ),
+        ])
         .expect("deleted");
 }

@@ -4,17 +4,24 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use ovn_chassis::api::{Handover, OVNChassis, OVNChassisNodeSpec, Role};
-use ovn_chassis::controller::objects::{OwnImage, RenderContext, access, daemon_sets, jobs, node, nodes_view};
+use ovn_chassis::controller::objects::{
+    OwnImage, RenderContext, access, daemon_sets, jobs, node, nodes_view,
+};
 use ovn_chassis::model::ids::NodeName;
 use ovn_chassis::model::names::JobKind;
 
 use crate::harness::control_plane::Lane;
 use crate::harness::kube_api::{
-    CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NAMESPACE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, SERVICE_ACCOUNT,
+    CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NAMESPACE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
+    SERVICE_ACCOUNT,
 };
 
-const ROLE_BINDING: Kind =
-    Kind { api_version: "rbac.authorization.k8s.io/v1", kind: "RoleBinding", plural: "rolebindings", namespaced: true };
+const ROLE_BINDING: Kind = Kind {
+    api_version: "rbac.authorization.k8s.io/v1",
+    kind: "RoleBinding",
+    plural: "rolebindings",
+    namespaced: true,
+};
 
 fn context() -> RenderContext {
     RenderContext {
@@ -30,8 +37,16 @@ fn context() -> RenderContext {
 
 fn namespace(api: &KubeApi, name: &str, enforced: &str) {
     let labels = json!({"pod-security.kubernetes.io/enforce": enforced});
-    api.create(NAMESPACE, "", json!({"metadata": {"name": name, "labels": labels}}));
-    api.create(SERVICE_ACCOUNT, name, json!({"metadata": {"name": "default"}}));
+    api.create(
+        NAMESPACE,
+        "",
+        json!({"metadata": {"name": name, "labels": labels}}),
+    );
+    api.create(
+        SERVICE_ACCOUNT,
+        name,
+        json!({"metadata": {"name": "default"}}),
+    );
 }
 
 fn chassis(api: &KubeApi, namespace: &str, changes: Value) -> OVNChassis {
@@ -50,12 +65,21 @@ fn apply(api: &KubeApi, kind: Kind, object: &impl Serialize) -> Value {
     let mut object = serde_json::to_value(object).unwrap();
     object["apiVersion"] = json!(kind.api_version);
     object["kind"] = json!(kind.kind);
-    let (namespace, name) =
-        (object["metadata"]["namespace"].as_str().unwrap(), object["metadata"]["name"].as_str().unwrap());
-    let path =
-        format!("{}?fieldManager=ovn-chassis-controller&force=true&fieldValidation=Strict", kind.path(namespace, name));
-    api.request("PATCH", &path, "application/apply-patch+yaml", Some(&object))
-        .unwrap_or_else(|refused| panic!("{} {name}: {refused}", kind.kind))
+    let (namespace, name) = (
+        object["metadata"]["namespace"].as_str().unwrap(),
+        object["metadata"]["name"].as_str().unwrap(),
+    );
+    let path = format!(
+        "{}?fieldManager=ovn-chassis-controller&force=true&fieldValidation=Strict",
+        kind.path(namespace, name)
+    );
+    api.request(
+        "PATCH",
+        &path,
+        "application/apply-patch+yaml",
+        Some(&object),
+    )
+    .unwrap_or_else(|refused| panic!("{} {name}: {refused}", kind.kind))
 }
 
 #[test]
@@ -65,7 +89,10 @@ fn every_rendered_object_is_taken_and_a_second_apply_changes_nothing() {
     let variants = [
         ("rendered-default", json!({})),
         ("rendered-netdev", json!({"datapathType": "netdev"})),
-        ("rendered-ondelete", json!({"updateStrategy": {"type": "OnDelete"}})),
+        (
+            "rendered-ondelete",
+            json!({"updateStrategy": {"type": "OnDelete"}}),
+        ),
         (
             "rendered-rich",
             json!({
@@ -91,15 +118,29 @@ fn every_rendered_object_is_taken_and_a_second_apply_changes_nothing() {
             ..node.spec
         };
         node.spec = node::with_settings(&chassis, spec);
-        node.spec.handover = Some(Handover { grants: vec!["0c1d".to_owned()] });
+        node.spec.handover = Some(Handover {
+            grants: vec!["0c1d".to_owned()],
+        });
         let view = nodes_view::nodes_config_map(&chassis, [&node.spec]).unwrap();
         let jobs = JobKind::ALL.map(|kind| jobs::job(&chassis, &context().image, 300, kind, &name));
         let apply_all = || {
             let mut taken = vec![
-                apply(api, SERVICE_ACCOUNT, &access::agent_service_account(&chassis)),
+                apply(
+                    api,
+                    SERVICE_ACCOUNT,
+                    &access::agent_service_account(&chassis),
+                ),
                 apply(api, ROLE_BINDING, &access::agent_role_binding(&chassis)),
-                apply(api, DAEMON_SET, &daemon_sets::ovs_daemon_set(&chassis, &context())),
-                apply(api, DAEMON_SET, &daemon_sets::ovn_controller_daemon_set(&chassis, &context())),
+                apply(
+                    api,
+                    DAEMON_SET,
+                    &daemon_sets::ovs_daemon_set(&chassis, &context()),
+                ),
+                apply(
+                    api,
+                    DAEMON_SET,
+                    &daemon_sets::ovn_controller_daemon_set(&chassis, &context()),
+                ),
                 apply(api, CONFIG_MAP, &view),
                 apply(api, OVN_CHASSIS_NODE, &node),
             ];
@@ -108,8 +149,13 @@ fn every_rendered_object_is_taken_and_a_second_apply_changes_nothing() {
         };
         // Nobody else writes here: an equal resourceVersion means that nothing was written the second time.
         assert_eq!(apply_all(), apply_all());
-        let job = api.get(JOB, home, jobs[0].metadata.name.as_deref().unwrap()).unwrap();
-        assert_eq!(job["spec"]["managedBy"], "ovn.openstack.c5c3.io/ovn-chassis", "kept by this API server");
+        let job = api
+            .get(JOB, home, jobs[0].metadata.name.as_deref().unwrap())
+            .unwrap();
+        assert_eq!(
+            job["spec"]["managedBy"], "ovn.openstack.c5c3.io/ovn-chassis",
+            "kept by this API server"
+        );
     }
 }
 
@@ -118,9 +164,16 @@ fn pods_of_the_daemon_sets_are_taken_where_privileged_pods_are() {
     let lane = Lane::take();
     let api = &lane.admin;
     namespace(api, "pods-privileged", "privileged");
-    for (number, changes) in [json!({}), json!({"datapathType": "netdev"})].into_iter().enumerate() {
+    for (number, changes) in [json!({}), json!({"datapathType": "netdev"})]
+        .into_iter()
+        .enumerate()
+    {
         let chassis = chassis(api, "pods-privileged", changes);
-        apply(api, SERVICE_ACCOUNT, &access::agent_service_account(&chassis));
+        apply(
+            api,
+            SERVICE_ACCOUNT,
+            &access::agent_service_account(&chassis),
+        );
         for set in [
             daemon_sets::ovs_daemon_set(&chassis, &context()),
             daemon_sets::ovn_controller_daemon_set(&chassis, &context()),
@@ -132,7 +185,9 @@ fn pods_of_the_daemon_sets_are_taken_where_privileged_pods_are() {
                 // Automounting is off; what is mounted is what was asked for.
                 let mounts = container["volumeMounts"].as_array().unwrap();
                 assert!(
-                    !mounts.iter().any(|m| m["name"].as_str().unwrap().starts_with("kube-api-access")),
+                    !mounts
+                        .iter()
+                        .any(|m| m["name"].as_str().unwrap().starts_with("kube-api-access")),
                     "{container}"
                 );
             }
@@ -148,28 +203,63 @@ fn the_cause_pod_and_the_controller_fit_a_restricted_namespace() {
     let api = &lane.admin;
     namespace(api, "pods-restricted", "restricted");
     let chassis = chassis(api, "pods-restricted", json!({}));
-    let job = jobs::job(&chassis, &context().image, 300, JobKind::ChassisDel, &NodeName::from("node-a"));
+    let job = jobs::job(
+        &chassis,
+        &context().image,
+        300,
+        JobKind::ChassisDel,
+        &NodeName::from("node-a"),
+    );
     let live = apply(api, JOB, &job);
     let live: k8s_openapi::api::batch::v1::Job = serde_json::from_value(live).unwrap();
-    let pod = apply(api, POD, &jobs::cause_pod(&live, &context().image, "no leader; $(HOME)"));
+    let pod = apply(
+        api,
+        POD,
+        &jobs::cause_pod(&live, &context().image, "no leader; $(HOME)"),
+    );
 
     // `kubectl logs job/…` looks for pods by the Job's selector.
-    let selector = live.spec.as_ref().unwrap().selector.as_ref().unwrap().match_labels.as_ref().unwrap();
-    let selector: Vec<_> = selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let selector = live
+        .spec
+        .as_ref()
+        .unwrap()
+        .selector
+        .as_ref()
+        .unwrap()
+        .match_labels
+        .as_ref()
+        .unwrap();
+    let selector: Vec<_> = selector
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     let found = api.list(POD, "pods-restricted", &selector.join(","));
     assert_eq!(found.len(), 1, "pods that {selector:?} selects");
     assert_eq!(found[0]["metadata"]["name"], pod["metadata"]["name"]);
-    assert_eq!(found[0]["metadata"]["ownerReferences"][0]["name"], live.metadata.name.unwrap());
+    assert_eq!(
+        found[0]["metadata"]["ownerReferences"][0]["name"],
+        live.metadata.name.unwrap()
+    );
 
-    let whole =
-        lane.kubectl(&["kustomize", concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/base")]).expect("kustomize");
+    let whole = lane
+        .kubectl(&[
+            "kustomize",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/base"),
+        ])
+        .expect("kustomize");
     let documents: Vec<Value> = serde_saphyr::from_multiple(&whole).unwrap();
-    let deployment = documents.iter().find(|d| d["kind"] == "Deployment").expect("a Deployment");
+    let deployment = documents
+        .iter()
+        .find(|d| d["kind"] == "Deployment")
+        .expect("a Deployment");
     assert_eq!(deployment["spec"]["replicas"], 2);
     let mut template = deployment["spec"]["template"].clone();
     template["metadata"]["generateName"] = json!("controller-");
     // Its account lives in the namespace of its own; which one it is does not matter to the standard.
-    template["spec"].as_object_mut().unwrap().remove("serviceAccountName");
+    template["spec"]
+        .as_object_mut()
+        .unwrap()
+        .remove("serviceAccountName");
     api.create(POD, "pods-restricted", template);
 }
 
@@ -179,9 +269,16 @@ fn the_manifests_are_taken_whole_and_a_second_time() {
     for _ in 0..2 {
         for folder in ["crds", "base"] {
             let folder = format!("{}/manifests/{folder}", env!("CARGO_MANIFEST_DIR"));
-            lane.kubectl(&["apply", "--server-side", "--validate=strict", "-k", &folder]).expect("kubectl apply -k");
+            lane.kubectl(&["apply", "--server-side", "--validate=strict", "-k", &folder])
+                .expect("kubectl apply -k");
         }
     }
-    lane.kubectl(&["-n", "ovn-chassis-system", "delete", "deployment", "ovn-chassis-controller"])
-        .expect("deleted again");
+    lane.kubectl(&[
+        "-n",
+        "ovn-chassis-system",
+        "delete",
+        "deployment",
+        "ovn-chassis-controller",
+    ])
+    .expect("deleted again");
 }

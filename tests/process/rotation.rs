@@ -16,14 +16,21 @@ use crate::history;
 /// Whether a server takes a client with these files.
 fn is_taken(world: &World, files: &Files) -> Result<String, String> {
     let mut tool = Command::new("ovsdb-client");
-    tool.args(["--timeout=5", "list-dbs"]).arg(world.central.northbound.addresses()).args(files.ovs_arguments());
+    tool.args(["--timeout=5", "list-dbs"])
+        .arg(world.central.northbound.addresses())
+        .args(files.ovs_arguments());
     run(&mut tool, Duration::from_secs(7))
 }
 
 #[test]
 fn a_secret_rotated_in_the_middle_of_a_drain_is_read_again_and_the_drain_ends() {
     let node = "rotation-a";
-    let mut world = World::ready("rotation", Shape::default().without_northd(), &[node], &[node]);
+    let mut world = World::ready(
+        "rotation",
+        Shape::default().without_northd(),
+        &[node],
+        &[node],
+    );
     let id = world.recorded_system_id(node);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2), ("foreign", 1)]);
     let controller = world.controllers[0].pid();
@@ -38,8 +45,11 @@ fn a_secret_rotated_in_the_middle_of_a_drain_is_read_again_and_the_drain_ends() 
         copy
     };
     let client = world.central.client.clone();
-    let before =
-        Files { certificate: keep(&client.certificate), key: keep(&client.key), authority: keep(&client.authority) };
+    let before = Files {
+        certificate: keep(&client.certificate),
+        key: keep(&client.key),
+        authority: keep(&client.authority),
+    };
     is_taken(&world, &before).expect("the certificate is good before");
     let authority = Authority::new("the next central");
     authority.write(&folder, "ovsdb", &authority.identity("ovsdb", None));
@@ -53,28 +63,46 @@ fn a_secret_rotated_in_the_middle_of_a_drain_is_read_again_and_the_drain_ends() 
         }
         database.set_lines(Line::Open);
     }
-    until("the servers to take the new certificate", SOON, || is_taken(&world, &client));
+    until("the servers to take the new certificate", SOON, || {
+        is_taken(&world, &client)
+    });
     // The new servers with the old authority's word, as the controller has it: refused on both sides.
     is_taken(&world, &before).expect_err("the old certificate is refused");
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    until("the drain to start and to be told why it cannot", SOON, || {
-        let job = world.job("evacuate", node).unwrap_or_default();
-        let record = world.record(node).unwrap_or_default();
-        let said = record["message"].as_str().unwrap_or_default().to_lowercase();
-        if job["status"]["startTime"].is_string() && said.contains("certificate") {
-            Ok(())
-        } else {
-            Err(format!("{record}"))
-        }
-    });
+    until(
+        "the drain to start and to be told why it cannot",
+        SOON,
+        || {
+            let job = world.job("evacuate", node).unwrap_or_default();
+            let record = world.record(node).unwrap_or_default();
+            let said = record["message"]
+                .as_str()
+                .unwrap_or_default()
+                .to_lowercase();
+            if job["status"]["startTime"].is_string() && said.contains("certificate") {
+                Ok(())
+            } else {
+                Err(format!("{record}"))
+            }
+        },
+    );
     assert!(world.record(node).unwrap()["gatewayEvacuated"].is_null());
 
-    world.kube.merge(SECRET, &world.namespace, "central-client", json!({"data": world.client_secret_data()}));
+    world.kube.merge(
+        SECRET,
+        &world.namespace,
+        "central-client",
+        json!({"data": world.client_secret_data()}),
+    );
     world.wait_evacuated(node);
     world.wait_job("evacuate", node, "Complete");
     assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
     assert!(world.controllers[0].is_running());
-    assert_eq!(world.controllers[0].pid(), controller, "the same process went on");
+    assert_eq!(
+        world.controllers[0].pid(),
+        controller,
+        "the same process went on"
+    );
     history::assert_holds(&world);
 }

@@ -12,13 +12,21 @@ use crate::harness::{binaries, until};
 /// Runs shell commands as a user would type them, each failing the whole (`bash -e`); what they print.
 fn shell(world: &World, script: &str) -> String {
     let folder = binaries::control_plane_folder();
-    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default());
+    let path = format!(
+        "{}:{}",
+        folder.display(),
+        std::env::var("PATH").unwrap_or_default()
+    );
     let mut command = Command::new("bash");
     command
         .args(["-e", "-o", "pipefail", "-c", script])
         .env("PATH", path)
         .env("KUBECONFIG", &world.lane.admin_kubeconfig);
-    run(command.env("HOME", world.folder.path()), Duration::from_secs(90)).unwrap_or_else(|e| panic!("{e}"))
+    run(
+        command.env("HOME", world.folder.path()),
+        Duration::from_secs(90),
+    )
+    .unwrap_or_else(|e| panic!("{e}"))
 }
 
 const FIND_NODE: &str = r#"NODE="$(kubectl get nodes -l openstack.c5c3.io/chassis=true -o jsonpath='{.items[0].metadata.name}')"
@@ -33,7 +41,11 @@ fn guide_world(gateway_only_one: bool) -> World {
     world.start_agent("guide-a");
     world.wait_applied("guide-a");
     let node = world.recorded_system_id("guide-a");
-    let others: &[(&str, u32)] = if gateway_only_one { &[] } else { &[("foreign", 1)] };
+    let others: &[(&str, u32)] = if gateway_only_one {
+        &[]
+    } else {
+        &[("foreign", 1)]
+    };
     world.seed_gateway_ports("lr0", 2, &[&[(node.as_str(), 5)], others].concat());
     world.seed_ha_group("lr0", "group0", &[&[(node.as_str(), 5)], others].concat());
     world
@@ -43,12 +55,18 @@ fn walk_through(gateway_only_one: bool) {
     let mut world = guide_world(gateway_only_one);
     let central = &world.central;
     let id = world.recorded_system_id("guide-a");
-    world.nodes.get_mut("guide-a").unwrap().start_ovn_controller(central);
-    until(
-        "the chassis row",
-        SOON,
-        || if world.central.chassis_names() == [id.clone()] { Ok(()) } else { Err("not yet") },
-    );
+    world
+        .nodes
+        .get_mut("guide-a")
+        .unwrap()
+        .start_ovn_controller(central);
+    until("the chassis row", SOON, || {
+        if world.central.chassis_names() == [id.clone()] {
+            Ok(())
+        } else {
+            Err("not yet")
+        }
+    });
     // One pod of each DaemonSet, which ends when the test lets it, as pods take their time on a real node.
     let pods = ["ovs", "ovn-controller"].map(|s| world.add_daemon_pod("guide-a", s));
 
@@ -70,7 +88,12 @@ echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack -o jsonpath='{
     let rows = world.central.gateway_rows();
     assert!(!rows.contains(&id), "{rows:?}");
     assert_eq!(rows.len(), if gateway_only_one { 0 } else { 3 });
-    assert!(!world.node("guide-a").external_id("ovn-cms-options").contains("enable-chassis-as-gw"));
+    assert!(
+        !world
+            .node("guide-a")
+            .external_id("ovn-cms-options")
+            .contains("enable-chassis-as-gw")
+    );
 
     let printed = shell(
         &world,
@@ -82,10 +105,16 @@ echo "[$(kubectl get configmap controlplane-chassis-nodes -n openstack -o jsonpa
     );
     assert!(printed.trim_end().ends_with("LEAVING=true]"), "{printed}");
     assert!(printed.contains(&format!("SYSTEM_ID={id}")), "{printed}");
-    assert_eq!(world.central.chassis_names(), [id.as_str()], "the registration stays while pods run");
+    assert_eq!(
+        world.central.chassis_names(),
+        [id.as_str()],
+        "the registration stays while pods run"
+    );
 
     // The node's kubelet at work: the label is gone, so the daemons stop and the pods end.
-    until("our label to leave the node", SOON, || world.owner_label("guide-a").map_or(Ok(()), Err));
+    until("our label to leave the node", SOON, || {
+        world.owner_label("guide-a").map_or(Ok(()), Err)
+    });
     world.node_mut("guide-a").stop_ovn_controller();
     for pod in &pods {
         world.end_pod(pod);
@@ -137,10 +166,17 @@ kubectl wait --for=condition=failed -n openstack "job/controlplane-chassis-evacu
 for _ in $(seq 50); do kubectl get events -n openstack --field-selector reason=ChassisMaintenanceJobFailed 2>/dev/null | grep -q Job && break; sleep 0.1; done
 kubectl get events -n openstack --field-selector reason=ChassisMaintenanceJobFailed"#,
     );
-    assert!(printed.contains(&world.job_name("evacuate", "guide-f")), "{printed}");
+    assert!(
+        printed.contains(&world.job_name("evacuate", "guide-f")),
+        "{printed}"
+    );
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
     let message = condition["message"].as_str().unwrap_or_default();
-    for words in ["evacuate", &world.job_name("evacuate", "guide-f"), "guide-f"] {
+    for words in [
+        "evacuate",
+        &world.job_name("evacuate", "guide-f"),
+        "guide-f",
+    ] {
         assert!(message.contains(words), "{words:?} is not in {message:?}");
     }
 

@@ -7,7 +7,9 @@ use crate::harness::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 
 /// The dump of a database as a table of tables: name, column headings, rows.
 fn tables(dump: &str) -> Vec<Value> {
-    dump.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"))).collect()
+    dump.lines()
+        .map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}")))
+        .collect()
 }
 
 /// `dump` without the rows of `table` that hold `value` in `column`, and without any reference to them elsewhere.
@@ -16,8 +18,19 @@ fn without(dump: &str, removals: &[(&str, &str, &str)]) -> Vec<Value> {
     let mut gone = Vec::new();
     for table in &mut all {
         let headings = table["headings"].clone();
-        let column = |name: &str| headings.as_array().unwrap().iter().position(|h| h == name).unwrap();
-        let caption = table["caption"].as_str().unwrap().trim_end_matches(" table").to_owned();
+        let column = |name: &str| {
+            headings
+                .as_array()
+                .unwrap()
+                .iter()
+                .position(|h| h == name)
+                .unwrap()
+        };
+        let caption = table["caption"]
+            .as_str()
+            .unwrap()
+            .trim_end_matches(" table")
+            .to_owned();
         for (_, name, value) in removals.iter().filter(|r| caption == r.0) {
             table["data"].as_array_mut().unwrap().retain(|row| {
                 let ours = row[column(name)] == *value;
@@ -97,32 +110,57 @@ fn row03_only_our_rows_leave_the_two_raft_databases_and_nothing_else_changes_by_
         &["row03-a.example", "row03-b"],
         &["row03-a.example", "row03-b"],
     );
-    let (a, b) = (world.recorded_system_id("row03-a.example"), world.recorded_system_id("row03-b"));
+    let (a, b) = (
+        world.recorded_system_id("row03-a.example"),
+        world.recorded_system_id("row03-b"),
+    );
     assert_eq!(
         world.node("row03-a.example").external_id("ovn-remote"),
-        format!("ssl:127.0.0.1:{}", world.central.relay.as_ref().unwrap().proxy.port)
+        format!(
+            "ssl:127.0.0.1:{}",
+            world.central.relay.as_ref().unwrap().proxy.port
+        )
     );
     for node in ["row03-a.example", "row03-b"] {
         let central = &world.central;
-        world.nodes.get_mut(node).unwrap().start_ovn_controller(central);
+        world
+            .nodes
+            .get_mut(node)
+            .unwrap()
+            .start_ovn_controller(central);
     }
     seed_foreign_chassis(&world.central, "row03-a.example");
     seed_northbound(&world.central, &a, &b);
     let pods = ["ovs", "ovn-controller"].map(|s| world.add_daemon_pod("row03-a.example", s));
     until("both registrations", SOON, || {
         let names = world.central.southbound_names("chassis_private");
-        if names.contains(&a) && names.contains(&b) { Ok(()) } else { Err(format!("{names:?}")) }
+        if names.contains(&a) && names.contains(&b) {
+            Ok(())
+        } else {
+            Err(format!("{names:?}"))
+        }
     });
-    let (north, south) = (world.central.northbound.dump(""), world.central.southbound.dump(""));
+    let (north, south) = (
+        world.central.northbound.dump(""),
+        world.central.southbound.dump(""),
+    );
 
     world.label("row03-a.example", &[(GATEWAY_LABEL, None)]);
     world.wait_job("evacuate", "row03-a.example", "Complete");
-    let rows = [("Gateway_Chassis", "chassis_name", a.as_str()), ("HA_Chassis", "chassis_name", a.as_str())];
-    assert_eq!(tables(&world.central.northbound.dump("")), without(&north, &rows));
+    let rows = [
+        ("Gateway_Chassis", "chassis_name", a.as_str()),
+        ("HA_Chassis", "chassis_name", a.as_str()),
+    ];
+    assert_eq!(
+        tables(&world.central.northbound.dump("")),
+        without(&north, &rows)
+    );
     assert!(!world.central.gateway_rows().contains(&a));
 
     world.label("row03-a.example", &[(CHASSIS_LABEL, None)]);
-    until("our label to leave the node", SOON, || world.owner_label("row03-a.example").map_or(Ok(()), Err));
+    until("our label to leave the node", SOON, || {
+        world.owner_label("row03-a.example").map_or(Ok(()), Err)
+    });
     world.node_mut("row03-a.example").stop_ovn_controller();
     for pod in &pods {
         world.end_pod(pod);
@@ -134,8 +172,14 @@ fn row03_only_our_rows_leave_the_two_raft_databases_and_nothing_else_changes_by_
         ("Encap", "chassis_name", a.as_str()),
     ];
     let south = clear_announcements(without(&south, &ours));
-    assert_eq!(clear_announcements(tables(&world.central.southbound.dump(""))), south);
-    assert_eq!(tables(&world.central.northbound.dump("")), without(&north, &rows));
+    assert_eq!(
+        clear_announcements(tables(&world.central.southbound.dump(""))),
+        south
+    );
+    assert_eq!(
+        tables(&world.central.northbound.dump("")),
+        without(&north, &rows)
+    );
 }
 
 /// Every way in which a row of `a` can be held, among rows of others.
@@ -153,24 +197,49 @@ fn seed_northbound(central: &Central, a: &str, b: &str) {
 fn share_rows_between_holders(central: &Central, chassis: &str) {
     let find = |table: &str, conditions: &[&str]| {
         central
-            .nbctl(&[&["--bare", "--no-headings", "--columns=_uuid", "find", table], conditions].concat())
+            .nbctl(
+                &[
+                    &["--bare", "--no-headings", "--columns=_uuid", "find", table],
+                    conditions,
+                ]
+                .concat(),
+            )
             .trim()
             .to_owned()
     };
     // ovn-nbctl names such a row after its port and its chassis.
     let row = find("gateway_chassis", &[&format!("name=lr2-p0-{chassis}")]);
     assert!(!row.is_empty());
-    central.nbctl(&["add", "logical_router_port", "lr2-p1", "gateway_chassis", &row]);
-    let member = find("ha_chassis", &[&format!("chassis_name={chassis}"), "priority=3"]);
+    central.nbctl(&[
+        "add",
+        "logical_router_port",
+        "lr2-p1",
+        "gateway_chassis",
+        &row,
+    ]);
+    let member = find(
+        "ha_chassis",
+        &[&format!("chassis_name={chassis}"), "priority=3"],
+    );
     assert!(!member.is_empty());
-    central.nbctl(&["add", "ha_chassis_group", "ours-alone", "ha_chassis", &member]);
+    central.nbctl(&[
+        "add",
+        "ha_chassis_group",
+        "ours-alone",
+        "ha_chassis",
+        &member,
+    ]);
 }
 
 /// What ovn-controllers themselves go on writing (sequence numbers with their times) is not the product's doing.
 fn clear_announcements(mut all: Vec<Value>) -> Vec<Value> {
     for table in &mut all {
-        let headings: Vec<String> =
-            table["headings"].as_array().unwrap().iter().map(|h| h.as_str().unwrap().to_owned()).collect();
+        let headings: Vec<String> = table["headings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|h| h.as_str().unwrap().to_owned())
+            .collect();
         for row in table["data"].as_array_mut().unwrap() {
             for (column, name) in headings.iter().enumerate() {
                 if name.starts_with("nb_cfg")
@@ -191,26 +260,55 @@ fn clear_announcements(mut all: Vec<Value>) -> Vec<Value> {
 fn row03_the_comparison_itself_agrees_with_what_ovns_own_tools_do() {
     let folder = crate::harness::scratch::Folder::new("row03-tools");
     let central = Central::start(Shape::default().without_northd(), folder.path());
-    central.sbctl(&["chassis-add", "a", "geneve", "192.0.2.8", "--", "create", "chassis_private", "name=a"]);
+    central.sbctl(&[
+        "chassis-add",
+        "a",
+        "geneve",
+        "192.0.2.8",
+        "--",
+        "create",
+        "chassis_private",
+        "name=a",
+    ]);
     seed_foreign_chassis(&central, "a");
     seed_northbound(&central, "a", "b");
     let (north, south) = (central.northbound.dump(""), central.southbound.dump(""));
     let find = |table: &str| {
-        let ids = central.nbctl(&["--bare", "--no-headings", "--columns=_uuid", "find", table, "chassis_name=a"]);
-        ids.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
+        let ids = central.nbctl(&[
+            "--bare",
+            "--no-headings",
+            "--columns=_uuid",
+            "find",
+            table,
+            "chassis_name=a",
+        ]);
+        ids.split_whitespace()
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
-    for (table, holder) in [("gateway_chassis", "logical_router_port"), ("ha_chassis", "ha_chassis_group")] {
+    for (table, holder) in [
+        ("gateway_chassis", "logical_router_port"),
+        ("ha_chassis", "ha_chassis_group"),
+    ] {
         for row in find(table) {
-            let holders = central.nbctl(&["--bare", "--no-headings", "--columns=_uuid", "list", holder]);
+            let holders =
+                central.nbctl(&["--bare", "--no-headings", "--columns=_uuid", "list", holder]);
             for id in holders.split_whitespace() {
                 central.nbctl(&["remove", holder, id, table, &row]);
             }
         }
     }
     central.sbctl(&["chassis-del", "a"]);
-    let rows = [("Gateway_Chassis", "chassis_name", "a"), ("HA_Chassis", "chassis_name", "a")];
+    let rows = [
+        ("Gateway_Chassis", "chassis_name", "a"),
+        ("HA_Chassis", "chassis_name", "a"),
+    ];
     assert_eq!(tables(&central.northbound.dump("")), without(&north, &rows));
-    let ours = [("Chassis", "name", "a"), ("Chassis_Private", "name", "a"), ("Encap", "chassis_name", "a")];
+    let ours = [
+        ("Chassis", "name", "a"),
+        ("Chassis_Private", "name", "a"),
+        ("Encap", "chassis_name", "a"),
+    ];
     let left = clear_announcements(tables(&central.southbound.dump("")));
     assert_eq!(left, clear_announcements(without(&south, &ours)));
     assert_ne!(left, clear_announcements(tables(&south)));

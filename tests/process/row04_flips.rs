@@ -24,7 +24,10 @@ impl Dice {
 const NODES: [&str; 3] = ["flip-a", "flip-b", "flip-c"];
 
 fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|v| v.parse().ok()).unwrap_or(default)
+    std::env::var(name)
+        .ok()
+        .and_then(|v| v.parse().ok())
+        .unwrap_or(default)
 }
 
 /// One random change of one node; the name of it.
@@ -54,20 +57,37 @@ fn flip(world: &World, dice: &mut Dice, node: &str) -> &'static str {
 /// Gives a node that is a gateway right now something to deregister, and something to evacuate. One that leaves registers no
 /// more: its pods have ended, and a row that came then would stay.
 fn seed(world: &World, node: &str, round: usize) {
-    let Some(object) = world.kube.get(NODE, "", node) else { return };
-    let Some(record) = world.record(node) else { return };
-    let stays = object["metadata"]["labels"][CHASSIS_LABEL] == "true" && record["leaving"] != json!(true);
-    let (Some(id), true) = (record["systemID"].as_str(), stays && record["gateway"] == json!(true)) else { return };
+    let Some(object) = world.kube.get(NODE, "", node) else {
+        return;
+    };
+    let Some(record) = world.record(node) else {
+        return;
+    };
+    let stays =
+        object["metadata"]["labels"][CHASSIS_LABEL] == "true" && record["leaving"] != json!(true);
+    let (Some(id), true) = (
+        record["systemID"].as_str(),
+        stays && record["gateway"] == json!(true),
+    ) else {
+        return;
+    };
     if !world.central.chassis_names().contains(&id.to_owned()) {
         world.central.seed_chassis(&[id]);
     }
     world.seed_gateway_ports(&format!("lr-{round}"), 2, &[(id, 5), ("foreign", 1)]);
-    world.seed_ha_group(&format!("lr-{round}"), &format!("group-{round}"), &[(id, 5), ("foreign", 1)]);
+    world.seed_ha_group(
+        &format!("lr-{round}"),
+        &format!("group-{round}"),
+        &[(id, 5), ("foreign", 1)],
+    );
 }
 
 #[test]
 fn row04_random_label_flips_break_no_rule_and_the_end_does_not_depend_on_the_order() {
-    let seed_of_run = number("OVN_CHASSIS_FLIP_SEED", u64::from(std::process::id()) * 7919 + 1);
+    let seed_of_run = number(
+        "OVN_CHASSIS_FLIP_SEED",
+        u64::from(std::process::id()) * 7919 + 1,
+    );
     let flips = number("OVN_CHASSIS_FLIPS", 240) as usize;
     println!("repeat with OVN_CHASSIS_FLIP_SEED={seed_of_run}");
     let mut dice = Dice(seed_of_run);
@@ -102,26 +122,49 @@ fn row04_random_label_flips_break_no_rule_and_the_end_does_not_depend_on_the_ord
         world.wait_forgotten(node);
     }
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
-    assert!(world.central.gateway_rows().iter().all(|name| name == "foreign"), "{:?}", world.central.gateway_rows());
+    assert!(
+        world
+            .central
+            .gateway_rows()
+            .iter()
+            .all(|name| name == "foreign"),
+        "{:?}",
+        world.central.gateway_rows()
+    );
     assert_eq!(world.central.chassis_names(), ["foreign"]);
-    assert_eq!(world.chassis_object()["status"]["desiredNumberScheduled"], json!(0));
+    assert_eq!(
+        world.chassis_object()["status"]["desiredNumberScheduled"],
+        json!(0)
+    );
 
     // and with both labels everything is back.
     for node in NODES {
         if world.kube.get(NODE, "", node).is_none() {
             world.create_node_object(node, false, false);
         }
-        world.label(node, &[(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))]);
+        world.label(
+            node,
+            &[(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))],
+        );
     }
     for node in NODES {
         world.wait_gateway(node);
         let record = world.record(node).unwrap();
         assert_eq!(
-            (&record["gateway"], &record["gatewayEvacuated"], &record["leaving"]),
+            (
+                &record["gateway"],
+                &record["gatewayEvacuated"],
+                &record["leaving"]
+            ),
             (&json!(true), &json!(null), &json!(null)),
             "{record}"
         );
-        assert!(world.node(node).external_id("ovn-cms-options").contains("enable-chassis-as-gw"));
+        assert!(
+            world
+                .node(node)
+                .external_id("ovn-cms-options")
+                .contains("enable-chassis-as-gw")
+        );
     }
 
     history::assert_holds(&world);
@@ -131,5 +174,8 @@ fn row04_random_label_flips_break_no_rule_and_the_end_does_not_depend_on_the_ord
         started.elapsed(),
         world.recorder.history().len()
     );
-    assert!(confirmed >= 10, "only {confirmed} drains were seen to their end");
+    assert!(
+        confirmed >= 10,
+        "only {confirmed} drains were seen to their end"
+    );
 }

@@ -35,9 +35,19 @@ fn world_with(test: &str, nodes: &[&str], seconds: &str, environment: &[(&str, &
 
 /// The pod that prints the cause for `kubectl logs job/…`: chosen as kubectl chooses it, by the Job's selector.
 fn log_pod(world: &World, job: &Value) -> Value {
-    let labels = job["spec"]["selector"]["matchLabels"].as_object().cloned().unwrap_or_default();
-    assert!(!labels.is_empty(), "the Job has a selector: {}", job["spec"]);
-    let selector: Vec<String> = labels.iter().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
+    let labels = job["spec"]["selector"]["matchLabels"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    assert!(
+        !labels.is_empty(),
+        "the Job has a selector: {}",
+        job["spec"]
+    );
+    let selector: Vec<String> = labels
+        .iter()
+        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
+        .collect();
     until("the pod that prints the cause", SOON, || {
         world
             .kube
@@ -57,35 +67,64 @@ fn row05(line: Line) {
 
     world.label("row05-a", &[(GATEWAY_LABEL, None)]);
     let job = world.wait_job("evacuate", "row05-a", "Failed");
-    assert_eq!(job["spec"]["managedBy"], "ovn.openstack.c5c3.io/ovn-chassis");
-    assert!(job["spec"]["ttlSecondsAfterFinished"].is_null(), "a failed Job stays until somebody deletes it");
+    assert_eq!(
+        job["spec"]["managedBy"],
+        "ovn.openstack.c5c3.io/ovn-chassis"
+    );
+    assert!(
+        job["spec"]["ttlSecondsAfterFinished"].is_null(),
+        "a failed Job stays until somebody deletes it"
+    );
     let failed = crate::harness::kube_api::condition(&job, "Failed").unwrap();
     assert_eq!(failed["reason"], "DeadlineExceeded", "{failed}");
-    let names_the_database = |text: &str| text.contains("127.0.0.1") || text.to_lowercase().contains("northbound");
-    assert!(names_the_database(failed["message"].as_str().unwrap()), "{failed}");
+    let names_the_database =
+        |text: &str| text.contains("127.0.0.1") || text.to_lowercase().contains("northbound");
+    assert!(
+        names_the_database(failed["message"].as_str().unwrap()),
+        "{failed}"
+    );
 
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
     let message = condition["message"].as_str().unwrap();
-    for words in ["evacuate", &world.job_name("evacuate", "row05-a"), "row05-a"] {
-        assert!(message.contains(words), "{words:?} is missing in {message:?}");
+    for words in [
+        "evacuate",
+        &world.job_name("evacuate", "row05-a"),
+        "row05-a",
+    ] {
+        assert!(
+            message.contains(words),
+            "{words:?} is missing in {message:?}"
+        );
     }
     world.wait_condition("Ready", "False", "");
-    until(
-        "the event",
-        SOON,
-        || if world.events("ChassisMaintenanceJobFailed").is_empty() { Err("none") } else { Ok(()) },
-    );
+    until("the event", SOON, || {
+        if world.events("ChassisMaintenanceJobFailed").is_empty() {
+            Err("none")
+        } else {
+            Ok(())
+        }
+    });
     let record = world.record("row05-a").unwrap();
     assert_eq!(
-        (&record["gateway"], &record["gatewayEvacuated"], &record["reason"]),
+        (
+            &record["gateway"],
+            &record["gatewayEvacuated"],
+            &record["reason"]
+        ),
         (&json!(true), &json!(null), &json!("JobFailed")),
         "{record}"
     );
 
     let pod = log_pod(&world, &job);
-    let (text, owner) = (pod["spec"].to_string(), &pod["metadata"]["ownerReferences"][0]);
+    let (text, owner) = (
+        pod["spec"].to_string(),
+        &pod["metadata"]["ownerReferences"][0],
+    );
     assert!(names_the_database(&text), "{text}");
-    assert_eq!((&owner["kind"], &owner["uid"]), (&json!("Job"), &job["metadata"]["uid"]));
+    assert_eq!(
+        (&owner["kind"], &owner["uid"]),
+        (&json!("Job"), &job["metadata"]["uid"])
+    );
 
     // Nothing is tried again before somebody says so.
     let version = job["metadata"]["resourceVersion"].clone();
@@ -95,10 +134,19 @@ fn row05(line: Line) {
     world.central.northbound.set_lines(Line::Open);
     world.wait_connected("OVN_Northbound", connections);
     std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(world.job("evacuate", "row05-a").map(|j| j["metadata"]["resourceVersion"].clone()), Some(version));
+    assert_eq!(
+        world
+            .job("evacuate", "row05-a")
+            .map(|j| j["metadata"]["resourceVersion"].clone()),
+        Some(version)
+    );
     assert!(world.central.gateway_rows().contains(&id));
 
-    world.kube.delete(JOB, &world.namespace, &world.job_name("evacuate", "row05-a"));
+    world.kube.delete(
+        JOB,
+        &world.namespace,
+        &world.job_name("evacuate", "row05-a"),
+    );
     let job = world.wait_job("evacuate", "row05-a", "Complete");
     assert_eq!(job["spec"]["ttlSecondsAfterFinished"], 24 * 3600);
     world.wait_evacuated("row05-a");
@@ -110,14 +158,23 @@ fn row05(line: Line) {
 #[test]
 fn a_drain_whose_time_ran_out_while_nobody_led_is_finished_by_the_next_leader() {
     const NODE: &str = "row05-nobody";
-    let mut world = world_with("row05-nobody", &[NODE], "3", &[("OVN_CHASSIS_STOP_AT", "before-evacuation")]);
+    let mut world = world_with(
+        "row05-nobody",
+        &[NODE],
+        "3",
+        &[("OVN_CHASSIS_STOP_AT", "before-evacuation")],
+    );
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 3, &[(&id, 1)]);
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    until_true("the leader to die", SOON, || !world.controllers[0].is_running());
+    until_true("the leader to die", SOON, || {
+        !world.controllers[0].is_running()
+    });
     let started = world.job("evacuate", NODE).unwrap()["status"]["startTime"].clone();
     let since: Timestamp = started.as_str().unwrap().parse().unwrap();
-    until_true("the Job's time to be over", SOON, || Timestamp::now().duration_since(since).as_secs() > 4);
+    until_true("the Job's time to be over", SOON, || {
+        Timestamp::now().duration_since(since).as_secs() > 4
+    });
     world.start_controller(&["--job-deadline-seconds", "3"], &[]);
     let job = world.wait_job("evacuate", NODE, "Complete");
     assert_eq!(job["status"]["startTime"], started, "it is the same Job");
@@ -148,12 +205,26 @@ fn row05_southbound_out_of_reach_fails_chassis_del_and_a_deleted_job_completes()
     world.label("row05-s", &[(CHASSIS_LABEL, None)]);
     world.wait_job("chassis-del", "row05-s", "Failed");
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
-    assert!(condition["message"].as_str().unwrap().contains("chassis-del"), "{condition}");
-    assert_eq!(world.record("row05-s").unwrap()["systemID"], json!(id), "the id outlives the failure");
+    assert!(
+        condition["message"]
+            .as_str()
+            .unwrap()
+            .contains("chassis-del"),
+        "{condition}"
+    );
+    assert_eq!(
+        world.record("row05-s").unwrap()["systemID"],
+        json!(id),
+        "the id outlives the failure"
+    );
 
     world.central.southbound.set_lines(Line::Open);
     world.wait_connected("OVN_Southbound", connections);
-    world.kube.delete(JOB, &world.namespace, &world.job_name("chassis-del", "row05-s"));
+    world.kube.delete(
+        JOB,
+        &world.namespace,
+        &world.job_name("chassis-del", "row05-s"),
+    );
     world.wait_forgotten("row05-s");
     assert!(world.central.chassis_names().is_empty());
     history::assert_holds(&world);
@@ -182,9 +253,13 @@ fn row05_a_failed_job_that_is_deleted_in_the_middle_of_a_look_at_it_is_retried()
         let _over = over;
         for _ in 0..5 {
             let failed = world.wait_job("evacuate", NODE, "Failed");
-            world.kube.delete(JOB, &world.namespace, &world.job_name("evacuate", NODE));
+            world
+                .kube
+                .delete(JOB, &world.namespace, &world.job_name("evacuate", NODE));
             until_true("the next try", SOON, || {
-                world.job("evacuate", NODE).is_some_and(|job| job["metadata"]["uid"] != failed["metadata"]["uid"])
+                world
+                    .job("evacuate", NODE)
+                    .is_some_and(|job| job["metadata"]["uid"] != failed["metadata"]["uid"])
             });
         }
     });
@@ -218,8 +293,14 @@ fn row06_a_dead_agent_and_a_failed_job_hold_no_other_node_up() {
     );
 
     let job = world.wait_job("apply", "row06-a", "Failed");
-    let message = crate::harness::kube_api::condition(&job, "Failed").unwrap()["message"].as_str().unwrap().to_owned();
-    assert!(message.contains("row06-a") && message.contains("agent"), "{message}");
+    let message = crate::harness::kube_api::condition(&job, "Failed").unwrap()["message"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    assert!(
+        message.contains("row06-a") && message.contains("agent"),
+        "{message}"
+    );
     world.label("row06-b", &[(GATEWAY_LABEL, Some("true"))]);
     world.wait_gateway("row06-b");
     let beside_failed_job = time_of_drain(&world, "row06-b");
@@ -227,11 +308,15 @@ fn row06_a_dead_agent_and_a_failed_job_hold_no_other_node_up() {
         beside_failed_job < alone + Duration::from_secs(1),
         "{beside_failed_job:?} beside a failed Job, {alone:?} alone"
     );
-    println!("alone {alone:?}, beside a dead agent {beside_dead_agent:?}, beside a failed Job {beside_failed_job:?}");
+    println!(
+        "alone {alone:?}, beside a dead agent {beside_dead_agent:?}, beside a failed Job {beside_failed_job:?}"
+    );
 
     // The agent is back: its Job is deleted and the drain goes on from where it stood.
     world.node_mut("row06-a").agent.as_ref().unwrap().resume();
-    world.kube.delete(JOB, &world.namespace, &world.job_name("apply", "row06-a"));
+    world
+        .kube
+        .delete(JOB, &world.namespace, &world.job_name("apply", "row06-a"));
     world.wait_evacuated("row06-a");
     history::assert_holds(&world);
 }

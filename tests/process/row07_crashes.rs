@@ -29,31 +29,49 @@ fn steps() -> BTreeSet<String> {
         }
     }
     let mut found = BTreeSet::new();
-    collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controller"), &mut found);
+    collect(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controller"),
+        &mut found,
+    );
     found
 }
 
 /// The lease of a killed holder ends by itself after its duration (its own test); here nobody is to wait for it at every step.
 pub fn end_lease(world: &World) {
     for lease in world.kube.list(LEASE, SYSTEM_NAMESPACE, "") {
-        world.kube.delete(LEASE, SYSTEM_NAMESPACE, lease["metadata"]["name"].as_str().unwrap());
+        world.kube.delete(
+            LEASE,
+            SYSTEM_NAMESPACE,
+            lease["metadata"]["name"].as_str().unwrap(),
+        );
     }
 }
 
 /// Waits until the first replica has killed itself, or `done` says that the work ended without passing its step.
 fn killed(world: &mut World, mut done: impl FnMut(&World) -> bool) -> bool {
     let mut killed = None;
-    until("the first replica to die at its step, or the end of the work", SOON, || {
-        if let Some(status) = world.controllers[0].try_wait() {
-            killed = Daemon::was_killed_by(status);
-            return if killed == Some(9) {
+    until(
+        "the first replica to die at its step, or the end of the work",
+        SOON,
+        || {
+            if let Some(status) = world.controllers[0].try_wait() {
+                killed = Daemon::was_killed_by(status);
+                return if killed == Some(9) {
+                    Ok(())
+                } else {
+                    panic!(
+                        "the controller ended with {status}: {}",
+                        world.controllers[0].log_tail(20)
+                    )
+                };
+            }
+            if done(world) {
                 Ok(())
             } else {
-                panic!("the controller ended with {status}: {}", world.controllers[0].log_tail(20))
-            };
-        }
-        if done(world) { Ok(()) } else { Err("neither yet") }
-    });
+                Err("neither yet")
+            }
+        },
+    );
     killed.is_some()
 }
 
@@ -75,11 +93,18 @@ fn drain_with_crash_at(step: &str) -> bool {
 
     let account = format!("{}-agent", world.chassis);
     take_over(&mut world, &mut |w| {
-        w.kube.get(crate::harness::kube_api::SERVICE_ACCOUNT, &w.namespace, &account).is_some()
+        w.kube
+            .get(
+                crate::harness::kube_api::SERVICE_ACCOUNT,
+                &w.namespace,
+                &account,
+            )
+            .is_some()
     });
     world.start_agent(node);
     take_over(&mut world, &mut |w| {
-        w.record(node).is_some_and(|r| r["configHash"].is_string() && r["gateway"] == json!(true))
+        w.record(node)
+            .is_some_and(|r| r["configHash"].is_string() && r["gateway"] == json!(true))
     });
     world.wait_applied(node);
 
@@ -89,17 +114,29 @@ fn drain_with_crash_at(step: &str) -> bool {
     world.seed_ha_group("lr0", "group0", &[(&id, 2), ("foreign", 1)]);
     world.seed_gateway_ports("alone", 1, &[(&id, 2)]);
     let monitor = |database: &crate::harness::central::Database, table, column| {
-        RowMonitor::start(&database.members[0].socket, database.schema.database(), table, column)
+        RowMonitor::start(
+            &database.members[0].socket,
+            database.schema.database(),
+            table,
+            column,
+        )
     };
-    let gateways = ["Gateway_Chassis", "HA_Chassis"].map(|t| monitor(&world.central.northbound, t, "chassis_name"));
+    let gateways = ["Gateway_Chassis", "HA_Chassis"]
+        .map(|t| monitor(&world.central.northbound, t, "chassis_name"));
     let registrations = monitor(&world.central.southbound, "Chassis", "name");
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    take_over(&mut world, &mut |w| w.job("evacuate", node).is_some_and(|j| job_has(&j, "Complete")));
+    take_over(&mut world, &mut |w| {
+        w.job("evacuate", node)
+            .is_some_and(|j| job_has(&j, "Complete"))
+    });
     world.wait_job("evacuate", node, "Complete");
     world.wait_evacuated(node);
     world.label(node, &[(CHASSIS_LABEL, None)]);
-    take_over(&mut world, &mut |w| w.job("chassis-del", node).is_some_and(|j| job_has(&j, "Complete")));
+    take_over(&mut world, &mut |w| {
+        w.job("chassis-del", node)
+            .is_some_and(|j| job_has(&j, "Complete"))
+    });
     world.wait_job("chassis-del", node, "Complete");
     world.wait_forgotten(node);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
@@ -110,7 +147,10 @@ fn drain_with_crash_at(step: &str) -> bool {
             .iter()
             .map(|e| e["note"].to_string() + &e["message"].to_string())
             .collect();
-        if said.iter().any(|s| s.contains("alone-p0") && !s.contains("lr0-")) {
+        if said
+            .iter()
+            .any(|s| s.contains("alone-p0") && !s.contains("lr0-"))
+        {
             Ok(())
         } else {
             Err(format!("step {step}: {said:?}"))
@@ -119,13 +159,24 @@ fn drain_with_crash_at(step: &str) -> bool {
 
     assert_eq!(world.central.gateway_rows(), ["foreign"; 4], "step {step}");
     assert_eq!(world.central.chassis_names(), ["foreign"], "step {step}");
-    assert_eq!(gateways.iter().map(|m| m.deletions(&id)).sum::<usize>(), 5, "step {step}: each row is deleted once");
-    assert_eq!(registrations.deletions(&id), 1, "step {step}: the registration is deleted once");
+    assert_eq!(
+        gateways.iter().map(|m| m.deletions(&id)).sum::<usize>(),
+        5,
+        "step {step}: each row is deleted once"
+    );
+    assert_eq!(
+        registrations.deletions(&id),
+        1,
+        "step {step}: the registration is deleted once"
+    );
     let mut uids: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for version in world.recorder.history().iter().filter(|v| v.kind == JOB) {
-        uids.entry(version.name().to_owned())
-            .or_default()
-            .insert(version.object["metadata"]["uid"].as_str().unwrap().to_owned());
+        uids.entry(version.name().to_owned()).or_default().insert(
+            version.object["metadata"]["uid"]
+                .as_str()
+                .unwrap()
+                .to_owned(),
+        );
     }
     for kind in ["evacuate", "chassis-del"] {
         assert_eq!(
@@ -153,7 +204,11 @@ fn row07_a_controller_killed_at_any_step_is_replaced_and_the_end_is_the_same() {
         let dead = drain_with_crash_at(step);
         println!(
             "{step}: {} in {:?}",
-            if dead { "killed there, taken over" } else { "not passed in this life" },
+            if dead {
+                "killed there, taken over"
+            } else {
+                "not passed in this life"
+            },
             started.elapsed()
         );
         if dead {
@@ -161,39 +216,71 @@ fn row07_a_controller_killed_at_any_step_is_replaced_and_the_end_is_the_same() {
         }
     }
     let missed: Vec<_> = steps.difference(&reached).collect();
-    println!("{} of {} steps were passed; not passed: {missed:?}", reached.len(), steps.len());
-    let unexpected: Vec<_> = missed.iter().filter(|step| !OF_OTHER_LIVES.contains(&step.as_str())).collect();
-    assert!(unexpected.is_empty(), "this life should pass every step but those of others; not passed: {unexpected:?}");
+    println!(
+        "{} of {} steps were passed; not passed: {missed:?}",
+        reached.len(),
+        steps.len()
+    );
+    let unexpected: Vec<_> = missed
+        .iter()
+        .filter(|step| !OF_OTHER_LIVES.contains(&step.as_str()))
+        .collect();
+    assert!(
+        unexpected.is_empty(),
+        "this life should pass every step but those of others; not passed: {unexpected:?}"
+    );
 }
 
 #[test]
 fn row07_a_killed_leaders_lease_runs_out_and_the_second_replica_goes_on() {
-    let mut world = World::ready("row07-lease", Shape::default().without_northd(), &["row07-l"], &["row07-l"]);
+    let mut world = World::ready(
+        "row07-lease",
+        Shape::default().without_northd(),
+        &["row07-l"],
+        &["row07-l"],
+    );
     world.start_controller(&[], &[]);
     let id = world.recorded_system_id("row07-l");
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
     world.controllers[0].kill();
     let started = std::time::Instant::now();
     world.label("row07-l", &[(GATEWAY_LABEL, None)]);
-    until_true("the second replica to evacuate", Duration::from_secs(60), || {
-        world.record("row07-l").is_some_and(|r| r["gatewayEvacuated"] == json!(true))
-    });
+    until_true(
+        "the second replica to evacuate",
+        Duration::from_secs(60),
+        || {
+            world
+                .record("row07-l")
+                .is_some_and(|r| r["gatewayEvacuated"] == json!(true))
+        },
+    );
     println!("taken over and evacuated after {:?}", started.elapsed());
     history::assert_holds(&world);
 }
 
 #[test]
 fn row07_a_leader_that_was_paused_past_its_lease_writes_nothing_when_it_wakes() {
-    let mut world = World::ready("row07-pause", Shape::default().without_northd(), &["row07-p"], &["row07-p"]);
+    let mut world = World::ready(
+        "row07-pause",
+        Shape::default().without_northd(),
+        &["row07-p"],
+        &["row07-p"],
+    );
     let id = world.recorded_system_id("row07-p");
     world.seed_gateway_ports("lr0", 2, &[(&id, 1)]);
     world.start_controller(&[], &[]);
     world.controllers[0].pause();
     world.label("row07-p", &[(GATEWAY_LABEL, None)]);
     // Not ended by hand: its own claim has to be over too when it wakes.
-    until_true("the lease to run out and the second replica to evacuate", Duration::from_secs(60), || {
-        world.record("row07-p").is_some_and(|r| r["gatewayEvacuated"] == json!(true))
-    });
+    until_true(
+        "the lease to run out and the second replica to evacuate",
+        Duration::from_secs(60),
+        || {
+            world
+                .record("row07-p")
+                .is_some_and(|r| r["gatewayEvacuated"] == json!(true))
+        },
+    );
     world.label("row07-p", &[(GATEWAY_LABEL, Some("true"))]);
     world.wait_gateway("row07-p");
     let before = world.chassis_object();

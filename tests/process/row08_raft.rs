@@ -11,7 +11,12 @@ use crate::harness::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World, job_has};
 use crate::history;
 
 fn raft_world(test: &str, node: &str) -> (World, String) {
-    let world = World::ready(test, Shape::raft().with_relay().without_northd(), &[node], &[node]);
+    let world = World::ready(
+        test,
+        Shape::raft().with_relay().without_northd(),
+        &[node],
+        &[node],
+    );
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 200, &[(&id, 2), ("foreign", 1)]);
@@ -28,7 +33,13 @@ fn assert_left(world: &World, id: &str) {
     assert!(world.central.gateway_rows().iter().all(|n| n == "foreign"));
     assert_eq!(world.central.gateway_rows().len(), 200);
     for table in ["chassis", "chassis_private", "encap"] {
-        assert!(!world.central.southbound_names(table).contains(&id.to_owned()), "{table}");
+        assert!(
+            !world
+                .central
+                .southbound_names(table)
+                .contains(&id.to_owned()),
+            "{table}"
+        );
     }
     history::assert_holds(world);
 }
@@ -40,12 +51,16 @@ fn row08_leaders_killed_before_each_transaction() {
     world.central.northbound.members[leader].daemon.kill();
     world.label("row08-b", &[(GATEWAY_LABEL, None)]);
     world.wait_job("evacuate", "row08-b", "Complete");
-    world.central.northbound.members[leader].daemon.start_again();
+    world.central.northbound.members[leader]
+        .daemon
+        .start_again();
 
     let leader = world.central.southbound.leader();
     world.central.southbound.members[leader].daemon.kill();
     leave(&world, "row08-b");
-    world.central.southbound.members[leader].daemon.start_again();
+    world.central.southbound.members[leader]
+        .daemon
+        .start_again();
     assert_left(&world, &id);
 }
 
@@ -54,19 +69,33 @@ fn row08_leaders_killed_during_each_transaction() {
     // The transaction's reply is kept back by stalling the leader's line right after the label goes; then the leader dies with the outcome unknown to the client.
     let (mut world, id) = raft_world("row08-during", "row08-d");
     for (label, kind) in [(GATEWAY_LABEL, "evacuate"), (CHASSIS_LABEL, "chassis-del")] {
-        let database = if kind == "evacuate" { &world.central.northbound } else { &world.central.southbound };
+        let database = if kind == "evacuate" {
+            &world.central.northbound
+        } else {
+            &world.central.southbound
+        };
         let leader = database.leader();
         database.members[leader].proxy.set(Line::Stalled);
         world.label("row08-d", &[(label, None)]);
         until_true("the Job to run", SOON, || {
-            world.job(kind, "row08-d").is_some_and(|j| j["status"]["startTime"].is_string() || job_has(&j, "Complete"))
+            world
+                .job(kind, "row08-d")
+                .is_some_and(|j| j["status"]["startTime"].is_string() || job_has(&j, "Complete"))
         });
         std::thread::sleep(Duration::from_millis(300));
-        let database = if kind == "evacuate" { &mut world.central.northbound } else { &mut world.central.southbound };
+        let database = if kind == "evacuate" {
+            &mut world.central.northbound
+        } else {
+            &mut world.central.southbound
+        };
         database.members[leader].daemon.kill();
         database.members[leader].proxy.set(Line::Open);
         world.wait_job(kind, "row08-d", "Complete");
-        let database = if kind == "evacuate" { &mut world.central.northbound } else { &mut world.central.southbound };
+        let database = if kind == "evacuate" {
+            &mut world.central.northbound
+        } else {
+            &mut world.central.southbound
+        };
         database.members[leader].daemon.start_again();
     }
     world.wait_forgotten("row08-d");
@@ -126,7 +155,11 @@ fn field30_a_lagging_follower_is_never_the_ground_of_a_decision() {
     north.members[lagging].daemon.pause();
     world.seed_gateway_ports("lr1", 5, &[(&id, 2), ("foreign", 1)]);
     for (index, member) in north.members.iter().enumerate() {
-        member.proxy.set(if index == lagging { Line::Open } else { Line::Cut });
+        member.proxy.set(if index == lagging {
+            Line::Open
+        } else {
+            Line::Cut
+        });
     }
     // The follower wakes up cut off from what was written: its view shows no row of this chassis, which would pass for an evacuated one.
     for (index, member) in north.members.iter().enumerate() {

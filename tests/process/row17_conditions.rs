@@ -16,7 +16,9 @@ fn wait_message(world: &World, kind: &str, status: &str, words: &[&str]) -> Valu
         match kube_api::condition(&chassis, kind) {
             Some(c)
                 if c["status"] == status
-                    && words.iter().all(|w| c["message"].as_str().unwrap_or_default().contains(w)) =>
+                    && words
+                        .iter()
+                        .all(|w| c["message"].as_str().unwrap_or_default().contains(w)) =>
             {
                 Ok(c.clone())
             }
@@ -48,12 +50,24 @@ fn assert_goes_on(mut world: World) {
 #[test]
 fn row17_a_missing_ovncentral_is_named() {
     let world = waiting_world("row17-none");
-    let central = world.kube.get(OVN_CENTRAL, &world.namespace, "central").unwrap();
+    let central = world
+        .kube
+        .get(OVN_CENTRAL, &world.namespace, "central")
+        .unwrap();
     world.kube.delete(OVN_CENTRAL, &world.namespace, "central");
     wait_message(&world, "CentralReady", "False", &["OVNCentral", "central"]);
     world.wait_condition("Ready", "False", "");
-    world.kube.create(OVN_CENTRAL, &world.namespace, json!({"metadata": {"name": "central"}, "spec": {}}));
-    world.kube.merge_status(OVN_CENTRAL, &world.namespace, "central", central["status"].clone());
+    world.kube.create(
+        OVN_CENTRAL,
+        &world.namespace,
+        json!({"metadata": {"name": "central"}, "spec": {}}),
+    );
+    world.kube.merge_status(
+        OVN_CENTRAL,
+        &world.namespace,
+        "central",
+        central["status"].clone(),
+    );
     assert_goes_on(world);
 }
 
@@ -69,9 +83,18 @@ fn row17_an_ovncentral_that_is_not_ready_is_named() {
 #[test]
 fn row17_an_ovncentral_without_addresses_is_named_with_the_field() {
     let world = waiting_world("row17-addresses");
-    world.kube.merge_status(OVN_CENTRAL, &world.namespace, "central", json!({"southbound": null}));
+    world.kube.merge_status(
+        OVN_CENTRAL,
+        &world.namespace,
+        "central",
+        json!({"southbound": null}),
+    );
     wait_message(&world, "CentralReady", "False", &["central", "southbound"]);
-    for (bad, words) in [("ssl:127.0.0.1", "127.0.0.1"), ("nonsense", "nonsense"), ("ssl:127.0.0.1:99999", "99999")] {
+    for (bad, words) in [
+        ("ssl:127.0.0.1", "127.0.0.1"),
+        ("nonsense", "nonsense"),
+        ("ssl:127.0.0.1:99999", "99999"),
+    ] {
         world.kube.merge_status(
             OVN_CENTRAL,
             &world.namespace,
@@ -87,36 +110,69 @@ fn row17_an_ovncentral_without_addresses_is_named_with_the_field() {
 #[test]
 fn row17_a_missing_secret_and_an_expired_certificate_are_named() {
     let world = waiting_world("row17-secret");
-    world.kube.delete(SECRET, &world.namespace, "central-client");
-    wait_message(&world, "CentralReady", "False", &["Secret", "central-client"]);
+    world
+        .kube
+        .delete(SECRET, &world.namespace, "central-client");
+    wait_message(
+        &world,
+        "CentralReady",
+        "False",
+        &["Secret", "central-client"],
+    );
 
     let expired = world.central.authority.identity_until("client", None, 2021);
     let data = json!({"tls.crt": base64(expired.certificate.as_bytes()), "tls.key": base64(expired.key.as_bytes()), "ca.crt": base64(world.central.authority.certificate.as_bytes())});
-    world.kube.create(SECRET, &world.namespace, json!({"metadata": {"name": "central-client"}, "data": data}));
-    wait_message(&world, "CentralReady", "False", &["central-client", "expired"]);
+    world.kube.create(
+        SECRET,
+        &world.namespace,
+        json!({"metadata": {"name": "central-client"}, "data": data}),
+    );
+    wait_message(
+        &world,
+        "CentralReady",
+        "False",
+        &["central-client", "expired"],
+    );
 
     for (field, text) in [
         ("tls.crt", "not a certificate"),
         ("tls.key", ""),
-        ("ca.crt", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"),
+        (
+            "ca.crt",
+            "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+        ),
     ] {
         let mut data = world.client_secret_data();
         data[field] = json!(base64(text.as_bytes()));
-        world.kube.merge(SECRET, &world.namespace, "central-client", json!({"data": data}));
+        world.kube.merge(
+            SECRET,
+            &world.namespace,
+            "central-client",
+            json!({"data": data}),
+        );
         wait_message(&world, "CentralReady", "False", &["central-client", field]);
     }
-    world.kube.merge(SECRET, &world.namespace, "central-client", json!({"data": world.client_secret_data()}));
+    world.kube.merge(
+        SECRET,
+        &world.namespace,
+        "central-client",
+        json!({"data": world.client_secret_data()}),
+    );
     assert_goes_on(world);
 }
 
 #[test]
 fn row17_a_job_name_taken_by_somebody_elses_job_is_named_and_the_job_left_alone() {
-    let world = World::ready("row17-job", Shape::default().without_northd(), &["row17-j"], &["row17-j"]);
+    let world = World::ready(
+        "row17-job",
+        Shape::default().without_northd(),
+        &["row17-j"],
+        &["row17-j"],
+    );
     let id = world.recorded_system_id("row17-j");
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
     let name = world.job_name("evacuate", "row17-j");
-    let template =
-        json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "x", "image": "none.example/x"}]}});
+    let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "x", "image": "none.example/x"}]}});
     let theirs = world.kube.create(
         JOB,
         &world.namespace,
@@ -125,8 +181,16 @@ fn row17_a_job_name_taken_by_somebody_elses_job_is_named_and_the_job_left_alone(
     world.label("row17-j", &[(GATEWAY_LABEL, None)]);
     until("a condition that names the Job", SOON, || {
         let chassis = world.chassis_object();
-        let text = format!("{} {}", chassis["status"]["conditions"], world.record("row17-j").unwrap_or(Value::Null));
-        if text.contains(&name) { Ok(()) } else { Err(text) }
+        let text = format!(
+            "{} {}",
+            chassis["status"]["conditions"],
+            world.record("row17-j").unwrap_or(Value::Null)
+        );
+        if text.contains(&name) {
+            Ok(())
+        } else {
+            Err(text)
+        }
     });
     let now = world.job("evacuate", "row17-j").unwrap();
     assert_eq!(now["metadata"]["uid"], theirs["metadata"]["uid"]);
@@ -139,7 +203,12 @@ fn row17_a_job_name_taken_by_somebody_elses_job_is_named_and_the_job_left_alone(
 
 #[test]
 fn row17_a_config_map_edited_by_hand_is_rendered_again_and_nobody_acts_on_it() {
-    let world = World::ready("row17-view", Shape::default().without_northd(), &["row17-v"], &["row17-v"]);
+    let world = World::ready(
+        "row17-view",
+        Shape::default().without_northd(),
+        &["row17-v"],
+        &["row17-v"],
+    );
     let view = format!("{}-nodes", world.chassis);
     let read = || world.kube.get(CONFIG_MAP, &world.namespace, &view).unwrap()["data"].clone();
     let before = read();
@@ -149,17 +218,37 @@ fn row17_a_config_map_edited_by_hand_is_rendered_again_and_nobody_acts_on_it() {
         json!({"ghost": "SYSTEM_ID=x"}),
         json!({"row17-v": "\u{0}not=a line"}),
     ] {
-        let _ = world.kube.try_merge(CONFIG_MAP, &world.namespace, &view, "", &json!({"data": edit}));
-        until("the view to be what it was", SOON, || if read() == before { Ok(()) } else { Err(read()) });
+        let _ = world.kube.try_merge(
+            CONFIG_MAP,
+            &world.namespace,
+            &view,
+            "",
+            &json!({"data": edit}),
+        );
+        until("the view to be what it was", SOON, || {
+            if read() == before {
+                Ok(())
+            } else {
+                Err(read())
+            }
+        });
     }
     let record = world.record("row17-v").unwrap();
-    assert_eq!((&record["gateway"], &record["leaving"]), (&json!(true), &json!(null)));
+    assert_eq!(
+        (&record["gateway"], &record["leaving"]),
+        (&json!(true), &json!(null))
+    );
     assert!(world.job("evacuate", "row17-v").is_none());
 }
 
 #[test]
 fn row17_labels_with_other_values_are_no_roles() {
-    let world = World::ready("row17-values", Shape::default().without_northd(), &["row17-l"], &["row17-l"]);
+    let world = World::ready(
+        "row17-values",
+        Shape::default().without_northd(),
+        &["row17-l"],
+        &["row17-l"],
+    );
     let id = world.recorded_system_id("row17-l");
     world.central.seed_chassis(&[&id]);
     world.label("row17-l", &[(GATEWAY_LABEL, Some("false"))]);
@@ -174,21 +263,31 @@ fn row17_an_api_server_that_drops_managed_by_is_refused_with_the_reason() {
     let plane = ControlPlane::start("cp-old", &["--feature-gates=JobManagedBy=false"]);
     plane.install_product();
     let folder = crate::harness::scratch::Folder::new("row17-old");
-    let controller =
-        crate::harness::daemon::Program::new("controller", crate::harness::binaries::ovn_chassis(), folder.path())
-            .args([
-                "controller",
-                "--lease-namespace",
-                "ovn-chassis-system",
-                "--identity",
-                "old",
-                "--image",
-                "registry.example/ovn-chassis:test",
-            ])
-            .args(["--metrics-addr", &format!("127.0.0.1:{}", crate::harness::scratch::free_port())])
-            .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
-            .env("RUST_LOG", "info");
-    plane.admin.create(kube_api::NAMESPACE, "", json!({"metadata": {"name": "old"}}));
+    let controller = crate::harness::daemon::Program::new(
+        "controller",
+        crate::harness::binaries::ovn_chassis(),
+        folder.path(),
+    )
+    .args([
+        "controller",
+        "--lease-namespace",
+        "ovn-chassis-system",
+        "--identity",
+        "old",
+        "--image",
+        "registry.example/ovn-chassis:test",
+    ])
+    .args([
+        "--metrics-addr",
+        &format!("127.0.0.1:{}", crate::harness::scratch::free_port()),
+    ])
+    .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
+    .env("RUST_LOG", "info");
+    plane.admin.create(
+        kube_api::NAMESPACE,
+        "",
+        json!({"metadata": {"name": "old"}}),
+    );
     plane.admin.create(
         OVN_CHASSIS,
         "old",
@@ -197,10 +296,20 @@ fn row17_an_api_server_that_drops_managed_by_is_refused_with_the_reason() {
     let mut controller = controller.start();
     until("the refusal", SOON, || {
         let said = controller.log().contains("managedBy");
-        let shown =
-            plane.admin.get(OVN_CHASSIS, "old", "drain").unwrap_or(Value::Null)["status"]["conditions"].to_string();
-        if said || shown.contains("managedBy") { Ok(()) } else { Err(controller.log_tail(5)) }
+        let shown = plane
+            .admin
+            .get(OVN_CHASSIS, "old", "drain")
+            .unwrap_or(Value::Null)["status"]["conditions"]
+            .to_string();
+        if said || shown.contains("managedBy") {
+            Ok(())
+        } else {
+            Err(controller.log_tail(5))
+        }
     });
-    assert!(plane.admin.list(JOB, "", "").is_empty(), "no Job was made that Kubernetes would start pods for");
+    assert!(
+        plane.admin.list(JOB, "", "").is_empty(),
+        "no Job was made that Kubernetes would start pods for"
+    );
     let _ = controller.try_wait();
 }

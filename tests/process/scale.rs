@@ -23,10 +23,27 @@ fn name_of(number: usize) -> String {
 /// CPU seconds and resident kB of a process.
 fn cost(pid: u32) -> (f64, u64) {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = |i: usize| fields.get(i).and_then(|f| f.parse::<f64>().ok()).unwrap_or(0.0);
+    let fields: Vec<&str> = stat
+        .rsplit(')')
+        .next()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect();
+    let ticks = |i: usize| {
+        fields
+            .get(i)
+            .and_then(|f| f.parse::<f64>().ok())
+            .unwrap_or(0.0)
+    };
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let resident = status.lines().find_map(|l| l.strip_prefix("VmRSS:")?.trim().split(' ').next()?.parse().ok());
+    let resident = status.lines().find_map(|l| {
+        l.strip_prefix("VmRSS:")?
+            .trim()
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()
+    });
     ((ticks(11) + ticks(12)) / 100.0, resident.unwrap_or(0))
 }
 
@@ -35,7 +52,9 @@ pub async fn agents(kube: KubeApi, namespace: String) {
     let (client, path) = (kube.client.clone(), OVN_CHASSIS_NODE.path(&namespace, ""));
     let mut from = "0".to_owned();
     loop {
-        let uri = format!("{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={from}");
+        let uri = format!(
+            "{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={from}"
+        );
         let watch = axum::http::Request::get(uri).body(Vec::new()).unwrap();
         let Ok(stream) = client.request_events::<Value>(watch).await else {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -55,12 +74,20 @@ pub async fn agents(kube: KubeApi, namespace: String) {
                     break;
                 }
             };
-            from = object["metadata"]["resourceVersion"].as_str().unwrap_or("0").to_owned();
+            from = object["metadata"]["resourceVersion"]
+                .as_str()
+                .unwrap_or("0")
+                .to_owned();
             if object["status"]["observedGeneration"] == object["metadata"]["generation"] {
                 continue;
             }
-            let (one, report) =
-                (format!("{path}/{}/status", object["metadata"]["name"].as_str().unwrap()), report(&object));
+            let (one, report) = (
+                format!(
+                    "{path}/{}/status",
+                    object["metadata"]["name"].as_str().unwrap()
+                ),
+                report(&object),
+            );
             let kube = kube.clone();
             tokio::spawn(async move {
                 let _ = kube.send("PATCH", &one, MERGE, Some(&report)).await;
@@ -88,7 +115,9 @@ fn for_each(
 ) {
     let send = async |number| {
         let (path, body) = make(number);
-        kube.send(method, &path, content_type, Some(&body)).await.unwrap();
+        kube.send(method, &path, content_type, Some(&body))
+            .await
+            .unwrap();
     };
     runtime().block_on(futures::stream::iter(numbers).for_each_concurrent(16, send));
 }
@@ -96,14 +125,19 @@ fn for_each(
 fn wait_for(what: &str, limit_s: u64, mut is_so: impl FnMut() -> bool) -> f64 {
     let begun = Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(limit_s), "{what} took more than {limit_s} s");
+        assert!(
+            begun.elapsed() < Duration::from_secs(limit_s),
+            "{what} took more than {limit_s} s"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
     begun.elapsed().as_secs_f64()
 }
 
 fn is_evacuated(world: &World, node: &str) -> bool {
-    world.record(node).is_some_and(|record| record["gatewayEvacuated"] == true)
+    world
+        .record(node)
+        .is_some_and(|record| record["gatewayEvacuated"] == true)
 }
 
 /// Takes the gateway label away. Returns the seconds until a watch of the OVNChassis, as `kubectl wait` has one, shows that the
@@ -112,11 +146,16 @@ fn drain(world: &World, node: &str) -> f64 {
     let before = world.chassis_object();
     let from = before["metadata"]["resourceVersion"].as_str().unwrap();
     let path = OVN_CHASSIS.path(&world.namespace, "");
-    let watch = axum::http::Request::get(format!("{path}?watch=1&resourceVersion={from}")).body(Vec::new()).unwrap();
-    let events = runtime().block_on(world.kube.client.request_events::<Value>(watch)).unwrap();
+    let watch = axum::http::Request::get(format!("{path}?watch=1&resourceVersion={from}"))
+        .body(Vec::new())
+        .unwrap();
+    let events = runtime()
+        .block_on(world.kube.client.request_events::<Value>(watch))
+        .unwrap();
     let begun = Instant::now();
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    let is_evacuated = |chassis: &Value| record_in(chassis, node).is_some_and(|r| r["gatewayEvacuated"] == true);
+    let is_evacuated =
+        |chassis: &Value| record_in(chassis, node).is_some_and(|r| r["gatewayEvacuated"] == true);
     runtime().block_on(async {
         let mut events = std::pin::pin!(events);
         let shown = async {
@@ -127,14 +166,19 @@ fn drain(world: &World, node: &str) -> f64 {
             }
             panic!("the watch ended before node {node} was evacuated");
         };
-        tokio::time::timeout(Duration::from_secs(120), shown).await.expect("a drain");
+        tokio::time::timeout(Duration::from_secs(120), shown)
+            .await
+            .expect("a drain");
     });
     begun.elapsed().as_secs_f64()
 }
 
 fn transitions(world: &World) -> i64 {
     let leases = world.kube.list(LEASE, "ovn-chassis-system", "");
-    leases.iter().filter_map(|lease| lease["spec"]["leaseTransitions"].as_i64()).sum()
+    leases
+        .iter()
+        .filter_map(|lease| lease["spec"]["leaseTransitions"].as_i64())
+        .sum()
 }
 
 fn measure(n: usize) -> Value {
@@ -155,7 +199,11 @@ fn measure(n: usize) -> Value {
     let register_s = wait_for("the registration", 900, || {
         std::thread::sleep(Duration::from_millis(100 + n as u64 / 3));
         let objects = world.kube.list(OVN_CHASSIS_NODE, &world.namespace, "");
-        objects.iter().filter(|object| object["status"]["drain"]["phase"] == "Active").count() == n
+        objects
+            .iter()
+            .filter(|object| object["status"]["drain"]["phase"] == "Active")
+            .count()
+            == n
     });
     let before_lost = transitions(&world);
     let status_kb = {
@@ -173,16 +221,26 @@ fn measure(n: usize) -> Value {
         .map(|number| {
             let change = json!({"metadata": {"annotations": {"test": number.to_string()}}});
             let begun = Instant::now();
-            world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, change);
+            world
+                .kube
+                .merge(OVN_CHASSIS, &world.namespace, &world.chassis, change);
             begun.elapsed().as_secs_f64()
         })
         .collect();
     writes.sort_by(f64::total_cmp);
 
-    let ids: Vec<String> = (0..GATEWAYS).map(|g| world.recorded_system_id(&name_of(g))).collect();
-    world.central.seed_chassis(&ids.iter().map(String::as_str).collect::<Vec<_>>());
+    let ids: Vec<String> = (0..GATEWAYS)
+        .map(|g| world.recorded_system_id(&name_of(g)))
+        .collect();
+    world
+        .central
+        .seed_chassis(&ids.iter().map(String::as_str).collect::<Vec<_>>());
     for g in 0..GATEWAYS {
-        world.seed_gateway_ports(&format!("lr{g}"), 25, &[(&ids[g], 2), (&ids[(g + 1) % GATEWAYS], 1)]);
+        world.seed_gateway_ports(
+            &format!("lr{g}"),
+            25,
+            &[(&ids[g], 2), (&ids[(g + 1) % GATEWAYS], 1)],
+        );
     }
     std::thread::sleep(Duration::from_secs(2));
     let before = cost(pid).0;
@@ -192,7 +250,9 @@ fn measure(n: usize) -> Value {
 
     let leaving = n / 5;
     let allow = json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/allow-leaving": leaving.to_string()}}});
-    world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, allow);
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, allow);
     let begun = Instant::now();
     for_each(&world.kube, n - leaving..n, ("PATCH", MERGE), |number| {
         let unlabel = json!({"metadata": {"labels": {CHASSIS_LABEL: null}}});
@@ -200,7 +260,10 @@ fn measure(n: usize) -> Value {
     });
     wait_for("leaving", 600, || {
         std::thread::sleep(Duration::from_millis(200));
-        world.chassis_object()["status"]["nodes"].as_array().map_or(0, Vec::len) == n - leaving
+        world.chassis_object()["status"]["nodes"]
+            .as_array()
+            .map_or(0, Vec::len)
+            == n - leaving
     });
     let leave_s = begun.elapsed().as_secs_f64();
     let lease_lost = transitions(&world) - before_lost;
@@ -209,12 +272,16 @@ fn measure(n: usize) -> Value {
     // One more gateway, for the next leader.
     let last = name_of(0);
     world.label(&last, &[(GATEWAY_LABEL, Some("true"))]);
-    wait_for("the role to be back", 60, || world.record(&last).is_some_and(|r| r["gateway"] == true));
+    wait_for("the role to be back", 60, || {
+        world.record(&last).is_some_and(|r| r["gateway"] == true)
+    });
     let begun = Instant::now();
     world.controllers[0].kill();
     world.start_controller(&[], &quiet);
     world.label(&last, &[(GATEWAY_LABEL, None)]);
-    wait_for("the drain by the next leader", 180, || is_evacuated(&world, &last));
+    wait_for("the drain by the next leader", 180, || {
+        is_evacuated(&world, &last)
+    });
     let takeover_s = (begun.elapsed().as_secs_f64() - LEASE_S).max(0.0);
     agents.abort();
     let round = |value: f64| (value * 1000.0).round() / 1000.0;
@@ -230,7 +297,10 @@ fn measure(n: usize) -> Value {
 #[test]
 #[ignore = "a measurement: `make scale`"]
 fn scale_of_the_controller() {
-    let numbers = std::env::var("N").ok().filter(|n| !n.is_empty()).unwrap_or_else(|| "100 1000 3000".into());
+    let numbers = std::env::var("N")
+        .ok()
+        .filter(|n| !n.is_empty())
+        .unwrap_or_else(|| "100 1000 3000".into());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/scale.json");
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     let mut rows = Vec::new();

@@ -15,8 +15,16 @@ fn harness_starts_an_api_server_that_serves_kubectl() {
     let started = Instant::now();
     let plane = ControlPlane::start("smoke-cp", &[]);
     eprintln!("control plane ready after {:?}", started.elapsed());
-    plane.admin.create(NODE, "", json!({"metadata": {"name": "smoke-a"}}));
-    assert_eq!(plane.kubectl(&["get", "nodes", "-o", "name"]).unwrap().trim(), "node/smoke-a");
+    plane
+        .admin
+        .create(NODE, "", json!({"metadata": {"name": "smoke-a"}}));
+    assert_eq!(
+        plane
+            .kubectl(&["get", "nodes", "-o", "name"])
+            .unwrap()
+            .trim(),
+        "node/smoke-a"
+    );
 }
 
 #[test]
@@ -35,13 +43,21 @@ fn harness_raft_databases_survive_their_leader_and_a_node_registers_through_the_
         "external_ids:ovn-encap-ip=127.0.0.1",
     ];
     node.vsctl(
-        &[&["set", "open_vswitch", "."], &settings[..], &[&format!("external_ids:ovn-remote=ssl:127.0.0.1:{relay}")]]
-            .concat(),
+        &[
+            &["set", "open_vswitch", "."],
+            &settings[..],
+            &[&format!("external_ids:ovn-remote=ssl:127.0.0.1:{relay}")],
+        ]
+        .concat(),
     );
     node.start_ovn_controller(&central);
     until("the chassis row", Duration::from_secs(15), || {
         let names = central.chassis_names();
-        if names == ["one"] { Ok(()) } else { Err(format!("{names:?}")) }
+        if names == ["one"] {
+            Ok(())
+        } else {
+            Err(format!("{names:?}"))
+        }
     });
 
     let leader = central.southbound.leader();
@@ -75,6 +91,10 @@ fn harness_proxy_cuts_and_mends() {
         central.northbound.set_lines(line);
         assert!(ask().is_err(), "{line:?}");
         central.northbound.set_lines(Line::Open);
-        until_true("an answer after the line is open again", Duration::from_secs(5), || ask().is_ok());
+        until_true(
+            "an answer after the line is open again",
+            Duration::from_secs(5),
+            || ask().is_ok(),
+        );
     }
 }

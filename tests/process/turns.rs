@@ -11,7 +11,11 @@ use crate::harness::world::{GATEWAY_LABEL, SOON, World};
 use crate::harness::{until, until_true};
 
 pub fn set_ready(world: &World, pod: &str, ready: bool) {
-    world.kubelet_says(pod, if ready { "True" } else { "False" }, json!({"running": {}}));
+    world.kubelet_says(
+        pod,
+        if ready { "True" } else { "False" },
+        json!({"running": {}}),
+    );
 }
 
 fn grants(object: &Value) -> Value {
@@ -27,9 +31,14 @@ fn successor_says(world: &mut World, node: &str, pod: &str, [status, reason]: [&
     world.node_mut(node).agent.as_mut().unwrap().kill();
     let since = "2026-01-01T00:00:00Z";
     let condition = |of: &str, status: &str, reason: &str| json!({"type": of, "status": status, "reason": reason, "message": "", "lastTransitionTime": since});
-    let conditions = json!([condition("OVSReady", status, reason), condition("ControllerReady", "True", "Connected")]);
+    let conditions = json!([
+        condition("OVSReady", status, reason),
+        condition("ControllerReady", "True", "Connected")
+    ]);
     let said = json!({"conditions": conditions, "reportedBy": uid(world, pod)});
-    world.kube.merge_status(OVN_CHASSIS_NODE, &world.namespace, node, said);
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, said);
 }
 
 /// A pod that waits behind an older one of the same node and set; the older one's name and its own.
@@ -37,9 +46,13 @@ pub fn standby(world: &World, node: &str, suffix: &str) -> (String, String) {
     let age = |name: &String| {
         let pod = world.kube.get(POD, &world.namespace, name).unwrap();
         // Times have whole seconds; the uid decides among those of one second.
-        ["creationTimestamp", "uid"].map(|field| pod["metadata"][field].as_str().unwrap().to_owned())
+        ["creationTimestamp", "uid"]
+            .map(|field| pod["metadata"][field].as_str().unwrap().to_owned())
     };
-    let mut pods = [world.add_daemon_pod(node, suffix), world.add_daemon_pod(node, suffix)];
+    let mut pods = [
+        world.add_daemon_pod(node, suffix),
+        world.add_daemon_pod(node, suffix),
+    ];
     pods.sort_by_key(age);
     let [old, new] = pods;
     set_ready(world, &new, false);
@@ -48,9 +61,16 @@ pub fn standby(world: &World, node: &str, suffix: &str) -> (String, String) {
 
 #[test]
 fn a_roll_that_stands_at_a_sick_node_stands_there_under_the_next_leader_too() {
-    let mut world = World::ready("turns", Shape::default().without_northd(), &["turns-a", "turns-b"], &[]);
+    let mut world = World::ready(
+        "turns",
+        Shape::default().without_northd(),
+        &["turns-a", "turns-b"],
+        &[],
+    );
     let (old, new) = standby(&world, "turns-a", "ovs");
-    until_true("the grant", SOON, || grants(&world.chassis_node("turns-a").unwrap()).is_array());
+    until_true("the grant", SOON, || {
+        grants(&world.chassis_node("turns-a").unwrap()).is_array()
+    });
     // Its agent never reports from the new pod: the node is not well.
     set_ready(&world, &new, true);
     world.end_pod(&old);
@@ -62,12 +82,28 @@ fn a_roll_that_stands_at_a_sick_node_stands_there_under_the_next_leader_too() {
     world.add_node("turns-c", true, false);
     world.start_agent("turns-c");
     world.wait_applied("turns-c");
-    assert!(grants(&world.chassis_node("turns-a").unwrap()).is_array(), "its turn is not over");
+    assert!(
+        grants(&world.chassis_node("turns-a").unwrap()).is_array(),
+        "its turn is not over"
+    );
     let given = world.recorder.of(OVN_CHASSIS_NODE, "turns-b");
-    assert!(given.iter().all(|version| grants(&version.object).is_null()), "one node at a time");
+    assert!(
+        given
+            .iter()
+            .all(|version| grants(&version.object).is_null()),
+        "one node at a time"
+    );
     let taken = world.recorder.of(OVN_CHASSIS_NODE, "turns-a");
-    let first = taken.iter().position(|version| grants(&version.object).is_array()).unwrap();
-    assert!(taken[first..].iter().all(|version| grants(&version.object).is_array()), "never taken away in between");
+    let first = taken
+        .iter()
+        .position(|version| grants(&version.object).is_array())
+        .unwrap();
+    assert!(
+        taken[first..]
+            .iter()
+            .all(|version| grants(&version.object).is_array()),
+        "never taken away in between"
+    );
 }
 
 #[test]
@@ -91,21 +127,47 @@ fn a_gateway_whose_drain_failed_holds_up_no_other_nodes_roll() {
 
     standby(&world, NODES[0], "ovs");
     until("room for a standby on another node", SOON, || {
-        let set = world.kube.get(DAEMON_SET, &world.namespace, &format!("{}-ovs", world.chassis)).unwrap();
+        let set = world
+            .kube
+            .get(
+                DAEMON_SET,
+                &world.namespace,
+                &format!("{}-ovs", world.chassis),
+            )
+            .unwrap();
         let surge = set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"].clone();
-        if surge == json!(2) { Ok(()) } else { Err(surge) }
+        if surge == json!(2) {
+            Ok(())
+        } else {
+            Err(surge)
+        }
     });
     standby(&world, NODES[1], "ovs");
-    until_true("the grant of the other one", SOON, || grants(&world.chassis_node(NODES[1]).unwrap()).is_array());
+    until_true("the grant of the other one", SOON, || {
+        grants(&world.chassis_node(NODES[1]).unwrap()).is_array()
+    });
     let given = world.recorder.of(OVN_CHASSIS_NODE, NODES[0]);
-    assert!(given.iter().all(|version| grants(&version.object).is_null()), "its port is still there");
+    assert!(
+        given
+            .iter()
+            .all(|version| grants(&version.object).is_null()),
+        "its port is still there"
+    );
 }
 
 #[test]
-fn a_node_whose_flows_never_came_gets_the_ovn_controller_that_may_bring_them_and_the_next_node_waits() {
-    let mut world = World::ready("turns-flows", Shape::default().without_northd(), &["flows-a", "flows-b"], &[]);
+fn a_node_whose_flows_never_came_gets_the_ovn_controller_that_may_bring_them_and_the_next_node_waits()
+ {
+    let mut world = World::ready(
+        "turns-flows",
+        Shape::default().without_northd(),
+        &["flows-a", "flows-b"],
+        &[],
+    );
     let (old, new) = standby(&world, "flows-a", "ovs");
-    until_true("the grant", SOON, || grants(&world.chassis_node("flows-a").unwrap()).is_array());
+    until_true("the grant", SOON, || {
+        grants(&world.chassis_node("flows-a").unwrap()).is_array()
+    });
     set_ready(&world, &new, true);
     world.end_pod(&old);
     successor_says(&mut world, "flows-a", &new, ["False", "FlowRestoreOverdue"]);
@@ -114,10 +176,22 @@ fn a_node_whose_flows_never_came_gets_the_ovn_controller_that_may_bring_them_and
     let (_, cure) = standby(&world, "flows-a", "ovn-controller");
     until("the grant of the standby of ovn-controller", SOON, || {
         let given = grants(&world.chassis_node("flows-a").unwrap());
-        if given.as_array().is_some_and(|all| all.contains(&uid(&world, &cure))) { Ok(()) } else { Err(given) }
+        if given
+            .as_array()
+            .is_some_and(|all| all.contains(&uid(&world, &cure)))
+        {
+            Ok(())
+        } else {
+            Err(given)
+        }
     });
     let given = world.recorder.of(OVN_CHASSIS_NODE, "flows-b");
-    assert!(given.iter().all(|version| grants(&version.object).is_null()), "the node before is not well");
+    assert!(
+        given
+            .iter()
+            .all(|version| grants(&version.object).is_null()),
+        "the node before is not well"
+    );
 }
 
 #[test]
@@ -135,12 +209,23 @@ fn southbound_is_away(name: &str, how: Line) {
     let world = World::ready(name, Shape::default().without_northd(), &["away-a"], &[]);
     world.central.southbound.set_lines(how);
     standby(&world, "away-a", "ovn-controller");
-    let said = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred")["message"].to_string();
-    assert!(said.contains("Southbound") && said.contains("away-a"), "{said}");
+    let said = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred")["message"]
+        .to_string();
+    assert!(
+        said.contains("Southbound") && said.contains("away-a"),
+        "{said}"
+    );
     let given = world.recorder.of(OVN_CHASSIS_NODE, "away-a");
-    assert!(given.iter().all(|version| grants(&version.object).is_null()), "it would start without its flows");
+    assert!(
+        given
+            .iter()
+            .all(|version| grants(&version.object).is_null()),
+        "it would start without its flows"
+    );
     world.central.southbound.set_lines(Line::Open);
-    until_true("the grant", SOON, || grants(&world.chassis_node("away-a").unwrap()).is_array());
+    until_true("the grant", SOON, || {
+        grants(&world.chassis_node("away-a").unwrap()).is_array()
+    });
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
@@ -157,27 +242,51 @@ fn a_gateway_that_is_held_for_its_last_port_is_rolled_and_gets_its_role_back() {
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("movable", 1, &[(&id, 9), ("other", 3)]);
     world.seed_gateway_ports("sole", 1, &[(&id, 4)]);
-    ["movable-p0", "sole-p0"].iter().for_each(|port| bind(&world, port, &id));
+    ["movable-p0", "sole-p0"]
+        .iter()
+        .for_each(|port| bind(&world, port, &id));
     world.label(HELD, &[(GATEWAY_LABEL, None)]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
 
     let first_choice = |world: &World, wanted: &str| {
-        until(&format!("{wanted} to be the port's first choice"), SOON, || {
-            let candidates = world.central.nbctl(&["lrp-get-gateway-chassis", "movable-p0"]);
-            if candidates.lines().next().is_some_and(|first| first.contains(wanted)) { Ok(()) } else { Err(candidates) }
-        });
+        until(
+            &format!("{wanted} to be the port's first choice"),
+            SOON,
+            || {
+                let candidates = world
+                    .central
+                    .nbctl(&["lrp-get-gateway-chassis", "movable-p0"]);
+                if candidates
+                    .lines()
+                    .next()
+                    .is_some_and(|first| first.contains(wanted))
+                {
+                    Ok(())
+                } else {
+                    Err(candidates)
+                }
+            },
+        );
     };
     let (old, new) = standby(&world, HELD, "ovs");
     first_choice(&world, "other");
     bind(&world, "movable-p0", "other");
-    until_true("the grant", SOON, || grants(&world.chassis_node(HELD).unwrap()).is_array());
+    until_true("the grant", SOON, || {
+        grants(&world.chassis_node(HELD).unwrap()).is_array()
+    });
     set_ready(&world, &new, true);
     world.end_pod(&old);
     successor_says(&mut world, HELD, &new, ["True", "Running"]);
     first_choice(&world, &id);
-    until_true("the turn to end", SOON, || grants(&world.chassis_node(HELD).unwrap()).is_null());
+    until_true("the turn to end", SOON, || {
+        grants(&world.chassis_node(HELD).unwrap()).is_null()
+    });
     let record = world.record(HELD).unwrap();
-    assert_eq!((&record["reason"], &record["gateway"]), (&json!("LastGateway"), &json!(true)), "{record}");
+    assert_eq!(
+        (&record["reason"], &record["gateway"]),
+        (&json!("LastGateway"), &json!(true)),
+        "{record}"
+    );
 }
 
 /// A new leader may find both on their way: two administrators drained them, or they belong to two OVNChassis.
@@ -200,15 +309,30 @@ fn two_gateways_that_move_their_ports_to_each_other_both_come_to_an_end() {
     world.controllers[0].terminate(Duration::from_secs(30));
     for node in nodes {
         world.label(node, &[(GATEWAY_LABEL, None)]);
-        world.kube.merge(OVN_CHASSIS_NODE, &world.namespace, node, json!({"spec": {"role": "Chassis"}}));
+        world.kube.merge(
+            OVN_CHASSIS_NODE,
+            &world.namespace,
+            node,
+            json!({"spec": {"role": "Chassis"}}),
+        );
         let moving = json!({"drain": {"phase": "MovingTraffic"}});
-        world.kube.merge_status(OVN_CHASSIS_NODE, &world.namespace, node, moving);
+        world
+            .kube
+            .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, moving);
     }
     world.start_controller(&[], &[]);
-    let (first, port) = if ids[0] < ids[1] { (0, "of-a-p0") } else { (1, "of-b-p0") };
+    let (first, port) = if ids[0] < ids[1] {
+        (0, "of-a-p0")
+    } else {
+        (1, "of-b-p0")
+    };
     until("the first one's port to prefer the other one", SOON, || {
         let candidates = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
-        if candidates.lines().next().is_some_and(|line| line.contains(&ids[1 - first])) {
+        if candidates
+            .lines()
+            .next()
+            .is_some_and(|line| line.contains(&ids[1 - first]))
+        {
             Ok(())
         } else {
             Err(candidates)

@@ -11,8 +11,14 @@ fn used(test: &str, node: &str, settings: &[&str], spec: serde_json::Value) -> W
     let mut world = World::new(test, Shape::default().without_northd());
     world.create_chassis(spec);
     world.add_node(node, true, false);
-    let pairs: Vec<String> = settings.iter().map(|pair| format!("external_ids:{pair}")).collect();
-    let words: Vec<&str> = ["set", "open_vswitch", "."].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+    let pairs: Vec<String> = settings
+        .iter()
+        .map(|pair| format!("external_ids:{pair}"))
+        .collect();
+    let words: Vec<&str> = ["set", "open_vswitch", "."]
+        .into_iter()
+        .chain(pairs.iter().map(String::as_str))
+        .collect();
     world.node(node).vsctl(&words);
     world.start_controller(&[], &[]);
     world.start_agent(node);
@@ -22,9 +28,16 @@ fn used(test: &str, node: &str, settings: &[&str], spec: serde_json::Value) -> W
 #[track_caller]
 fn wait_applied_says(world: &World, node: &str, words: &[&str]) -> String {
     until("the condition Applied", SOON, || {
-        let object = world.kube.get(OVN_CHASSIS_NODE, &world.namespace, node).unwrap_or_default();
+        let object = world
+            .kube
+            .get(OVN_CHASSIS_NODE, &world.namespace, node)
+            .unwrap_or_default();
         let shown = kube_api::show_condition(&object, "Applied");
-        if words.iter().all(|word| shown.contains(word)) { Ok(shown) } else { Err(shown) }
+        if words.iter().all(|word| shown.contains(word)) {
+            Ok(shown)
+        } else {
+            Err(shown)
+        }
     })
 }
 
@@ -32,7 +45,11 @@ fn wait_applied_says(world: &World, node: &str, words: &[&str]) -> String {
 fn wait_external_id(world: &World, node: &str, key: &str, wanted: &str) {
     until(&format!("{key} of {node}"), SOON, || {
         let found = world.node(node).external_id(key);
-        if found == wanted { Ok(()) } else { Err(format!("{found:?} instead of {wanted:?}")) }
+        if found == wanted {
+            Ok(())
+        } else {
+            Err(format!("{found:?} instead of {wanted:?}"))
+        }
     });
 }
 
@@ -47,23 +64,45 @@ fn field58_settings_of_an_earlier_installation_stay_until_the_administrator_agre
     ];
     let world = used("field58", node, &settings, json!({}));
     let before = world.node(node).vsctl(&["list", "open_vswitch"]);
-    let differences = ["SettingsDiffer", "a.example", "10.20.0.12", "physnet9:br-nine", "overwrite-settings"];
+    let differences = [
+        "SettingsDiffer",
+        "a.example",
+        "10.20.0.12",
+        "physnet9:br-nine",
+        "overwrite-settings",
+    ];
     wait_applied_says(&world, node, &differences);
     assert_eq!(world.node(node).vsctl(&["list", "open_vswitch"]), before);
 
     // One is put into the specification, the administrator agrees to the others.
     let mapping = json!([{"physicalNetwork": "physnet9", "bridge": "br-nine"}]);
-    world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, json!({"spec": {"bridgeMappings": mapping}}));
+    world.kube.merge(
+        OVN_CHASSIS,
+        &world.namespace,
+        &world.chassis,
+        json!({"spec": {"bridgeMappings": mapping}}),
+    );
     until("one difference less", SOON, || {
-        let object = world.kube.get(OVN_CHASSIS_NODE, &world.namespace, node).unwrap_or_default();
+        let object = world
+            .kube
+            .get(OVN_CHASSIS_NODE, &world.namespace, node)
+            .unwrap_or_default();
         let shown = kube_api::show_condition(&object, "Applied");
-        if shown.contains("10.20.0.12") && !shown.contains("br-nine") { Ok(()) } else { Err(shown) }
+        if shown.contains("10.20.0.12") && !shown.contains("br-nine") {
+            Ok(())
+        } else {
+            Err(shown)
+        }
     });
     assert_eq!(world.node(node).external_id("ovn-encap-ip"), "10.20.0.12");
-    let agreed = json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/overwrite-settings": "true"}}});
+    let agreed =
+        json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/overwrite-settings": "true"}}});
     world.kube.merge(NODE, "", node, agreed);
     world.wait_applied(node);
-    assert_eq!(world.node(node).external_id("ovn-encap-ip"), world.node(node).encap_ip);
+    assert_eq!(
+        world.node(node).external_id("ovn-encap-ip"),
+        world.node(node).encap_ip
+    );
     assert_eq!(world.node(node).system_id(), "earlier");
 
     // From now on they are ours: a change needs no consent, also after the annotation is gone.
@@ -73,7 +112,12 @@ fn field58_settings_of_an_earlier_installation_stay_until_the_administrator_agre
         node,
         json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/overwrite-settings": null}}}),
     );
-    world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, json!({"spec": {"encapType": "vxlan"}}));
+    world.kube.merge(
+        OVN_CHASSIS,
+        &world.namespace,
+        &world.chassis,
+        json!({"spec": {"encapType": "vxlan"}}),
+    );
     wait_external_id(&world, node, "ovn-encap-type", "vxlan");
 }
 
@@ -82,15 +126,27 @@ fn field60_the_tunnel_address_follows_the_nodes_own() {
     let node = "field60-a";
     let world = used("field60", node, &["note=mine"], json!({}));
     world.wait_applied(node);
-    assert_eq!(world.node(node).external_id("ovn-encap-ip"), world.node(node).encap_ip);
+    assert_eq!(
+        world.node(node).external_id("ovn-encap-ip"),
+        world.node(node).encap_ip
+    );
     for address in ["192.0.2.21", "2001:db8::21"] {
         let addresses = json!([{"type": "Hostname", "address": node}, {"type": "InternalIP", "address": address}]);
-        world.kube.merge_status(NODE, "", node, json!({"addresses": addresses}));
+        world
+            .kube
+            .merge_status(NODE, "", node, json!({"addresses": addresses}));
         wait_external_id(&world, node, "ovn-encap-ip", address);
     }
     // A Node that has none for a moment changes nothing.
-    world.kube.merge_status(NODE, "", node, json!({"addresses": []}));
-    world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, json!({"spec": {"encapType": "vxlan"}}));
+    world
+        .kube
+        .merge_status(NODE, "", node, json!({"addresses": []}));
+    world.kube.merge(
+        OVN_CHASSIS,
+        &world.namespace,
+        &world.chassis,
+        json!({"spec": {"encapType": "vxlan"}}),
+    );
     wait_external_id(&world, node, "ovn-encap-type", "vxlan");
     assert_eq!(world.node(node).external_id("ovn-encap-ip"), "2001:db8::21");
 }
@@ -98,12 +154,23 @@ fn field60_the_tunnel_address_follows_the_nodes_own() {
 #[test]
 fn field34_tunnels_use_the_address_inside_the_networks_that_are_named() {
     let node = "field34-a";
-    let world = used("field34", node, &["note=mine"], json!({"encapCIDRs": ["127.0.0.0/16"]}));
+    let world = used(
+        "field34",
+        node,
+        &["note=mine"],
+        json!({"encapCIDRs": ["127.0.0.0/16"]}),
+    );
     world.wait_applied(node);
     assert_eq!(world.node(node).external_id("ovn-encap-ip"), "127.0.0.1");
     let networks = json!({"spec": {"encapCIDRs": ["198.51.100.0/24"]}});
-    world.kube.merge(OVN_CHASSIS, &world.namespace, &world.chassis, networks);
-    wait_applied_says(&world, node, &["Applied=False", "198.51.100.0/24", "127.0.0.1"]);
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, networks);
+    wait_applied_says(
+        &world,
+        node,
+        &["Applied=False", "198.51.100.0/24", "127.0.0.1"],
+    );
     assert_eq!(world.node(node).external_id("ovn-encap-ip"), "127.0.0.1");
 }
 
@@ -126,9 +193,19 @@ fn field42_a_report_that_is_too_long_is_refused_whatever_its_field() {
         json!({"conditions": [condition("", &long)]}),
         json!({"conditions": many}),
     ] {
-        let answer =
-            world.kube.try_merge(OVN_CHASSIS_NODE, &world.namespace, node, "status", &json!({"status": status}));
+        let answer = world.kube.try_merge(
+            OVN_CHASSIS_NODE,
+            &world.namespace,
+            node,
+            "status",
+            &json!({"status": status}),
+        );
         let refused = answer.expect_err("a report of 400,000 characters was taken");
-        assert_eq!(refused.code, 422, "{}", &refused.message[..refused.message.len().min(300)]);
+        assert_eq!(
+            refused.code,
+            422,
+            "{}",
+            &refused.message[..refused.message.len().min(300)]
+        );
     }
 }

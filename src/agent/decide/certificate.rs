@@ -45,11 +45,18 @@ impl Held {
 }
 
 /// The condition `CertificateReady`. `asks`: a request is under way.
-pub fn judge_certificate(held: Option<&Held>, wanted: &NodeCertificate, asks: bool, now: Timestamp) -> ConditionSpec {
+pub fn judge_certificate(
+    held: Option<&Held>,
+    wanted: &NodeCertificate,
+    asks: bool,
+    now: Timestamp,
+) -> ConditionSpec {
     let issuer = &wanted.issuer;
     let (status, reason, message) = match held {
         None => {
-            let message = format!("ovn-controller waits for this node's certificate, which {issuer} has to sign");
+            let message = format!(
+                "ovn-controller waits for this node's certificate, which {issuer} has to sign"
+            );
             (false, "WaitingForCertificate", message)
         }
         Some(Held { certificate, .. }) if now >= certificate.until => {
@@ -66,10 +73,19 @@ pub fn judge_certificate(held: Option<&Held>, wanted: &NodeCertificate, asks: bo
             } else {
                 format!("renewed from {} on", held.renewed_from())
             };
-            (true, "CertificateValid", format!("valid until {}; {renewal}", held.certificate.until))
+            (
+                true,
+                "CertificateValid",
+                format!("valid until {}; {renewal}", held.certificate.until),
+            )
         }
     };
-    ConditionSpec { type_: node::CERTIFICATE_READY, status, reason, message }
+    ConditionSpec {
+        type_: node::CERTIFICATE_READY,
+        status,
+        reason,
+        message,
+    }
 }
 
 #[cfg(test)]
@@ -85,18 +101,33 @@ mod tests {
     /// Valid from hour 0 for so many hours.
     fn held(hours: i64, since: i64) -> Held {
         let (from, until) = (at(0), at(hours));
-        let certificate = Certificate { name: "id-a".into(), public_key: Vec::new(), from, until };
-        Held { certificate, issuer: "a".into(), since: at(since) }
+        let certificate = Certificate {
+            name: "id-a".into(),
+            public_key: Vec::new(),
+            from,
+            until,
+        };
+        Held {
+            certificate,
+            issuer: "a".into(),
+            since: at(since),
+        }
     }
 
     fn wanted(issuer: &str) -> NodeCertificate {
-        NodeCertificate { issuer: issuer.into(), ..Default::default() }
+        NodeCertificate {
+            issuer: issuer.into(),
+            ..Default::default()
+        }
     }
 
     #[test]
     fn a_certificate_is_renewed_after_two_thirds_of_its_life_or_for_another_issuer() {
         let is_due = |hour| held(90, 0).is_due(&wanted("a"), at(hour));
-        assert_eq!([0, 1, 59, 60, 200].map(is_due), [false, false, false, true, true]);
+        assert_eq!(
+            [0, 1, 59, 60, 200].map(is_due),
+            [false, false, false, true, true]
+        );
         assert!(held(90, 0).is_due(&wanted("b"), at(0)));
     }
 
@@ -120,7 +151,10 @@ mod tests {
             assert_eq!(renewals(90 * 24, wrong_by), (0, 239));
             let (count, oldest) = renewals(24, wrong_by);
             assert!(oldest <= 16, "{wrong_by}: used for {oldest} of 24 hours");
-            assert!(count <= 240 / 3, "{wrong_by}: {count} requests in 240 hours");
+            assert!(
+                count <= 240 / 3,
+                "{wrong_by}: {count} requests in 240 hours"
+            );
         }
     }
 
@@ -129,7 +163,8 @@ mod tests {
         for (since, now) in [(24, 0), (0, 24)] {
             let mut held = held(30, since);
             assert!(held.is_due(&wanted("a"), at(now)));
-            (held.certificate.from, held.certificate.until, held.since) = (at(now), at(now + 30), at(now));
+            (held.certificate.from, held.certificate.until, held.since) =
+                (at(now), at(now + 30), at(now));
             assert!(!held.is_due(&wanted("a"), at(now)) && !held.is_due(&wanted("a"), at(now + 5)));
         }
     }
@@ -137,11 +172,20 @@ mod tests {
     #[test]
     fn the_condition_says_when_the_certificate_ends() {
         let said = |held: Option<&Held>, asks, hour| {
-            let condition = judge_certificate(held, &wanted("Issuer.cert-manager.io/nodes"), asks, at(hour));
+            let condition = judge_certificate(
+                held,
+                &wanted("Issuer.cert-manager.io/nodes"),
+                asks,
+                at(hour),
+            );
             (condition.status, condition.reason, condition.message)
         };
         let (status, reason, message) = said(None, true, 0);
-        assert!(!status && reason == "WaitingForCertificate" && message.contains("Issuer.cert-manager.io/nodes"));
+        assert!(
+            !status
+                && reason == "WaitingForCertificate"
+                && message.contains("Issuer.cert-manager.io/nodes")
+        );
         let held = held(90, 0);
         let (status, _, message) = said(Some(&held), true, 89);
         assert!(status && message.contains(&at(90).to_string()), "{message}");

@@ -7,7 +7,11 @@ use crate::api::{DatapathType, OVNChassisNodeSpec};
 use crate::ovs::vsctl::DatabaseChange;
 
 /// Returns the change that brings the database to the wanted settings. It is empty if nothing differs.
-pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalDatabase) -> DatabaseChange {
+pub fn plan_change(
+    wanted: &Wanted,
+    spec: &OVNChassisNodeSpec,
+    database: &LocalDatabase,
+) -> DatabaseChange {
     let mut change = DatabaseChange::default();
     let old = database.external_ids.get(CMS_OPTIONS);
     let mut options = old.cloned();
@@ -22,15 +26,23 @@ pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalD
     match old {
         _ if options.as_ref() == old => {}
         // `add` does not overwrite options that another writer sets at the same moment.
-        None => change.add.extend(options.map(|options| (CMS_OPTIONS.to_owned(), options))),
+        None => change
+            .add
+            .extend(options.map(|options| (CMS_OPTIONS.to_owned(), options))),
         Some(old) => {
             change.expect.insert(CMS_OPTIONS.to_owned(), old.clone());
             change.external_ids.insert(CMS_OPTIONS.to_owned(), options);
         }
     }
-    let datapath_type = (spec.datapath_type != DatapathType::System).then(|| spec.datapath_type.to_string());
-    for name in bridges(spec).into_iter().filter(|name| !database.bridges.contains_key(*name)) {
-        change.bridges.insert(name.to_owned(), datapath_type.clone());
+    let datapath_type =
+        (spec.datapath_type != DatapathType::System).then(|| spec.datapath_type.to_string());
+    for name in bridges(spec)
+        .into_iter()
+        .filter(|name| !database.bridges.contains_key(*name))
+    {
+        change
+            .bridges
+            .insert(name.to_owned(), datapath_type.clone());
     }
     change
 }
@@ -38,7 +50,11 @@ pub fn plan_change(wanted: &Wanted, spec: &OVNChassisNodeSpec, database: &LocalD
 /// Finds keys `<key>-<system-id>` that differ from our settings. `ovn-controller` prefers these keys. The agent reports them and
 /// never changes them.
 pub fn find_overrides(wanted: &Wanted, database: &LocalDatabase) -> Vec<String> {
-    let system_id = database.external_ids.get("system-id").map(String::as_str).unwrap_or_default();
+    let system_id = database
+        .external_ids
+        .get("system-id")
+        .map(String::as_str)
+        .unwrap_or_default();
     let mut found = Vec::new();
     for (setting, value) in wanted {
         let key = match setting {
@@ -47,10 +63,16 @@ pub fn find_overrides(wanted: &Wanted, database: &LocalDatabase) -> Vec<String> 
             _ => CMS_OPTIONS,
         };
         let name = format!("{key}-{system_id}");
-        let Some(other) = database.external_ids.get(&name) else { continue };
-        let prevails = LocalDatabase { external_ids: [(key.to_owned(), other.clone())].into(), ..Default::default() };
+        let Some(other) = database.external_ids.get(&name) else {
+            continue;
+        };
+        let prevails = LocalDatabase {
+            external_ids: [(key.to_owned(), other.clone())].into(),
+            ..Default::default()
+        };
         // A specification may name the key for this chassis, too.
-        let is_named = key != CMS_OPTIONS && wanted.contains_key(&Setting::ExternalId(name.clone()));
+        let is_named =
+            key != CMS_OPTIONS && wanted.contains_key(&Setting::ExternalId(name.clone()));
         if !is_named && setting.find(&prevails) != *value {
             found.push(format!("{name}={other}"));
         }
@@ -69,7 +91,8 @@ pub fn find_wrong_datapaths(spec: &OVNChassisNodeSpec, database: &LocalDatabase)
     let expected = spec.datapath_type.to_string();
     let differing = bridges(spec).into_iter().filter_map(|name| {
         let found = database.bridges.get(name)?;
-        (*found != expected).then(|| format!("{name} has datapath_type {found:?}, expected {expected:?}"))
+        (*found != expected)
+            .then(|| format!("{name} has datapath_type {found:?}, expected {expected:?}"))
     });
     differing.collect()
 }
@@ -84,7 +107,10 @@ mod tests {
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
-            bridge_mappings: vec![BridgeMapping { physical_network: "ext".into(), bridge: "br-ex".into() }],
+            bridge_mappings: vec![BridgeMapping {
+                physical_network: "ext".into(),
+                bridge: "br-ex".into(),
+            }],
             gateway: true,
             ..tests::spec()
         }
@@ -97,7 +123,10 @@ mod tests {
     /// A database that holds what [`spec`] wants.
     fn applied() -> LocalDatabase {
         let mut database = tests::applied();
-        let more = [("ovn-bridge-mappings", "ext:br-ex"), ("ovn-cms-options", "b=2,enable-chassis-as-gw,a=1")];
+        let more = [
+            ("ovn-bridge-mappings", "ext:br-ex"),
+            ("ovn-cms-options", "b=2,enable-chassis-as-gw,a=1"),
+        ];
         database.external_ids.extend(pairs(&more));
         database.bridges = pairs(&[("br-ex", "")]);
         database
@@ -109,17 +138,36 @@ mod tests {
         let mut spec = spec();
         spec.bridge_mappings[0].physical_network = "other".into();
         let external_ids = [("ovn-bridge-mappings".into(), Some("other:br-ex".into()))].into();
-        assert_eq!(plan(&spec, &database), DatabaseChange { external_ids, ..Default::default() });
+        assert_eq!(
+            plan(&spec, &database),
+            DatabaseChange {
+                external_ids,
+                ..Default::default()
+            }
+        );
         // The last one gone takes the key away, and leaves the bridge.
         spec.bridge_mappings.clear();
         let external_ids = [("ovn-bridge-mappings".into(), None)].into();
-        assert_eq!(plan(&spec, &database), DatabaseChange { external_ids, ..Default::default() });
+        assert_eq!(
+            plan(&spec, &database),
+            DatabaseChange {
+                external_ids,
+                ..Default::default()
+            }
+        );
 
         database.external_ids.remove("ovn-bridge-mappings");
         spec.gateway = false;
         let expect = pairs(&[("ovn-cms-options", "b=2,enable-chassis-as-gw,a=1")]);
         let external_ids = [("ovn-cms-options".into(), Some("b=2,a=1".into()))].into();
-        assert_eq!(plan(&spec, &database), DatabaseChange { expect, external_ids, ..Default::default() });
+        assert_eq!(
+            plan(&spec, &database),
+            DatabaseChange {
+                expect,
+                external_ids,
+                ..Default::default()
+            }
+        );
     }
 
     #[test]
@@ -133,7 +181,10 @@ mod tests {
             ("ovn-monitor-all-id-a", "true"),
         ]));
         let wanted_now = wanted(&spec());
-        assert_eq!(find_overrides(&wanted_now, &database), ["ovn-remote-id-a=tcp:198.51.100.1:6642"]);
+        assert_eq!(
+            find_overrides(&wanted_now, &database),
+            ["ovn-remote-id-a=tcp:198.51.100.1:6642"]
+        );
         assert!(plan(&spec(), &database).is_empty());
         // The same for a setting that the specification names, unless it names the one for this chassis, too.
         let mut named = wanted_now.clone();
@@ -141,24 +192,48 @@ mod tests {
             named.insert(Setting::ExternalId(key.into()), Some(value.into()));
             find_overrides(&named, &database)
         };
-        assert_eq!(name("ovn-monitor-all", "false")[0], "ovn-monitor-all-id-a=true");
+        assert_eq!(
+            name("ovn-monitor-all", "false")[0],
+            "ovn-monitor-all-id-a=true"
+        );
         assert_eq!(name("ovn-monitor-all-id-a", "true").len(), 1);
-        let off = wanted(&OVNChassisNodeSpec { gateway: false, ..spec() });
-        assert_eq!(find_overrides(&off, &database)[1..], ["ovn-cms-options-id-a=x,enable-chassis-as-gw"]);
+        let off = wanted(&OVNChassisNodeSpec {
+            gateway: false,
+            ..spec()
+        });
+        assert_eq!(
+            find_overrides(&off, &database)[1..],
+            ["ovn-cms-options-id-a=x,enable-chassis-as-gw"]
+        );
         // Where the key should be absent, any value is another one.
-        database.external_ids = pairs(&[("system-id", "id-a"), ("ovn-bridge-mappings-id-a", "x:br-x")]);
-        let unmapped = wanted(&OVNChassisNodeSpec { bridge_mappings: vec![], ..spec() });
-        assert_eq!(find_overrides(&unmapped, &database), ["ovn-bridge-mappings-id-a=x:br-x"]);
+        database.external_ids = pairs(&[
+            ("system-id", "id-a"),
+            ("ovn-bridge-mappings-id-a", "x:br-x"),
+        ]);
+        let unmapped = wanted(&OVNChassisNodeSpec {
+            bridge_mappings: vec![],
+            ..spec()
+        });
+        assert_eq!(
+            find_overrides(&unmapped, &database),
+            ["ovn-bridge-mappings-id-a=x:br-x"]
+        );
     }
 
     #[test]
     fn a_bridge_with_another_datapath_is_named_and_left() {
-        let netdev = OVNChassisNodeSpec { datapath_type: DatapathType::Netdev, ..spec() };
+        let netdev = OVNChassisNodeSpec {
+            datapath_type: DatapathType::Netdev,
+            ..spec()
+        };
         let wrong = ["br-ex has datapath_type \"\", expected \"netdev\""];
         assert_eq!(find_wrong_datapaths(&netdev, &applied()), wrong);
         assert!(find_wrong_datapaths(&spec(), &applied()).is_empty());
         // ovn-controller would make this one with the kernel's datapath.
-        assert_eq!(plan(&netdev, &applied()).bridges, [("br-int".into(), Some("netdev".into()))].into());
+        assert_eq!(
+            plan(&netdev, &applied()).bridges,
+            [("br-int".into(), Some("netdev".into()))].into()
+        );
     }
 
     proptest! {

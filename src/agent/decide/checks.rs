@@ -22,11 +22,29 @@ pub struct Problems {
 impl Problems {
     /// Stores the result of [`find_problems`]. The delay does not apply if the status already reports a problem. Returns when a
     /// running delay ends.
-    pub fn update(&mut self, found: Vec<String>, reported: &[Condition], now: Instant) -> Option<Instant> {
-        self.since = if found.is_empty() { None } else { self.since.or(Some(now)) };
-        let is_reported = reported.iter().any(|c| c.type_ == node::CHECKS_PASSED && c.status == "False");
-        let lasts_at = self.since.map(|since| since + LASTS).filter(|at| !is_reported && now < *at);
-        self.said = if lasts_at.is_some() { Vec::new() } else { found };
+    pub fn update(
+        &mut self,
+        found: Vec<String>,
+        reported: &[Condition],
+        now: Instant,
+    ) -> Option<Instant> {
+        self.since = if found.is_empty() {
+            None
+        } else {
+            self.since.or(Some(now))
+        };
+        let is_reported = reported
+            .iter()
+            .any(|c| c.type_ == node::CHECKS_PASSED && c.status == "False");
+        let lasts_at = self
+            .since
+            .map(|since| since + LASTS)
+            .filter(|at| !is_reported && now < *at);
+        self.said = if lasts_at.is_some() {
+            Vec::new()
+        } else {
+            found
+        };
         lasts_at
     }
 }
@@ -45,30 +63,49 @@ pub fn find_problems(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
 }
 
 fn find_missing_modules(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
-    let in_kernel = |bridge: &str| database.bridges.get(bridge).is_some_and(|datapath| datapath != "netdev");
+    let in_kernel = |bridge: &str| {
+        database
+            .bridges
+            .get(bridge)
+            .is_some_and(|datapath| datapath != "netdev")
+    };
     let is_needed = |module: &&&str| match **module {
         "openvswitch" => probes.vswitchd.is_ok() && database.lacks_datapath,
-        kind => database.broken.iter().any(|broken| broken.kind == kind && in_kernel(&broken.bridge)),
+        kind => database
+            .broken
+            .iter()
+            .any(|broken| broken.kind == kind && in_kernel(&broken.bridge)),
     };
     let say = |module: &&str| {
         format!(
             "the kernel module {module} is missing: run modprobe {module} on the node; if there is none, install the package with the kernel's further modules"
         )
     };
-    probes.missing_modules.iter().filter(is_needed).map(say).collect()
+    probes
+        .missing_modules
+        .iter()
+        .filter(is_needed)
+        .map(say)
+        .collect()
 }
 
 /// Finds mapped bridges without a port. A bridge with an IP address needs none, because the host routes for it.
 fn find_bridges_without_port(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
     let leads_nowhere = |(network, bridge): (&str, &str)| {
-        let is_routed = probes.addresses.iter().any(|address| address.device == bridge);
+        let is_routed = probes
+            .addresses
+            .iter()
+            .any(|address| address.device == bridge);
         (database.without_ports.contains(bridge) && !is_routed).then(|| {
             format!(
                 "bridge {bridge} has no physical port, so the physical network {network} ends on this node: ovs-vsctl add-port {bridge} DEVICE"
             )
         })
     };
-    database.bridge_mappings().filter_map(leads_nowhere).collect()
+    database
+        .bridge_mappings()
+        .filter_map(leads_nowhere)
+        .collect()
 }
 
 /// Workloads whose packets are too large for the tunnels. Those that fit into a physical network may be on that, and need none.
@@ -81,7 +118,11 @@ fn find_small_mtu(database: &LocalDatabase, probes: &Probes) -> Option<String> {
     let mtu = address.mtu.filter(|_| !address.is_alone)?;
     let header = tunnel_header(get("ovn-encap-type")?, ip)?;
     let largest = workloads.mtu.filter(|largest| largest + header > mtu)?;
-    if database.has_physical_network && workloads.physical_mtu.is_none_or(|physical| physical >= largest) {
+    if database.has_physical_network
+        && workloads
+            .physical_mtu
+            .is_none_or(|physical| physical >= largest)
+    {
         return None;
     }
     Some(format!(
@@ -113,7 +154,11 @@ mod tests {
 
     /// A node with a tunnel network of its own, a mapped bridge with a port, and a workload.
     fn sound() -> (LocalDatabase, Probes) {
-        let ids = [("ovn-encap-ip", "10.20.0.11"), ("ovn-encap-type", "geneve"), ("ovn-bridge-mappings", "ext:br-ex")];
+        let ids = [
+            ("ovn-encap-ip", "10.20.0.11"),
+            ("ovn-encap-type", "geneve"),
+            ("ovn-bridge-mappings", "ext:br-ex"),
+        ];
         let database = LocalDatabase {
             external_ids: pairs(&ids),
             bridges: pairs(&[("br-ex", ""), ("br-int", "")]),
@@ -123,9 +168,19 @@ mod tests {
         let (of_node, of_tunnels) = (address("192.0.2.11"), address("10.20.0.11"));
         let probes = Probes {
             vswitchd: Ok("3.1.0".to_owned()),
-            addresses: vec![of_node, Address { mtu: Some(1558), ..of_tunnels }],
+            addresses: vec![
+                of_node,
+                Address {
+                    mtu: Some(1558),
+                    ..of_tunnels
+                },
+            ],
             missing_modules: vec!["vxlan"],
-            workloads: Some(Workloads { count: 1, mtu: Some(1500), physical_mtu: Some(1500) }),
+            workloads: Some(Workloads {
+                count: 1,
+                mtu: Some(1500),
+                physical_mtu: Some(1500),
+            }),
             ..Probes::default()
         };
         (database, probes)
@@ -138,12 +193,21 @@ mod tests {
         change(&mut database, &mut probes);
         let found = find_problems(&database, &probes);
         assert_eq!(found.len(), usize::from(!words.is_empty()), "{found:?}");
-        assert!(words.iter().all(|word| found[0].contains(word)), "{found:?}");
+        assert!(
+            words.iter().all(|word| found[0].contains(word)),
+            "{found:?}"
+        );
     }
 
     fn broken_tunnel() -> BrokenInterface {
-        let [name, kind, bridge, error] = ["ovn-b-0", "geneve", "br-int", "Operation not supported"].map(str::to_owned);
-        BrokenInterface { name, kind, bridge, error }
+        let [name, kind, bridge, error] =
+            ["ovn-b-0", "geneve", "br-int", "Operation not supported"].map(str::to_owned);
+        BrokenInterface {
+            name,
+            kind,
+            bridge,
+            error,
+        }
     }
 
     #[test]
@@ -165,9 +229,13 @@ mod tests {
             probes.addresses[1].mtu = Some(1500);
         });
         // Routed by BGP: the address is on a device that sends nothing.
-        finds(&[], |_, probes| (probes.addresses[1].mtu, probes.addresses[1].is_alone) = (Some(1500), true));
+        finds(&[], |_, probes| {
+            (probes.addresses[1].mtu, probes.addresses[1].is_alone) = (Some(1500), true)
+        });
         // A module that is built in.
-        finds(&[], |_, probes| probes.missing_modules = vec!["openvswitch", "geneve"]);
+        finds(&[], |_, probes| {
+            probes.missing_modules = vec!["openvswitch", "geneve"]
+        });
         // In user space nobody needs a module.
         finds(&[], |database, probes| {
             database.bridges.insert("br-int".into(), "netdev".into());
@@ -175,10 +243,19 @@ mod tests {
             database.broken = vec![broken_tunnel()];
         });
 
-        finds(&["br-ex has no physical port", "network ext", "ovs-vsctl add-port br-ex"], |database, _| {
-            database.without_ports.insert("br-ex".into());
+        finds(
+            &[
+                "br-ex has no physical port",
+                "network ext",
+                "ovs-vsctl add-port br-ex",
+            ],
+            |database, _| {
+                database.without_ports.insert("br-ex".into());
+            },
+        );
+        finds(&["eth1", "10.20.0.11", "1558", "1499"], |_, probes| {
+            probes.addresses[1].mtu = Some(1557)
         });
-        finds(&["eth1", "10.20.0.11", "1558", "1499"], |_, probes| probes.addresses[1].mtu = Some(1557));
         finds(&["9000", "1442"], |database, probes| {
             database.has_physical_network = true;
             probes.workloads.as_mut().unwrap().mtu = Some(8942);
@@ -192,16 +269,31 @@ mod tests {
             database.broken = vec![broken_tunnel()];
             probes.missing_modules = vec!["geneve"];
         });
-        finds(&["Southbound", "ssl:192.0.2.1:6642 (no answer)", "firewalls"], |_, probes| {
-            probes.southbound = Some("ssl:192.0.2.1:6642 (no answer)".into());
-        });
+        finds(
+            &["Southbound", "ssl:192.0.2.1:6642 (no answer)", "firewalls"],
+            |_, probes| {
+                probes.southbound = Some("ssl:192.0.2.1:6642 (no answer)".into());
+            },
+        );
     }
 
     #[test]
     fn tunnels_take_what_their_headers_need() {
         let header = |kind, ip: &str| tunnel_header(kind, ip.parse().unwrap());
-        assert_eq!((header("geneve", "10.20.0.11"), header("geneve", "2001:db8::1")), (Some(58), Some(78)));
-        assert_eq!((header("vxlan", "10.20.0.11"), header("vxlan", "2001:db8::1")), (Some(50), Some(70)));
+        assert_eq!(
+            (
+                header("geneve", "10.20.0.11"),
+                header("geneve", "2001:db8::1")
+            ),
+            (Some(58), Some(78))
+        );
+        assert_eq!(
+            (
+                header("vxlan", "10.20.0.11"),
+                header("vxlan", "2001:db8::1")
+            ),
+            (Some(50), Some(70))
+        );
     }
 
     #[test]

@@ -8,7 +8,9 @@ pub mod setting;
 pub mod wanted;
 pub mod warm_restart;
 
-use crate::api::{NodeVersions, OVNChassisNode, OVNChassisNodeSpec, OVNChassisNodeStatus, ObservedSettings, Role};
+use crate::api::{
+    NodeVersions, OVNChassisNode, OVNChassisNodeSpec, OVNChassisNodeStatus, ObservedSettings, Role,
+};
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::{ConditionSpec, node};
 use crate::model::lists::{count, some_of};
@@ -81,36 +83,54 @@ pub fn decide(inputs: &Inputs) -> Decision {
     let hash = &inputs.object.spec.config_hash;
     let generation = inputs.object.metadata.generation.unwrap_or_default();
     let seen = inputs.seen.as_ref();
-    let observed = seen.map(|database| observed_settings(database, inputs.system_id_file.as_deref()));
+    let observed =
+        seen.map(|database| observed_settings(database, inputs.system_id_file.as_deref()));
     let settled = inputs.settled.as_ref();
     // A tunnel address that nobody touched changes because the node has another one now.
     let encap_ip = observed.as_ref().map(|observed| &observed.encap_ip);
-    let has_settled_ip = settled.and_then(|settled| settled.observed.as_ref()).map(|then| &then.encap_ip) == encap_ip;
+    let has_settled_ip = settled
+        .and_then(|settled| settled.observed.as_ref())
+        .map(|then| &then.encap_ip)
+        == encap_ip;
     let is_drift = |name: &String| name != "ovn-encap-ip" || !has_settled_ip;
     let is_repair = settled.is_some_and(|settled| settled.applied_hash.as_ref() == Some(hash))
         && change.names().iter().any(is_drift);
     let (applied_hash, observed_generation) = match settled {
         _ if said.0 => (Some(hash.clone()), Some(generation)),
         // Applied settings stay applied while the database is unreachable.
-        Some(settled) if inputs.away.is_some() => (settled.applied_hash.clone(), settled.observed_generation),
+        Some(settled) if inputs.away.is_some() => {
+            (settled.applied_hash.clone(), settled.observed_generation)
+        }
         _ => (None, None),
     };
     let mut conditions = vec![
         (node::APPLIED, said),
-        (node::OVS_READY, judge_ovs(inputs, record.as_ref().or(inputs.record.as_ref()))),
+        (
+            node::OVS_READY,
+            judge_ovs(inputs, record.as_ref().or(inputs.record.as_ref())),
+        ),
         (node::CONTROLLER_READY, judge_controller(inputs)),
     ];
     conditions.extend(seen.map(|_| (node::CHECKS_PASSED, judge_checks(&inputs.problems.said))));
-    let conditions = conditions.into_iter().map(|(type_, (status, reason, message))| ConditionSpec {
-        type_,
-        status,
-        reason,
-        message,
-    });
-    let conditions = conditions.chain(inputs.certificate.iter().map(|kept| kept.condition.clone())).collect();
+    let conditions = conditions
+        .into_iter()
+        .map(|(type_, (status, reason, message))| ConditionSpec {
+            type_,
+            status,
+            reason,
+            message,
+        });
+    let conditions = conditions
+        .chain(inputs.certificate.iter().map(|kept| kept.condition.clone()))
+        .collect();
     let versions = NodeVersions {
         // The daemon's own answer: the database holds what some script last wrote there, or nothing.
-        ovs: inputs.probes.vswitchd.clone().ok().or_else(|| seen.and_then(|database| database.ovs_version.clone())),
+        ovs: inputs
+            .probes
+            .vswitchd
+            .clone()
+            .ok()
+            .or_else(|| seen.and_then(|database| database.ovs_version.clone())),
         ovn: inputs.probes.ovn_version.clone(),
         agent: Some(env!("CARGO_PKG_VERSION").to_owned()),
     };
@@ -118,13 +138,25 @@ pub fn decide(inputs: &Inputs) -> Decision {
         applied_hash,
         observed_generation,
         observed,
-        certificate_request: inputs.certificate.as_ref().and_then(|kept| kept.request.clone()),
+        certificate_request: inputs
+            .certificate
+            .as_ref()
+            .and_then(|kept| kept.request.clone()),
         versions: Some(versions),
         workloads: inputs.probes.workloads.map(|workloads| workloads.count),
         ..OVNChassisNodeStatus::default()
     };
     let record = record.filter(|record| inputs.record.as_ref() != Some(record));
-    Decision { change, record, is_repair, report: Report { status, conditions, generation } }
+    Decision {
+        change,
+        record,
+        is_repair,
+        report: Report {
+            status,
+            conditions,
+            generation,
+        },
+    }
 }
 
 impl Inputs {
@@ -137,7 +169,11 @@ impl Inputs {
     pub fn remember(&mut self, decision: &Decision) {
         let status = &decision.report.status;
         if status.applied_hash.is_some() {
-            if self.settled.as_ref().is_some_and(|settled| settled.applied_hash != status.applied_hash) {
+            if self
+                .settled
+                .as_ref()
+                .is_some_and(|settled| settled.applied_hash != status.applied_hash)
+            {
                 // New settings reset the repair count.
                 self.repairs = 0;
             }
@@ -156,7 +192,8 @@ type Said = (bool, &'static str, String);
 /// What to write, what to remember of the database, and the condition `Applied`. Nothing is remembered of a database whose
 /// settings are not ours (yet).
 fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
-    let untouched = |status, reason, message| (DatabaseChange::default(), None, (status, reason, message));
+    let untouched =
+        |status, reason, message| (DatabaseChange::default(), None, (status, reason, message));
     let spec = &inputs.object.spec;
     let uid = inputs.object.metadata.uid.as_deref().unwrap_or_default();
     let leaves = spec.role == Role::None;
@@ -166,15 +203,25 @@ fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
         return untouched(leaves && inputs.probes.foreign.is_some(), reason, message);
     };
     let Some(system_id) = &spec.system_id else {
-        let message = "no system-id is decided for this node yet; the controller does so after this report";
+        let message =
+            "no system-id is decided for this node yet; the controller does so after this report";
         return untouched(false, "WaitingForSystemID", message.to_owned());
     };
-    let before = inputs.record.as_ref().filter(|record| record.is_valid(uid, database));
+    let before = inputs
+        .record
+        .as_ref()
+        .filter(|record| record.is_valid(uid, database));
     let mut record = Record::next(before, database, spec);
-    let loses_flag = Setting::Gateway.find(database).is_some() && !spec.gateway && !record.keeps_gateway_flag;
-    let current_ip = database.external_ids.get("ovn-encap-ip").map(String::as_str);
+    let loses_flag =
+        Setting::Gateway.find(database).is_some() && !spec.gateway && !record.keeps_gateway_flag;
+    let current_ip = database
+        .external_ids
+        .get("ovn-encap-ip")
+        .map(String::as_str);
     // A node may leave, or be a gateway no more, because its tunnel network is gone.
-    let last_ip = current_ip.filter(|_| leaves || loses_flag).map(str::to_owned);
+    let last_ip = current_ip
+        .filter(|_| leaves || loses_flag)
+        .map(str::to_owned);
     let encap_ip = choose_encap_ip(spec, &inputs.host_ip, &inputs.probes.addresses, current_ip)
         .or_else(|error| last_ip.ok_or(error));
     let mut wanted = match encap_ip.and_then(|encap_ip| read_spec(spec, system_id, encap_ip)) {
@@ -193,7 +240,11 @@ fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
         }
         if !differences.is_empty() {
             let what = "this node has settings of an earlier installation, and nothing was written";
-            return untouched(false, node::SETTINGS_DIFFER, say_differences(what, &differences, spec));
+            return untouched(
+                false,
+                node::SETTINGS_DIFFER,
+                say_differences(what, &differences, spec),
+            );
         }
         if spec.ovn_remote.is_none() && database.external_ids.contains_key("ovn-remote") {
             let message = "the central's address is not known yet; until then this node keeps the settings of an earlier installation";
@@ -235,12 +286,20 @@ fn judge_applied(
     let spec = &inputs.object.spec;
     let mismatches = find_wrong_datapaths(spec, database);
     if !mismatches.is_empty() {
-        let message = format!("{}; a change tears the bridge down, so it is left to a person", mismatches.join("; "));
+        let message = format!(
+            "{}; a change tears the bridge down, so it is left to a person",
+            mismatches.join("; ")
+        );
         return (false, "BridgeMismatch", message);
     }
     if !of_others.is_empty() && spec.role != Role::None {
-        let what = "somebody else set this on the node before, and it stays; everything else is applied";
-        return (false, node::SETTINGS_DIFFER, say_differences(what, of_others, spec));
+        let what =
+            "somebody else set this on the node before, and it stays; everything else is applied";
+        return (
+            false,
+            node::SETTINGS_DIFFER,
+            say_differences(what, of_others, spec),
+        );
     }
     if spec.ovn_remote.is_none() {
         let message = "the central's address is not known yet; ovn-remote stays as it is, everything else is applied";
@@ -251,11 +310,19 @@ fn judge_applied(
             let message = "the local database holds the settings; enable-chassis-as-gw was there before, and stays until this node has had the gateway label once";
             (true, "GatewayFlagKept", message.to_owned())
         }
-        0 => (true, "Applied", "the local database holds the settings".to_owned()),
+        0 => (
+            true,
+            "Applied",
+            "the local database holds the settings".to_owned(),
+        ),
         times => {
             let what = inputs.repaired.join(", ");
             let times = count(times as usize, "time");
-            (true, "DriftRepaired", format!("changed on the node and set back {times}, last: {what}"))
+            (
+                true,
+                "DriftRepaired",
+                format!("changed on the node and set back {times}, last: {what}"),
+            )
         }
     }
 }
@@ -276,11 +343,20 @@ fn say_away(inputs: &Inputs) -> Said {
         );
         return (false, "ForeignOpenVSwitch", message);
     }
-    (false, "DatabaseAway", format!("ovsdb-server does not answer: {}", inputs.away.as_deref().unwrap_or_default()))
+    (
+        false,
+        "DatabaseAway",
+        format!(
+            "ovsdb-server does not answer: {}",
+            inputs.away.as_deref().unwrap_or_default()
+        ),
+    )
 }
 
 fn judge_ovs(inputs: &Inputs, record: Option<&Record>) -> Said {
-    let Some(database) = inputs.database() else { return say_away(inputs) };
+    let Some(database) = inputs.database() else {
+        return say_away(inputs);
+    };
     let probes = &inputs.probes;
     if let Some(foreign) = &probes.foreign {
         let message = format!(
@@ -290,17 +366,26 @@ fn judge_ovs(inputs: &Inputs, record: Option<&Record>) -> Said {
     }
     let version = match &probes.vswitchd {
         Ok(version) => version,
-        Err(fault) => return (false, "NotAnswering", format!("ovs-vswitchd does not answer: {fault}")),
+        Err(fault) => {
+            return (
+                false,
+                "NotAnswering",
+                format!("ovs-vswitchd does not answer: {fault}"),
+            );
+        }
     };
     if database.flow_restore_wait {
-        let message =
-            "other_config:flow-restore-wait is set: ovs-vswitchd forwards what the kernel knows and learns nothing new";
+        let message = "other_config:flow-restore-wait is set: ovs-vswitchd forwards what the kernel knows and learns nothing new";
         return (false, node::FLOW_RESTORE_WAIT, message.to_owned());
     }
-    let runs = |status, reason, more: String| (status, reason, format!("Open vSwitch {version} runs{more}"));
+    let runs = |status, reason, more: String| {
+        (status, reason, format!("Open vSwitch {version} runs{more}"))
+    };
     if !probes.tunnels_on_their_way.is_empty() {
         let tunnels = some_of(&probes.tunnels_on_their_way);
-        let more = format!("; tunnels that forwarded before its restart and have no BFD session yet: {tunnels}");
+        let more = format!(
+            "; tunnels that forwarded before its restart and have no BFD session yet: {tunnels}"
+        );
         return runs(false, "TunnelsOnTheirWay", more);
     }
     if inputs.vswitchd_restart == Some(Phase::Overdue) {
@@ -308,20 +393,31 @@ fn judge_ovs(inputs: &Inputs, record: Option<&Record>) -> Said {
         return runs(false, node::FLOW_RESTORE_OVERDUE, more.to_owned());
     }
     if !database.broken.is_empty() {
-        let describe = |broken: &BrokenInterface| format!("{} on {}: {}", broken.name, broken.bridge, broken.error);
+        let describe = |broken: &BrokenInterface| {
+            format!("{} on {}: {}", broken.name, broken.bridge, broken.error)
+        };
         let broken: Vec<String> = database.broken.iter().map(describe).collect();
-        return runs(false, "InterfaceError", format!(", but cannot set up {}", some_of(&broken)));
+        return runs(
+            false,
+            "InterfaceError",
+            format!(", but cannot set up {}", some_of(&broken)),
+        );
     }
     if let Some(record) = record
         && let Some(message) = record.say_lost(&inputs.object.spec)
     {
-        let lacks_port = record.lost.keys().any(|thing| thing.starts_with("port ") || thing.starts_with("bridge "));
+        let lacks_port = record
+            .lost
+            .keys()
+            .any(|thing| thing.starts_with("port ") || thing.starts_with("bridge "));
         return runs(!lacks_port, "DatabaseReplaced", format!("; {message}"));
     }
     match &probes.schemas {
-        Some([database, image]) if database != image => {
-            runs(true, "SchemaDiffers", format!("; the database has schema {database}, this image brings {image}"))
-        }
+        Some([database, image]) if database != image => runs(
+            true,
+            "SchemaDiffers",
+            format!("; the database has schema {database}, this image brings {image}"),
+        ),
         _ => runs(true, "Running", String::new()),
     }
 }
@@ -334,31 +430,51 @@ fn judge_controller(inputs: &Inputs) -> Said {
         Ok(status) if status == "connected" => match inputs.controller_restart {
             // The condition is False as soon as the old daemon stops, because the controller may make a ready node a gateway.
             Some(Phase::Stopping | Phase::Held) => {
-                let message = "ovn-controller is being restarted; its flows are on their way into br-int";
+                let message =
+                    "ovn-controller is being restarted; its flows are on their way into br-int";
                 (false, "FlowsOnTheirWay", message.to_owned())
             }
             Some(Phase::Overdue) => {
                 let message = "ovn-controller is connected to the Southbound database; its flows are not in br-int since its last start: see the logs of its pod (with ovn-match-northd-version it waits for a northd of its own version)";
                 (false, "FlowsOverdue", message.to_owned())
             }
-            None => (true, "Connected", "ovn-controller is connected to the Southbound database".to_owned()),
+            None => (
+                true,
+                "Connected",
+                "ovn-controller is connected to the Southbound database".to_owned(),
+            ),
         },
         Ok(status) => {
-            let names = inputs.object.spec.ovn_remote.as_deref().map(dns_names).unwrap_or_default();
-            let mut message = format!("ovn-controller says about the Southbound database: {status}");
+            let names = inputs
+                .object
+                .spec
+                .ovn_remote
+                .as_deref()
+                .map(dns_names)
+                .unwrap_or_default();
+            let mut message =
+                format!("ovn-controller says about the Southbound database: {status}");
             if !names.is_empty() {
                 let hint = "an ovn-controller built without libunbound cannot look up names";
                 message += &format!("; ovn-remote names {}: {hint}", names.join(", "));
             }
             (false, "NotConnected", message)
         }
-        Err(fault) => (false, "NotAnswering", format!("ovn-controller does not answer: {fault}")),
+        Err(fault) => (
+            false,
+            "NotAnswering",
+            format!("ovn-controller does not answer: {fault}"),
+        ),
     }
 }
 
 fn judge_checks(problems: &[String]) -> Said {
     match problems {
-        [] => (true, "NothingFound", "no common mistake was found on this node".to_owned()),
+        [] => (
+            true,
+            "NothingFound",
+            "no common mistake was found on this node".to_owned(),
+        ),
         problems => (false, "ProblemsFound", problems.join("; ")),
     }
 }
@@ -366,9 +482,13 @@ fn judge_checks(problems: &[String]) -> Said {
 fn observed_settings(database: &LocalDatabase, system_id_file: Option<&str>) -> ObservedSettings {
     let get = |key: &str| database.external_ids.get(key).cloned();
     // `ovn-controller` prefers the key for this chassis.
-    let preferred = get("system-id").and_then(|id| get(&format!("{CMS_OPTIONS}-{id}"))).or_else(|| get(CMS_OPTIONS));
+    let preferred = get("system-id")
+        .and_then(|id| get(&format!("{CMS_OPTIONS}-{id}")))
+        .or_else(|| get(CMS_OPTIONS));
     ObservedSettings {
-        system_id: get("system-id").filter(|id| !id.is_empty()).or_else(|| system_id_file.map(str::to_owned)),
+        system_id: get("system-id")
+            .filter(|id| !id.is_empty())
+            .or_else(|| system_id_file.map(str::to_owned)),
         gateway: preferred.is_some_and(|options| Setting::Gateway.find_among(&options).is_some()),
         hostname: get("hostname"),
         ovn_remote: get("ovn-remote"),

@@ -18,8 +18,12 @@ const MOST_EARLIER: usize = 9;
 /// Keys of `other_config` that come and go by themselves.
 const PASSING: [&str; 2] = ["flow-restore-wait", "vlan-limit"];
 /// Keys of `external_ids` that are shared, written by `ovs-ctl`, or marks of OVN and of our restarts.
-const NOT_OF_OTHERS: [&str; 4] =
-    [CMS_OPTIONS, "rundir", "ovn-managed-flow-restore-wait", "ovn-ofctrl-wait-before-clear"];
+const NOT_OF_OTHERS: [&str; 4] = [
+    CMS_OPTIONS,
+    "rundir",
+    "ovn-managed-flow-restore-wait",
+    "ovn-ofctrl-wait-before-clear",
+];
 /// The longest value that a message shows: all differences fit into one.
 const LONGEST_SHOWN: usize = 240;
 
@@ -61,7 +65,9 @@ pub struct Record {
 impl Record {
     /// Whether this record still counts. While the node was no chassis, somebody else may have used the host.
     pub fn is_valid(&self, object: &str, database: &LocalDatabase) -> bool {
-        let is_unchanged = |(key, value): (&String, &Option<String>)| database.external_ids.get(key) == value.as_ref();
+        let is_unchanged = |(key, value): (&String, &Option<String>)| {
+            database.external_ids.get(key) == value.as_ref()
+        };
         self.object == object || self.applied.iter().all(is_unchanged)
     }
 
@@ -88,15 +94,24 @@ impl Record {
     }
 
     /// What to remember now. `before` is the record as it is, of this database or of one before it.
-    pub fn next(before: Option<&Self>, database: &LocalDatabase, spec: &OVNChassisNodeSpec) -> Self {
-        let written = settings_of_ours(before.filter(|record| record.is_ours(database)), database, spec);
+    pub fn next(
+        before: Option<&Self>,
+        database: &LocalDatabase,
+        spec: &OVNChassisNodeSpec,
+    ) -> Self {
+        let written = settings_of_ours(
+            before.filter(|record| record.is_ours(database)),
+            database,
+            spec,
+        );
         let things = things_of_others(database, &written);
         let had_flag = Setting::Gateway.find(database).is_some();
         let mut next = before.cloned().unwrap_or_default();
         let is_same = before.is_none_or(|record| record.is_same(database));
         // Another database took its place, or an older state of itself: what others had set may be lost.
         let is_replaced = before.is_some() && (!is_same || database.changes < next.changes);
-        next.keeps_gateway_flag |= had_flag && !before.is_some_and(|record| record.is_ours(database));
+        next.keeps_gateway_flag |=
+            had_flag && !before.is_some_and(|record| record.is_ours(database));
         next.keeps_gateway_flag &= !spec.gateway && spec.role != Role::None;
         if is_replaced {
             next.lost.append(&mut next.of_others);
@@ -108,8 +123,10 @@ impl Record {
             next.earlier.truncate(MOST_EARLIER);
         }
         next.database.clone_from(&database.id);
-        let is_back =
-            |thing: &String| things.contains_key(thing) || written.iter().any(|setting| setting.to_string() == *thing);
+        let is_back = |thing: &String| {
+            things.contains_key(thing)
+                || written.iter().any(|setting| setting.to_string() == *thing)
+        };
         next.lost.retain(|thing, _| !is_back(thing));
         next.written = written;
         let of_others = things.into_iter().take(MOST_REMEMBERED).collect();
@@ -122,8 +139,16 @@ impl Record {
 
     /// Of the settings that the specification names: what it wants of those that are ours, and how it differs from those that somebody
     /// else had set before.
-    pub fn judge_named(&self, spec: &OVNChassisNodeSpec, database: &LocalDatabase) -> (Wanted, Vec<String>) {
-        let mut ours: Wanted = self.written.iter().map(|setting| (setting.clone(), None)).collect();
+    pub fn judge_named(
+        &self,
+        spec: &OVNChassisNodeSpec,
+        database: &LocalDatabase,
+    ) -> (Wanted, Vec<String>) {
+        let mut ours: Wanted = self
+            .written
+            .iter()
+            .map(|setting| (setting.clone(), None))
+            .collect();
         let mut of_others = Vec::new();
         for (setting, then) in named_settings(spec) {
             if let Some(value) = ours.get_mut(&setting) {
@@ -151,7 +176,11 @@ impl Record {
         } else {
             format!(
                 "set again what only the old one knew, or delete ovn-chassis.json in /etc/openvswitch to forget it: {}",
-                self.lost.iter().map(|(thing, detail)| format!("{thing} ({detail})")).collect::<Vec<_>>().join(", ")
+                self.lost
+                    .iter()
+                    .map(|(thing, detail)| format!("{thing} ({detail})"))
+                    .collect::<Vec<_>>()
+                    .join(", ")
             )
         };
         Some(format!(
@@ -162,29 +191,58 @@ impl Record {
 
 /// Those that we wrote before, and those that the specification names now and nobody else has set to another value. `before` is
 /// the record of this database.
-fn settings_of_ours(before: Option<&Record>, database: &LocalDatabase, spec: &OVNChassisNodeSpec) -> BTreeSet<Setting> {
-    let before = before.map(|record| record.written.clone()).unwrap_or_default();
-    let is_free = |setting: &Setting, value: &String| setting.find(database).is_none_or(|found| found == *value);
+fn settings_of_ours(
+    before: Option<&Record>,
+    database: &LocalDatabase,
+    spec: &OVNChassisNodeSpec,
+) -> BTreeSet<Setting> {
+    let before = before
+        .map(|record| record.written.clone())
+        .unwrap_or_default();
+    let is_free = |setting: &Setting, value: &String| {
+        setting.find(database).is_none_or(|found| found == *value)
+    };
     let named = named_settings(spec).into_iter().filter(|(setting, value)| {
         let may_overwrite = spec.overwrite_settings && !setting.is_default(spec);
         may_overwrite || before.contains(setting) || is_free(setting, value)
     });
     let named: BTreeSet<Setting> = named.map(|(setting, _)| setting).collect();
-    before.into_iter().filter(|setting| setting.find(database).is_some()).chain(named).collect()
+    before
+        .into_iter()
+        .filter(|setting| setting.find(database).is_some())
+        .chain(named)
+        .collect()
 }
 
 /// Bridges, the ports that people added to them, and settings that are not ours.
-fn things_of_others(database: &LocalDatabase, written: &BTreeSet<Setting>) -> BTreeMap<String, String> {
+fn things_of_others(
+    database: &LocalDatabase,
+    written: &BTreeSet<Setting>,
+) -> BTreeMap<String, String> {
     let mut things = BTreeMap::new();
     for (port, bridge) in &database.ports {
         things.insert(format!("port {port}"), format!("on {bridge}"));
     }
-    for (bridge, datapath) in database.bridges.iter().filter(|(bridge, _)| **bridge != database.integration_bridge) {
-        let datapath = if datapath.is_empty() { "system" } else { datapath };
+    for (bridge, datapath) in database
+        .bridges
+        .iter()
+        .filter(|(bridge, _)| **bridge != database.integration_bridge)
+    {
+        let datapath = if datapath.is_empty() {
+            "system"
+        } else {
+            datapath
+        };
         things.insert(format!("bridge {bridge}"), format!("datapath {datapath}"));
     }
-    let external_ids = database.external_ids.iter().map(|(key, value)| (Setting::ExternalId(key.clone()), value));
-    let other_config = database.other_config.iter().map(|(key, value)| (Setting::OtherConfig(key.clone()), value));
+    let external_ids = database
+        .external_ids
+        .iter()
+        .map(|(key, value)| (Setting::ExternalId(key.clone()), value));
+    let other_config = database
+        .other_config
+        .iter()
+        .map(|(key, value)| (Setting::OtherConfig(key.clone()), value));
     for (setting, value) in external_ids.chain(other_config) {
         if !written.contains(&setting) && !is_of_daemons_or_ours(&setting) {
             things.insert(setting.to_string(), value.clone());
@@ -202,28 +260,43 @@ fn things_of_others(database: &LocalDatabase, written: &BTreeSet<Setting>) -> BT
 
 fn is_of_daemons_or_ours(setting: &Setting) -> bool {
     match setting {
-        Setting::ExternalId(key) => OUR_KEYS.contains(&key.as_str()) || NOT_OF_OTHERS.contains(&key.as_str()),
+        Setting::ExternalId(key) => {
+            OUR_KEYS.contains(&key.as_str()) || NOT_OF_OTHERS.contains(&key.as_str())
+        }
         // Each system-id that `ovn-controller` had here leaves an index.
-        Setting::OtherConfig(key) => PASSING.contains(&key.as_str()) || key.starts_with("ovn-chassis-idx-"),
+        Setting::OtherConfig(key) => {
+            PASSING.contains(&key.as_str()) || key.starts_with("ovn-chassis-idx-")
+        }
         _ => false,
     }
 }
 
 /// Names a setting that an apply would change. `then` is none where it would go.
 fn say_difference(name: &str, now: &str, then: Option<&str>) -> String {
-    format!("{name} is {}, would become {}", cut(now, LONGEST_SHOWN), cut(then.unwrap_or("nothing"), LONGEST_SHOWN))
+    format!(
+        "{name} is {}, would become {}",
+        cut(now, LONGEST_SHOWN),
+        cut(then.unwrap_or("nothing"), LONGEST_SHOWN)
+    )
 }
 
 /// What an apply would change in a database that is not ours yet. A host on which Open vSwitch merely ran has a `system-id` and a
 /// `hostname` by `ovs-ctl`, and was no chassis: there nothing differs.
 pub fn find_differences(wanted: &Wanted, database: &LocalDatabase) -> Vec<String> {
-    if !OUR_KEYS.iter().any(|key| key.starts_with("ovn-") && database.external_ids.contains_key(*key)) {
+    if !OUR_KEYS
+        .iter()
+        .any(|key| key.starts_with("ovn-") && database.external_ids.contains_key(*key))
+    {
         return Vec::new();
     }
     let differs = |(setting, then): (&Setting, &Option<String>)| {
-        let Setting::ExternalId(key) = setting else { return None };
+        let Setting::ExternalId(key) = setting else {
+            return None;
+        };
         let now = setting.find(database)?;
-        let is_same = then.as_ref().is_some_and(|then| elements(then) == elements(&now));
+        let is_same = then
+            .as_ref()
+            .is_some_and(|then| elements(then) == elements(&now));
         (!is_same).then(|| say_difference(key, &now, then.as_deref()))
     };
     wanted.iter().filter_map(differs).collect()
@@ -243,35 +316,70 @@ mod tests {
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
             ovn_remote: Some("ssl:192.0.2.1:6642,ssl:192.0.2.2:6642".into()),
-            bridge_mappings: vec![BridgeMapping { physical_network: "ext".into(), bridge: "br-ex".into() }],
+            bridge_mappings: vec![BridgeMapping {
+                physical_network: "ext".into(),
+                bridge: "br-ex".into(),
+            }],
             ..tests::spec()
         }
     }
 
     fn database(id: &str, pairs: &[(&str, &str)]) -> LocalDatabase {
-        LocalDatabase { id: id.into(), ..tests::database(pairs) }
+        LocalDatabase {
+            id: id.into(),
+            ..tests::database(pairs)
+        }
     }
 
     #[test]
     fn field58_each_setting_of_an_earlier_installation_is_a_difference() {
-        let unmapped = OVNChassisNodeSpec { bridge_mappings: vec![], ..spec() };
+        let unmapped = OVNChassisNodeSpec {
+            bridge_mappings: vec![],
+            ..spec()
+        };
         let remotes = "ssl:192.0.2.1:6642,ssl:192.0.2.2:6642";
         for (spec, key, now, then) in [
             (&spec(), "ovn-encap-ip", "10.20.0.12", "192.0.2.9"),
             (&spec(), "ovn-encap-type", "vxlan", "geneve"),
             (&spec(), "ovn-remote", "tcp:198.51.100.1:6642", remotes),
             (&spec(), "ovn-remote-probe-interval", "5000", "0"),
-            (&spec(), "ovn-bridge-mappings", "physnet9:br-nine", "ext:br-ex"),
-            (&unmapped, "ovn-bridge-mappings", "physnet9:br-nine", "nothing"),
+            (
+                &spec(),
+                "ovn-bridge-mappings",
+                "physnet9:br-nine",
+                "ext:br-ex",
+            ),
+            (
+                &unmapped,
+                "ovn-bridge-mappings",
+                "physnet9:br-nine",
+                "nothing",
+            ),
         ] {
             let expected = [format!("{key} is {now}, would become {then}")];
-            assert_eq!(find_differences(&wanted(spec), &database("1", &[(key, now)])), expected);
+            assert_eq!(
+                find_differences(&wanted(spec), &database("1", &[(key, now)])),
+                expected
+            );
         }
-        let of_ovs_ctl = [("system-id", "x"), ("hostname", "node-a.example"), ("rundir", "/run")];
-        let count = |pairs: &[(&str, &str)]| find_differences(&wanted(&spec()), &database("1", pairs)).len();
+        let of_ovs_ctl = [
+            ("system-id", "x"),
+            ("hostname", "node-a.example"),
+            ("rundir", "/run"),
+        ];
+        let count = |pairs: &[(&str, &str)]| {
+            find_differences(&wanted(&spec()), &database("1", pairs)).len()
+        };
         assert_eq!(count(&of_ovs_ctl), 0, "the host was no chassis");
-        assert_eq!(count(&[&of_ovs_ctl[..], &[("ovn-encap-type", "geneve")]].concat()), 2);
-        assert_eq!(count(&[("ovn-remote", "ssl:192.0.2.2:6642,ssl:192.0.2.1:6642")]), 0, "another order");
+        assert_eq!(
+            count(&[&of_ovs_ctl[..], &[("ovn-encap-type", "geneve")]].concat()),
+            2
+        );
+        assert_eq!(
+            count(&[("ovn-remote", "ssl:192.0.2.2:6642,ssl:192.0.2.1:6642")]),
+            0,
+            "another order"
+        );
     }
 
     #[test]
@@ -280,17 +388,35 @@ mod tests {
         let first = Record::next(None, &flagged, &spec());
         assert!(first.keeps_gateway_flag);
         assert!(Record::next(Some(&first), &flagged, &spec()).keeps_gateway_flag);
-        let gateway = OVNChassisNodeSpec { gateway: true, ..spec() };
-        for changed in [gateway, OVNChassisNodeSpec { role: Role::None, ..spec() }] {
+        let gateway = OVNChassisNodeSpec {
+            gateway: true,
+            ..spec()
+        };
+        for changed in [
+            gateway,
+            OVNChassisNodeSpec {
+                role: Role::None,
+                ..spec()
+            },
+        ] {
             let second = Record::next(Some(&first), &flagged, &changed);
             assert!(!second.keeps_gateway_flag);
-            assert!(!Record::next(Some(&second), &flagged, &spec()).keeps_gateway_flag, "once is enough");
+            assert!(
+                !Record::next(Some(&second), &flagged, &spec()).keeps_gateway_flag,
+                "once is enough"
+            );
         }
     }
 
     #[test]
     fn field49_whatever_somebody_put_into_the_lost_database_is_named() {
-        let mut old = database("1", &[("ovn-cms-options", "availability-zones=az-1,enable-chassis-as-gw")]);
+        let mut old = database(
+            "1",
+            &[(
+                "ovn-cms-options",
+                "availability-zones=az-1,enable-chassis-as-gw",
+            )],
+        );
         old.bridges = pairs(&[("br-int", "system"), ("br-mgmt", "")]);
         old.integration_bridge = "br-int".into();
         old.other_config = pairs(&[("ovn-chassis-idx-id-a", ""), ("hw-offload", "true")]);
@@ -302,32 +428,61 @@ mod tests {
             ("other_config:hw-offload", "true"),
         ];
         assert_eq!(record.lost, pairs(&lost));
-        assert!(record.keeps_gateway_flag, "the flag of before us was lost with it");
+        assert!(
+            record.keeps_gateway_flag,
+            "the flag of before us was lost with it"
+        );
     }
 
     #[test]
     fn field49_a_database_that_lost_its_last_changes_is_told_from_one_that_somebody_changed() {
         let with_port = |changes: i64, port: Option<&str>| {
-            let ports = port.map(|port| (port.to_owned(), "br-ex".to_owned())).into_iter().collect();
-            LocalDatabase { changes, ports, ..database("1", &[]) }
+            let ports = port
+                .map(|port| (port.to_owned(), "br-ex".to_owned()))
+                .into_iter()
+                .collect();
+            LocalDatabase {
+                changes,
+                ports,
+                ..database("1", &[])
+            }
         };
         let record = Record::next(None, &with_port(7, Some("eth1")), &spec());
         let removed = Record::next(Some(&record), &with_port(8, None), &spec());
         assert_eq!(removed.say_lost(&spec()), None);
         let older = Record::next(Some(&record), &with_port(6, None), &spec());
-        assert!(older.say_lost(&spec()).unwrap().contains("port eth1 (on br-ex)"));
-        assert_eq!(Record::next(Some(&older), &with_port(6, None), &spec()), older);
+        assert!(
+            older
+                .say_lost(&spec())
+                .unwrap()
+                .contains("port eth1 (on br-ex)")
+        );
+        assert_eq!(
+            Record::next(Some(&older), &with_port(6, None), &spec()),
+            older
+        );
     }
 
     #[test]
     fn field49_a_database_of_ours_that_a_backup_brings_back_is_ours() {
-        let (one, two) = (database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]), database("2", &[]));
-        let gateway = OVNChassisNodeSpec { gateway: true, ..spec() };
+        let (one, two) = (
+            database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]),
+            database("2", &[]),
+        );
+        let gateway = OVNChassisNodeSpec {
+            gateway: true,
+            ..spec()
+        };
         let record = Record::next(None, &one, &gateway);
         let record = Record::next(Some(&record), &two, &gateway);
-        assert!(record.is_ours(&one) && record.is_ours(&two) && !record.is_ours(&database("3", &[])));
+        assert!(
+            record.is_ours(&one) && record.is_ours(&two) && !record.is_ours(&database("3", &[]))
+        );
         let record = Record::next(Some(&record), &one, &spec());
         assert!(!record.keeps_gateway_flag, "the flag in it is ours");
-        assert_eq!((record.database.as_str(), record.earlier), ("1", vec!["2".to_owned()]));
+        assert_eq!(
+            (record.database.as_str(), record.earlier),
+            ("1", vec!["2".to_owned()])
+        );
     }
 }

@@ -52,7 +52,10 @@ impl Setting {
 
     fn parse_token(&self, token: &str) -> Option<String> {
         match self {
-            Self::AvailabilityZones => token.trim().strip_prefix(ZONES).map(|zones| join_zones(zones.split(':'))),
+            Self::AvailabilityZones => token
+                .trim()
+                .strip_prefix(ZONES)
+                .map(|zones| join_zones(zones.split(':'))),
             Self::Gateway => (token.trim() == GATEWAY_TOKEN).then(String::new),
             _ => None,
         }
@@ -61,37 +64,74 @@ impl Setting {
     /// The options with this token as it should be. Order and spelling of the others stay. None: no other element is left, not even
     /// an empty one.
     pub fn put_among(&self, options: Option<&str>, value: Option<&str>) -> Option<String> {
-        if options.and_then(|options| self.find_among(options)).as_deref() == value {
+        if options
+            .and_then(|options| self.find_among(options))
+            .as_deref()
+            == value
+        {
             return options.map(str::to_owned);
         }
         let others = options.into_iter().flat_map(|options| options.split(','));
-        let others: Vec<&str> = others.filter(|token| self.parse_token(token).is_none()).collect();
-        let Some(value) = value else { return (!others.is_empty()).then(|| others.join(",")) };
-        let (others, name) = (others.join(","), if *self == Self::Gateway { GATEWAY_TOKEN } else { ZONES });
-        let separator = if others.is_empty() || others.ends_with(',') { "" } else { "," };
+        let others: Vec<&str> = others
+            .filter(|token| self.parse_token(token).is_none())
+            .collect();
+        let Some(value) = value else {
+            return (!others.is_empty()).then(|| others.join(","));
+        };
+        let (others, name) = (
+            others.join(","),
+            if *self == Self::Gateway {
+                GATEWAY_TOKEN
+            } else {
+                ZONES
+            },
+        );
+        let separator = if others.is_empty() || others.ends_with(',') {
+            ""
+        } else {
+            ","
+        };
         Some(format!("{others}{separator}{name}{value}"))
     }
 
     /// Whether the value is only our default. An existing value on the node then takes precedence.
     pub fn is_default(&self, spec: &OVNChassisNodeSpec) -> bool {
-        spec.revalidator_threads.is_none() && matches!(self, Self::OtherConfig(key) if key == REVALIDATORS.0)
+        spec.revalidator_threads.is_none()
+            && matches!(self, Self::OtherConfig(key) if key == REVALIDATORS.0)
     }
 }
 
 /// The zones as the token holds them. Their order means nothing.
 fn join_zones<'a>(zones: impl Iterator<Item = &'a str>) -> String {
-    zones.map(str::trim).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(":")
+    zones
+        .map(str::trim)
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect::<Vec<_>>()
+        .join(":")
 }
 
 /// Settings that the specification names one by one, with their values. Others may have set the same ones on the node before.
 pub fn named_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
     let (threads, default) = REVALIDATORS;
-    let threads = (threads.to_owned(), spec.revalidator_threads.map_or(default.to_owned(), |count| count.to_string()));
+    let threads = (
+        threads.to_owned(),
+        spec.revalidator_threads
+            .map_or(default.to_owned(), |count| count.to_string()),
+    );
     let zones = spec.availability_zones.iter().map(String::as_str);
-    let zones = (!spec.availability_zones.is_empty()).then(|| (Setting::AvailabilityZones, join_zones(zones)));
-    let external_ids = spec.external_ids.clone().into_iter().map(|(key, value)| (Setting::ExternalId(key), value));
+    let zones = (!spec.availability_zones.is_empty())
+        .then(|| (Setting::AvailabilityZones, join_zones(zones)));
+    let external_ids = spec
+        .external_ids
+        .clone()
+        .into_iter()
+        .map(|(key, value)| (Setting::ExternalId(key), value));
     let other_config = spec.other_config.clone().into_iter().chain([threads]);
-    external_ids.chain(other_config.map(|(key, value)| (Setting::OtherConfig(key), value))).chain(zones).collect()
+    external_ids
+        .chain(other_config.map(|(key, value)| (Setting::OtherConfig(key), value)))
+        .chain(zones)
+        .collect()
 }
 
 #[cfg(test)]
@@ -106,15 +146,43 @@ mod tests {
             (Some(""), true, Some("enable-chassis-as-gw")),
             (Some(""), false, Some("")),
             (Some("enable-chassis-as-gw"), false, None),
-            (Some("enable-chassis-as-gw"), true, Some("enable-chassis-as-gw")),
-            (Some("zones=az-1:az-2"), true, Some("zones=az-1:az-2,enable-chassis-as-gw")),
-            (Some("enable-chassis-as-gw,card-serial-number=X1"), false, Some("card-serial-number=X1")),
+            (
+                Some("enable-chassis-as-gw"),
+                true,
+                Some("enable-chassis-as-gw"),
+            ),
+            (
+                Some("zones=az-1:az-2"),
+                true,
+                Some("zones=az-1:az-2,enable-chassis-as-gw"),
+            ),
+            (
+                Some("enable-chassis-as-gw,card-serial-number=X1"),
+                false,
+                Some("card-serial-number=X1"),
+            ),
             (Some("b,enable-chassis-as-gw,a"), false, Some("b,a")),
-            (Some("enable-chassis-as-gw,a,enable-chassis-as-gw"), false, Some("a")),
-            (Some(" a , enable-chassis-as-gw ,  b"), false, Some(" a ,  b")),
+            (
+                Some("enable-chassis-as-gw,a,enable-chassis-as-gw"),
+                false,
+                Some("a"),
+            ),
+            (
+                Some(" a , enable-chassis-as-gw ,  b"),
+                false,
+                Some(" a ,  b"),
+            ),
             // A longer word is another token.
-            (Some("enable-chassis-as-gw-extra"), false, Some("enable-chassis-as-gw-extra")),
-            (Some("not-enable-chassis-as-gw"), true, Some("not-enable-chassis-as-gw,enable-chassis-as-gw")),
+            (
+                Some("enable-chassis-as-gw-extra"),
+                false,
+                Some("enable-chassis-as-gw-extra"),
+            ),
+            (
+                Some("not-enable-chassis-as-gw"),
+                true,
+                Some("not-enable-chassis-as-gw,enable-chassis-as-gw"),
+            ),
             (Some("a,"), true, Some("a,enable-chassis-as-gw")),
         ] {
             let found = Setting::Gateway.put_among(before, wanted.then_some(""));
@@ -126,10 +194,22 @@ mod tests {
     fn zones_are_one_token_of_their_own() {
         for (before, wanted, after) in [
             (None, Some("az-1"), Some("availability-zones=az-1")),
-            (Some(" a ,b=2"), Some("az-1:az-2"), Some(" a ,b=2,availability-zones=az-1:az-2")),
-            (Some("availability-zones=az-9,a"), Some("az-1"), Some("a,availability-zones=az-1")),
+            (
+                Some(" a ,b=2"),
+                Some("az-1:az-2"),
+                Some(" a ,b=2,availability-zones=az-1:az-2"),
+            ),
+            (
+                Some("availability-zones=az-9,a"),
+                Some("az-1"),
+                Some("a,availability-zones=az-1"),
+            ),
             // Another order is the same.
-            (Some("availability-zones=az-2:az-1,b"), Some("az-1:az-2"), Some("availability-zones=az-2:az-1,b")),
+            (
+                Some("availability-zones=az-2:az-1,b"),
+                Some("az-1:az-2"),
+                Some("availability-zones=az-2:az-1,b"),
+            ),
             (Some("a,availability-zones=az-1,b"), None, Some("a,b")),
             (Some("availability-zones=az-1"), None, None),
         ] {

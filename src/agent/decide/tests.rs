@@ -18,12 +18,20 @@ pub fn wanted(spec: &OVNChassisNodeSpec) -> Wanted {
 }
 
 pub fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    pairs
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+        .collect()
 }
 
 pub fn database(external_ids: &[(&str, &str)]) -> LocalDatabase {
     let (id, ovs_version) = ("1".into(), Some("2.17.0".into()));
-    LocalDatabase { id, external_ids: pairs(external_ids), ovs_version, ..Default::default() }
+    LocalDatabase {
+        id,
+        external_ids: pairs(external_ids),
+        ovs_version,
+        ..Default::default()
+    }
 }
 
 /// A database that holds the settings.
@@ -36,18 +44,32 @@ pub fn applied() -> LocalDatabase {
         ("ovn-encap-type", "geneve"),
         ("ovn-encap-ip", "192.0.2.9"),
     ]);
-    LocalDatabase { other_config: pairs(&[("n-revalidator-threads", "2")]), ..external_ids }
+    LocalDatabase {
+        other_config: pairs(&[("n-revalidator-threads", "2")]),
+        ..external_ids
+    }
 }
 
 /// Each test changes what it is about.
 impl Inputs {
     /// The settings in this database are ours already, and the daemons are well.
     fn of(database: LocalDatabase) -> Self {
-        let mut inputs = Self { seen: Some(database), host_ip: "192.0.2.9".into(), ..Self::default() };
-        inputs.record = Some(Record { database: "1".into(), ..Record::default() });
+        let mut inputs = Self {
+            seen: Some(database),
+            host_ip: "192.0.2.9".into(),
+            ..Self::default()
+        };
+        inputs.record = Some(Record {
+            database: "1".into(),
+            ..Record::default()
+        });
         inputs.object = OVNChassisNode::new("node-a", spec());
-        (inputs.object.metadata.uid, inputs.object.metadata.generation) = (Some("uid-1".into()), Some(7));
-        (inputs.probes.vswitchd, inputs.probes.ovn_controller) = (Ok("3.1.0".into()), Ok("connected".into()));
+        (
+            inputs.object.metadata.uid,
+            inputs.object.metadata.generation,
+        ) = (Some("uid-1".into()), Some(7));
+        (inputs.probes.vswitchd, inputs.probes.ovn_controller) =
+            (Ok("3.1.0".into()), Ok("connected".into()));
         inputs.probes.ovn_version = Some("23.03.1".into());
         inputs
     }
@@ -80,14 +102,19 @@ impl Inputs {
 
     /// Hash and generation of the settings that are reported as applied.
     fn reports_applied(&self) -> Option<(String, i64)> {
-        self.reports().applied_hash.zip(self.reports().observed_generation)
+        self.reports()
+            .applied_hash
+            .zip(self.reports().observed_generation)
     }
 
     /// One condition has this status and reason, and these words in its message.
     #[track_caller]
     fn says(&self, type_: &str, state: &str, words: &str) {
         let conditions = decide(self).report.conditions;
-        let found = conditions.iter().find(|condition| condition.type_ == type_).unwrap();
+        let found = conditions
+            .iter()
+            .find(|condition| condition.type_ == type_)
+            .unwrap();
         let status = if found.status { "True" } else { "False" };
         assert_eq!(format!("{status}/{}", found.reason), state, "{found:?}");
         assert!(found.message.contains(words), "{found:?}");
@@ -103,35 +130,85 @@ fn each_trouble_shows_in_one_condition_with_its_cause() {
         case.says(type_, state, words);
         let Decision { change, report, .. } = decide(&case);
         assert!(change.is_empty());
-        assert!(report.conditions.iter().all(|other| other.status || other.type_ == type_), "{report:?}");
+        assert!(
+            report
+                .conditions
+                .iter()
+                .all(|other| other.status || other.type_ == type_),
+            "{report:?}"
+        );
         // Also where other settings were in between: the generation is the one that they belong to.
         assert_eq!(case.reports_applied(), Some(("h1".into(), 7)));
         let versions = report.status.versions.unwrap();
         let of_daemon = case.probes.vswitchd.as_deref().unwrap_or("2.17.0");
-        assert_eq!((versions.ovs.as_deref(), versions.ovn.as_deref()), (Some(of_daemon), Some("23.03.1")));
+        assert_eq!(
+            (versions.ovs.as_deref(), versions.ovn.as_deref()),
+            (Some(of_daemon), Some("23.03.1"))
+        );
     }
     shows("Applied", "True/Applied", "", |_| {});
     shows("ChecksPassed", "True/NothingFound", "", |_| {});
-    shows("ChecksPassed", "False/ProblemsFound", "no port", |case| case.problems.said = vec!["no port".into()]);
+    shows("ChecksPassed", "False/ProblemsFound", "no port", |case| {
+        case.problems.said = vec!["no port".into()]
+    });
     // The condition names the lost Southbound connection, even if the flows are overdue too.
-    shows("ControllerReady", "False/NotConnected", "database: no", |case| {
-        (case.probes.ovn_controller, case.controller_restart) = (Ok("no".into()), Some(Phase::Overdue));
-    });
+    shows(
+        "ControllerReady",
+        "False/NotConnected",
+        "database: no",
+        |case| {
+            (case.probes.ovn_controller, case.controller_restart) =
+                (Ok("no".into()), Some(Phase::Overdue));
+        },
+    );
     // The condition is False from the stop of the old ovn-controller until the new flows are installed.
-    shows("ControllerReady", "False/FlowsOnTheirWay", "", |case| case.controller_restart = Some(Phase::Stopping));
-    shows("ControllerReady", "False/FlowsOnTheirWay", "", |case| case.controller_restart = Some(Phase::Held));
-    shows("ControllerReady", "False/FlowsOverdue", "", |case| case.controller_restart = Some(Phase::Overdue));
+    shows("ControllerReady", "False/FlowsOnTheirWay", "", |case| {
+        case.controller_restart = Some(Phase::Stopping)
+    });
+    shows("ControllerReady", "False/FlowsOnTheirWay", "", |case| {
+        case.controller_restart = Some(Phase::Held)
+    });
+    shows("ControllerReady", "False/FlowsOverdue", "", |case| {
+        case.controller_restart = Some(Phase::Overdue)
+    });
     // The version comes from the daemon, not from the database.
-    shows("OVSReady", "True/Running", "Open vSwitch 3.1.0 runs", |case| case.vswitchd_restart = Some(Phase::Held));
-    shows("OVSReady", "False/FlowRestoreOverdue", "3.1.0 runs", |case| case.vswitchd_restart = Some(Phase::Overdue));
-    shows("OVSReady", "False/FlowRestoreWait", "", |case| case.local().flow_restore_wait = true);
-    shows("OVSReady", "False/NotAnswering", "answer: no answer", |case| case.probes.vswitchd = Err("no answer".into()));
-    shows("OVSReady", "False/TunnelsOnTheirWay", "no BFD session yet: ovn-b-0, ovn-c-0", |case| {
-        case.probes.tunnels_on_their_way = vec!["ovn-b-0".into(), "ovn-c-0".into()];
+    shows(
+        "OVSReady",
+        "True/Running",
+        "Open vSwitch 3.1.0 runs",
+        |case| case.vswitchd_restart = Some(Phase::Held),
+    );
+    shows(
+        "OVSReady",
+        "False/FlowRestoreOverdue",
+        "3.1.0 runs",
+        |case| case.vswitchd_restart = Some(Phase::Overdue),
+    );
+    shows("OVSReady", "False/FlowRestoreWait", "", |case| {
+        case.local().flow_restore_wait = true
     });
-    shows("OVSReady", "True/SchemaDiffers", "the database has schema 8.5.0, this image brings 8.3.1", |case| {
-        case.probes.schemas = Some(["8.5.0".into(), "8.3.1".into()]);
-    });
+    shows(
+        "OVSReady",
+        "False/NotAnswering",
+        "answer: no answer",
+        |case| case.probes.vswitchd = Err("no answer".into()),
+    );
+    shows(
+        "OVSReady",
+        "False/TunnelsOnTheirWay",
+        "no BFD session yet: ovn-b-0, ovn-c-0",
+        |case| {
+            case.probes.tunnels_on_their_way = vec!["ovn-b-0".into(), "ovn-c-0".into()];
+        },
+    );
+    shows(
+        "OVSReady",
+        "True/SchemaDiffers",
+        "the database has schema 8.5.0, this image brings 8.3.1",
+        |case| {
+            case.probes.schemas = Some(["8.5.0".into(), "8.3.1".into()]);
+        },
+    );
 }
 
 #[test]
@@ -141,8 +218,13 @@ fn the_first_report_names_the_id_that_the_node_brings_and_writes_nothing() {
     assert_eq!(case.reports().observed, Some(ObservedSettings::default()));
     for (in_database, id) in [(None, "from-file"), (Some("from-db"), "from-db")] {
         case.system_id_file = Some("from-file".into());
-        case.local().external_ids.extend(in_database.map(|id| ("system-id".to_owned(), id.to_owned())));
-        assert_eq!(case.reports().observed.unwrap().system_id.as_deref(), Some(id));
+        case.local()
+            .external_ids
+            .extend(in_database.map(|id| ("system-id".to_owned(), id.to_owned())));
+        assert_eq!(
+            case.reports().observed.unwrap().system_id.as_deref(),
+            Some(id)
+        );
         case.says("Applied", "False/WaitingForSystemID", "");
         assert_eq!((case.writes(), case.reports_applied()), (vec![], None));
     }
@@ -154,8 +236,14 @@ fn field07_a_database_that_went_away_keeps_what_was_seen_and_claims_no_new_gener
     case.remember(&decide(&case));
     case.object.metadata.generation = Some(8);
     case.away = Some("connection refused".into());
-    assert_eq!(case.reports().observed.unwrap().system_id.as_deref(), Some("id-a"));
-    assert_eq!((case.writes(), case.reports_applied()), (vec![], Some(("h1".into(), 7))));
+    assert_eq!(
+        case.reports().observed.unwrap().system_id.as_deref(),
+        Some("id-a")
+    );
+    assert_eq!(
+        (case.writes(), case.reports_applied()),
+        (vec![], Some(("h1".into(), 7)))
+    );
     // One that was never seen is not reported as empty.
     case.seen = None;
     assert_eq!(case.reports().observed, None);
@@ -169,7 +257,10 @@ fn a_change_under_way_claims_nothing() {
     let mut case = Inputs::applied();
     case.remember(&decide(&case));
     (case.spec().gateway, case.spec().config_hash) = (true, "h2".into());
-    assert_eq!((case.writes(), decide(&case).is_repair), (vec!["ovn-cms-options".to_owned()], false));
+    assert_eq!(
+        (case.writes(), decide(&case).is_repair),
+        (vec!["ovn-cms-options".to_owned()], false)
+    );
     assert_eq!(case.reports_applied(), None);
     case.says("Applied", "False/Applying", "");
     case.fault = Some("`ovs-vsctl …` ended with exit status: 1: no row".into());
@@ -182,10 +273,17 @@ fn drift_is_a_repair_and_is_told_until_the_settings_change() {
     case.remember(&decide(&case));
     case.set("ovn-remote", "tcp:198.51.100.1:6642");
     let decision = decide(&case);
-    assert_eq!((decision.change.names(), decision.is_repair), (vec!["ovn-remote".to_owned()], true));
+    assert_eq!(
+        (decision.change.names(), decision.is_repair),
+        (vec!["ovn-remote".to_owned()], true)
+    );
     case.remember(&decision);
     case.seen = Some(applied());
-    case.says("Applied", "True/DriftRepaired", "changed on the node and set back 1 time, last: ovn-remote");
+    case.says(
+        "Applied",
+        "True/DriftRepaired",
+        "changed on the node and set back 1 time, last: ovn-remote",
+    );
     case.spec().config_hash = "h2".into();
     case.remember(&decide(&case));
     case.says("Applied", "True/Applied", "");
@@ -198,7 +296,10 @@ fn a_tunnel_address_that_follows_the_nodes_own_is_no_drift() {
     case.probes.addresses = vec![address("192.0.2.9")];
     case.remember(&decide(&case));
     case.probes.addresses = vec![address("192.0.2.10")];
-    assert_eq!((case.writes(), decide(&case).is_repair), (vec!["ovn-encap-ip".to_owned()], false));
+    assert_eq!(
+        (case.writes(), decide(&case).is_repair),
+        (vec!["ovn-encap-ip".to_owned()], false)
+    );
     case.set("ovn-encap-ip", "198.51.100.1");
     assert!(decide(&case).is_repair);
 }
@@ -207,19 +308,31 @@ fn a_tunnel_address_that_follows_the_nodes_own_is_no_drift() {
 fn an_override_is_reported_and_never_claimed_as_applied() {
     let mut case = Inputs::applied();
     case.set("ovn-cms-options-id-a", "enable-chassis-as-gw");
-    assert!(case.reports().observed.unwrap().gateway, "a drain waits until it is gone");
+    assert!(
+        case.reports().observed.unwrap().gateway,
+        "a drain waits until it is gone"
+    );
     assert_eq!((case.writes(), case.reports_applied()), (vec![], None));
-    case.says("Applied", "False/Overridden", "ovn-cms-options-id-a=enable-chassis-as-gw");
+    case.says(
+        "Applied",
+        "False/Overridden",
+        "ovn-cms-options-id-a=enable-chassis-as-gw",
+    );
 }
 
 #[test]
 fn field29_a_dns_name_is_applied_and_named_when_it_does_not_connect() {
     let mut case = Inputs::applied();
-    case.spec().ovn_remote = Some("ssl:sb.example.org:6642,tcp:192.0.2.1:6642,ssl:[2001:db8::1]:6642".into());
+    case.spec().ovn_remote =
+        Some("ssl:sb.example.org:6642,tcp:192.0.2.1:6642,ssl:[2001:db8::1]:6642".into());
     assert_eq!(case.writes(), ["ovn-remote"]);
     case.says("ControllerReady", "True/Connected", "");
     case.probes.ovn_controller = Ok("not connected".into());
-    case.says("ControllerReady", "False/NotConnected", "names sb.example.org: an ovn-controller built without");
+    case.says(
+        "ControllerReady",
+        "False/NotConnected",
+        "names sb.example.org: an ovn-controller built without",
+    );
 }
 
 #[test]
@@ -236,9 +349,12 @@ fn without_a_central_the_rest_is_applied_and_the_remote_stays() {
 fn a_node_that_is_not_ours_yet_leaves_without_a_change() {
     let mut foreign = Inputs::applied();
     foreign.away = Some("connection refused".into());
-    foreign.probes.foreign = Some("another ovsdb-server (process 7, /run/openvswitch/cni.pid)".into());
-    let mut differs =
-        Inputs::of(database(&[("ovn-encap-ip", "10.20.0.12"), ("ovn-cms-options", "enable-chassis-as-gw")]));
+    foreign.probes.foreign =
+        Some("another ovsdb-server (process 7, /run/openvswitch/cni.pid)".into());
+    let mut differs = Inputs::of(database(&[
+        ("ovn-encap-ip", "10.20.0.12"),
+        ("ovn-cms-options", "enable-chassis-as-gw"),
+    ]));
     differs.record = None;
     for mut case in [foreign, differs] {
         assert_eq!(case.reports_applied(), None);
@@ -268,19 +384,28 @@ fn field58_a_host_that_others_used_since_it_left_keeps_their_settings() {
     // By `ovs-ctl`, when the host boots.
     case.set("hostname", "node-a.example");
     case.object.metadata.uid = Some("uid-2".into());
-    assert_eq!(case.writes(), ["hostname", "ovn-remote-probe-interval"], "nobody else used it");
+    assert_eq!(
+        case.writes(),
+        ["hostname", "ovn-remote-probe-interval"],
+        "nobody else used it"
+    );
 
     case.set("ovn-encap-ip", "10.20.0.12");
     assert_eq!((case.writes(), decide(&case).record), (vec![], None));
     case.says("Applied", "False/SettingsDiffer", "10.20.0.12");
     case.object.metadata.uid = Some("uid-1".into());
-    assert!(case.writes().contains(&"ovn-encap-ip".to_owned()), "drift on a node that never left");
+    assert!(
+        case.writes().contains(&"ovn-encap-ip".to_owned()),
+        "drift on a node that never left"
+    );
 }
 
 #[test]
 fn a_named_setting_that_somebody_else_set_before_stays_and_holds_nothing_else_up() {
     let mut case = Inputs::applied();
-    case.local().other_config.insert("hw-offload".into(), "false".into());
+    case.local()
+        .other_config
+        .insert("hw-offload".into(), "false".into());
     case.spec().other_config = pairs(&[("hw-offload", "true")]);
     case.spec().external_ids = pairs(&[("ovn-monitor-all", "true")]);
     assert_eq!(case.writes(), ["ovn-monitor-all"]);
@@ -295,13 +420,23 @@ fn a_named_setting_that_somebody_else_set_before_stays_and_holds_nothing_else_up
     case.spec().overwrite_settings = false;
     assert_eq!(case.writes(), ["hw-offload"]);
     case.spec().other_config.clear();
-    assert_eq!(decide(&case).change.other_config, [("hw-offload".to_owned(), None)].into());
+    assert_eq!(
+        decide(&case).change.other_config,
+        [("hw-offload".to_owned(), None)].into()
+    );
 }
 
 #[test]
 fn revalidators_are_two_unless_the_node_or_the_specification_says_otherwise() {
     let mut case = Inputs::applied();
-    let threads = |case: &Inputs| decide(case).change.other_config.get("n-revalidator-threads").cloned().flatten();
+    let threads = |case: &Inputs| {
+        decide(case)
+            .change
+            .other_config
+            .get("n-revalidator-threads")
+            .cloned()
+            .flatten()
+    };
     case.local().other_config.clear();
     assert_eq!(threads(&case).as_deref(), Some("2"));
     case.local().other_config = pairs(&[("n-revalidator-threads", "6")]);
@@ -319,5 +454,9 @@ fn field58_a_named_setting_counts_among_those_of_an_earlier_installation() {
     case.record = None;
     case.spec().external_ids = pairs(&[("ovn-monitor-all", "true")]);
     assert_eq!((case.writes(), decide(&case).record), (vec![], None));
-    case.says("Applied", "False/SettingsDiffer", "external_ids:ovn-monitor-all is false, would become true");
+    case.says(
+        "Applied",
+        "False/SettingsDiffer",
+        "external_ids:ovn-monitor-all is false, would become true",
+    );
 }

@@ -64,18 +64,25 @@ impl Memory {
         match facts.rules {
             // A timeout says nothing about the tables. The count continues with the next answer.
             None if begun == self.begun => {}
-            Some(rules) if begun == self.begun && rules.abs_diff(self.rules) <= self.rules / ONE_IN => {
+            Some(rules)
+                if begun == self.begun && rules.abs_diff(self.rules) <= self.rules / ONE_IN =>
+            {
                 self.sightings = self.sightings.saturating_add(1);
             }
             rules => {
                 (self.begun, self.rules_since) = (begun, facts.now);
-                (self.rules, self.sightings) = (rules.unwrap_or_default(), u32::from(rules.is_some()));
+                (self.rules, self.sightings) =
+                    (rules.unwrap_or_default(), u32::from(rules.is_some()));
             }
         }
     }
 
     fn calm_for(&self, now: Duration) -> Duration {
-        if self.sightings < SIGHTINGS { Duration::ZERO } else { now.saturating_sub(self.rules_since) }
+        if self.sightings < SIGHTINGS {
+            Duration::ZERO
+        } else {
+            now.saturating_sub(self.rules_since)
+        }
     }
 }
 
@@ -114,9 +121,14 @@ pub fn is_time_for_flows(facts: &Facts, memory: &Memory) -> bool {
 
 /// Whether `flow-restore-wait` ends now. `memory` includes these facts.
 pub fn judge_flag(facts: &Facts, memory: &Memory) -> Option<Why> {
-    let held = facts.vswitchd.filter(|restart| restart.phase == Phase::Held);
+    let held = facts
+        .vswitchd
+        .filter(|restart| restart.phase == Phase::Held);
     // A new ovs-vswitchd begins with empty tables: whatever is in them is of its own time.
-    if (held.is_some() || facts.flag == Some(false)) && facts.vswitchd.is_some_and(|it| flows_are_in(facts, memory, it))
+    if (held.is_some() || facts.flag == Some(false))
+        && facts
+            .vswitchd
+            .is_some_and(|it| flows_are_in(facts, memory, it))
     {
         return Some(Why::FlowsAreIn);
     }
@@ -139,7 +151,8 @@ pub fn judge_arrival(facts: &Facts, memory: &Memory) -> Option<Why> {
     if flows_are_in(facts, memory, restart) {
         return Some(Why::FlowsAreIn);
     }
-    (restart.phase == Phase::Held && restart.age(facts.now) >= ARRIVAL_AT_MOST).then_some(Why::Overdue)
+    (restart.phase == Phase::Held && restart.age(facts.now) >= ARRIVAL_AT_MOST)
+        .then_some(Why::Overdue)
 }
 
 fn calm(facts: &Facts) -> Duration {
@@ -161,7 +174,10 @@ fn is_calm(facts: &Facts, memory: &Memory, restart: HandOver) -> bool {
 /// as old as the stable time at least: otherwise that could be the stable time of the old flows. The number of flows proves nothing.
 fn flows_are_in(facts: &Facts, memory: &Memory, restart: HandOver) -> bool {
     let age = restart.age(facts.now);
-    is_calm(facts, memory, restart) && facts.oldest_flow.is_some_and(|oldest| oldest >= calm(facts) && oldest <= age)
+    is_calm(facts, memory, restart)
+        && facts
+            .oldest_flow
+            .is_some_and(|oldest| oldest >= calm(facts) && oldest <= age)
 }
 
 #[cfg(test)]
@@ -177,7 +193,10 @@ mod tests {
     }
 
     fn restart(phase: Phase) -> Option<HandOver> {
-        Some(HandOver { phase, since: BEGUN })
+        Some(HandOver {
+            phase,
+            since: BEGUN,
+        })
     }
 
     /// What ends first, and how long after the restart began. Looks at the node every 400 ms, beginning after a second. All is well,
@@ -201,7 +220,9 @@ mod tests {
                 return None;
             }
             memory.note(&look);
-            look.oldest_flow = look.oldest_flow.filter(|_| is_time_for_flows(&look, &memory));
+            look.oldest_flow = look
+                .oldest_flow
+                .filter(|_| is_time_for_flows(&look, &memory));
             let (flag, arrival) = (judge_flag(&look, &memory), judge_arrival(&look, &memory));
             flag.or(arrival).map(|_| (after, flag, arrival))
         })
@@ -214,23 +235,57 @@ mod tests {
             assert_eq!(end(change), Some((after, Some(why), None)), "{name}");
         }
         ends(2200, FlowsAreIn, "all is well", |_, _| {});
-        ends(2600, FlowsAreIn, "one answer is missing", |look, after| look.rules = (after != ms(1800)).then_some(3));
+        ends(2600, FlowsAreIn, "one answer is missing", |look, after| {
+            look.rules = (after != ms(1800)).then_some(3)
+        });
         // A restart of ovs-vswitchd alone does not depend on what ovn-controller reports.
-        ends(2200, FlowsAreIn, "a report is awaited", |look, _| look.report_awaited = true);
+        ends(2200, FlowsAreIn, "a report is awaited", |look, _| {
+            look.report_awaited = true
+        });
         // Flows from the memory of ovn-controller must be stable for longer.
-        ends(6200, FlowsAreIn, "no Southbound", |look, _| look.connected = false);
-        ends(2200, FlowsAreIn, "a busy chassis", |look, after| look.rules = Some(20_000 + 50 * after.as_secs()));
-        ends(60_200, Overdue, "many rules more", |look, after| look.rules = Some(20_000 + after.as_millis() as u64));
-        ends(60_200, Overdue, "a few rules more", |look, after| look.rules = Some(20 + after.as_secs()));
-        ends(60_200, Overdue, "empty tables", |look, _| look.oldest_flow = None);
-        ends(60_200, Overdue, "ovs-vswitchd does not answer", |look, _| look.rules = None);
-        ends(60_200, Overdue, "ovn-controller is away", |look, _| look.controller_runs = false);
-        ends(60_200, Overdue, "flows that keep being replaced", |look, _| look.oldest_flow = Some(ms(300)));
-        ends(60_200, Overdue, "old flows", |look, _| look.oldest_flow = Some(ms(900_000)));
-        ends(5000, UndoneByOthers, "removed by hand", |look, _| (look.flag, look.rules) = (Some(false), None));
+        ends(6200, FlowsAreIn, "no Southbound", |look, _| {
+            look.connected = false
+        });
+        ends(2200, FlowsAreIn, "a busy chassis", |look, after| {
+            look.rules = Some(20_000 + 50 * after.as_secs())
+        });
+        ends(60_200, Overdue, "many rules more", |look, after| {
+            look.rules = Some(20_000 + after.as_millis() as u64)
+        });
+        ends(60_200, Overdue, "a few rules more", |look, after| {
+            look.rules = Some(20 + after.as_secs())
+        });
+        ends(60_200, Overdue, "empty tables", |look, _| {
+            look.oldest_flow = None
+        });
+        ends(
+            60_200,
+            Overdue,
+            "ovs-vswitchd does not answer",
+            |look, _| look.rules = None,
+        );
+        ends(60_200, Overdue, "ovn-controller is away", |look, _| {
+            look.controller_runs = false
+        });
+        ends(
+            60_200,
+            Overdue,
+            "flows that keep being replaced",
+            |look, _| look.oldest_flow = Some(ms(300)),
+        );
+        ends(60_200, Overdue, "old flows", |look, _| {
+            look.oldest_flow = Some(ms(900_000))
+        });
+        ends(5000, UndoneByOthers, "removed by hand", |look, _| {
+            (look.flag, look.rules) = (Some(false), None)
+        });
         // field05
-        ends(61_000, Overdue, "not set by us", |look, _| look.vswitchd = None);
-        ends(61_000, Overdue, "overdue and set again", |look, _| look.vswitchd = restart(Phase::Overdue));
+        ends(61_000, Overdue, "not set by us", |look, _| {
+            look.vswitchd = None
+        });
+        ends(61_000, Overdue, "overdue and set again", |look, _| {
+            look.vswitchd = restart(Phase::Overdue)
+        });
     }
 
     #[test]
@@ -238,39 +293,63 @@ mod tests {
         #[track_caller]
         fn ends(after: u64, why: Why, name: &str, change: fn(&mut Facts, Duration)) {
             let ended = end(|look, at| {
-                (look.flag, look.vswitchd, look.controller) = (Some(false), None, restart(Phase::Held));
+                (look.flag, look.vswitchd, look.controller) =
+                    (Some(false), None, restart(Phase::Held));
                 change(look, at);
             });
             assert_eq!(ended, Some((after, None, Some(why))), "{name}");
         }
         ends(2200, FlowsAreIn, "all is well", |_, _| {});
         // The old tables are full and stable, and prove nothing.
-        ends(40_200, Overdue, "old flows", |look, _| look.oldest_flow = Some(ms(900_000)));
+        ends(40_200, Overdue, "old flows", |look, _| {
+            look.oldest_flow = Some(ms(900_000))
+        });
         // The new flows are as many as the old ones. They must be stable themselves.
         ends(6600, FlowsAreIn, "flows that come late", |look, after| {
             look.oldest_flow = Some(after.checked_sub(ms(5200)).unwrap_or(ms(900_000)));
         });
-        ends(5400, FlowsAreIn, "a second restart between two polls", |look, after| {
-            look.rules = look.rules.filter(|_| after < ms(2000) || after > ms(4000));
-            if after > ms(3000) {
-                look.controller = Some(HandOver { phase: Phase::Held, since: BEGUN + ms(3000) });
-                look.oldest_flow = Some(after - ms(3000));
-            }
-        });
+        ends(
+            5400,
+            FlowsAreIn,
+            "a second restart between two polls",
+            |look, after| {
+                look.rules = look.rules.filter(|_| after < ms(2000) || after > ms(4000));
+                if after > ms(3000) {
+                    look.controller = Some(HandOver {
+                        phase: Phase::Held,
+                        since: BEGUN + ms(3000),
+                    });
+                    look.oldest_flow = Some(after - ms(3000));
+                }
+            },
+        );
         // The flows of the first rounds are stable for eight seconds. Then the last answer comes.
-        ends(10_200, FlowsAreIn, "a Southbound that answers late", |look, after| {
-            look.report_awaited = after < ms(9000);
-            look.rules = Some(if look.report_awaited { 300 } else { 5000 });
-        });
-        ends(11_000, FlowsAreIn, "a Southbound that counts from zero again", |look, _| look.report_awaited = true);
+        ends(
+            10_200,
+            FlowsAreIn,
+            "a Southbound that answers late",
+            |look, after| {
+                look.report_awaited = after < ms(9000);
+                look.rules = Some(if look.report_awaited { 300 } else { 5000 });
+            },
+        );
+        ends(
+            11_000,
+            FlowsAreIn,
+            "a Southbound that counts from zero again",
+            |look, _| look.report_awaited = true,
+        );
     }
 
     /// Also those that came between the start and the end of its time, and while ovs-vswitchd is too busy to count its rules.
     #[test]
     fn flows_that_come_after_the_time_is_over_end_what_is_reported() {
         fn late(look: &mut Facts, after: Duration) {
-            (look.flag, look.vswitchd, look.controller) =
-                (Some(false), restart(Phase::Overdue), restart(Phase::Overdue));
+            (look.flag, look.vswitchd, look.controller) = (
+                Some(false),
+                restart(Phase::Overdue),
+                restart(Phase::Overdue),
+            );
             look.oldest_flow = after.checked_sub(ms(50_000));
             // Never calm.
             look.rules = Some(after.as_millis() as u64);
@@ -290,8 +369,19 @@ mod tests {
     fn the_flows_are_not_looked_at_while_the_tables_change() {
         let mut memory = Memory::default();
         for second in 0..60 {
-            let (now, vswitchd, rules) = (BEGUN + ms(1000 * second), restart(Phase::Held), Some(second));
-            let look = Facts { now, vswitchd, rules, controller_runs: true, connected: true, ..Facts::default() };
+            let (now, vswitchd, rules) = (
+                BEGUN + ms(1000 * second),
+                restart(Phase::Held),
+                Some(second),
+            );
+            let look = Facts {
+                now,
+                vswitchd,
+                rules,
+                controller_runs: true,
+                connected: true,
+                ..Facts::default()
+            };
             memory.note(&look);
             assert!(!is_time_for_flows(&look, &memory));
         }
@@ -299,7 +389,13 @@ mod tests {
 
     #[test]
     fn without_anything_in_flight_there_is_nothing_to_do() {
-        assert_eq!(end(|look, _| (look.flag, look.vswitchd) = (Some(false), None)), None);
-        assert_eq!(end(|look, _| (look.flag, look.vswitchd) = (None, None)), None);
+        assert_eq!(
+            end(|look, _| (look.flag, look.vswitchd) = (Some(false), None)),
+            None
+        );
+        assert_eq!(
+            end(|look, _| (look.flag, look.vswitchd) = (None, None)),
+            None
+        );
     }
 }

@@ -4,7 +4,10 @@
 //! and one more for each standby that is held up) and starts its daemons when the old ones end. No container declares a
 //! port: on the host's network that is a host port, and keeps the standby from being scheduled.
 
-#![expect(clippy::indexing_slicing, reason = "a key that a JSON object lacks is added")]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "a key that a JSON object lacks is added"
+)]
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::ResourceRequirements;
@@ -20,16 +23,27 @@ use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, OWNER_LABEL, 
 const BINARY_FOLDER: &str = "/opt/ovn-chassis";
 /// Folders of the node that outlive a pod, at the same path inside. On hosts that had Debian's package `conf.db` is in
 /// /var/lib, and the one in /etc is a link to it.
-const HOST_FOLDERS: [&str; 5] =
-    ["/run/openvswitch", "/run/ovn", "/etc/openvswitch", "/var/lib/openvswitch", "/run/ovn-chassis"];
+const HOST_FOLDERS: [&str; 5] = [
+    "/run/openvswitch",
+    "/run/ovn",
+    "/etc/openvswitch",
+    "/var/lib/openvswitch",
+    "/run/ovn-chassis",
+];
 
 /// Where the agent keeps the node's own key and certificate.
 const CERTIFICATE_FOLDER: &str = "/run/ovn-chassis/tls";
 
 /// What `ovs-vswitchd` keeps itself when it drops root, and DAC_OVERRIDE for databases and sockets that another user's
 /// daemons left behind. The kernel loads `openvswitch` and the tunnel modules on demand, so SYS_MODULE is not among them.
-const VSWITCHD_CAPABILITIES: &[&str] =
-    &["DAC_OVERRIDE", "IPC_LOCK", "NET_ADMIN", "NET_BROADCAST", "NET_RAW", "SYS_NICE"];
+const VSWITCHD_CAPABILITIES: &[&str] = &[
+    "DAC_OVERRIDE",
+    "IPC_LOCK",
+    "NET_ADMIN",
+    "NET_BROADCAST",
+    "NET_RAW",
+    "SYS_NICE",
+];
 /// NET_ADMIN for the routes that it exchanges with the host from OVN 25.03 on.
 const OVN_CONTROLLER_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN"];
 /// Files and unix sockets, whoever owns them.
@@ -40,17 +54,28 @@ const FILE_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSet {
     let pods = Pods { chassis, context };
     let ovs = chassis.spec.ovs.clone().unwrap_or_default();
-    let mut database = pods.daemon("ovsdb-server", FILE_CAPABILITIES, ovs.resources.as_ref(), "10m");
+    let mut database = pods.daemon(
+        "ovsdb-server",
+        FILE_CAPABILITIES,
+        ovs.resources.as_ref(),
+        "10m",
+    );
     // The probe of ovs-vswitchd asks for both: kubelet starts one process.
     (database["startupProbe"], database["readinessProbe"]) = (Value::Null, Value::Null);
-    let mut switch = pods.daemon("ovs-vswitchd", VSWITCHD_CAPABILITIES, ovs.resources.as_ref(), "100m");
+    let mut switch = pods.daemon(
+        "ovs-vswitchd",
+        VSWITCHD_CAPABILITIES,
+        ovs.resources.as_ref(),
+        "100m",
+    );
     if chassis.spec.datapath_type == DatapathType::Netdev {
         // A userspace datapath opens devices (/dev/net/tun, /dev/vfio) that only a privileged container may open.
         switch["securityContext"] = json!({ "runAsUser": 0, "privileged": true });
     }
     for daemon in [&mut database, &mut switch] {
         // A socket belongs to the group of the process that makes it.
-        daemon["securityContext"]["runAsGroup"] = json!(ovs.socket_group.unwrap_or(DEFAULT_SOCKET_GROUP));
+        daemon["securityContext"]["runAsGroup"] =
+            json!(ovs.socket_group.unwrap_or(DEFAULT_SOCKET_GROUP));
     }
     pods.daemon_set(COMPONENT_OVS, Some(pods.agent()), &[database, switch], None)
 }
@@ -58,13 +83,23 @@ pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSe
 /// `{chassis}-ovn-controller`: it connects to the Southbound database, and has no rights in the Kubernetes API.
 pub fn ovn_controller_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSet {
     let pods = Pods { chassis, context };
-    let named = chassis.spec.controller.as_ref().and_then(|daemon| daemon.resources.as_ref());
+    let named = chassis
+        .spec
+        .controller
+        .as_ref()
+        .and_then(|daemon| daemon.resources.as_ref());
     let mut container = pods.daemon("ovn-controller", OVN_CONTROLLER_CAPABILITIES, named, "100m");
     let mut certificate = None;
     if chassis.spec.node_certificates.is_some() {
-        push(&mut container["env"], variable("OVN_CHASSIS_CERTIFICATE_DIR", CERTIFICATE_FOLDER));
+        push(
+            &mut container["env"],
+            variable("OVN_CHASSIS_CERTIFICATE_DIR", CERTIFICATE_FOLDER),
+        );
     } else if let Some(secret) = &context.node_client_secret {
-        push(&mut container["volumeMounts"], read_only("node-client-tls", "/etc/ovn-chassis/tls"));
+        push(
+            &mut container["volumeMounts"],
+            read_only("node-client-tls", "/etc/ovn-chassis/tls"),
+        );
         // Keys are named, so that a Secret without one is an event of the pod ("references non-existent secret key") and a
         // standby never gets Ready with half a certificate.
         let items = ["tls.crt", "tls.key", "ca.crt"].map(|key| json!({ "key": key, "path": key }));
@@ -76,7 +111,11 @@ pub fn ovn_controller_daemon_set(chassis: &OVNChassis, context: &RenderContext) 
 
 /// How many of so many nodes may be in a roll at the same time.
 pub fn most_rolling(chassis: &OVNChassis, nodes: usize) -> usize {
-    let asked = chassis.spec.update_strategy.as_ref().and_then(|strategy| strategy.max_unavailable.as_ref());
+    let asked = chassis
+        .spec
+        .update_strategy
+        .as_ref()
+        .and_then(|strategy| strategy.max_unavailable.as_ref());
     let percentage = match asked {
         Some(IntOrString::Int(number)) => return usize::try_from(*number).unwrap_or(1).max(1),
         Some(IntOrString::String(text)) => text.trim_end_matches('%').parse().unwrap_or(5),
@@ -93,7 +132,13 @@ struct Pods<'a> {
 
 impl Pods<'_> {
     /// One of the two, with all that their pods have in common. `volume`: another one that these pods need.
-    fn daemon_set(&self, component: &str, agent: Option<Value>, daemons: &[Value], volume: Option<Value>) -> DaemonSet {
+    fn daemon_set(
+        &self,
+        component: &str,
+        agent: Option<Value>,
+        daemons: &[Value],
+        volume: Option<Value>,
+    ) -> DaemonSet {
         let Self { chassis, context } = self;
         let us = ObjectKey::of(*chassis);
         let account = agent.is_some().then(|| us.named("agent"));
@@ -101,7 +146,12 @@ impl Pods<'_> {
         let folders = HOST_FOLDERS.map(
             |path| json!({ "name": volume_name(path), "hostPath": { "path": path, "type": "DirectoryOrCreate" } }),
         );
-        let (installer, binary) = chassis.spec.image.is_some().then(|| self.installer()).unzip();
+        let (installer, binary) = chassis
+            .spec
+            .image
+            .is_some()
+            .then(|| self.installer())
+            .unzip();
         let main = daemons.last().map(|daemon| &daemon["name"]);
         let annotations = json!({ "kubectl.kubernetes.io/default-container": main });
         let pod = json!({
@@ -137,7 +187,12 @@ impl Pods<'_> {
     }
 
     fn update_strategy(&self, component: &str) -> Value {
-        let strategy = self.chassis.spec.update_strategy.clone().unwrap_or_default();
+        let strategy = self
+            .chassis
+            .spec
+            .update_strategy
+            .clone()
+            .unwrap_or_default();
         if strategy.type_ == UpdateStrategyType::OnDelete {
             return json!({ "type": "OnDelete" });
         }
@@ -145,7 +200,12 @@ impl Pods<'_> {
         let how = if self.chassis.spec.datapath_type == DatapathType::Netdev {
             json!({ "maxSurge": 0, "maxUnavailable": strategy.max_unavailable.unwrap_or(IntOrString::Int(1)) })
         } else {
-            let held_up = self.context.held_up.get(component).copied().unwrap_or_default();
+            let held_up = self
+                .context
+                .held_up
+                .get(component)
+                .copied()
+                .unwrap_or_default();
             json!({ "maxSurge": self.context.most_rolling.max(1) + held_up, "maxUnavailable": 0 })
         };
         json!({ "type": "RollingUpdate", "rollingUpdate": how })
@@ -180,16 +240,24 @@ impl Pods<'_> {
 
     /// Our binary in the pods: in our own image it is there already.
     fn binary(&self) -> &'static str {
-        if self.chassis.spec.image.is_some() { "/opt/ovn-chassis/ovn-chassis" } else { "/usr/local/bin/ovn-chassis" }
+        if self.chassis.spec.image.is_some() {
+            "/opt/ovn-chassis/ovn-chassis"
+        } else {
+            "/usr/local/bin/ovn-chassis"
+        }
     }
 
     /// A container that runs our binary beside the tools and daemons of OVS and OVN.
     fn on_host(&self, name: &str, command: &[&str], capabilities: &[&str]) -> Value {
         let theirs = self.chassis.spec.image.as_ref();
-        let image = theirs.map_or_else(|| self.context.image.reference.clone(), |image| image.reference());
+        let image = theirs.map_or_else(
+            || self.context.image.reference.clone(),
+            |image| image.reference(),
+        );
         let mut container = self.container(name, &image, command);
         container["securityContext"]["capabilities"]["add"] = json!(capabilities);
-        let folders = HOST_FOLDERS.map(|path| json!({ "name": volume_name(path), "mountPath": path }));
+        let folders =
+            HOST_FOLDERS.map(|path| json!({ "name": volume_name(path), "mountPath": path }));
         let binary = theirs.map(|_| read_only("binary", BINARY_FOLDER));
         container["volumeMounts"] = binary.into_iter().chain(folders).collect();
         let field = |(name, path): (&str, &str)| json!({ "name": name, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } } });
@@ -201,15 +269,27 @@ impl Pods<'_> {
             ("HOST_IP", "status.hostIP"),
         ];
         // Images built from source look below /usr/local by default.
-        let folders =
-            [("OVS_RUNDIR", "/run/openvswitch"), ("OVN_RUNDIR", "/run/ovn"), ("OVS_DBDIR", "/etc/openvswitch")];
-        container["env"] =
-            who.map(field).into_iter().chain(folders.map(|(name, value)| variable(name, value))).collect();
+        let folders = [
+            ("OVS_RUNDIR", "/run/openvswitch"),
+            ("OVN_RUNDIR", "/run/ovn"),
+            ("OVS_DBDIR", "/etc/openvswitch"),
+        ];
+        container["env"] = who
+            .map(field)
+            .into_iter()
+            .chain(folders.map(|(name, value)| variable(name, value)))
+            .collect();
         container
     }
 
     /// A daemon's container: our binary is process 1 and has the daemon as its child.
-    fn daemon(&self, name: &str, capabilities: &[&str], named: Option<&ResourceRequirements>, cpu: &str) -> Value {
+    fn daemon(
+        &self,
+        name: &str,
+        capabilities: &[&str],
+        named: Option<&ResourceRequirements>,
+        cpu: &str,
+    ) -> Value {
         let hook = |verb| [self.binary(), "hook", verb, name];
         let mut container = self.on_host(name, &hook("start"), capabilities);
         container["lifecycle"] = json!({ "preStop": { "exec": { "command": hook("pre-stop") } } });
@@ -236,10 +316,19 @@ impl Pods<'_> {
         // Ours, so we know what it takes.
         agent["resources"] = json!({ "requests": { "cpu": "10m", "memory": "16Mi" }, "limits": { "memory": "128Mi" } });
         // Where a client library looks for the credentials of its pod.
-        push(&mut agent["volumeMounts"], read_only("agent-access", "/var/run/secrets/kubernetes.io/serviceaccount"));
+        push(
+            &mut agent["volumeMounts"],
+            read_only(
+                "agent-access",
+                "/var/run/secrets/kubernetes.io/serviceaccount",
+            ),
+        );
         if let Some((host, port)) = &self.context.api_server {
             push(&mut agent["env"], variable("KUBERNETES_SERVICE_HOST", host));
-            push(&mut agent["env"], variable("KUBERNETES_SERVICE_PORT", &port.to_string()));
+            push(
+                &mut agent["env"],
+                variable("KUBERNETES_SERVICE_PORT", &port.to_string()),
+            );
         }
         agent
     }
@@ -249,16 +338,22 @@ impl Pods<'_> {
 /// processors, and a daemon that waits for seconds is taken for dead by the other gateways.
 fn resources(named: Option<&ResourceRequirements>, cpu: &str) -> ResourceRequirements {
     let mut resources = named.cloned().unwrap_or_default();
-    if ![&resources.requests, &resources.limits].into_iter().flatten().any(|named| named.contains_key("cpu")) {
-        resources.requests.get_or_insert_default().insert("cpu".to_owned(), Quantity(cpu.to_owned()));
+    if ![&resources.requests, &resources.limits]
+        .into_iter()
+        .flatten()
+        .any(|named| named.contains_key("cpu"))
+    {
+        resources
+            .requests
+            .get_or_insert_default()
+            .insert("cpu".to_owned(), Quantity(cpu.to_owned()));
     }
     resources
 }
 
 /// What the kubelet would mount into every container, for the agent alone: the daemons have no business with the API.
 fn agent_access() -> Value {
-    let namespace =
-        json!({ "path": "namespace", "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.namespace" } });
+    let namespace = json!({ "path": "namespace", "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.namespace" } });
     let sources = json!([
         // The kubelet renews a token at 80 % of its life.
         { "serviceAccountToken": { "path": "token", "expirationSeconds": 3607 } },
@@ -296,15 +391,27 @@ mod tests {
     /// The specifications of both.
     fn both(spec: Value, context: &RenderContext) -> [Value; 2] {
         let chassis = chassis(spec);
-        [ovs_daemon_set(&chassis, context), ovn_controller_daemon_set(&chassis, context)].map(|set| json!(set.spec))
+        [
+            ovs_daemon_set(&chassis, context),
+            ovn_controller_daemon_set(&chassis, context),
+        ]
+        .map(|set| json!(set.spec))
     }
 
     /// The containers of both by name.
     fn containers(spec: Value, context: &RenderContext) -> BTreeMap<String, Value> {
         let pods = both(spec, context).map(|mut set| set["template"]["spec"].take());
-        let lists = pods.iter().flat_map(|pod| [&pod["initContainers"], &pod["containers"]]);
+        let lists = pods
+            .iter()
+            .flat_map(|pod| [&pod["initContainers"], &pod["containers"]]);
         let all = lists.filter_map(Value::as_array).flatten();
-        all.map(|container| (container["name"].as_str().unwrap().to_owned(), container.clone())).collect()
+        all.map(|container| {
+            (
+                container["name"].as_str().unwrap().to_owned(),
+                container.clone(),
+            )
+        })
+        .collect()
     }
 
     #[test]
@@ -313,12 +420,38 @@ mod tests {
         let held_up = [(COMPONENT_OVS, 2), (COMPONENT_OVN_CONTROLLER, 2)].into();
         for (spec, context, wanted) in [
             (json!({}), context(), how(1, 0)),
-            (json!({"updateStrategy": {"type": "RollingUpdate"}}), context(), how(1, 0)),
-            (json!({}), RenderContext { most_rolling: 4, ..context() }, how(4, 0)),
-            (json!({"updateStrategy": {"type": "OnDelete"}}), context(), json!({"type": "OnDelete"})),
+            (
+                json!({"updateStrategy": {"type": "RollingUpdate"}}),
+                context(),
+                how(1, 0),
+            ),
+            (
+                json!({}),
+                RenderContext {
+                    most_rolling: 4,
+                    ..context()
+                },
+                how(4, 0),
+            ),
+            (
+                json!({"updateStrategy": {"type": "OnDelete"}}),
+                context(),
+                json!({"type": "OnDelete"}),
+            ),
             (json!({"datapathType": "netdev"}), context(), how(0, 1)),
-            (json!({}), RenderContext { held_up, ..context() }, how(3, 0)),
-            (json!({"datapathType": "netdev", "updateStrategy": {"maxUnavailable": 2}}), context(), how(0, 2)),
+            (
+                json!({}),
+                RenderContext {
+                    held_up,
+                    ..context()
+                },
+                how(3, 0),
+            ),
+            (
+                json!({"datapathType": "netdev", "updateStrategy": {"maxUnavailable": 2}}),
+                context(),
+                how(0, 2),
+            ),
         ] {
             for set in both(spec, &context) {
                 assert_eq!(set["updateStrategy"], wanted);
@@ -328,16 +461,29 @@ mod tests {
 
     #[test]
     fn five_percent_of_the_nodes_roll_together_and_at_least_one() {
-        let of = |strategy, nodes| most_rolling(&chassis(json!({ "updateStrategy": strategy })), nodes);
-        assert_eq!([of(json!({}), 1), of(json!({}), 39), of(json!({}), 2500)], [1, 1, 125]);
-        assert_eq!((of(json!({"maxUnavailable": 3}), 100), of(json!({"maxUnavailable": "20%"}), 100)), (3, 20));
+        let of =
+            |strategy, nodes| most_rolling(&chassis(json!({ "updateStrategy": strategy })), nodes);
+        assert_eq!(
+            [of(json!({}), 1), of(json!({}), 39), of(json!({}), 2500)],
+            [1, 1, 125]
+        );
+        assert_eq!(
+            (
+                of(json!({"maxUnavailable": 3}), 100),
+                of(json!({"maxUnavailable": "20%"}), 100)
+            ),
+            (3, 20)
+        );
     }
 
     #[test]
     fn field50_no_taint_keeps_a_pod_away_whatever_the_specification_tolerates() {
         let named = json!({"tolerations": [{"key": "dedicated", "operator": "Exists", "effect": "NoSchedule"}]});
         for set in both(named, &context()) {
-            assert_eq!(set["template"]["spec"]["tolerations"], json!([{"operator": "Exists"}]));
+            assert_eq!(
+                set["template"]["spec"]["tolerations"],
+                json!([{"operator": "Exists"}])
+            );
         }
     }
 
@@ -345,7 +491,10 @@ mod tests {
     fn an_image_of_the_users_runs_everything_but_the_init_container_that_brings_our_binary() {
         let image = json!({"image": {"repository": "registry.example/ovn", "tag": "24.03"}});
         for set in both(image.clone(), &context()) {
-            assert_eq!(set["template"]["spec"]["initContainers"][0]["name"], "binary", "the agent needs it, too");
+            assert_eq!(
+                set["template"]["spec"]["initContainers"][0]["name"], "binary",
+                "the agent needs it, too"
+            );
         }
         let all = containers(image, &context());
         assert_eq!(all.len(), 5);
@@ -354,7 +503,11 @@ mod tests {
                 "binary" => ["registry.example/ovn-chassis:1", "ovn-chassis"],
                 _ => ["registry.example/ovn:24.03", "/opt/ovn-chassis/ovn-chassis"],
             };
-            assert_eq!([&container["image"], &container["command"][0]], wanted, "{name}");
+            assert_eq!(
+                [&container["image"], &container["command"][0]],
+                wanted,
+                "{name}"
+            );
         }
     }
 
@@ -365,12 +518,19 @@ mod tests {
                 json!({"ovs": {"resources": resources}, "controller": {"resources": resources}}),
                 &context(),
             );
-            ["ovsdb-server", "ovs-vswitchd", "ovn-controller"].map(|name| all[name]["resources"].clone())
+            ["ovsdb-server", "ovs-vswitchd", "ovn-controller"]
+                .map(|name| all[name]["resources"].clone())
         };
         let memory = json!({"memory": "1Gi"});
         let share = |cpu: &str| json!({"limits": memory, "requests": {"cpu": cpu}});
-        assert_eq!(of(json!({"limits": memory})), [share("10m"), share("100m"), share("100m")]);
-        for named in [json!({"requests": {"cpu": "0"}}), json!({"limits": {"cpu": "2"}})] {
+        assert_eq!(
+            of(json!({"limits": memory})),
+            [share("10m"), share("100m"), share("100m")]
+        );
+        for named in [
+            json!({"requests": {"cpu": "0"}}),
+            json!({"limits": {"cpu": "2"}}),
+        ] {
             assert_eq!(of(named.clone()), [named.clone(), named.clone(), named]);
         }
     }
@@ -381,7 +541,8 @@ mod tests {
         for (spec, group) in [(json!({}), 42424), (named, 7)] {
             let is_userspace = group == 7;
             let all = containers(spec, &context());
-            let [database, switch] = ["ovsdb-server", "ovs-vswitchd"].map(|name| &all[name]["securityContext"]);
+            let [database, switch] =
+                ["ovsdb-server", "ovs-vswitchd"].map(|name| &all[name]["securityContext"]);
             assert_eq!([&database["runAsGroup"], &switch["runAsGroup"]], [group; 2]);
             // The API refuses a privileged container that must not gain privileges.
             assert_eq!(switch["privileged"], is_userspace);
@@ -392,8 +553,18 @@ mod tests {
     #[test]
     fn an_own_api_server_address_reaches_the_agent_alone() {
         let api_server = Some(("10.0.2.2".to_owned(), 6443));
-        let mut all = containers(json!({}), &RenderContext { api_server, ..context() });
-        all.retain(|_, container| container["env"].to_string().contains("KUBERNETES_SERVICE_HOST"));
+        let mut all = containers(
+            json!({}),
+            &RenderContext {
+                api_server,
+                ..context()
+            },
+        );
+        all.retain(|_, container| {
+            container["env"]
+                .to_string()
+                .contains("KUBERNETES_SERVICE_HOST")
+        });
         assert_eq!(all.into_keys().collect::<Vec<_>>(), ["agent"]);
     }
 }

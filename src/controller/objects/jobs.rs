@@ -15,8 +15,18 @@ use crate::model::ids::NodeName;
 use crate::model::names::{JOB_MANAGED_BY, JobKind, NODE_ANNOTATION, ObjectKey};
 
 /// The Job of one kind for one node.
-pub fn job(chassis: &OVNChassis, image: &OwnImage, deadline_seconds: i64, kind: JobKind, node: &NodeName) -> Job {
-    let mut metadata = metadata(chassis, ObjectKey::of(chassis).job(kind, node), &kind.to_string());
+pub fn job(
+    chassis: &OVNChassis,
+    image: &OwnImage,
+    deadline_seconds: i64,
+    kind: JobKind,
+    node: &NodeName,
+) -> Job {
+    let mut metadata = metadata(
+        chassis,
+        ObjectKey::of(chassis).job(kind, node),
+        &kind.to_string(),
+    );
     metadata.annotations = Some([(NODE_ANNOTATION.to_owned(), node.to_string())].into());
     let explanation = format!(
         "The controller of {JOB_MANAGED_BY} does this Job's work itself ({kind} of node {node}). A pod of it should \
@@ -46,8 +56,16 @@ pub fn job(chassis: &OVNChassis, image: &OwnImage, deadline_seconds: i64, kind: 
 /// so that a second pass finds the pod of the first.
 pub fn cause_pod(job: &Job, image: &OwnImage, cause: &str) -> Pod {
     let spec = job.spec.clone().unwrap_or_default();
-    let mut labels = spec.template.metadata.and_then(|m| m.labels).unwrap_or_default();
-    labels.extend(spec.selector.and_then(|s| s.match_labels).unwrap_or_default());
+    let mut labels = spec
+        .template
+        .metadata
+        .and_then(|m| m.labels)
+        .unwrap_or_default();
+    labels.extend(
+        spec.selector
+            .and_then(|s| s.match_labels)
+            .unwrap_or_default(),
+    );
     manifest(json!({
         "metadata": {
             "name": format!("{}-{}", job.name_any(), hash8(&job.uid().unwrap_or_default())),
@@ -98,10 +116,22 @@ mod tests {
     #[test]
     fn the_cause_is_printed_as_it_is_by_one_pod_however_often_it_is_made() {
         let image = context().image;
-        let job = job(&chassis(json!({})), &image, 300, JobKind::Evacuate, &"node-a".into());
+        let job = job(
+            &chassis(json!({})),
+            &image,
+            300,
+            JobKind::Evacuate,
+            &"node-a".into(),
+        );
         let pod = json!(cause_pod(&job, &image, "price $(HOME) $x"));
         let command = &pod["spec"]["containers"][0]["command"];
-        assert_eq!(*command, json!(["ovn-chassis", "say", "--", "price $$(HOME) $$x"]));
-        assert_eq!(pod["metadata"]["name"], cause_pod(&job, &image, "another text").name_any());
+        assert_eq!(
+            *command,
+            json!(["ovn-chassis", "say", "--", "price $$(HOME) $$x"])
+        );
+        assert_eq!(
+            pod["metadata"]["name"],
+            cause_pod(&job, &image, "another text").name_any()
+        );
     }
 }

@@ -22,7 +22,9 @@ use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use crate::api::OVNChassis;
-use crate::model::names::{APP_NAME, COMPONENT_LABEL, INSTANCE_LABEL, MANAGED_BY, MANAGED_BY_LABEL, NAME_LABEL};
+use crate::model::names::{
+    APP_NAME, COMPONENT_LABEL, INSTANCE_LABEL, MANAGED_BY, MANAGED_BY_LABEL, NAME_LABEL,
+};
 
 /// What rendering needs to know besides the OVNChassis.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +54,11 @@ pub struct OwnImage {
 
 impl Default for OwnImage {
     fn default() -> Self {
-        Self { reference: String::new(), pull_policy: "IfNotPresent".to_owned(), pull_secrets: BTreeSet::new() }
+        Self {
+            reference: String::new(),
+            pull_policy: "IfNotPresent".to_owned(),
+            pull_secrets: BTreeSet::new(),
+        }
     }
 }
 
@@ -64,13 +70,21 @@ impl OwnImage {
         Some(Self {
             reference: container.image?,
             pull_policy: container.image_pull_policy.unwrap_or(image.pull_policy),
-            pull_secrets: pod.image_pull_secrets.into_iter().flatten().map(|secret| secret.name).collect(),
+            pull_secrets: pod
+                .image_pull_secrets
+                .into_iter()
+                .flatten()
+                .map(|secret| secret.name)
+                .collect(),
         })
     }
 
     /// `imagePullSecrets` of a pod.
     fn pull_secrets(&self) -> Option<Vec<LocalObjectReference>> {
-        let secrets = self.pull_secrets.iter().map(|name| LocalObjectReference { name: name.clone() });
+        let secrets = self
+            .pull_secrets
+            .iter()
+            .map(|name| LocalObjectReference { name: name.clone() });
         (!self.pull_secrets.is_empty()).then(|| secrets.collect())
     }
 }
@@ -103,7 +117,10 @@ pub fn metadata(chassis: &OVNChassis, name: String, component: &str) -> ObjectMe
 }
 
 /// Reads a manifest as its type. A field that the type does not know would be lost: `tests/golden` shows that none is.
-#[expect(clippy::expect_used, reason = "written here, around values that have types")]
+#[expect(
+    clippy::expect_used,
+    reason = "written here, around values that have types"
+)]
 fn manifest<K: DeserializeOwned>(manifest: serde_json::Value) -> K {
     serde_json::from_value(manifest).expect("a manifest of ours")
 }
@@ -132,7 +149,10 @@ pub(crate) mod tests {
 
     pub fn context() -> RenderContext {
         RenderContext {
-            image: OwnImage { reference: "registry.example/ovn-chassis:1".to_owned(), ..OwnImage::default() },
+            image: OwnImage {
+                reference: "registry.example/ovn-chassis:1".to_owned(),
+                ..OwnImage::default()
+            },
             node_client_secret: Some("ovn-client".to_owned()),
             most_rolling: 1,
             ..RenderContext::default()
@@ -142,13 +162,23 @@ pub(crate) mod tests {
     #[test]
     fn images_are_pulled_as_the_controllers_own() {
         let pod = |spec: serde_json::Value| OwnImage::of_pod(serde_json::from_value(spec).unwrap());
-        let container =
-            |policy: Option<&str>| serde_json::json!({"name": "c", "image": "a:1", "imagePullPolicy": policy});
-        let private =
-            pod(serde_json::json!({"containers": [container(Some("Never"))], "imagePullSecrets": [{"name": "b"}]}));
+        let container = |policy: Option<&str>| serde_json::json!({"name": "c", "image": "a:1", "imagePullPolicy": policy});
+        let private = pod(
+            serde_json::json!({"containers": [container(Some("Never"))], "imagePullSecrets": [{"name": "b"}]}),
+        );
         let [reference, policy, secret] = ["a:1", "Never", "b"].map(str::to_owned);
-        assert_eq!(private, Some(OwnImage { reference, pull_policy: policy, pull_secrets: [secret].into() }));
+        assert_eq!(
+            private,
+            Some(OwnImage {
+                reference,
+                pull_policy: policy,
+                pull_secrets: [secret].into()
+            })
+        );
         let plain = pod(serde_json::json!({"containers": [container(None)]})).unwrap();
-        assert_eq!((plain.pull_policy.as_str(), plain.pull_secrets()), ("IfNotPresent", None));
+        assert_eq!(
+            (plain.pull_policy.as_str(), plain.pull_secrets()),
+            ("IfNotPresent", None)
+        );
     }
 }

@@ -16,10 +16,17 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     settings.availability_zones.sort();
     let ovs = settings.ovs.unwrap_or_default();
     let certificate = settings.node_certificates.map(|asked| {
-        let (issuer, before) = (asked.issuer_ref.to_string(), spec.certificate.unwrap_or_default());
+        let (issuer, before) = (
+            asked.issuer_ref.to_string(),
+            spec.certificate.unwrap_or_default(),
+        );
         // Another issuer signs another one.
         let signed = before.signed.filter(|_| before.issuer == issuer);
-        NodeCertificate { issuer, authority: before.authority, signed }
+        NodeCertificate {
+            issuer,
+            authority: before.authority,
+            signed,
+        }
     });
     let mut spec = OVNChassisNodeSpec {
         bridge_mappings: settings.bridge_mappings,
@@ -60,7 +67,12 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
 }
 
 /// A node's object as it begins. Its agent applies the settings once they name its id.
-pub fn chassis_node(chassis: &OVNChassis, node: &NodeName, role: Role, machine: Option<String>) -> OVNChassisNode {
+pub fn chassis_node(
+    chassis: &OVNChassis,
+    node: &NodeName,
+    role: Role,
+    machine: Option<String>,
+) -> OVNChassisNode {
     let spec = OVNChassisNodeSpec {
         chassis_name: chassis.name_any(),
         node_name: node.to_string(),
@@ -70,7 +82,11 @@ pub fn chassis_node(chassis: &OVNChassis, node: &NodeName, role: Role, machine: 
     };
     let mut metadata = metadata(chassis, node.to_string(), "node");
     metadata.finalizers = Some(vec![FINALIZER.to_owned()]);
-    OVNChassisNode { metadata, spec: with_settings(chassis, spec), status: None }
+    OVNChassisNode {
+        metadata,
+        spec: with_settings(chassis, spec),
+        status: None,
+    }
 }
 
 #[cfg(test)]
@@ -88,14 +104,27 @@ mod tests {
     fn what_the_agent_does_not_apply_leaves_the_hash_alone() {
         let new = OVNChassisNodeSpec::default();
         let base = hash(json!({}), &new);
-        let handover = Some(Handover { grants: vec!["uid".to_owned()] });
+        let handover = Some(Handover {
+            grants: vec!["uid".to_owned()],
+        });
         for same in [
-            OVNChassisNodeSpec { role: Role::None, park: true, ..Default::default() },
-            OVNChassisNodeSpec { handover, machine: Some("m".to_owned()), ..Default::default() },
+            OVNChassisNodeSpec {
+                role: Role::None,
+                park: true,
+                ..Default::default()
+            },
+            OVNChassisNodeSpec {
+                handover,
+                machine: Some("m".to_owned()),
+                ..Default::default()
+            },
         ] {
             assert_eq!(hash(json!({}), &same), base);
         }
-        assert_eq!(hash(json!({"tolerations": [{"operator": "Exists"}]}), &new), base);
+        assert_eq!(
+            hash(json!({"tolerations": [{"operator": "Exists"}]}), &new),
+            base
+        );
     }
 
     #[test]
@@ -103,7 +132,9 @@ mod tests {
         let mapping = |name: &str| json!({"physicalNetwork": name, "bridge": name});
         let zones = ("availabilityZones", json!("az-1"), json!("az-2"));
         for (field, one, other) in [("bridgeMappings", mapping("a"), mapping("b")), zones] {
-            let of = |values: [&serde_json::Value; 2]| hash(json!({field: values}), &OVNChassisNodeSpec::default());
+            let of = |values: [&serde_json::Value; 2]| {
+                hash(json!({field: values}), &OVNChassisNodeSpec::default())
+            };
             assert_eq!(of([&one, &other]), of([&other, &one]), "{field}");
         }
     }

@@ -16,10 +16,15 @@ pub fn nodes_config_map<'a>(
     chassis: &OVNChassis,
     nodes: impl IntoIterator<Item = &'a OVNChassisNodeSpec>,
 ) -> Result<ConfigMap, String> {
-    let data: BTreeMap<String, String> =
-        nodes.into_iter().map(|node| (node.node_name.clone(), node_entry(node))).collect();
+    let data: BTreeMap<String, String> = nodes
+        .into_iter()
+        .map(|node| (node.node_name.clone(), node_entry(node)))
+        .collect();
     let name = ObjectKey::of(chassis).named("nodes");
-    let bytes: usize = data.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let bytes: usize = data
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
     if bytes > LIMIT_BYTES {
         return Err(format!(
             "ConfigMap {name} would hold {bytes} bytes for {} nodes and the limit is {LIMIT_BYTES}: the nodes work without it; \
@@ -28,21 +33,32 @@ pub fn nodes_config_map<'a>(
         ));
     }
     // Present even if empty: an apply then takes the last node's key away, and leaves the map to be read.
-    Ok(ConfigMap { metadata: metadata(chassis, name, "nodes"), data: Some(data), ..ConfigMap::default() })
+    Ok(ConfigMap {
+        metadata: metadata(chassis, name, "nodes"),
+        data: Some(data),
+        ..ConfigMap::default()
+    })
 }
 
 /// One node's lines. `LEAVING=true` comes last, and only while the node leaves.
 fn node_entry(node: &OVNChassisNodeSpec) -> String {
     // As `ovn-bridge-mappings` has them.
-    let mappings: Vec<_> =
-        node.bridge_mappings.iter().map(|m| format!("{}:{}", m.physical_network, m.bridge)).collect();
+    let mappings: Vec<_> = node
+        .bridge_mappings
+        .iter()
+        .map(|m| format!("{}:{}", m.physical_network, m.bridge))
+        .collect();
     format!(
         "SYSTEM_ID={}\nGATEWAY={}\nBRIDGE_MAPPINGS={}\nENCAP_TYPE={}\n{}",
         node.system_id.as_deref().unwrap_or_default(),
         node.gateway,
         mappings.join(","),
         node.encap_type,
-        if node.role == Role::None { "LEAVING=true\n" } else { "" },
+        if node.role == Role::None {
+            "LEAVING=true\n"
+        } else {
+            ""
+        },
     )
 }
 
@@ -68,7 +84,10 @@ mod tests {
     fn an_entry_has_its_lines_in_order_and_leaving_last_while_the_node_leaves() {
         let lines = "SYSTEM_ID=id-1\nGATEWAY=true\nBRIDGE_MAPPINGS=public:br-ex,storage:br-st\nENCAP_TYPE=geneve\n";
         let of = |role| node_entry(&OVNChassisNodeSpec { role, ..node("a") });
-        assert_eq!((of(Role::Gateway), of(Role::None)), (lines.to_owned(), format!("{lines}LEAVING=true\n")));
+        assert_eq!(
+            (of(Role::Gateway), of(Role::None)),
+            (lines.to_owned(), format!("{lines}LEAVING=true\n"))
+        );
     }
 
     #[test]

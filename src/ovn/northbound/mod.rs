@@ -38,16 +38,29 @@ pub async fn commit_evacuation(
     let mut plan = guards.to_vec();
     // One operation for each reference. A single one over all ports makes the server copy each of them.
     for (holder, row) in &view.references {
-        let (table, column) =
-            if row.in_group { ("HA_Chassis_Group", "ha_chassis") } else { ("Logical_Router_Port", "gateway_chassis") };
+        let (table, column) = if row.in_group {
+            ("HA_Chassis_Group", "ha_chassis")
+        } else {
+            ("Logical_Router_Port", "gateway_chassis")
+        };
         let removal = vec![Mutation::delete(column, row.row)];
-        plan.push(Operation::mutate(table, vec![Condition::equals("_uuid", *holder)], removal));
+        plan.push(Operation::mutate(
+            table,
+            vec![Condition::equals("_uuid", *holder)],
+            removal,
+        ));
     }
     // Both tables even if we saw rows in one only: rows that appeared meanwhile must refuse the commit, not outlive it.
     for table in CANDIDATES {
-        plan.push(Operation::delete(table, vec![Condition::equals("chassis_name", view.chassis.as_str())]));
+        plan.push(Operation::delete(
+            table,
+            vec![Condition::equals("chassis_name", view.chassis.as_str())],
+        ));
     }
     plan.extend(plan_forgetting(&view.chassis));
-    plan.push(Operation::comment(format!("ovn-chassis: evacuate {}", view.chassis)));
+    plan.push(Operation::comment(format!(
+        "ovn-chassis: evacuate {}",
+        view.chassis
+    )));
     commit(client, &plan, deadline, || changed(&view.chassis)).await
 }

@@ -47,22 +47,38 @@ pub fn plan_lowering(
     let chassis = &view.chassis;
     let mut kept = BTreeSet::new();
     let mut next_ones: BTreeMap<Uuid, (Candidate, i64)> = BTreeMap::new();
-    for (port, list) in view.ports.iter().flat_map(|port| port.lists().map(|list| (port, list))) {
-        let (own, others): (Vec<_>, Vec<_>) = list.into_iter().partition(|candidate| candidate.chassis == *chassis);
+    for (port, list) in view
+        .ports
+        .iter()
+        .flat_map(|port| port.lists().map(|list| (port, list)))
+    {
+        let (own, others): (Vec<_>, Vec<_>) = list
+            .into_iter()
+            .partition(|candidate| candidate.chassis == *chassis);
         if own.is_empty() {
             continue;
         }
-        let (able, unable): (Vec<_>, Vec<_>) =
-            others.into_iter().filter_map(|c| Some((c, may_take(port, c)?))).partition(|(_, may)| *may);
+        let (able, unable): (Vec<_>, Vec<_>) = others
+            .into_iter()
+            .filter_map(|c| Some((c, may_take(port, c)?)))
+            .partition(|(_, may)| *may);
         // The first able candidate takes over, so it must stand above every candidate that must not get the port. Exception: another
         // chassis carries the port. A candidate above ours may be the one that does, and keeps it.
-        let (is_ours, own_priority) = (is_here(port), own.iter().map(|candidate| candidate.priority).max());
-        let in_the_way = unable.iter().map(|(c, _)| c.priority).find(|other| is_ours || Some(*other) <= own_priority);
+        let (is_ours, own_priority) = (
+            is_here(port),
+            own.iter().map(|candidate| candidate.priority).max(),
+        );
+        let in_the_way = unable
+            .iter()
+            .map(|(c, _)| c.priority)
+            .find(|other| is_ours || Some(*other) <= own_priority);
         match able.first() {
             Some((next, _)) => {
                 let above = in_the_way.unwrap_or(LOWEST).saturating_add(1).min(HIGHEST);
                 // A row can stand for several ports.
-                let (_, to) = next_ones.entry(next.row).or_insert_with(|| ((*next).clone(), next.priority));
+                let (_, to) = next_ones
+                    .entry(next.row)
+                    .or_insert_with(|| ((*next).clone(), next.priority));
                 *to = above.max(*to);
             }
             None if !unable.is_empty() => kept.extend(own.iter().map(|candidate| candidate.row)),
@@ -70,7 +86,12 @@ pub fn plan_lowering(
         }
     }
     let others = next_ones.into_values().collect();
-    let lowering = Lowering { chassis: chassis.clone(), own: view.own.clone(), kept, others };
+    let lowering = Lowering {
+        chassis: chassis.clone(),
+        own: view.own.clone(),
+        kept,
+        others,
+    };
     let is_change = lowering.lowered().next().is_some() || lowering.raised().next().is_some();
     (is_change && !lowering.others.is_empty()).then_some(lowering)
 }
@@ -96,13 +117,18 @@ fn without(keys: &[&str]) -> Mutation {
 fn note(notes: &[(&str, &str)]) -> Vec<Mutation> {
     let keys: Vec<&str> = notes.iter().map(|(key, _)| *key).collect();
     // An insert leaves an older value of the same key alone, so that one goes first.
-    vec![without(&keys), Mutation::insert("external_ids", Datum::map(notes.iter().copied()))]
+    vec![
+        without(&keys),
+        Mutation::insert("external_ids", Datum::map(notes.iter().copied())),
+    ]
 }
 
 impl Lowering {
     /// Those of the chassis that go down.
     fn lowered(&self) -> impl Iterator<Item = &Candidate> {
-        self.own.iter().filter(|row| row.priority != LOWEST && !self.kept.contains(&row.row))
+        self.own
+            .iter()
+            .filter(|row| row.priority != LOWEST && !self.kept.contains(&row.row))
     }
 
     /// Those of the others that go up.
@@ -115,35 +141,78 @@ impl Lowering {
         let mut plan = Vec::new();
         for table in CANDIDATES {
             let own = self.own.iter().filter(|row| row.table() == table);
-            let seen = own.map(|row| Row::new().with("_uuid", row.row).with("priority", row.priority)).collect();
-            plan.push(Operation::guard(table, vec![of_chassis(&self.chassis)], &["_uuid", "priority"], seen));
+            let seen = own
+                .map(|row| {
+                    Row::new()
+                        .with("_uuid", row.row)
+                        .with("priority", row.priority)
+                })
+                .collect();
+            plan.push(Operation::guard(
+                table,
+                vec![of_chassis(&self.chassis)],
+                &["_uuid", "priority"],
+                seen,
+            ));
         }
         for (other, _) in &self.others {
-            let seen = Row::new().with("chassis_name", other.chassis.as_str()).with("priority", other.priority);
-            plan.push(Operation::guard(other.table(), other.as_condition(), &["chassis_name", "priority"], vec![seen]));
+            let seen = Row::new()
+                .with("chassis_name", other.chassis.as_str())
+                .with("priority", other.priority);
+            plan.push(Operation::guard(
+                other.table(),
+                other.as_condition(),
+                &["chassis_name", "priority"],
+                vec![seen],
+            ));
         }
         // Row by row: the server finds a row by its UUID at once, and scans the table for any other condition.
         let mut set = |row: &Candidate, to: i64, notes: &[(&str, &str)]| {
-            let changes = [note(notes), vec![Mutation::add("priority", to - row.priority)]].concat();
+            let changes = [
+                note(notes),
+                vec![Mutation::add("priority", to - row.priority)],
+            ]
+            .concat();
             plan.push(Operation::mutate(row.table(), row.as_condition(), changes));
         };
-        self.lowered().for_each(|row| set(row, LOWEST, &[(ORIGINAL, &row.priority.to_string())]));
+        self.lowered()
+            .for_each(|row| set(row, LOWEST, &[(ORIGINAL, &row.priority.to_string())]));
         for (other, to) in self.raised() {
-            set(other, *to, &[(RAISED, &format!("{} to {to}", other.priority)), (RAISED_FOR, self.chassis.as_str())]);
+            set(
+                other,
+                *to,
+                &[
+                    (RAISED, &format!("{} to {to}", other.priority)),
+                    (RAISED_FOR, self.chassis.as_str()),
+                ],
+            );
         }
-        plan.push(Operation::comment(format!("ovn-chassis: priority of {} goes below the others'", self.chassis)));
+        plan.push(Operation::comment(format!(
+            "ovn-chassis: priority of {} goes below the others'",
+            self.chassis
+        )));
         plan
     }
 }
 
 /// Puts a chassis below the others.
-pub async fn commit_lowering(client: &Client, lowering: &Lowering, deadline: Duration) -> Result<(), OvnError> {
-    commit(client, &lowering.operations(), deadline, || changed(&lowering.chassis)).await.map(|_| ())
+pub async fn commit_lowering(
+    client: &Client,
+    lowering: &Lowering,
+    deadline: Duration,
+) -> Result<(), OvnError> {
+    commit(client, &lowering.operations(), deadline, || {
+        changed(&lowering.chassis)
+    })
+    .await
+    .map(|_| ())
 }
 
 /// The priority in a note of [`ORIGINAL`]. A value that is no priority as we write it is none of ours.
 pub(super) fn parse_original(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|number: &i64| *number > LOWEST && number.to_string() == text)
+    text.parse()
+        .ok()
+        .filter(|number: &i64| *number > LOWEST && number.to_string() == text)
 }
 
 /// From where to where a row was raised, in a note of [`RAISED`].
@@ -169,12 +238,22 @@ fn plan_restoration(chassis: &SystemId, originals: &Originals) -> Vec<Operation>
         let text = original.to_string();
         let rows = vec![of_chassis(chassis), carries(ORIGINAL, &text)];
         let untouched = [rows.clone(), vec![Condition::equals("priority", LOWEST)]].concat();
-        plan.push(Operation::update(table, untouched, Row::new().with("priority", *original)));
+        plan.push(Operation::update(
+            table,
+            untouched,
+            Row::new().with("priority", *original),
+        ));
         plan.push(Operation::mutate(table, rows, vec![without(&[ORIGINAL])]));
     }
     for (table, from, to) in &originals.raised {
         let change = format!("{from} to {to}");
-        let rows = |more| vec![carries(RAISED_FOR, chassis.as_str()), carries(RAISED, &change), more];
+        let rows = |more| {
+            vec![
+                carries(RAISED_FOR, chassis.as_str()),
+                carries(RAISED, &change),
+                more,
+            ]
+        };
         plan.push(Operation::update(
             table,
             rows(Condition::equals("priority", *to)),
@@ -183,11 +262,17 @@ fn plan_restoration(chassis: &SystemId, originals: &Originals) -> Vec<Operation>
         if *from > LOWEST {
             // Lowered itself since then, it would come back to where it was raised to.
             let is_lowered = carries(ORIGINAL, &to.to_string());
-            plan.push(Operation::mutate(table, rows(is_lowered), note(&[(ORIGINAL, &from.to_string())])));
+            plan.push(Operation::mutate(
+                table,
+                rows(is_lowered),
+                note(&[(ORIGINAL, &from.to_string())]),
+            ));
         }
     }
     plan.extend(plan_forgetting(chassis));
-    plan.push(Operation::comment(format!("ovn-chassis: priority of {chassis} is what it was")));
+    plan.push(Operation::comment(format!(
+        "ovn-chassis: priority of {chassis} is what it was"
+    )));
     plan
 }
 
@@ -198,7 +283,9 @@ pub async fn commit_restoration(
     originals: &Originals,
     deadline: Duration,
 ) -> Result<(), OvnError> {
-    client.transact(&plan_restoration(chassis, originals), deadline).await?;
+    client
+        .transact(&plan_restoration(chassis, originals), deadline)
+        .await?;
     Ok(())
 }
 
@@ -227,9 +314,15 @@ mod tests {
 
     /// Which priorities change.
     fn plan(ports: &[&str], is_here: impl Fn(&GatewayPort) -> bool) -> String {
-        let Some(lowering) = plan_lowering(&view(ports), may_take, is_here) else { return "nothing".to_owned() };
-        let changes = lowering.lowered().map(|row| (row, LOWEST)).chain(lowering.raised().map(|(row, to)| (row, *to)));
-        let say = |(row, to): (&Candidate, i64)| format!("{} {} to {to}", row.chassis, row.priority);
+        let Some(lowering) = plan_lowering(&view(ports), may_take, is_here) else {
+            return "nothing".to_owned();
+        };
+        let changes = lowering
+            .lowered()
+            .map(|row| (row, LOWEST))
+            .chain(lowering.raised().map(|(row, to)| (row, *to)));
+        let say =
+            |(row, to): (&Candidate, i64)| format!("{} {} to {to}", row.chassis, row.priority);
         changes.map(say).collect::<Vec<_>>().join(", ")
     }
 
@@ -252,7 +345,10 @@ mod tests {
     #[case::right_as_it_is(&["gw1 0, gw2 3, gw3 0"], "nothing")]
     #[case::nobody_else(&["gw1 3"], "nothing")]
     #[case::no_ports(&[], "nothing")]
-    fn a_chassis_goes_below_those_that_can_take_over(#[case] ports: &[&str], #[case] written: &str) {
+    fn a_chassis_goes_below_those_that_can_take_over(
+        #[case] ports: &[&str],
+        #[case] written: &str,
+    ) {
         assert_eq!(plan(ports, |_| true), written);
     }
 
@@ -260,17 +356,34 @@ mod tests {
     fn who_has_a_port_keeps_it_when_another_candidate_goes() {
         // The pods of `poor` are being replaced, so it must not get a port; the first one it has.
         let plan = |ports: [&str; 2]| plan(&ports, |port| port.name == "lrp-1");
-        assert_eq!(plan(["poor 3, gw1 2, gw3 1", "gw1 9, gw2 3"]), "gw1 2 to 0, gw1 9 to 0");
-        assert_eq!(plan(["poor 3, gw1 0, gw3 1", "gw1 0, gw2 3"]), "nothing", "done once");
+        assert_eq!(
+            plan(["poor 3, gw1 2, gw3 1", "gw1 9, gw2 3"]),
+            "gw1 2 to 0, gw1 9 to 0"
+        );
+        assert_eq!(
+            plan(["poor 3, gw1 0, gw3 1", "gw1 0, gw2 3"]),
+            "nothing",
+            "done once"
+        );
     }
 
     #[test]
-    fn the_transaction_holds_only_for_what_was_seen_and_leaves_a_row_alone_that_nobody_can_take_over() {
-        let lowering = plan_lowering(&view(&["gw1 3, poor 2", "gw1 3, gw2 0"]), may_take, |_| true).unwrap();
+    fn the_transaction_holds_only_for_what_was_seen_and_leaves_a_row_alone_that_nobody_can_take_over()
+     {
+        let lowering = plan_lowering(&view(&["gw1 3, poor 2", "gw1 3, gw2 0"]), may_take, |_| {
+            true
+        })
+        .unwrap();
         let operations = lowering.operations();
         let names: Vec<&str> = operations.iter().map(Operation::name).collect();
-        assert_eq!(names, ["wait", "wait", "wait", "mutate", "mutate", "comment"]);
-        assert_eq!(json!(operations[3])["where"], json!(lowering.own[1].as_condition()));
+        assert_eq!(
+            names,
+            ["wait", "wait", "wait", "mutate", "mutate", "comment"]
+        );
+        assert_eq!(
+            json!(operations[3])["where"],
+            json!(lowering.own[1].as_condition())
+        );
     }
 
     #[test]
@@ -286,13 +399,25 @@ mod tests {
     #[test]
     fn a_restoration_gives_back_only_what_still_has_the_priority_that_was_set() {
         let table = "HA_Chassis";
-        let originals =
-            Originals { lowered: [(table, 5), (table, 7)].into(), raised: [(table, 0, 1), (table, 1, 4)].into() };
+        let originals = Originals {
+            lowered: [(table, 5), (table, 7)].into(),
+            raised: [(table, 0, 1), (table, 1, 4)].into(),
+        };
         let plan = plan_restoration(&"gw1".into(), &originals);
-        let updates: Vec<_> = plan.iter().filter(|operation| operation.name() == "update").collect();
+        let updates: Vec<_> = plan
+            .iter()
+            .filter(|operation| operation.name() == "update")
+            .collect();
         assert_eq!(updates.len(), 4, "one for each original");
         for update in updates {
-            assert!(json!(update)["where"].as_array().unwrap().iter().any(|c| c[0] == "priority"), "{update:?}");
+            assert!(
+                json!(update)["where"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .any(|c| c[0] == "priority"),
+                "{update:?}"
+            );
         }
     }
 }

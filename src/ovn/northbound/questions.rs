@@ -19,17 +19,31 @@ pub struct PhysicalNetworks {
 
 impl PhysicalNetworks {
     pub fn of(&self, port: &GatewayPort) -> Option<&String> {
-        self.switched.get(&port.uuid).or_else(|| self.routed.get(&port.name))
+        self.switched
+            .get(&port.uuid)
+            .or_else(|| self.routed.get(&port.name))
     }
 }
 
 /// Asks first for the `localnet` ports, then for what stands beside them.
-pub async fn fetch_networks(client: &Client, deadline: Duration) -> Result<PhysicalNetworks, OvnError> {
+pub async fn fetch_networks(
+    client: &Client,
+    deadline: Duration,
+) -> Result<PhysicalNetworks, OvnError> {
     let is_localnet = vec![Condition::equals("type", "localnet")];
-    let localnets = [Operation::select("Logical_Switch_Port", is_localnet, &["_uuid", "options"])];
+    let localnets = [Operation::select(
+        "Logical_Switch_Port",
+        is_localnet,
+        &["_uuid", "options"],
+    )];
     // Each with its physical network.
     let mut networks = BTreeMap::new();
-    for row in client.transact(&localnets, deadline).await?.iter().flat_map(Outcome::rows) {
+    for row in client
+        .transact(&localnets, deadline)
+        .await?
+        .iter()
+        .flat_map(Outcome::rows)
+    {
         if let Some(network) = row.map_entry("options", "network_name")? {
             networks.insert(row.own_uuid()?, network.to_owned());
         }
@@ -39,18 +53,38 @@ pub async fn fetch_networks(client: &Client, deadline: Duration) -> Result<Physi
     }
     // Every switch port that leads to a router, and the switches on which the localnets stand, one question each: a cloud has a few.
     let is_router = vec![Condition::equals("type", "router")];
-    let switch =
-        |port: &Uuid| Operation::select("Logical_Switch", vec![Condition::includes("ports", *port)], &["ports"]);
-    let mut plan = vec![Operation::select("Logical_Switch_Port", is_router, &["_uuid", "options"])];
+    let switch = |port: &Uuid| {
+        Operation::select(
+            "Logical_Switch",
+            vec![Condition::includes("ports", *port)],
+            &["ports"],
+        )
+    };
+    let mut plan = vec![Operation::select(
+        "Logical_Switch_Port",
+        is_router,
+        &["_uuid", "options"],
+    )];
     plan.extend(networks.keys().map(switch));
-    Ok(parse_networks(&networks, &client.transact(&plan, deadline).await?)?)
+    Ok(parse_networks(
+        &networks,
+        &client.transact(&plan, deadline).await?,
+    )?)
 }
 
-fn parse_networks(localnets: &BTreeMap<Uuid, String>, outcomes: &[Outcome]) -> Result<PhysicalNetworks, ValueError> {
+fn parse_networks(
+    localnets: &BTreeMap<Uuid, String>,
+    outcomes: &[Outcome],
+) -> Result<PhysicalNetworks, ValueError> {
     let mut networks = PhysicalNetworks::default();
     for (network, outcome) in localnets.values().zip(outcomes.iter().skip(1)) {
         for switch in outcome.rows() {
-            networks.switched.extend(switch.uuids("ports")?.into_iter().map(|port| (port, network.clone())));
+            networks.switched.extend(
+                switch
+                    .uuids("ports")?
+                    .into_iter()
+                    .map(|port| (port, network.clone())),
+            );
         }
     }
     for peer in outcomes.first().map(Outcome::rows).unwrap_or_default() {
@@ -73,12 +107,25 @@ const OPTIONS: [(&str, &str); 3] = [
 
 /// What keeps traffic on a chassis and is no gateway row, each as `NAME (TABLE options:KEY)`. It is found and reported, never changed:
 /// whoever set it knows why. OVN takes the system-id or the hostname in these options, so a chassis may have two names here.
-pub async fn fetch_pins(client: &Client, names: &[&str], deadline: Duration) -> Result<BTreeSet<String>, OvnError> {
-    let questions: Vec<_> = names.iter().flat_map(|name| OPTIONS.map(|(table, key)| (table, key, *name))).collect();
+pub async fn fetch_pins(
+    client: &Client,
+    names: &[&str],
+    deadline: Duration,
+) -> Result<BTreeSet<String>, OvnError> {
+    let questions: Vec<_> = names
+        .iter()
+        .flat_map(|name| OPTIONS.map(|(table, key)| (table, key, *name)))
+        .collect();
     let select = |(table, key, name): &(&str, &str, &str)| {
-        Operation::select(table, vec![Condition::includes("options", Datum::map([(*key, *name)]))], &["name"])
+        Operation::select(
+            table,
+            vec![Condition::includes("options", Datum::map([(*key, *name)]))],
+            &["name"],
+        )
     };
-    let outcomes = client.transact(&questions.iter().map(select).collect::<Vec<_>>(), deadline).await?;
+    let outcomes = client
+        .transact(&questions.iter().map(select).collect::<Vec<_>>(), deadline)
+        .await?;
     let mut pins = BTreeSet::new();
     for ((table, key, _), outcome) in questions.iter().zip(&outcomes) {
         for row in outcome.rows() {
@@ -87,11 +134,23 @@ pub async fn fetch_pins(client: &Client, names: &[&str], deadline: Duration) -> 
     }
     // The table exists from OVN 22.12 on.
     let variables = |name: &&str| {
-        Operation::select("Chassis_Template_Var", vec![Condition::equals("chassis", *name)], &["chassis"])
+        Operation::select(
+            "Chassis_Template_Var",
+            vec![Condition::equals("chassis", *name)],
+            &["chassis"],
+        )
     };
-    let outcomes = fetch_if_known(client, &names.iter().map(variables).collect::<Vec<_>>(), deadline).await?;
+    let outcomes = fetch_if_known(
+        client,
+        &names.iter().map(variables).collect::<Vec<_>>(),
+        deadline,
+    )
+    .await?;
     for row in outcomes.iter().flat_map(Outcome::rows) {
-        pins.insert(format!("{} (Chassis_Template_Var chassis)", row.text("chassis")?));
+        pins.insert(format!(
+            "{} (Chassis_Template_Var chassis)",
+            row.text("chassis")?
+        ));
     }
     Ok(pins)
 }
@@ -106,8 +165,19 @@ mod tests {
         let [localnet, port, elsewhere] = [1, 2, 3].map(Uuid::from_u128);
         let switch = Row::new().with("ports", Datum::set([localnet, port]));
         let outcomes = [Outcome::Rows(vec![]), Outcome::Rows(vec![switch])];
-        let networks = parse_networks(&BTreeMap::from([(localnet, "physnet1".to_owned())]), &outcomes).unwrap();
-        let network = |uuid| networks.of(&GatewayPort::new(uuid, "ext".into(), vec![])).cloned();
-        assert_eq!([port, elsewhere].map(network), [Some("physnet1".to_owned()), None]);
+        let networks = parse_networks(
+            &BTreeMap::from([(localnet, "physnet1".to_owned())]),
+            &outcomes,
+        )
+        .unwrap();
+        let network = |uuid| {
+            networks
+                .of(&GatewayPort::new(uuid, "ext".into(), vec![]))
+                .cloned()
+        };
+        assert_eq!(
+            [port, elsewhere].map(network),
+            [Some("physnet1".to_owned()), None]
+        );
     }
 }

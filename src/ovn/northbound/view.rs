@@ -23,7 +23,11 @@ pub struct Candidate {
 
 impl Candidate {
     pub fn table(&self) -> &'static str {
-        if self.in_group { "HA_Chassis" } else { "Gateway_Chassis" }
+        if self.in_group {
+            "HA_Chassis"
+        } else {
+            "Gateway_Chassis"
+        }
     }
 
     /// Picks its row.
@@ -43,18 +47,33 @@ pub struct GatewayPort {
 impl GatewayPort {
     pub fn new(uuid: Uuid, name: String, mut candidates: Vec<Candidate>) -> Self {
         // Among equals by name, so that two looks at the same rows give the same view.
-        candidates.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| a.chassis.cmp(&b.chassis)));
-        Self { uuid, name, candidates }
+        candidates.sort_by(|a, b| {
+            b.priority
+                .cmp(&a.priority)
+                .then_with(|| a.chassis.cmp(&b.chassis))
+        });
+        Self {
+            uuid,
+            name,
+            candidates,
+        }
     }
 
     /// The candidates other than `chassis`, highest priority first.
     pub fn others<'a>(&'a self, chassis: &'a SystemId) -> impl Iterator<Item = &'a Candidate> {
-        self.candidates.iter().filter(move |candidate| candidate.chassis != *chassis)
+        self.candidates
+            .iter()
+            .filter(move |candidate| candidate.chassis != *chassis)
     }
 
     /// The rows of its own and those of its group, each list with its own order, highest priority first.
     pub fn lists(&self) -> [Vec<&Candidate>; 2] {
-        let of = |in_group: bool| self.candidates.iter().filter(|c| c.in_group == in_group).collect();
+        let of = |in_group: bool| {
+            self.candidates
+                .iter()
+                .filter(|c| c.in_group == in_group)
+                .collect()
+        };
         [of(false), of(true)]
     }
 
@@ -86,17 +105,30 @@ pub struct GatewayView {
 impl GatewayView {
     /// Every other chassis that is a candidate for one of the ports.
     pub fn other_chassis(&self) -> BTreeSet<&SystemId> {
-        self.ports.iter().flat_map(|port| port.others(&self.chassis)).map(|candidate| &candidate.chassis).collect()
+        self.ports
+            .iter()
+            .flat_map(|port| port.others(&self.chassis))
+            .map(|candidate| &candidate.chassis)
+            .collect()
     }
 
     /// `wait` guards that hold the evacuation to what was seen: every candidate that was to take over is still one. For
     /// `lastGateway: Hold`, where that is what the decision relied on. One guard for each row that stands in for a port.
     pub fn candidate_guards(&self) -> Vec<Operation> {
-        let first = self.ports.iter().filter_map(|port| port.others(&self.chassis).next());
-        let stand_ins: BTreeMap<Uuid, &Candidate> = first.map(|candidate| (candidate.row, candidate)).collect();
+        let first = self
+            .ports
+            .iter()
+            .filter_map(|port| port.others(&self.chassis).next());
+        let stand_ins: BTreeMap<Uuid, &Candidate> =
+            first.map(|candidate| (candidate.row, candidate)).collect();
         let guard = |candidate: &Candidate| {
             let seen = vec![Row::new().with("chassis_name", candidate.chassis.as_str())];
-            Operation::guard(candidate.table(), candidate.as_condition(), &["chassis_name"], seen)
+            Operation::guard(
+                candidate.table(),
+                candidate.as_condition(),
+                &["chassis_name"],
+                seen,
+            )
         };
         stand_ins.into_values().map(guard).collect()
     }
@@ -116,21 +148,47 @@ pub(crate) mod tests {
                 let in_group = list.starts_with("group ");
                 for (at, candidate) in list.trim_start_matches("group ").split(", ").enumerate() {
                     let (chassis, priority) = candidate.split_once(' ').unwrap();
-                    let row = Uuid::from_u128(if in_group { at } else { 10 * (number + 1) + at } as u128);
+                    let row =
+                        Uuid::from_u128(if in_group { at } else { 10 * (number + 1) + at } as u128);
                     let priority = priority.parse().unwrap();
-                    candidates.push(Candidate { priority, chassis: chassis.into(), row, in_group });
+                    candidates.push(Candidate {
+                        priority,
+                        chassis: chassis.into(),
+                        row,
+                        in_group,
+                    });
                 }
             }
-            own.extend(candidates.iter().filter(|candidate| candidate.chassis == "gw1".into()).cloned());
-            GatewayPort::new(Uuid::from_u128(1000 + number as u128), format!("lrp-{number}"), candidates)
+            own.extend(
+                candidates
+                    .iter()
+                    .filter(|candidate| candidate.chassis == "gw1".into())
+                    .cloned(),
+            );
+            GatewayPort::new(
+                Uuid::from_u128(1000 + number as u128),
+                format!("lrp-{number}"),
+                candidates,
+            )
         };
         let ports = ports.iter().enumerate().map(port).collect();
-        GatewayView { chassis: "gw1".into(), own: own.into_iter().collect(), references: vec![], ports }
+        GatewayView {
+            chassis: "gw1".into(),
+            own: own.into_iter().collect(),
+            references: vec![],
+            ports,
+        }
     }
 
     #[test]
     fn guards_name_each_stand_in_once() {
-        let guards = view(&["gw1 1, gw2 1", "gw1 1; group gw3 1", "gw1 1; group gw3 1", "gw1 1"]).candidate_guards();
+        let guards = view(&[
+            "gw1 1, gw2 1",
+            "gw1 1; group gw3 1",
+            "gw1 1; group gw3 1",
+            "gw1 1",
+        ])
+        .candidate_guards();
         let tables: Vec<&str> = guards.iter().map(Operation::table).collect();
         assert_eq!(tables, ["HA_Chassis", "Gateway_Chassis"]);
     }
