@@ -3,7 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 ARGS ?= get nodes
 
-.PHONY: help demo test test-unit test-process test-neutron test-cluster roll bench scale lint golden packages controlplane image lab-up lab-down lab-kubectl
+.PHONY: help demo test test-unit test-process test-neutron test-cluster roll bench scale lint golden packages tools image lab-up lab-down lab-kubectl
 
 help: ## says what there is
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -29,12 +29,12 @@ roll: packages ## packets lost while things happen to the chassis, ours beside t
 test-neutron: ## a real Neutron as the second writer of the Northbound; not part of test
 	@tests/run neutron
 
-bench: packages controlplane ## the drain against the same by the OVN tools, in the same run
+bench: packages tools ## the drain against the same by the OVN tools, in the same run
 	cargo bench --locked --bench central
-	KUBEBUILDER_ASSETS="$${KUBEBUILDER_ASSETS:-$$(. tests/lab/settings && echo $$LAB_BIN)}" cargo test --locked --release --test process bench_ -- --ignored --nocapture
+	cargo test --locked --release --test process bench_ -- --ignored --nocapture
 
-scale: packages controlplane ## what 100, 1000 and 3000 nodes cost the controller; N='100 500' chooses others; writes target/scale.json
-	KUBEBUILDER_ASSETS="$${KUBEBUILDER_ASSETS:-$$(. tests/lab/settings && echo $$LAB_BIN)}" N="$(N)" cargo test --locked --profile lab --test process scale_ -- --ignored --nocapture
+scale: packages tools ## what 100, 1000 and 3000 nodes cost the controller; N='100 500' chooses others; writes target/scale.json
+	N="$(N)" cargo test --locked --profile lab --test process scale_ -- --ignored --nocapture
 
 lint: packages ## formatting, clippy as errors, shell scripts, golden files, licences and duplicates of dependencies
 	cargo fmt --check
@@ -44,20 +44,20 @@ lint: packages ## formatting, clippy as errors, shell scripts, golden files, lic
 	tests/dependencies
 
 golden: ## rewrites every generated file: CRDs, manifests, roles, command help, metrics
-	@tests/lab/build-helm
+	@tests/lab/install-tools
 	UPDATE_GOLDEN=1 cargo test --locked --quiet --test golden -- --ignored # first: the others read what it writes
 	UPDATE_GOLDEN=1 cargo test --locked --quiet --test golden
 
 packages: ## installs what this machine lacks
 	@tests/lab/install-packages
 
-controlplane: ## etcd, kube-apiserver and their kind, built once per version
-	@tests/lab/build-controlplane
+tools: ## download Kubernetes, etcd, Helm and the linters into the cache
+	@tests/lab/install-tools
 
 image: packages ## the container image, in the lab's image store
 	@tests/lab/build-image
 
-lab-up: packages controlplane image ## a cluster of three nodes with the product installed
+lab-up: packages tools image ## a cluster of three nodes with the product installed
 	@tests/lab/build-node
 	@tests/lab/up
 	@tests/lab/product

@@ -134,7 +134,7 @@ fn what_chassis_need_is_kept_by_helm_and_uses_no_values() {
 #[test]
 #[ignore = "needs helm: `make golden` and the process level run it"]
 fn manifests_are_what_the_chart_renders() {
-    let mut helm = Command::new(binaries::helm());
+    let mut helm = Command::new(binaries::tool("helm"));
     helm.args([
         "template",
         "ovn-chassis",

@@ -1,9 +1,6 @@
 //! Where the programs are that the tests run: built once by the project, or somebody's own.
 use std::path::PathBuf;
 
-/// The names in the cache folder carry the versions, so that a newer build never meets an older one's files.
-const CONTROL_PLANE: &str = "controlplane-1.34.4-etcd-3.6.4/bin";
-const HELM: &str = "helm-4.3.2/helm";
 const CERT_MANAGER: &str = "cert-manager-1.21.3/cert-manager";
 
 /// The cache folder, as `tests/lab/settings` has it.
@@ -20,29 +17,21 @@ fn cache() -> PathBuf {
     folder("LAB_CACHE").unwrap_or_else(|| user().join("ovn-chassis"))
 }
 
-pub fn control_plane_folder() -> PathBuf {
-    match std::env::var_os("KUBEBUILDER_ASSETS").filter(|v| !v.is_empty()) {
-        Some(assets) => assets.into(),
-        None => cache().join(CONTROL_PLANE),
-    }
+/// The directory with the programs of `tests/lab/tools.txt`.
+pub fn tools_dir() -> PathBuf {
+    cache().join("tools/bin")
 }
 
-/// A binary of the control plane by name; says how to get it when it is missing.
-pub fn control_plane(name: &str) -> PathBuf {
-    let path = control_plane_folder().join(name);
+/// A program of `tests/lab/tools.txt`. One of the same name in `KUBEBUILDER_ASSETS` takes
+/// precedence, which allows testing against another Kubernetes version.
+pub fn tool(name: &str) -> PathBuf {
+    let path = std::env::var_os("KUBEBUILDER_ASSETS")
+        .map(|assets| PathBuf::from(assets).join(name))
+        .filter(|path| path.is_file())
+        .unwrap_or_else(|| tools_dir().join(name));
     assert!(
         path.is_file(),
-        "{} is missing: `make controlplane` builds etcd, kube-apiserver and kubectl there, or set KUBEBUILDER_ASSETS to a folder that holds them",
-        path.display()
-    );
-    path
-}
-
-pub fn helm() -> PathBuf {
-    let path = cache().join(HELM);
-    assert!(
-        path.is_file(),
-        "{} is missing: tests/lab/build-helm builds it",
+        "{} is missing: run `make tools`",
         path.display()
     );
     path

@@ -44,7 +44,7 @@ impl ControlPlane {
         let [client_port, peer_port, port] = [(); 3].map(|()| scratch::free_port());
         let etcd_url = format!("http://127.0.0.1:{client_port}");
         let peer_url = format!("http://127.0.0.1:{peer_port}");
-        let etcd = Program::new("etcd", binaries::control_plane("etcd"), &folder)
+        let etcd = Program::new("etcd", binaries::tool("etcd"), &folder)
             .args([
                 "--data-dir".into(),
                 folder.join("etcd").display().to_string(),
@@ -66,50 +66,46 @@ impl ControlPlane {
             .args(["--unsafe-no-fsync", "--log-level", "warn"])
             .start();
         let file = |path: &Path| path.display().to_string();
-        let api_server = Program::new(
-            "kube-apiserver",
-            binaries::control_plane("kube-apiserver"),
-            &folder,
-        )
-        .args([
-            "--etcd-servers",
-            &etcd_url,
-            "--secure-port",
-            &port.to_string(),
-            "--bind-address",
-            "127.0.0.1",
-            "--advertise-address",
-            "127.0.0.1",
-        ])
-        .args([
-            "--client-ca-file",
-            &file(&server.authority),
-            "--tls-cert-file",
-            &file(&server.certificate),
-        ])
-        .args(["--tls-private-key-file", &file(&server.key)])
-        .args([
-            "--service-account-key-file",
-            &file(&verifying),
-            "--service-account-signing-key-file",
-            &file(&signing),
-        ])
-        .args([
-            "--service-account-issuer",
-            "https://kubernetes.default.svc",
-            "--service-cluster-ip-range",
-            "10.96.0.0/16",
-        ])
-        .args([
-            "--authorization-mode",
-            "Node,RBAC",
-            "--enable-admission-plugins",
-            "NodeRestriction",
-            "--allow-privileged=true",
-        ])
-        .args(["--endpoint-reconciler-type=none", "--profiling=false"])
-        .args(extra.iter().copied())
-        .start();
+        let api_server = Program::new("kube-apiserver", binaries::tool("kube-apiserver"), &folder)
+            .args([
+                "--etcd-servers",
+                &etcd_url,
+                "--secure-port",
+                &port.to_string(),
+                "--bind-address",
+                "127.0.0.1",
+                "--advertise-address",
+                "127.0.0.1",
+            ])
+            .args([
+                "--client-ca-file",
+                &file(&server.authority),
+                "--tls-cert-file",
+                &file(&server.certificate),
+            ])
+            .args(["--tls-private-key-file", &file(&server.key)])
+            .args([
+                "--service-account-key-file",
+                &file(&verifying),
+                "--service-account-signing-key-file",
+                &file(&signing),
+            ])
+            .args([
+                "--service-account-issuer",
+                "https://kubernetes.default.svc",
+                "--service-cluster-ip-range",
+                "10.96.0.0/16",
+            ])
+            .args([
+                "--authorization-mode",
+                "Node,RBAC",
+                "--enable-admission-plugins",
+                "NodeRestriction",
+                "--allow-privileged=true",
+            ])
+            .args(["--endpoint-reconciler-type=none", "--profiling=false"])
+            .args(extra.iter().copied())
+            .start();
 
         let url = format!("https://127.0.0.1:{port}");
         let admin_kubeconfig = folder.join("admin.kubeconfig");
@@ -175,7 +171,7 @@ impl ControlPlane {
 
     /// kubectl of the same build, as the administrator.
     pub fn kubectl(&self, arguments: &[&str]) -> Result<String, String> {
-        let mut command = Command::new(binaries::control_plane("kubectl"));
+        let mut command = Command::new(binaries::tool("kubectl"));
         run(
             command
                 .args(arguments)

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cordon::get_well;
 use crate::gateways::bind;
-use crate::harness::binaries::{control_plane, ovn_chassis};
+use crate::harness::binaries::{ovn_chassis, tool};
 use crate::harness::central::Shape;
 use crate::harness::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use crate::harness::until;
@@ -549,7 +549,7 @@ fn kubectl_finds_the_command_and_it_takes_kubectls_flags() {
     );
     let config = world.lane.admin_kubeconfig.display().to_string();
     let plugin = |arguments: &[&str]| {
-        let mut command = Command::new(control_plane("kubectl"));
+        let mut command = Command::new(tool("kubectl"));
         command
             .args(["ovn-chassis"])
             .args(arguments)

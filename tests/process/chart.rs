@@ -18,7 +18,7 @@ const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart");
 
 /// Runs helm as an administrator, for the release `ovn-chassis`.
 fn helm(plane: &ControlPlane, verb: &str, arguments: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(binaries::helm());
+    let mut command = Command::new(binaries::tool("helm"));
     command
         .args([verb, "ovn-chassis", "--namespace", SYSTEM_NAMESPACE])
         .args(arguments);
@@ -33,7 +33,7 @@ fn helm(plane: &ControlPlane, verb: &str, arguments: &[&str]) -> Result<String, 
 /// What helm makes of the chart with these arguments, without an API server.
 fn template(arguments: &[&str]) -> Result<String, String> {
     run(
-        Command::new(binaries::helm())
+        Command::new(binaries::tool("helm"))
             .args(["template", "ovn-chassis", CHART])
             .args(arguments),
         Duration::from_secs(60),
@@ -62,7 +62,7 @@ fn short_names(plane: &ControlPlane) -> Value {
 fn field57_an_upgrade_updates_the_crds_and_uninstalling_keeps_them_with_all_objects() {
     let plane = ControlPlane::start("cp-helm", &[]);
     run(
-        Command::new(binaries::helm()).args(["lint", "--strict", CHART]),
+        Command::new(binaries::tool("helm")).args(["lint", "--strict", CHART]),
         Duration::from_secs(60),
     )
     .expect("helm lint");

@@ -80,8 +80,8 @@ pub fn prepare_home(world: &World) {
     let link =
         |program: &str, path: &Path| std::os::unix::fs::symlink(path, bin.join(program)).unwrap();
     link("ovn-chassis", &binaries::ovn_chassis());
-    link("kubectl", &binaries::control_plane("kubectl"));
-    link("helm", &binaries::helm());
+    link("kubectl", &binaries::tool("kubectl"));
+    link("helm", &binaries::tool("helm"));
     PROGRAMS
         .iter()
         .for_each(|program| link(program, &Path::new("/usr/bin").join(program)));

@@ -11,7 +11,7 @@ use crate::harness::{binaries, until};
 
 /// Runs shell commands as a user would type them, each failing the whole (`bash -e`); what they print.
 fn shell(world: &World, script: &str) -> String {
-    let folder = binaries::control_plane_folder();
+    let folder = binaries::tools_dir();
     let path = format!(
         "{}:{}",
         folder.display(),
