@@ -39,3 +39,6 @@ mod user_space;
 
 #[path = "hooks/tunnels.rs"]
 mod tunnels;
+
+#[path = "hooks/migration.rs"]
+mod migration;

@@ -329,6 +329,10 @@ pub struct Probes {
     pub tunnels_on_their_way: Vec<String>,
     /// A foreign Open vSwitch. It blocks the start of ours, or it started after ours.
     pub foreign: Option<String>,
+    /// Why the entrypoint of `ovsdb-server` is waiting.
+    pub ovsdb_blocker: Option<String>,
+    /// Why the entrypoint of `ovn-controller` is waiting.
+    pub controller_blocker: Option<String>,
     /// The addresses of this node, in the kernel's order, those that may move to another node last.
     pub addresses: Vec<Address>,
     /// Kernel modules for Open vSwitch that are not loaded. Not all of them are needed.
@@ -350,6 +354,8 @@ impl Default for Probes {
             schemas: None,
             tunnels_on_their_way: Vec::new(),
             foreign: None,
+            ovsdb_blocker: None,
+            controller_blocker: None,
             addresses: Vec::new(),
             missing_modules: Vec::new(),
             southbound: None,
@@ -410,6 +416,8 @@ pub async fn probe_daemons(
             // An `ovn-controller` that does not run says nothing about the addresses.
             (probes.southbound, tried) = (None, None);
         }
+        probes.ovsdb_blocker = node.folder.read_blocker(Daemon::OvsdbServer);
+        probes.controller_blocker = node.folder.read_blocker(Daemon::OvnController);
         probes.addresses = read_addresses();
         probes.missing_modules = read_missing_modules();
         let pause = if probes.all_well() {

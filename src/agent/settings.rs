@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::hook::lock::PodUid;
+use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 use crate::ovs::rundir::RunDirs;
 
 /// Applies this node's settings to its Open vSwitch database and reports how the node is.
@@ -72,7 +73,7 @@ impl AgentArgs {
         let database = self
             .db_dir
             .clone()
-            .unwrap_or_else(|| PathBuf::from("/etc/openvswitch"));
+            .unwrap_or_else(|| PathBuf::from(DEFAULT_DATABASE_DIRECTORY));
         RunDirs {
             ovs: self.ovs_rundir.clone(),
             ovn: self.ovn_rundir.clone(),

@@ -140,6 +140,8 @@ async fn ask(node: &Node, database: &Client, facts: &mut Facts) {
         appctl::count_rules(&vswitchd, ANSWER_BOUND),
         datapath::is_nb_cfg_awaited(database, ANSWER_BOUND)
     );
+    // During a migration the flows come from the previous installation's ovn-controller.
+    facts.controller_runs |= status.is_ok();
     facts.connected = status.is_ok_and(|status| status == "connected");
     facts.report_awaited = awaited.unwrap_or(false);
     facts.rules = rules.ok().flatten();

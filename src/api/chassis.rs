@@ -12,6 +12,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
+
 /// A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 ///
 /// Nodes that carry the labels of `nodeSelector` become chassis; those that also carry the labels of
@@ -44,6 +46,8 @@ use serde_with::skip_serializing_none;
     .message("set at most one of spec.nodeCertificates (one certificate for each node) and spec.nodeClientSecretName (one for all nodes)"))]
 #[x_kube(validation = Rule::new("has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) || self.centralRef.name == oldSelf.centralRef.name)")
     .message("spec.centralRef cannot be changed: drain the nodes, delete this OVNChassis and create one with the other reference"))]
+#[x_kube(validation = Rule::new("self.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch') == oldSelf.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch')")
+    .message("spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"))]
 pub struct OVNChassisSpec {
     /// The OVNCentral, in the same namespace, whose databases the chassis register with. Cannot be changed later.
     pub central_ref: Option<CentralRef>,
@@ -453,6 +457,19 @@ pub struct OvsSettings {
     #[x_kube(validation = Rule::new("self >= 0 && self <= 2147483647")
         .message("spec.ovs.socketGroup must be the number of a group, from 0 (root alone) to 2147483647"))]
     pub socket_group: Option<i64>,
+    /// Host directory of `conf.db`. Immutable. Defaults to /var/lib/openvswitch. A database that a
+    /// previous installation left in /run/openvswitch is imported into it.
+    #[schemars(length(max = 200))]
+    #[x_kube(validation = Rule::new("self == '/run/openvswitch' || self.matches('^/(var|etc|opt|srv|mnt|data)(/[A-Za-z0-9_][A-Za-z0-9_.-]*)+$')")
+        .message("spec.ovs.databaseDirectory must be /run/openvswitch or a directory below /var, /etc, /opt, /srv, /mnt or /data, made of letters, digits, '_', '.' and '-', without a trailing slash"))]
+    #[x_kube(validation = Rule::new("!self.matches('^/(var/run|etc/ovn-chassis|opt/ovn-chassis)(/|$)')")
+        .message("spec.ovs.databaseDirectory must be outside /var/run, /etc/ovn-chassis and /opt/ovn-chassis, which the pods use for other volumes"))]
+    pub database_directory: Option<String>,
+    /// TCP port on which `ovsdb-server` also listens, on 127.0.0.1 only. os-vif connects to 6640 by
+    /// default. The listener has no authentication. Unset: no listener.
+    #[x_kube(validation = Rule::new("self >= 1024 && self <= 65535")
+        .message("spec.ovs.localPort must be a port from 1024 to 65535, usually 6640"))]
+    pub local_port: Option<i32>,
     /// Threads of `ovs-vswitchd` that check and expire the flows of the datapath (`other_config:n-revalidator-threads`,
     /// ovs-vswitchd.conf.db(5)). Unset: 2, and a node that has another number already keeps it.
     #[x_kube(validation = Rule::new("self >= 1 && self <= 1024")
@@ -485,6 +502,16 @@ pub struct OvsSettings {
         .message("spec.ovs.otherConfig must not hold flow-restore-wait, vlan-limit or ovn-chassis-idx-…: they belong to restarts of the daemons and to ovn-controller, and are set for you"))]
     #[schemars(schema_with = "text_map::<1024>")]
     pub other_config: BTreeMap<String, String>,
+}
+
+impl OVNChassisSpec {
+    /// The host directory of `conf.db`.
+    pub fn database_directory(&self) -> &str {
+        self.ovs
+            .as_ref()
+            .and_then(|ovs| ovs.database_directory.as_deref())
+            .unwrap_or(DEFAULT_DATABASE_DIRECTORY)
+    }
 }
 
 /// Keys that ovs-vsctl takes as they are.

@@ -224,7 +224,8 @@ fn done(goal: Goal, view: &View) -> String {
         .iter()
         .map(|mapping| format!(", {}", mapping.bridge));
     format!(
-        "{gone}. On the host stay /etc/openvswitch/conf.db and the bridges br-int{}",
+        "{gone}. On the host stay {}/conf.db and the bridges br-int{}",
+        view.chassis.spec.database_directory(),
         bridges.collect::<String>()
     )
 }

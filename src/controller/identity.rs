@@ -54,7 +54,7 @@ pub fn identity(
         Holder::Node(other) => {
             let message = format!(
                 "nodes {node} and {other} both have the system-id {id}; give one of them a new one: on that node, delete \
-                 /etc/openvswitch/system-id.conf, then ovs-vsctl remove Open_vSwitch . external_ids system-id"
+                 any system-id.conf beside conf.db, then ovs-vsctl remove Open_vSwitch . external_ids system-id"
             );
             Err((Reason::DuplicateSystemID, message))
         }
@@ -68,7 +68,7 @@ pub fn identity(
             let message = format!(
                 "node {node} brings the system-id {id} along, under which host {host:?} is registered: nothing is written. If \
                  that registration is this node's, confirm it: kubectl annotate node {node} {ADOPT_ANNOTATION}={id}; else \
-                 delete /etc/openvswitch/system-id.conf on the node, then remove external_ids:system-id, to get a new one"
+                 delete any system-id.conf beside conf.db on the node, then remove external_ids:system-id, to get a new one"
             );
             Err((Reason::ForeignSystemID, message))
         }

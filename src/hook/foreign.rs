@@ -22,12 +22,11 @@ use tokio::time::timeout;
 
 use super::daemon::Daemon;
 use super::pod::Node;
+use crate::ovs::datapath::KERNEL_DATAPATH;
 use crate::ovs::rundir::RunDirs;
 
 /// A listener accepts a connection at once.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// The device of the kernel's datapath, which all `ovs-vswitchd` of a network namespace share.
-const KERNEL_DATAPATH: &str = "ovs-system";
 /// The sockets of this network namespace, also those of other containers.
 const SOCKETS: &str = "/proc/self/net/unix";
 
@@ -36,8 +35,8 @@ pub async fn find_foreign_ovs(node: &Node) -> anyhow::Result<Option<String>> {
     let server = find_foreign(Daemon::OvsdbServer, &node.dirs).await?;
     // The foreign `ovsdb-server` may only be restarting. If ours took its place, the foreign `ovs-vswitchd` would delete its bridges. So
     // that one is looked for, too, unless ours has run here: then a running `ovs-vswitchd` is ours.
-    let has_run_here =
-        node.dirs.db_socket().exists() || node.folder.is_running(Daemon::OvsVswitchd)?;
+    let ran_last = node.dirs.db_socket().exists() && !node.dirs.run_conf_db().exists();
+    let has_run_here = ran_last || node.folder.is_running(Daemon::OvsVswitchd)?;
     if server.is_some() || has_run_here {
         Ok(server)
     } else {
@@ -61,13 +60,17 @@ pub async fn find_foreign(daemon: Daemon, dirs: &RunDirs) -> anyhow::Result<Opti
             return describe(daemon, dirs, pid, socket).map(Some);
         }
     }
-    let database = dirs.conf_db();
     match daemon {
-        Daemon::OvsdbServer if lock_owner(&lock_file(&database))?.is_some() => {
-            describe(daemon, dirs, None, database).map(Some)
+        Daemon::OvsdbServer => {
+            for database in [dirs.conf_db(), dirs.run_conf_db()] {
+                if lock_owner(&lock_file(&database))?.is_some() {
+                    return describe(daemon, dirs, None, database).map(Some);
+                }
+            }
+            Ok(None)
         }
         Daemon::OvsVswitchd => Ok(find_on_our_datapath(dirs, &read_sockets())),
-        _ => Ok(None),
+        Daemon::OvnController => Ok(None),
     }
 }
 

@@ -9,6 +9,9 @@
 //! warm-restart.lock            held for each step of a warm restart
 //! tunnels                      those that forwarded when ovs-vswitchd was told to end (see `tunnels`)
 //! tunnels.awaited              those whose sessions a restarted ovs-vswitchd still has to bring up
+//! <daemon>.blocker             why the entrypoint cannot start the daemon yet (see `takeover`)
+//! active-database              the database that the datapath was configured from (see `migration`)
+//! export-request               UID of the pod that exports the database when it stops
 //! grants                       pod uids that may turn Ready as standby, written by the agent
 //! ```
 //!
@@ -135,6 +138,28 @@ impl RunFolder {
         pod: Option<&PodUid>,
     ) -> Result<(), LockError> {
         write_uid(&self.stopping_file(daemon), pod)
+    }
+
+    /// Why the entrypoint cannot start `daemon` yet, as a message for the user.
+    pub fn read_blocker(&self, daemon: Daemon) -> Option<String> {
+        let message = read(&self.file(format!("{daemon}.blocker"))).ok()?;
+        (!message.is_empty()).then_some(message)
+    }
+
+    /// Sets or clears the message of [`Self::read_blocker`]. Returns whether it changed.
+    pub(super) fn write_blocker(
+        &self,
+        daemon: Daemon,
+        message: Option<&str>,
+    ) -> Result<bool, LockError> {
+        if self.read_blocker(daemon).as_deref() == message {
+            return Ok(false);
+        }
+        replace(
+            &self.file(format!("{daemon}.blocker")),
+            message.unwrap_or_default(),
+        )?;
+        Ok(true)
     }
 
     /// The pods that may turn Ready while another one works. No file means nobody.

@@ -17,11 +17,13 @@ pub mod daemon;
 pub mod foreign;
 pub mod install;
 pub mod lock;
+mod migration;
 pub mod pod;
 mod ready;
 mod start;
 mod stop;
 mod supervise;
+mod takeover;
 mod tunnels;
 pub mod warm_restart;
 
@@ -53,6 +55,11 @@ enum HookCommand {
     ///
     /// Exit codes: 0 ready; 1 not ready, with the reason on stdout. Ends within eight seconds.
     Ready(ready::ReadyArgs),
+    /// Copy conf.db to the run directory of Open vSwitch, to roll a migration back
+    ///
+    /// Run it in the node's ovs pod. The copy is refreshed when that pod stops, so it includes ports
+    /// that are added in the meantime.
+    Export(migration::ExportArgs),
 }
 
 /// Runs one hook to its end. The exit code is the hook's.
@@ -61,6 +68,9 @@ pub fn run(args: HookArgs) -> ExitCode {
         match args.command {
             HookCommand::Start(args) => start::run(args).await,
             HookCommand::PreStop(args) => stop::run(args).await.map(|()| ExitCode::SUCCESS),
+            HookCommand::Export(args) => {
+                migration::request_export(&args).map(|()| ExitCode::SUCCESS)
+            }
             HookCommand::Ready(args) => Ok(ready::run(args).await),
         }
     })

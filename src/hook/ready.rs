@@ -89,6 +89,9 @@ fn answers_for(daemon: Daemon) -> &'static [Daemon] {
 
 /// Returns the version line of one of this pod's daemons.
 async fn ask(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
+    if let Some(blocker) = pod.node.folder.read_blocker(daemon) {
+        bail!("{daemon} is waiting: {blocker}");
+    }
     if !pod.node.folder.is_running(daemon)? {
         bail!(
             "{daemon} is not started; before its first start it waits for the settings of this node"

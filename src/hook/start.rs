@@ -7,34 +7,33 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::daemon::Daemon;
-use super::foreign::{find_foreign, find_foreign_ovs, remove_dead_files};
-use super::lock::{LOCK_POLL, LockError, poll};
+use super::foreign::remove_dead_files;
 use super::pod::Pod;
 use super::ready::check_programs;
 use super::supervise::{exit_code, linger, supervise};
+use super::takeover;
 use super::warm_restart::{FLAG_AT_MOST, uptime};
 use crate::ops::Shutdown;
 use crate::ovs::datapath::{is_configured, is_in_kernel};
 use crate::ovs::run::run as run_tool;
+use crate::ovs::rundir::RunDirs;
 use crate::ovs::schema::prepare_database;
 
 /// How often to ask the database for the settings: at first, and when they are missing for long.
 const SETTINGS_POLL: Duration = Duration::from_millis(50);
-const SETTINGS_POLL_AT_LAST: Duration = Duration::from_secs(1);
+const SETTINGS_POLL_AT_LAST: Duration = Duration::from_millis(250);
 const CERTIFICATE_POLL: Duration = Duration::from_millis(500);
 /// A program of a cold image on a busy node may take its time to answer `--version`.
 const PROGRAM_BOUND: Duration = Duration::from_secs(30);
 /// How often to log that the daemon waits for the settings.
 const SAY_EVERY: Duration = Duration::from_secs(60);
-/// A dying process closes its files one after the other: its pid file may be held for an instant longer than our lock.
-const LAST_BREATH: Duration = Duration::from_secs(2);
 /// OVS 3.1 computes no handler threads on a machine that booted less than ten seconds ago.
 const UPTIME_FOR_VSWITCHD: Duration = Duration::from_secs(11);
 /// A daemon that ran for so long is started again in its container when it crashes: kubelet would take seconds, and without
@@ -55,6 +54,9 @@ pub struct StartArgs {
     /// Another database schema than the image's own (ovsdb-server)
     #[arg(long, value_name = "FILE")]
     schema: Option<PathBuf>,
+    /// Also listen on this TCP port of 127.0.0.1 (ovsdb-server)
+    #[arg(long, value_name = "PORT")]
+    local_port: Option<u16>,
     /// How long flow-restore-wait may be on (ovs-vswitchd), in milliseconds; for tests
     #[arg(long, hide = true, default_value_t = FLAG_AT_MOST.as_secs() * 1000, value_name = "MS")]
     flow_restore_wait_at_most_ms: u64,
@@ -132,8 +134,12 @@ async fn start(pod: &Pod, args: &StartArgs, is_first: bool) -> anyhow::Result<Op
         if daemon != Daemon::OvsdbServer {
             wait_until_configured(pod, daemon).await;
         }
-        let lock = wait_for_daemon_lock(pod, daemon).await?;
-        remove_leftovers(pod, daemon).await?;
+        let Some(lock) = takeover::acquire(pod, daemon).await? else {
+            break;
+        };
+        for path in remove_dead_files(daemon, &pod.node.dirs)? {
+            tracing::info!("{daemon}: removed the stale {}", path.display());
+        }
         match daemon {
             Daemon::OvsdbServer => {
                 prepare_database(&pod.node.dirs.conf_db(), args.schema.as_deref()).await?
@@ -167,16 +173,6 @@ async fn wait_for_certificate(pod: &Pod) {
     }
 }
 
-/// Waits for the end of a predecessor. The lock lives and dies with the daemon's process, so this holds even for a
-/// pod that was killed without a hook.
-async fn wait_for_daemon_lock(pod: &Pod, daemon: Daemon) -> Result<File, LockError> {
-    if let Some(lock) = pod.node.folder.try_lock_daemon(daemon)? {
-        return Ok(lock);
-    }
-    tracing::info!("{daemon}: waiting for the one before to end");
-    poll(|| pod.node.folder.try_lock_daemon(daemon)).await
-}
-
 /// Waits until the database knows who this node is. Only the first start of a node waits: later ones find what the
 /// database holds, with or without an API server.
 async fn wait_until_configured(pod: &Pod, daemon: Daemon) {
@@ -190,29 +186,6 @@ async fn wait_until_configured(pod: &Pod, daemon: Daemon) {
     while timeout(SAY_EVERY, configured()).await.is_err() {
         tracing::info!("{daemon}: still waiting for system-id and ovn-remote in the database");
     }
-}
-
-/// Removes what dead predecessors left, and refuses to start beside a living one that holds no lock of ours. The caller holds the
-/// daemon's lock.
-async fn remove_leftovers(pod: &Pod, daemon: Daemon) -> anyhow::Result<()> {
-    let deadline = Instant::now() + LAST_BREATH;
-    loop {
-        let foreign = match daemon {
-            Daemon::OvsdbServer => find_foreign_ovs(&pod.node).await?,
-            _ => find_foreign(daemon, &pod.node.dirs).await?,
-        };
-        let Some(foreign) = foreign else { break };
-        if Instant::now() >= deadline {
-            bail!(
-                "{foreign} runs on this host: nothing was changed; end whatever started it first, for example another CNI's pod or a systemd unit"
-            );
-        }
-        sleep(LOCK_POLL).await;
-    }
-    for path in remove_dead_files(daemon, &pod.node.dirs)? {
-        tracing::info!("{daemon}: removed the stale {}", path.display());
-    }
-    Ok(())
 }
 
 /// Loads the kernel module and sets `flow-restore-wait`, right before `ovs-vswitchd` starts.
@@ -264,8 +237,12 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
     let tls = Some(pod.certificate_dir.as_deref().unwrap_or(&args.tls_dir))
         .filter(|tls| tls.join("tls.key").exists());
     prepare_process(daemon);
+    let listener = args
+        .local_port
+        .map(|port| format!("--remote=ptcp:{port}:127.0.0.1"));
     let child = Command::new(daemon.as_ref())
         .args(daemon.arguments(dirs, tls))
+        .args(listener)
         .args(&args.daemon_arguments)
         .env("OVS_RUNDIR", &dirs.ovs)
         .env("OVN_RUNDIR", &dirs.ovn)
@@ -279,17 +256,21 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
         "{daemon}: started as process {}",
         child.id().unwrap_or_default()
     );
-    let own = format!("{daemon}.{}.ctl", child.id().unwrap_or_default());
-    if daemon == Daemon::OvnController
-        && let Err(error) = symlink(own, daemon.plain_socket(dirs))
-    {
-        // A convenience for people: the hooks find the socket by the pid file.
-        tracing::warn!(
-            "cannot link {}: {error}",
-            daemon.plain_socket(dirs).display()
-        );
+    if let Err(error) = link_control_socket(daemon, dirs, child.id().unwrap_or_default()) {
+        tracing::warn!("{daemon}: cannot link its control socket: {error}");
     }
     Ok(Some(child))
+}
+
+/// Makes the control socket available as `DAEMON.PID.ctl`, which ovs-appctl(8) derives from the
+/// pidfile, and as `DAEMON.ctl`, which also works from other containers.
+fn link_control_socket(daemon: Daemon, dirs: &RunDirs, pid: u32) -> std::io::Result<()> {
+    let numbered = format!("{daemon}.{pid}.ctl");
+    if daemon == Daemon::OvnController {
+        symlink(numbered, daemon.plain_socket(dirs))
+    } else {
+        symlink(format!("{daemon}.ctl"), dirs.ovs.join(numbered))
+    }
 }
 
 /// Sets the file limit and the umask that the daemon inherits.

@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::daemon::Daemon;
 use super::lock::{LockError, poll};
+use super::migration::export_if_requested;
 use super::pod::Pod;
 use crate::ovs::appctl;
 
@@ -116,6 +117,11 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
                 return Ok(());
             }
             if !folder.is_running(daemon)? {
+                if daemon == Daemon::OvsdbServer
+                    && let Err(error) = export_if_requested(pod)
+                {
+                    tracing::error!("cannot refresh the exported database: {error:#}");
+                }
                 let released = if release_if_last(pod, daemon)? {
                     "; the claim is given up"
                 } else {

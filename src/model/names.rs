@@ -51,6 +51,9 @@ pub const MANAGED_BY: &str = "ovn-chassis-controller";
 pub const COMPONENT_OVS: &str = "ovs";
 pub const COMPONENT_OVN_CONTROLLER: &str = "ovn-controller";
 
+/// The host directory of `conf.db` unless `spec.ovs.databaseDirectory` names another one.
+pub const DEFAULT_DATABASE_DIRECTORY: &str = "/var/lib/openvswitch";
+
 /// Namespace (empty for cluster-scoped kinds) and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {

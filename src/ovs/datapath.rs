@@ -1,5 +1,8 @@
 //! What a warm restart asks of Open vSwitch: `flow-restore-wait`, and the flows of a bridge.
 
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::process::Command;
@@ -12,6 +15,9 @@ use crate::ovsdb::{Client, ClientError, Condition, Datum, Mutation, Operation, O
 
 /// The bridge that `ovn-controller` programs, unless `external_ids:ovn-bridge` names another one.
 pub const INTEGRATION_BRIDGE: &str = "br-int";
+
+/// The device of the kernel datapath, which every `ovs-vswitchd` in a network namespace shares.
+pub const KERNEL_DATAPATH: &str = "ovs-system";
 
 /// A local question; a daemon that needs longer is not well.
 const QUESTION: Duration = Duration::from_secs(3);
@@ -40,6 +46,31 @@ const WAIT_BEFORE_CLEAR: (&str, &str) = ("ovn-ofctrl-wait-before-clear", "8000")
 const NB_CFG: &str = "ovn-nb-cfg";
 /// Stands for no number, to `ovn-controller` as well.
 const NONE_YET: &str = "0";
+
+/// The host devices that are attached to the kernel datapath: taps, veths, NICs and bonds.
+///
+/// Internal ports and tunnel devices are not included, because `ovs-vswitchd` creates those itself.
+pub fn read_kernel_ports() -> io::Result<BTreeSet<String>> {
+    let mut ports = BTreeSet::new();
+    let entries = match Path::new("/sys/class/net").join(KERNEL_DATAPATH).read_dir() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ports),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name();
+        if let Some(port) = name.to_string_lossy().strip_prefix("lower_")
+            && !is_tunnel_device(port)
+        {
+            ports.insert(port.to_owned());
+        }
+    }
+    Ok(ports)
+}
+
+/// Tunnels of one type share a device such as `genev_sys_6081` or `gre_sys`.
+fn is_tunnel_device(name: &str) -> bool {
+    name.split('_').nth(1) == Some("sys")
+}
 
 fn external_id<'a>(row: &'a Row, key: &str) -> Option<&'a str> {
     row.map_entry("external_ids", key).ok().flatten()

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
+
 /// A longer chain of symbolic links counts as a loop.
 const MOST_LINKS: usize = 8;
 
@@ -28,7 +30,7 @@ pub struct RunDirs {
     #[arg(
         long = "db-dir",
         env = "OVS_DBDIR",
-        default_value = "/etc/openvswitch",
+        default_value = DEFAULT_DATABASE_DIRECTORY,
         value_name = "DIR"
     )]
     pub database: PathBuf,
@@ -61,6 +63,11 @@ impl RunDirs {
             file = file.with_file_name("").join(target);
         }
         file
+    }
+
+    /// Where CobaltCore and openstack-helm keep the database.
+    pub fn run_conf_db(&self) -> PathBuf {
+        self.ovs.join("conf.db")
     }
 
     /// The file in which distributions keep an id for this machine.

@@ -4,9 +4,11 @@
 //! Both steps write a new file next to the old one and rename it, so that a container killed in the middle leaves
 //! either the old database or the new one.
 
-use std::fs::{self, File};
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::iter::once;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +16,8 @@ use anyhow::Context;
 use tokio::process::Command;
 
 use super::run::{RunError, run};
+use crate::ovsdb::operation::{check_results, transact_params};
+use crate::ovsdb::{Operation, Outcome};
 
 /// Conversion reads and writes a few kilobytes; minutes mean a broken disk.
 const TOOL_DEADLINE: Duration = Duration::from_secs(30);
@@ -77,6 +81,43 @@ pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Res
     Ok(())
 }
 
+/// The names in the `Interface` table of a database file; `None` if it is missing or damaged.
+pub async fn read_interface_names(path: &Path) -> anyhow::Result<Option<BTreeSet<String>>> {
+    if !path.exists() || find_damage(path).await?.is_some() {
+        return Ok(None);
+    }
+    let select = [Operation::select("Interface", vec![], &["name"])];
+    let mut query = Command::new("ovsdb-tool");
+    query
+        .arg("query")
+        .arg(path)
+        .arg(transact_params(DATABASE, &select));
+    let reply = run(&mut query, TOOL_DEADLINE).await?;
+
+    let outcomes = check_results(&select, serde_json::from_str(&reply)?)?;
+    let mut names = BTreeSet::new();
+    for row in outcomes.iter().flat_map(Outcome::rows) {
+        names.insert(row.text("name")?.to_owned());
+    }
+    Ok(Some(names))
+}
+
+/// Replaces `target` with a copy of `source`, atomically. The copy is writable by the group of this
+/// process, because other installations run `ovsdb-server` as an unprivileged member of it.
+///
+/// `source` may be in use: `ovsdb-server` only appends to a database file (ovsdb(5)).
+pub fn copy_database(source: &Path, target: &Path) -> anyhow::Result<()> {
+    let partial = target.with_added_extension("partial");
+    let copied = fs::copy(source, &partial)
+        .and_then(|_| fs::set_permissions(&partial, Permissions::from_mode(0o660)));
+    if copied.is_err() {
+        // A partial copy would keep a full disk full.
+        remove_leftover(&partial)?;
+    }
+    copied.with_context(|| format!("cannot copy {} to {}", source.display(), target.display()))?;
+    replace(&partial, target)
+}
+
 /// Brings the file to the image's schema. Returns the path of its backup.
 async fn convert(
     path: &Path,
@@ -88,13 +129,7 @@ async fn convert(
         .await
         .with_context(cannot("read the checksum of", path))?;
     let backup = path.with_added_extension(format!("backup{from}-{}", checksum.replace(' ', "-")));
-    // Through a temporary name, so that a backup is whole or absent.
-    let partial = backup.with_added_extension("partial");
-    let copied = fs::copy(path, &partial).with_context(cannot("back up", path));
-    // On a full disk half a copy would keep it full.
-    copied
-        .and_then(|_| replace(&partial, &backup))
-        .inspect_err(|_| drop(remove_leftover(&partial)))?;
+    copy_database(path, &backup)?;
     let fresh = path.with_added_extension("converting");
     // What the tool leaves when it is killed; it would make every later conversion fail.
     remove_leftover(&fresh.with_added_extension("tmp"))?;

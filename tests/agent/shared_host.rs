@@ -73,10 +73,16 @@ fn field33_the_database_of_another_cni_is_never_written() {
             "{shown}"
         );
     }
-    // Our server is started again and again, as kubelet does it, and changes nothing.
     let ours = &mut stage.world.node_mut(NODE).database;
     ours.start_again();
-    assert_eq!(ours.wait(SOON).code(), Some(1));
+    until("our ovsdb-server waits", SOON, || {
+        let log = ours.log();
+        if log.contains("is waiting") {
+            Ok(())
+        } else {
+            Err(log)
+        }
+    });
     stage.specify(json!({"gateway": false}));
     stage.wait_condition("Applied", "False/ForeignOpenVSwitch");
     assert_eq!(
@@ -90,7 +96,6 @@ fn field33_the_database_of_another_cni_is_never_written() {
 
     // The node is moved over: the other one ends, ours begins.
     drop(foreign);
-    stage.world.node_mut(NODE).database.start_again();
     stage.wait_applied();
     assert_eq!(stage.external_ids()["system-id"], "id-a");
 }

@@ -69,7 +69,7 @@ spec:
         - name: OVN_RUNDIR
           value: /run/ovn
         - name: OVS_DBDIR
-          value: /etc/openvswitch
+          value: /var/lib/openvswitch
         image: ovn-chassis:1
         imagePullPolicy: Always
         lifecycle:
@@ -100,8 +100,6 @@ spec:
           name: run-openvswitch
         - mountPath: /run/ovn
           name: run-ovn
-        - mountPath: /etc/openvswitch
-          name: etc-openvswitch
         - mountPath: /var/lib/openvswitch
           name: var-lib-openvswitch
         - mountPath: /run/ovn-chassis
@@ -142,7 +140,7 @@ spec:
         - name: OVN_RUNDIR
           value: /run/ovn
         - name: OVS_DBDIR
-          value: /etc/openvswitch
+          value: /var/lib/openvswitch
         image: ovn-chassis:1
         imagePullPolicy: Always
         lifecycle:
@@ -200,8 +198,6 @@ spec:
           name: run-openvswitch
         - mountPath: /run/ovn
           name: run-ovn
-        - mountPath: /etc/openvswitch
-          name: etc-openvswitch
         - mountPath: /var/lib/openvswitch
           name: var-lib-openvswitch
         - mountPath: /run/ovn-chassis
@@ -246,7 +242,7 @@ spec:
         - name: OVN_RUNDIR
           value: /run/ovn
         - name: OVS_DBDIR
-          value: /etc/openvswitch
+          value: /var/lib/openvswitch
         image: ovn-chassis:1
         imagePullPolicy: Always
         name: agent
@@ -274,8 +270,6 @@ spec:
           name: run-openvswitch
         - mountPath: /run/ovn
           name: run-ovn
-        - mountPath: /etc/openvswitch
-          name: etc-openvswitch
         - mountPath: /var/lib/openvswitch
           name: var-lib-openvswitch
         - mountPath: /run/ovn-chassis
@@ -303,10 +297,6 @@ spec:
           path: /run/ovn
           type: DirectoryOrCreate
         name: run-ovn
-      - hostPath:
-          path: /etc/openvswitch
-          type: DirectoryOrCreate
-        name: etc-openvswitch
       - hostPath:
           path: /var/lib/openvswitch
           type: DirectoryOrCreate
@@ -409,7 +399,7 @@ spec:
         - name: OVN_RUNDIR
           value: /run/ovn
         - name: OVS_DBDIR
-          value: /etc/openvswitch
+          value: /var/lib/openvswitch
         image: ovn-chassis:1
         imagePullPolicy: Always
         lifecycle:
@@ -463,8 +453,6 @@ spec:
           name: run-openvswitch
         - mountPath: /run/ovn
           name: run-ovn
-        - mountPath: /etc/openvswitch
-          name: etc-openvswitch
         - mountPath: /var/lib/openvswitch
           name: var-lib-openvswitch
         - mountPath: /run/ovn-chassis
@@ -497,10 +485,6 @@ spec:
           path: /run/ovn
           type: DirectoryOrCreate
         name: run-ovn
-      - hostPath:
-          path: /etc/openvswitch
-          type: DirectoryOrCreate
-        name: etc-openvswitch
       - hostPath:
           path: /var/lib/openvswitch
           type: DirectoryOrCreate

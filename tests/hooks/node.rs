@@ -278,7 +278,12 @@ impl<'a> Pod<'a> {
         }
         if let Some(network) = &self.node.network {
             command = within(
-                &["nsenter", &format!("--net={}", network.display())],
+                &[
+                    "ip",
+                    "netns",
+                    "exec",
+                    network.file_name().unwrap().to_str().unwrap(),
+                ],
                 &command,
             );
         }
@@ -348,6 +353,10 @@ impl<'a> Pod<'a> {
             log,
             ended: None,
         }
+    }
+
+    pub fn export(&self) -> Outcome {
+        self.finish(self.node.hook(self.uid, &["export"]))
     }
 
     pub fn ready(&self, daemon: &str) -> Outcome {
@@ -423,6 +432,11 @@ impl Container {
             self.signal(Signal::SIGTERM);
         }
         self.exit_code()
+    }
+
+    #[track_caller]
+    pub fn wait_for_log(&self, text: &str) {
+        until(text, || self.log().contains(text));
     }
 
     pub fn log(&self) -> String {

@@ -9,10 +9,10 @@ use super::node::{Node, OVSDB, VSWITCHD, until};
 use super::user_space::{Network, ip};
 
 /// A daemon that none of our entrypoints started. It ends with the test.
-struct Foreign(Child);
+pub struct Foreign(Child);
 
 impl Foreign {
-    fn start(program: &str, arguments: &[String]) -> Self {
+    pub fn start(program: &str, arguments: &[String]) -> Self {
         let mut command = Command::new(program);
         command
             .args(arguments)
@@ -21,7 +21,7 @@ impl Foreign {
         Self(command.spawn().unwrap())
     }
 
-    fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
 }
@@ -38,7 +38,8 @@ impl Drop for Foreign {
 fn refuses(node: &Node, foreign: &mut Foreign, names: &[&str]) {
     let database = std::fs::read(node.path("etc/conf.db")).ok();
     let mut ours = node.pod("pod-a").start(OVSDB);
-    assert_eq!(ours.exit_code(), 1, "{}", ours.log());
+    ours.wait_for_log("is running on this host");
+    assert_eq!(ours.terminate(), 0, "{}", ours.log());
     let pid = foreign.0.id().to_string();
     for name in names.iter().chain(&[pid.as_str()]) {
         assert!(ours.log().contains(name), "{name}: {}", ours.log());
@@ -280,4 +281,50 @@ fn field54_the_sockets_serve_their_group_after_each_start() {
             .iter_mut()
             .for_each(|container| assert_eq!(container.terminate(), 0));
     }
+}
+
+#[test]
+fn ovs_appctl_finds_the_daemons_by_name() {
+    let node = Node::new();
+    let _containers = node.pod("first").start_ovs();
+    for target in ["ovs-vswitchd", "ovsdb-server"] {
+        let mut appctl = Command::new("ovs-appctl");
+        appctl
+            .env("OVS_RUNDIR", node.path("ovs"))
+            .args(["-t", target, "version"]);
+        until(target, || appctl.output().unwrap().status.success());
+    }
+}
+
+#[test]
+fn local_port_listens_on_loopback_only() {
+    let mut node = Node::new();
+    let network = Network::new("local-port");
+    let path = network.path();
+    let name = path.file_name().unwrap().to_str().unwrap();
+    ip(&["-n", name, "link", "set", "lo", "up"]);
+    node.network = Some(network.path());
+    let _server = node.pod("first").start_with(OVSDB, &["--local-port=6640"]);
+
+    until("os-vif can connect", || {
+        can_connect(name, "tcp:127.0.0.1:6640")
+    });
+    assert!(!can_connect(name, "tcp:127.0.0.2:6640"));
+}
+
+fn can_connect(namespace: &str, remote: &str) -> bool {
+    let arguments = [
+        "netns",
+        "exec",
+        namespace,
+        "ovsdb-client",
+        "list-dbs",
+        remote,
+    ];
+    Command::new("ip")
+        .args(arguments)
+        .output()
+        .unwrap()
+        .status
+        .success()
 }

@@ -74,41 +74,6 @@ fn a_pid_file_whose_number_lives_again_as_something_else_is_no_obstacle() {
 }
 
 #[test]
-fn a_living_daemon_without_our_lock_is_left_alone_and_named() {
-    let node = Node::new();
-    let mut foreign = {
-        let mut command = std::process::Command::new("ovsdb-server");
-        std::process::Command::new("ovsdb-tool")
-            .arg("create")
-            .arg(node.path("etc/conf.db"))
-            .status()
-            .unwrap();
-        command.arg(node.path("etc/conf.db")).arg(format!(
-            "--pidfile={}",
-            node.path("ovs/ovsdb-server.pid").display()
-        ));
-        command
-            .args(["--unixctl=none", "-vsyslog:off"])
-            .arg(format!(
-                "--remote=punix:{}",
-                node.path("ovs/db.sock").display()
-            ));
-        command.spawn().unwrap()
-    };
-    until("the foreign daemon is up", || node.pid(OVSDB).is_some());
-    let mut database = node.pod("pod-a").start(OVSDB);
-    assert_eq!(database.exit_code(), 1);
-    assert!(
-        database.log().contains("another ovsdb-server (process"),
-        "{}",
-        database.log()
-    );
-    assert!(foreign.try_wait().unwrap().is_none());
-    foreign.kill().unwrap();
-    foreign.wait().unwrap();
-}
-
-#[test]
 fn field31_an_older_database_is_converted_under_a_backup() {
     let node = Node::new();
     let schema = std::fs::read_to_string("/usr/share/openvswitch/vswitch.ovsschema").unwrap();

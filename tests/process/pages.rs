@@ -38,7 +38,7 @@ const LEFT_OUT: [&str; 5] = [
     // It needs a kubelet.
     "kubectl logs ",
     // They are for a node, not for this machine.
-    "rm -r /etc/openvswitch",
+    "rm -r /var/lib/openvswitch",
     "reboot",
 ];
 

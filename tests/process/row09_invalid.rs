@@ -77,6 +77,26 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "without blanks",
         ),
         (
+            "a relative database directory",
+            json!({"ovs": {"databaseDirectory": "ovs"}}),
+            "a directory below /var",
+        ),
+        (
+            "a database directory with ..",
+            json!({"ovs": {"databaseDirectory": "/var/../usr"}}),
+            "a directory below /var",
+        ),
+        (
+            "a database directory that hides another volume",
+            json!({"ovs": {"databaseDirectory": "/opt/ovn-chassis"}}),
+            "must be outside",
+        ),
+        (
+            "a privileged local port",
+            json!({"ovs": {"localPort": 80}}),
+            "from 1024 to 65535",
+        ),
+        (
             "no revalidators",
             json!({"ovs": {"revalidatorThreads": 0}}),
             "must be a number from 1",
@@ -475,6 +495,10 @@ fn row09_the_central_cannot_be_changed_on_update() {
         );
     }
     update(json!({"encapType": "vxlan"})).expect("other fields can be changed");
+
+    let refused = update(json!({"ovs": {"databaseDirectory": "/etc/openvswitch"}})).unwrap_err();
+    assert!(refused.message.contains("is immutable"), "{refused}");
+    update(json!({"ovs": {"databaseDirectory": "/var/lib/openvswitch"}})).expect("the default");
 
     // The other way round: from addresses to an OVNCentral. Addresses themselves may change.
     let spec = World::chassis_spec(&json!({"central": endpoints}));

@@ -28,12 +28,12 @@ spec:
         - -c
         - |
           rm -f /run/openvswitch/ovsdb-server.pid
-          exec ovsdb-server /etc/openvswitch/conf.db --remote=punix:/run/openvswitch/db.sock --pidfile --unixctl=/run/openvswitch/ovsdb-server.ctl
+          exec ovsdb-server /var/lib/openvswitch/conf.db --remote=punix:/run/openvswitch/db.sock --pidfile --unixctl=/run/openvswitch/ovsdb-server.ctl
         lifecycle: {preStop: {exec: {command: [ovs-appctl, -t, /run/openvswitch/ovsdb-server.ctl, exit]}}}
         volumeMounts: &folders
         - {name: run-openvswitch, mountPath: /run/openvswitch}
         - {name: run-ovn, mountPath: /run/ovn}
-        - {name: etc-openvswitch, mountPath: /etc/openvswitch}
+        - {name: database, mountPath: /var/lib/openvswitch}
       - name: ovs-vswitchd
         image: IMAGE
         securityContext: {privileged: true}
@@ -52,7 +52,7 @@ spec:
       volumes:
       - {name: run-openvswitch, hostPath: {path: /run/openvswitch}}
       - {name: run-ovn, hostPath: {path: /run/ovn}}
-      - {name: etc-openvswitch, hostPath: {path: /etc/openvswitch}}
+      - {name: database, hostPath: {path: /var/lib/openvswitch}}
 ---
 apiVersion: apps/v1
 kind: DaemonSet

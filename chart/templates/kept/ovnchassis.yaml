@@ -465,6 +465,24 @@ spec:
               ovs:
                 description: The containers of ovsdb-server and ovs-vswitchd.
                 properties:
+                  databaseDirectory:
+                    description: |-
+                      Host directory of `conf.db`. Immutable. Defaults to /var/lib/openvswitch. A database that a
+                      previous installation left in /run/openvswitch is imported into it.
+                    maxLength: 200
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        spec.ovs.databaseDirectory must be /run/openvswitch or a directory below /var,
+                        /etc, /opt, /srv, /mnt or /data, made of letters, digits, '_', '.' and '-',
+                        without a trailing slash
+                      rule: >-
+                        self == '/run/openvswitch' ||
+                        self.matches('^/(var|etc|opt|srv|mnt|data)(/[A-Za-z0-9_][A-Za-z0-9_.-]*)+$')
+                    - message: >-
+                        spec.ovs.databaseDirectory must be outside /var/run, /etc/ovn-chassis and
+                        /opt/ovn-chassis, which the pods use for other volumes
+                      rule: "!self.matches('^/(var/run|etc/ovn-chassis|opt/ovn-chassis)(/|$)')"
                   externalIDs:
                     additionalProperties:
                       maxLength: 1024
@@ -484,6 +502,15 @@ spec:
                       rule: "!self.exists(k, k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings|bridge-datapath-type|cms-options)(-|$)'))"
                     - message: "spec.ovs.externalIDs must not hold system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or belong to restarts of its daemons, and are set for you"
                       rule: "!self.exists(k, k in ['system-id', 'hostname', 'rundir', 'ovn-bridge', 'ovn-ofctrl-wait-before-clear', 'ovn-managed-flow-restore-wait'])"
+                  localPort:
+                    description: |-
+                      TCP port on which `ovsdb-server` also listens, on 127.0.0.1 only. os-vif connects to 6640 by
+                      default. The listener has no authentication. Unset: no listener.
+                    format: int32
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: spec.ovs.localPort must be a port from 1024 to 65535, usually 6640
+                      rule: self >= 1024 && self <= 65535
                   otherConfig:
                     additionalProperties:
                       maxLength: 1024
@@ -751,6 +778,10 @@ spec:
               rule: >-
                 has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) ||
                 self.centralRef.name == oldSelf.centralRef.name)
+            - message: "spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"
+              rule: >-
+                self.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch') ==
+                oldSelf.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch')
           status:
             description: What was observed and done.
             properties:

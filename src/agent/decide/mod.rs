@@ -165,6 +165,12 @@ impl Inputs {
         self.seen.as_ref().filter(|_| self.away.is_none())
     }
 
+    /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.
+    fn is_takeover_pending(&self) -> bool {
+        self.away.is_some()
+            && (self.probes.foreign.is_some() || self.probes.ovsdb_blocker.is_some())
+    }
+
     /// Remembers a decision whose change, if any, was carried out.
     pub fn remember(&mut self, decision: &Decision) {
         let status = &decision.report.status;
@@ -200,7 +206,7 @@ fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
     let Some(database) = inputs.database() else {
         let (_, reason, message) = say_away(inputs);
         // A node that leaves has nothing of ours to take out of somebody else's database.
-        return untouched(leaves && inputs.probes.foreign.is_some(), reason, message);
+        return untouched(leaves && inputs.is_takeover_pending(), reason, message);
     };
     let Some(system_id) = &spec.system_id else {
         let message =
@@ -343,6 +349,9 @@ fn say_away(inputs: &Inputs) -> Said {
         );
         return (false, "ForeignOpenVSwitch", message);
     }
+    if let Some(blocker) = &inputs.probes.ovsdb_blocker {
+        return (false, "DatabaseNotFound", blocker.clone());
+    }
     (
         false,
         "DatabaseAway",
@@ -423,8 +432,11 @@ fn judge_ovs(inputs: &Inputs, record: Option<&Record>) -> Said {
 }
 
 fn judge_controller(inputs: &Inputs) -> Said {
-    if inputs.away.is_some() && inputs.probes.foreign.is_some() {
+    if inputs.is_takeover_pending() {
         return say_away(inputs);
+    }
+    if let Some(blocker) = &inputs.probes.controller_blocker {
+        return (false, "ForeignOVNController", blocker.clone());
     }
     match &inputs.probes.ovn_controller {
         Ok(status) if status == "connected" => match inputs.controller_restart {

@@ -175,7 +175,7 @@ impl Record {
             "nothing else is missing".to_owned()
         } else {
             format!(
-                "set again what only the old one knew, or delete ovn-chassis.json in /etc/openvswitch to forget it: {}",
+                "set again what only the old one knew, or delete ovn-chassis.json in the database directory to forget it: {}",
                 self.lost
                     .iter()
                     .map(|(thing, detail)| format!("{thing} ({detail})"))

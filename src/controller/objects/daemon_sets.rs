@@ -17,18 +17,19 @@ use serde_json::{Value, json};
 
 use super::{RenderContext, labels, manifest, metadata, selector_labels};
 use crate::api::{DEFAULT_SOCKET_GROUP, DatapathType, OVNChassis, UpdateStrategyType};
-use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, OWNER_LABEL, ObjectKey};
+use crate::model::names::{
+    COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_DATABASE_DIRECTORY, OWNER_LABEL, ObjectKey,
+};
 
 /// Where an init container puts our binary if the daemons have an image of their own (`spec.image`), which need not hold it.
 const BINARY_FOLDER: &str = "/opt/ovn-chassis";
-/// Folders of the node that outlive a pod, at the same path inside. On hosts that had Debian's package `conf.db` is in
-/// /var/lib, and the one in /etc is a link to it.
-const HOST_FOLDERS: [&str; 5] = [
-    "/run/openvswitch",
-    "/run/ovn",
-    "/etc/openvswitch",
-    "/var/lib/openvswitch",
-    "/run/ovn-chassis",
+/// Volume names and host paths that every pod mounts. The default database directory is mounted even
+/// if another one is used, because Debian's /etc/openvswitch/conf.db is a link into it.
+const HOST_DIRECTORIES: [(&str, &str); 4] = [
+    ("run-openvswitch", "/run/openvswitch"),
+    ("run-ovn", "/run/ovn"),
+    ("var-lib-openvswitch", DEFAULT_DATABASE_DIRECTORY),
+    ("run-ovn-chassis", "/run/ovn-chassis"),
 ];
 
 /// Where the agent keeps the node's own key and certificate.
@@ -60,6 +61,12 @@ pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSe
         ovs.resources.as_ref(),
         "10m",
     );
+    if let Some(port) = ovs.local_port {
+        push(
+            &mut database["command"],
+            json!(format!("--local-port={port}")),
+        );
+    }
     // The probe of ovs-vswitchd asks for both: kubelet starts one process.
     (database["startupProbe"], database["readinessProbe"]) = (Value::Null, Value::Null);
     let mut switch = pods.daemon(
@@ -143,8 +150,7 @@ impl Pods<'_> {
         let us = ObjectKey::of(*chassis);
         let account = agent.is_some().then(|| us.named("agent"));
         let access = agent.is_some().then(agent_access);
-        let folders = HOST_FOLDERS.map(
-            |path| json!({ "name": volume_name(path), "hostPath": { "path": path, "type": "DirectoryOrCreate" } }),
+        let folders = self.host_directories().map(|(name, path)| json!({ "name": name, "hostPath": { "path": path, "type": "DirectoryOrCreate" } }),
         );
         let (installer, binary) = chassis
             .spec
@@ -184,6 +190,15 @@ impl Pods<'_> {
                 "template": { "metadata": { "labels": labels(chassis, component), "annotations": annotations }, "spec": pod },
             },
         }))
+    }
+
+    /// Volume names and host paths. Each directory has the same path inside the containers.
+    fn host_directories(&self) -> impl Iterator<Item = (&str, &str)> {
+        let database = self.chassis.spec.database_directory();
+        let is_custom = HOST_DIRECTORIES.iter().all(|(_, path)| *path != database);
+        HOST_DIRECTORIES
+            .into_iter()
+            .chain(is_custom.then_some(("database", database)))
     }
 
     fn update_strategy(&self, component: &str) -> Value {
@@ -256,8 +271,9 @@ impl Pods<'_> {
         );
         let mut container = self.container(name, &image, command);
         container["securityContext"]["capabilities"]["add"] = json!(capabilities);
-        let folders =
-            HOST_FOLDERS.map(|path| json!({ "name": volume_name(path), "mountPath": path }));
+        let folders = self
+            .host_directories()
+            .map(|(name, path)| json!({ "name": name, "mountPath": path }));
         let binary = theirs.map(|_| read_only("binary", BINARY_FOLDER));
         container["volumeMounts"] = binary.into_iter().chain(folders).collect();
         let field = |(name, path): (&str, &str)| json!({ "name": name, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } } });
@@ -272,7 +288,7 @@ impl Pods<'_> {
         let folders = [
             ("OVS_RUNDIR", "/run/openvswitch"),
             ("OVN_RUNDIR", "/run/ovn"),
-            ("OVS_DBDIR", "/etc/openvswitch"),
+            ("OVS_DBDIR", self.chassis.spec.database_directory()),
         ];
         container["env"] = who
             .map(field)
@@ -371,10 +387,6 @@ fn push(list: &mut Value, more: Value) {
 
 fn variable(name: &str, value: &str) -> Value {
     json!({ "name": name, "value": value })
-}
-
-fn volume_name(path: &str) -> String {
-    path.trim_start_matches('/').replace('/', "-")
 }
 
 fn read_only(volume: &str, path: &str) -> Value {

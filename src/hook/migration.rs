@@ -1,0 +1,214 @@
+//! Imports the database of a previous installation, and exports ours for a rollback.
+//!
+//! CobaltCore and openstack-helm keep `conf.db` in the run directory of Open vSwitch. It is the
+//! only record of the VM ports and uplinks of a node: `ovs-vswitchd` removes every port from the
+//! kernel datapath that its database does not list. The ports in the datapath therefore also tell
+//! which of two databases is the current one.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use super::daemon::Daemon;
+use super::lock::{LockError, read, read_uid, replace, write_uid};
+use super::pod::{Node, Pod};
+use crate::ovs::datapath::read_kernel_ports;
+use crate::ovs::schema::{copy_database, read_interface_names};
+
+/// State file with the path of the database that the kernel datapath was configured from.
+const ACTIVE_DATABASE: &str = "active-database";
+/// State file with the UID of the pod that exports the database when it stops.
+const EXPORT_REQUEST: &str = "export-request";
+
+/// Which database `ovsdb-server` starts with.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The one in the database directory, which is created if it is missing.
+    Own,
+    /// The one that a previous installation left in the run directory.
+    Previous,
+    /// Neither lists any of these datapath ports, so a start would unplug them.
+    NotFound { ports: Vec<String> },
+}
+
+/// The interface names in each database; `None` if the file is missing or damaged.
+#[derive(Debug)]
+struct Candidates {
+    own: Option<BTreeSet<String>>,
+    previous: Option<BTreeSet<String>>,
+}
+
+impl Candidates {
+    /// `is_restart` means that our own daemons configured the datapath. A database that is lost
+    /// then cannot be anywhere else, so waiting for it would not help.
+    fn choose(&self, kernel_ports: &BTreeSet<String>, is_restart: bool) -> Source {
+        let in_own = count_listed(kernel_ports, self.own.as_ref());
+        let in_previous = count_listed(kernel_ports, self.previous.as_ref());
+
+        if !is_restart && !kernel_ports.is_empty() && in_own == 0 && in_previous == 0 {
+            let ports = kernel_ports.iter().cloned().collect();
+            return Source::NotFound { ports };
+        }
+        match &self.previous {
+            Some(_) if self.own.is_none() => Source::Previous,
+            // The init container of a stray pod creates an empty database.
+            Some(names) if !names.is_empty() && in_previous >= in_own => Source::Previous,
+            _ => Source::Own,
+        }
+    }
+}
+
+fn count_listed(ports: &BTreeSet<String>, database: Option<&BTreeSet<String>>) -> usize {
+    database.map_or(0, |names| names.intersection(ports).count())
+}
+
+/// Compares the databases on the node with the kernel datapath. Changes nothing.
+pub(super) async fn find_source(node: &Node) -> anyhow::Result<Source> {
+    let own = node.dirs.conf_db();
+    let kernel_ports = read_kernel_ports().context("cannot list the kernel datapath's ports")?;
+    let is_restart = Path::new(&read(&node.folder.file(ACTIVE_DATABASE))?) == own;
+
+    let previous = if has_previous_database(node) {
+        read_interface_names(&node.dirs.run_conf_db()).await?
+    } else if is_restart || kernel_ports.is_empty() {
+        // Keeps `ovsdb-tool` out of the downtime of an ordinary rollout.
+        return Ok(Source::Own);
+    } else {
+        None
+    };
+    let own = read_interface_names(&own).await?;
+    Ok(Candidates { own, previous }.choose(&kernel_ports, is_restart))
+}
+
+/// Makes `source` the node's database. No `ovsdb-server` may be running.
+///
+/// The file in the run directory is renamed last: an interrupted import is repeated, and a
+/// completed one never is.
+pub(super) fn adopt(node: &Node, source: &Source) -> anyhow::Result<()> {
+    let own = node.dirs.conf_db();
+    let previous = node.dirs.run_conf_db();
+
+    if *source == Source::Previous {
+        if own.exists() && fs::read(&own)? != fs::read(&previous)? {
+            copy_database(&own, &own.with_added_extension("replaced"))?;
+        }
+        copy_database(&previous, &own.with_added_extension("imported"))?;
+        copy_database(&previous, &own)?;
+        add_extension(&previous, "imported")?;
+        tracing::info!("imported {} into {}", previous.display(), own.display());
+    } else if has_previous_database(node) {
+        add_extension(&previous, "ignored")?;
+        tracing::warn!(
+            "{} is damaged, empty or outdated; renamed it to conf.db.ignored",
+            previous.display()
+        );
+    }
+    replace(&node.folder.file(ACTIVE_DATABASE), &own.to_string_lossy())?;
+    Ok(())
+}
+
+/// Records that another installation configures the datapath, so our next start is a first start.
+pub(super) fn disown_datapath(node: &Node) -> Result<(), LockError> {
+    replace(&node.folder.file(ACTIVE_DATABASE), "")
+}
+
+/// `ovn-chassis hook export`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct ExportArgs {
+    #[command(flatten)]
+    pod: Pod,
+}
+
+/// Exports the database now, and again when this pod stops.
+pub(super) fn request_export(ExportArgs { pod }: &ExportArgs) -> anyhow::Result<()> {
+    let node = &pod.node;
+    ensure!(
+        pod.claim(Daemon::OvsdbServer).is_own()? && node.folder.is_running(Daemon::OvsdbServer)?,
+        "this pod does not run the node's ovsdb-server: use the node's active ovs pod. \
+         A node that has not been migrated needs no export"
+    );
+    write_uid(&node.folder.file(EXPORT_REQUEST), Some(&pod.uid))?;
+    export_if_requested(pod)
+}
+
+/// Copies the database into the run directory if [`request_export`] ran in this pod.
+pub(super) fn export_if_requested(pod: &Pod) -> anyhow::Result<()> {
+    let requester = read_uid(&pod.node.folder.file(EXPORT_REQUEST))?;
+    let own = pod.node.dirs.conf_db();
+    let target = pod.node.dirs.run_conf_db();
+
+    if requester.as_ref() == Some(&pod.uid) && !is_same_file(&own, &target) {
+        copy_database(&own, &target)?;
+        tracing::info!("exported {} to {}", own.display(), target.display());
+    }
+    Ok(())
+}
+
+fn has_previous_database(node: &Node) -> bool {
+    let previous = node.dirs.run_conf_db();
+    previous.is_file() && !is_same_file(&previous, &node.dirs.conf_db())
+}
+
+fn is_same_file(left: &Path, right: &Path) -> bool {
+    let (Ok(left), Ok(right)) = (left.metadata(), right.metadata()) else {
+        return false;
+    };
+    left.dev() == right.dev() && left.ino() == right.ino()
+}
+
+fn add_extension(path: &Path, extension: &str) -> anyhow::Result<()> {
+    fs::rename(path, path.with_added_extension(extension))
+        .with_context(|| format!("cannot rename {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    fn names(list: &str) -> BTreeSet<String> {
+        list.split_whitespace().map(str::to_owned).collect()
+    }
+
+    fn not_found() -> Source {
+        Source::NotFound {
+            ports: vec!["tap1".to_owned()],
+        }
+    }
+
+    #[rstest]
+    #[case::new_node("", None, None, Source::Own)]
+    #[case::first_migration("tap1", None, Some("tap1"), Source::Previous)]
+    #[case::settings_only("", None, Some(""), Source::Previous)]
+    #[case::second_migration("tap1", Some("tap1"), Some("tap1"), Source::Previous)]
+    #[case::outdated_export("tap1 tap2", Some("tap1 tap2"), Some("tap1"), Source::Own)]
+    #[case::stray_empty_database("", Some("br-int"), Some(""), Source::Own)]
+    #[case::host_package("tap1", Some("tap1"), None, Source::Own)]
+    #[case::no_database("tap1", None, None, not_found())]
+    #[case::unrelated_databases("tap1", Some("br-int"), Some(""), not_found())]
+    fn first_start(
+        #[case] kernel_ports: &str,
+        #[case] own: Option<&str>,
+        #[case] previous: Option<&str>,
+        #[case] expected: Source,
+    ) {
+        let candidates = Candidates {
+            own: own.map(names),
+            previous: previous.map(names),
+        };
+        assert_eq!(candidates.choose(&names(kernel_ports), false), expected);
+    }
+
+    #[test]
+    fn restart_does_not_wait_for_a_lost_database() {
+        let candidates = Candidates {
+            own: None,
+            previous: None,
+        };
+        assert_eq!(candidates.choose(&names("tap1"), true), Source::Own);
+    }
+}
