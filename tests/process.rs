@@ -29,6 +29,8 @@ mod foreign_daemon_set;
 mod gateways;
 #[path = "process/history.rs"]
 mod history;
+#[path = "process/host_options.rs"]
+mod host_options;
 #[path = "process/leaving.rs"]
 mod leaving;
 #[path = "process/maintenance.rs"]

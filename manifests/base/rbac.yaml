@@ -74,7 +74,7 @@ rules:
 - apiGroups: [events.k8s.io, ""]
   resources: [events]
   verbs: [create, patch]
-# Why Kubernetes makes no new pods is said in the DaemonSets' events only.
+# Only Events say why a pod cannot be created or cannot mount its volumes.
 - apiGroups: [""]
   resources: [events]
   verbs: [list]

@@ -66,6 +66,12 @@ fn is_of_one_host(mask: IpAddr) -> bool {
     }
 }
 
+/// The kernel's hostname. A pod on the host network shares it with the host.
+pub fn read_hostname() -> Option<String> {
+    let text = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(text.trim().to_owned())
+}
+
 /// Those of [`MODULES`] that the kernel has not loaded.
 pub fn read_missing_modules() -> Vec<&'static str> {
     MODULES

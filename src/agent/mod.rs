@@ -18,6 +18,7 @@ mod report;
 mod settings;
 mod warm_restart;
 mod work;
+mod workloads;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::host::{Address, read_addresses, read_missing_modules};
+use super::workloads::Workloads;
 use crate::hook::daemon::Daemon;
 use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::hook::pod::Node;
@@ -245,39 +246,6 @@ pub async fn follow_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> {
     Ok((client, view))
 }
 
-/// The virtual machines on this node, and how large their packets may be.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Workloads {
-    pub count: i32,
-    /// The largest MTU of one.
-    pub mtu: Option<i64>,
-    /// The largest MTU of a device through which a physical network may be reached.
-    pub physical_mtu: Option<i64>,
-}
-
-impl Workloads {
-    /// Nova gives the interfaces of its machines both ids; those of metadata ports have no `attached-mac`.
-    fn parse<'a>(interfaces: impl Iterator<Item = &'a Row>) -> Result<Self, ValueError> {
-        let mut workloads = Self::default();
-        for row in interfaces {
-            let has = |key| {
-                row.map_entry("external_ids", key)
-                    .map(|value| value.is_some())
-            };
-            let (mtu, is_ovns) = (row.optional_integer("mtu")?, has("iface-id")?);
-            if is_ovns && has("attached-mac")? {
-                workloads.count = workloads.count.saturating_add(1);
-                workloads.mtu = workloads.mtu.max(mtu);
-            } else if !is_ovns && !["patch", "geneve", "vxlan"].contains(&row.text("type")?) {
-                // `ovs-vswitchd` gives the integration bridge itself the smallest MTU of its ports.
-                let mtu = mtu.filter(|_| row.text("name") != Ok(INTEGRATION_BRIDGE));
-                workloads.physical_mtu = workloads.physical_mtu.max(mtu);
-            }
-        }
-        Ok(workloads)
-    }
-}
-
 /// Counts the virtual machines on this node again after a change of the database, with a pause between two counts.
 pub async fn count_workloads(
     database: &Client,
@@ -293,7 +261,9 @@ pub async fn count_workloads(
         // Err: the database is away, and changes when it is back.
         if let Ok(outcomes) = database.transact(&interfaces, ANSWER_BOUND).await {
             let now = Workloads::parse(outcomes.iter().flat_map(Outcome::rows)).ok();
-            probes.send_if_modified(|probes| std::mem::replace(&mut probes.workloads, now) != now);
+            probes.send_if_modified(|probes| {
+                std::mem::replace(&mut probes.workloads, now.clone()) != now
+            });
         }
         tokio::time::sleep(COUNT_EVERY).await;
         next_change(&mut view).await;
@@ -427,7 +397,7 @@ pub async fn probe_daemons(
         };
         publish.send_if_modified(|last| {
             // `count_workloads` may have updated this during the probe.
-            probes.workloads = last.workloads;
+            probes.workloads.clone_from(&last.workloads);
             std::mem::replace(last, probes.clone()) != probes
         });
         tokio::select! {

@@ -16,7 +16,7 @@ use super::certificate;
 use super::decide::checks::find_problems;
 use super::decide::record::Record;
 use super::decide::{Decision, Inputs, Report, decide};
-use super::host::read_addresses;
+use super::host::{read_addresses, read_hostname};
 use super::metrics::{AgentMetrics, count};
 use super::observe::{
     LocalDatabase, Probes, count_workloads, follow_database, probe_daemons, read_system_id_file,
@@ -87,6 +87,7 @@ pub async fn work(
         publish_report,
         inputs: Inputs {
             host_ip,
+            kernel_hostname: read_hostname(),
             record,
             ..Inputs::default()
         },

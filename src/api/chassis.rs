@@ -12,6 +12,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use super::validation::{
+    CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, LABEL_VALUES, METADATA_KEYS,
+    POD_LABELS_UNRESERVED,
+};
 use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 
 /// A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
@@ -115,6 +119,35 @@ pub struct OVNChassisSpec {
         .message("spec.availabilityZones must hold names without ',', ':' and '=', which separate them in ovn-cms-options, and without blanks at their ends"))]
     pub availability_zones: Vec<String>,
 
+    /// Extra tokens for `external_ids:ovn-cms-options` on every node, each `NAME` or `NAME=VALUE`.
+    /// A token that is removed from this list is removed from the nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(max = 255)))]
+    #[x_kube(validation = Rule::new(CMS_OPTION_SYNTAX)
+        .message("spec.cmsOptions must hold one NAME or NAME=VALUE per item, without commas or spaces, like enable-chassis-as-extport-host"))]
+    #[x_kube(validation = Rule::new(CMS_OPTIONS_UNRESERVED)
+        .message("spec.cmsOptions must not hold enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"))]
+    #[x_kube(validation = Rule::new(CMS_OPTIONS_UNIQUE)
+        .message("spec.cmsOptions must hold each option name only once"))]
+    pub cms_options: Vec<String>,
+
+    /// Hostname of each chassis (`external_ids:hostname`), such as `{nodeName}.example.org`. It
+    /// must equal Nova's `host`, or ports do not bind. `{nodeName}` is the name of the Node,
+    /// `{shortName}` the part before its first dot. The Node annotation
+    /// `ovn.openstack.c5c3.io/hostname` overrides it. Unset: a migrated chassis keeps its
+    /// hostname, and any other uses the name of its Node.
+    #[schemars(length(max = 253))]
+    #[x_kube(validation = Rule::new("self.matches('^([A-Za-z0-9_][A-Za-z0-9_-]*[.]?)*[{](nodeName|shortName)[}]([.]?[A-Za-z0-9_-]+)*$')")
+        .message("spec.hostnameTemplate must be a hostname (letters, digits, '-', '_' and '.') with exactly one {nodeName} or {shortName}, like {nodeName}.example.org"))]
+    pub hostname_template: Option<String>,
+
+    /// SELinux type of the node pods (`securityContext.seLinuxOptions.type`). Where the container
+    /// runtime enforces SELinux, they need `spc_t` to write to host paths. Unset: the runtime's
+    /// default.
+    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z][A-Za-z0-9_.-]{0,127}$')")
+        .message("spec.seLinuxType must be an SELinux type like spc_t, without user, role or level: a letter, then at most 127 letters, digits, '_', '.' and '-'"))]
+    pub se_linux_type: Option<String>,
+
     /// How pods are replaced when their template changes. Unset: hand-over rolls, over which the kernel goes on forwarding.
     pub update_strategy: Option<UpdateStrategy>,
 
@@ -129,7 +162,7 @@ pub struct OVNChassisSpec {
     pub ovs: Option<OvsSettings>,
 
     /// The container of ovn-controller.
-    pub controller: Option<DaemonResources>,
+    pub controller: Option<ControllerSettings>,
 
     /// Secret with the client certificate (`tls.crt`, `tls.key`, `ca.crt`) that nodes use for the Southbound database.
     /// Unset: the central's one, which with an OVNCentral opens the Northbound database as well.
@@ -326,6 +359,17 @@ pub struct GatewayRole {
         .message("spec.gateway.nodeSelector must hold labels as nodes carry them: a key like openstack.c5c3.io/gateway, a value of at most 63 letters, digits, '-', '_' and '.'"))]
     #[schemars(schema_with = "text_map::<256>")]
     pub node_selector: BTreeMap<String, String>,
+    /// Like `spec.cmsOptions`, for gateways only: the tokens are added and removed together with
+    /// `enable-chassis-as-gw`. They override tokens of the same name in `spec.cmsOptions`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(max = 255)))]
+    #[x_kube(validation = Rule::new(CMS_OPTION_SYNTAX)
+        .message("spec.gateway.cmsOptions must hold one NAME or NAME=VALUE per item, without commas or spaces, like enable-chassis-as-extport-host"))]
+    #[x_kube(validation = Rule::new(CMS_OPTIONS_UNRESERVED)
+        .message("spec.gateway.cmsOptions must not hold enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"))]
+    #[x_kube(validation = Rule::new(CMS_OPTIONS_UNIQUE)
+        .message("spec.gateway.cmsOptions must hold each option name only once"))]
+    pub cms_options: Vec<String>,
 }
 
 /// An image by tag or by digest.
@@ -437,12 +481,43 @@ pub enum UpdateStrategyType {
     OnDelete,
 }
 
-/// Settings of one container.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct DaemonResources {
+/// Settings of `ovn-controller`.
+#[skip_serializing_none]
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ControllerSettings {
     /// Requests and limits. Where they name no `cpu`, `ovn-controller` requests 100m.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
+    /// Log level of `ovn-controller`: `err`, `warn`, `info` or `dbg`.
+    /// A change starts a rollout. Unset: `info`.
+    pub log_level: Option<LogLevel>,
+    /// Extra labels of the `ovn-controller` pods. A change starts a rollout.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[x_kube(validation = Rule::new(METADATA_KEYS)
+        .message("spec.controller.podLabels must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"))]
+    #[x_kube(validation = Rule::new(LABEL_VALUES)
+        .message("spec.controller.podLabels must have values of at most 63 letters, digits, '-', '_' and '.' that start and end with a letter or digit"))]
+    #[x_kube(validation = Rule::new(POD_LABELS_UNRESERVED)
+        .message("spec.controller.podLabels may hold any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"))]
+    #[schemars(schema_with = "text_map::<256>")]
+    pub pod_labels: BTreeMap<String, String>,
+    /// Extra annotations of the `ovn-controller` pods. A change starts a rollout.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[x_kube(validation = Rule::new(METADATA_KEYS)
+        .message("spec.controller.podAnnotations must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"))]
+    #[schemars(schema_with = "text_map::<2048>")]
+    pub pod_annotations: BTreeMap<String, String>,
+}
+
+/// Log level of a daemon, as ovs-appctl(8) names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub enum LogLevel {
+    Err,
+    Warn,
+    Info,
+    Dbg,
 }
 
 /// Settings of `ovsdb-server` and `ovs-vswitchd`.
@@ -486,9 +561,9 @@ pub struct OvsSettings {
     #[x_kube(validation = Rule::new(SETTING_KEYS)
         .message("spec.ovs.externalIDs must have keys of 1 to 128 letters, digits, '_', '.' and '-'"))]
     #[x_kube(validation = Rule::new("!self.exists(k, k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings|bridge-datapath-type|cms-options)(-|$)'))")
-        .message("spec.ovs.externalIDs must not hold what other fields set: for ovn-remote use spec.centralRef or spec.central, for ovn-remote-probe-interval spec.remoteProbeIntervalMs, for ovn-encap-type spec.encapType, for ovn-encap-ip spec.encapCIDRs, for ovn-bridge-mappings spec.bridgeMappings, for ovn-bridge-datapath-type spec.datapathType, for ovn-cms-options spec.availabilityZones and spec.gateway"))]
+        .message("spec.ovs.externalIDs must not hold what other fields set: for ovn-remote use spec.centralRef or spec.central, for ovn-remote-probe-interval spec.remoteProbeIntervalMs, for ovn-encap-type spec.encapType, for ovn-encap-ip spec.encapCIDRs, for ovn-bridge-mappings spec.bridgeMappings, for ovn-bridge-datapath-type spec.datapathType, for ovn-cms-options spec.cmsOptions, spec.availabilityZones and spec.gateway"))]
     #[x_kube(validation = Rule::new("!self.exists(k, k in ['system-id', 'hostname', 'rundir', 'ovn-bridge', 'ovn-ofctrl-wait-before-clear', 'ovn-managed-flow-restore-wait'])")
-        .message("spec.ovs.externalIDs must not hold system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or belong to restarts of its daemons, and are set for you"))]
+        .message("spec.ovs.externalIDs must not hold system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or belong to restarts of its daemons, and are set for you; for hostname use spec.hostnameTemplate"))]
     #[schemars(schema_with = "text_map::<1024>")]
     pub external_ids: BTreeMap<String, String>,
     /// More keys for `other_config` in the `Open_vSwitch` table of each node, such as `hw-offload: "true"` or `max-idle: "10000"`
@@ -502,6 +577,25 @@ pub struct OvsSettings {
         .message("spec.ovs.otherConfig must not hold flow-restore-wait, vlan-limit or ovn-chassis-idx-…: they belong to restarts of the daemons and to ovn-controller, and are set for you"))]
     #[schemars(schema_with = "text_map::<1024>")]
     pub other_config: BTreeMap<String, String>,
+    /// Log level of `ovsdb-server` and `ovs-vswitchd`: `err`, `warn`, `info` or `dbg`.
+    /// A change starts a rollout. Unset: `info`.
+    pub log_level: Option<LogLevel>,
+    /// Extra labels of the `ovs` pods. A change starts a rollout.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[x_kube(validation = Rule::new(METADATA_KEYS)
+        .message("spec.ovs.podLabels must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"))]
+    #[x_kube(validation = Rule::new(LABEL_VALUES)
+        .message("spec.ovs.podLabels must have values of at most 63 letters, digits, '-', '_' and '.' that start and end with a letter or digit"))]
+    #[x_kube(validation = Rule::new(POD_LABELS_UNRESERVED)
+        .message("spec.ovs.podLabels may hold any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"))]
+    #[schemars(schema_with = "text_map::<256>")]
+    pub pod_labels: BTreeMap<String, String>,
+    /// Extra annotations of the `ovs` pods. A change starts a rollout.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[x_kube(validation = Rule::new(METADATA_KEYS)
+        .message("spec.ovs.podAnnotations must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"))]
+    #[schemars(schema_with = "text_map::<2048>")]
+    pub pod_annotations: BTreeMap<String, String>,
 }
 
 impl OVNChassisSpec {

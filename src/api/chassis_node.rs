@@ -11,6 +11,7 @@ use serde_with::skip_serializing_none;
 
 use super::chassis::{BridgeMapping, DatapathType, EncapType, NodePhase, Role, is_false};
 use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
+use crate::model::lists::{count, cut};
 use crate::model::{names::ObjectKey, reason::Reason};
 
 /// What one node is to be, and what it is.
@@ -81,6 +82,12 @@ pub struct OVNChassisNodeSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub availability_zones: Vec<String>,
+    /// Extra tokens of `ovn-cms-options`. Of two with the same name, the later one applies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    pub cms_options: Vec<String>,
+    /// The configured hostname. Unset: the one from before a migration, or else `nodeName`.
+    pub hostname: Option<String>,
     /// More keys of `external_ids`.
     #[serde(
         rename = "externalIDs",
@@ -222,13 +229,47 @@ pub struct OVNChassisNodeStatus {
     pub conditions: Vec<Condition>,
     /// Versions of the daemons.
     pub versions: Option<NodeVersions>,
-    /// Virtual machines on the node: interfaces with `external_ids:attached-mac`, which Nova and other CMS set. They lose their network with the
-    /// node's chassis role. Counted at most twice a minute.
+    /// Number of virtual machines on the node. They lose their network with the node's chassis
+    /// role. Counted at most twice a minute.
     pub workloads: Option<i32>,
+    /// The first 64 ports of these virtual machines: interfaces with `external_ids:iface-id` and
+    /// `attached-mac` that are not of type `internal`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workload_ports: Vec<String>,
+    /// The first 64 such interfaces of type `internal`. They belong to services on the host, like
+    /// Octavia's `o-hm0`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub internal_ports: Vec<String>,
     /// UID of the pod whose agent says all this. Once another pod has taken over, it is about one that is gone.
     pub reported_by: Option<String>,
     /// Where the node is on its way; written by the controller.
     pub drain: Option<DrainReport>,
+}
+
+impl OVNChassisNodeStatus {
+    /// Describes what loses its network if the node leaves: one item for the virtual machines and
+    /// one for the internal ports, where there are any.
+    pub fn describe_workloads(&self) -> Vec<String> {
+        let mut items = Vec::new();
+        if let Some(number) = self.workloads.filter(|number| *number > 0) {
+            let machines = count(number.unsigned_abs() as usize, "virtual machine");
+            items.push(machines + &port_list(&self.workload_ports));
+        }
+        if !self.internal_ports.is_empty() {
+            let ports = count(self.internal_ports.len(), "internal port");
+            items.push(ports + &port_list(&self.internal_ports));
+        }
+        items
+    }
+}
+
+/// Formats names as ` (tap1, tap2)`, cut to a few lines. Empty if there are none.
+fn port_list(names: &[String]) -> String {
+    const MAX_BYTES: usize = 256;
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(" ({})", cut(&names.join(", "), MAX_BYTES))
 }
 
 /// `Open_vSwitch.external_ids` as far as they matter here.

@@ -4,6 +4,7 @@ mod central;
 mod certificate_request;
 mod chassis;
 mod chassis_node;
+mod validation;
 
 pub use central::*;
 pub use certificate_request::*;

@@ -28,7 +28,7 @@ pub struct DrainArgs {
     /// Change nothing: say what would move, and what would be cut off. Ends with 0 in both cases.
     #[arg(long)]
     pub dry_run: bool,
-    /// Go on although gateway ports or virtual machines are cut off, whichever they are, on any of these nodes.
+    /// Go on although gateway ports, virtual machines or internal ports are cut off, whichever they are, on any of these nodes.
     #[arg(long)]
     pub force: bool,
     /// How many nodes are drained at the same time.
@@ -127,7 +127,7 @@ fn check(views: &[View], args: &DrainArgs) -> Result<(), Stop> {
     } else if !cut_off.is_empty() {
         let lines = cut_off.join("\n  ");
         return Err(Stop::Refused(format!(
-            "this would be cut off:\n  {lines}\nGive the ports another gateway in the CMS and move the virtual machines first, or go on with --force"
+            "this would be cut off:\n  {lines}\nMove these to other nodes in the CMS first, or go on with --force"
         )));
     }
     Ok(())

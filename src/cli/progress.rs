@@ -386,12 +386,14 @@ pub fn cut_off(view: &View, gateway_only: bool) -> Vec<String> {
                 some_of(&group.ports)
             )
         });
-    let machines = view
-        .workloads()
-        .filter(|machines| *machines > 0 && !gateway_only);
-    stranded
-        .chain(machines.map(|machines| count(machines.unsigned_abs() as usize, "virtual machine")))
-        .collect()
+    let status = view
+        .object
+        .as_ref()
+        .and_then(|object| object.status.as_ref());
+    let workloads = status
+        .filter(|_| !gateway_only)
+        .map(|status| status.describe_workloads());
+    stranded.chain(workloads.unwrap_or_default()).collect()
 }
 
 /// Returns a metadata patch that removes these labels and records them for `undrain`, and its reverse.

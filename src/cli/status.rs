@@ -137,6 +137,10 @@ fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
                     .unwrap_or_default(),
         );
     }
+    if reason == Some(Reason::AsDesired) {
+        // The settings are applied, but a pod may be unable to start.
+        problems.extend(drain.message.clone());
+    }
     let versions = status.versions.unwrap_or_default();
     Row {
         node: spec.node_name.clone(),

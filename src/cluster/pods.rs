@@ -62,6 +62,7 @@ impl PodView {
 /// Drops the specification, except for the node and the images.
 pub fn trim(pod: &mut Pod) {
     let PodSpec {
+        affinity,
         containers,
         node_name,
         ..
@@ -74,6 +75,7 @@ pub fn trim(pod: &mut Pod) {
         })
         .collect();
     pod.spec = Some(PodSpec {
+        affinity: affinity.filter(|_| node_name.is_none()),
         containers,
         node_name,
         ..PodSpec::default()
@@ -82,6 +84,30 @@ pub fn trim(pod: &mut Pod) {
 
 pub fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
+}
+
+/// The node that a pod runs on, or that its DaemonSet created it for.
+pub fn target_node(pod: &Pod) -> Option<&str> {
+    if let Some(name) = node_name(pod) {
+        return Some(name);
+    }
+    // The DaemonSet controller adds a node affinity for the field `metadata.name`.
+    let affinity = pod
+        .spec
+        .as_ref()?
+        .affinity
+        .as_ref()?
+        .node_affinity
+        .as_ref()?;
+    let required = affinity
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?;
+    let fields = required
+        .node_selector_terms
+        .first()?
+        .match_fields
+        .as_ref()?;
+    fields.first()?.values.as_ref()?.first().map(String::as_str)
 }
 
 /// The image that all ready pods run, if it is the same one.
@@ -210,34 +236,34 @@ fn not_ready_since(pod: &Pod) -> Timestamp {
         .map_or(Timestamp::MAX, |time| time.0)
 }
 
-/// One line for each pod with a container that cannot start, with what kubelet says of it: a roll stops there.
-pub fn cannot_start<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Vec<String> {
-    let mut lines: Vec<_> = pods
-        .into_iter()
-        .filter(|p| p.metadata.deletion_timestamp.is_none())
-        .filter_map(cannot_start_because)
-        .collect();
-    lines.sort();
-    lines
+/// Whether kubelet still has to start a container of this pod.
+pub fn is_starting(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_none() && !is_over(pod) && !all_containers_run(pod)
 }
 
-fn cannot_start_because(pod: &Pod) -> Option<String> {
+/// Why a pod cannot start, if its status says so.
+pub fn start_failure(pod: &Pod) -> Option<String> {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
     let status = pod.status.as_ref()?;
-    let containers = status
+    if is_over(pod) {
+        // Kubelet's admission rejected it. That is expected while the node shuts down.
+        let reason = status.reason.as_ref()?;
+        let message = status.message.as_ref()?;
+        let is_rejected = message.starts_with("Pod was rejected") && reason != "NodeShutdown";
+        return is_rejected.then(|| format!("{reason}: {message}"));
+    }
+    if let Some(scheduled) = condition(pod, "PodScheduled").filter(|c| c.status == "False") {
+        let reason = scheduled.reason.as_deref().unwrap_or("Unschedulable");
+        return Some(format!("{reason}: {}", scheduled.message.as_ref()?));
+    }
+    status
         .init_container_statuses
         .iter()
         .chain(&status.container_statuses)
-        .flatten();
-    let no_room = condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False");
-    let why = containers
-        .filter_map(why)
-        .next()
-        .or_else(|| no_room?.message.clone())?;
-    let node = node_name(pod).unwrap_or("no node yet");
-    Some(format!(
-        "{node}: pod {} cannot start: {why}",
-        pod.name_any()
-    ))
+        .flatten()
+        .find_map(why)
 }
 
 fn why(container: &ContainerStatus) -> Option<String> {
@@ -255,17 +281,23 @@ fn why(container: &ContainerStatus) -> Option<String> {
         }
         None => return None,
     };
+    let details = state
+        .waiting
+        .as_ref()
+        .and_then(|waiting| waiting.message.as_ref())
+        .map_or_else(String::new, |message| format!(": {message}"));
     let mut text = match reason {
         // Kubelet's own words for what needs nobody's help.
         "ContainerCreating" | "PodInitializing" => return None,
-        // It tries and rests in turns; both are the same trouble.
         "ErrImagePull" | "ImagePullBackOff" => {
             return Some(format!(
-                "the image {} cannot be pulled; see spec.image",
+                "the image {} cannot be pulled (see spec.image): {reason}{details}",
                 container.image
             ));
         }
-        _ => format!("container {} is in {reason}", container.name),
+        // Its message only gives the current back-off. The last exit says more.
+        "CrashLoopBackOff" => format!("container {} is in {reason}", container.name),
+        _ => format!("container {} is in {reason}{details}", container.name),
     };
     if let Some(last) = last {
         text.push_str(&format!(", ended last with exit code {}", last.exit_code));
@@ -353,6 +385,10 @@ mod tests {
         json!([{"name": "ovs-vswitchd", "image": "example/none:1", "imageID": "", "ready": false, "restartCount": 2, "state": state, "lastState": last}])
     }
 
+    fn cannot_start(pods: &[Pod]) -> Vec<String> {
+        pods.iter().filter_map(start_failure).collect()
+    }
+
     fn waiting(reason: &str) -> Value {
         json!({"waiting": {"reason": reason}})
     }
@@ -376,14 +412,28 @@ mod tests {
             pod("runs", with(&json!({"running": {}}))),
             pod("new", json!({})),
             pod("waits", json!({"conditions": [no_room]})),
+            pod(
+                "config",
+                with(&json!({"waiting": {"reason": "CreateContainerConfigError", "message": "x"}})),
+            ),
+            pod(
+                "rejected",
+                json!({"phase": "Failed", "reason": "OutOfcpu", "message": "Pod was rejected"}),
+            ),
+            pod(
+                "rebooted",
+                json!({"phase": "Failed", "reason": "NodeShutdown", "message": "Pod was rejected"}),
+            ),
         ];
         assert_eq!(
             cannot_start(&pods),
             [
-                "node-c: pod a cannot start: the image example/none:1 cannot be pulled; see spec.image",
-                "node-c: pod a2 cannot start: the image example/none:1 cannot be pulled; see spec.image",
-                "node-c: pod b cannot start: container ovs-vswitchd is in CrashLoopBackOff, ended last with exit code 1: the image cannot run ovs-vswitchd",
-                "node-c: pod waits cannot start: Too many pods.",
+                "container ovs-vswitchd is in CrashLoopBackOff, ended last with exit code 1: the image cannot run ovs-vswitchd",
+                "the image example/none:1 cannot be pulled (see spec.image): ImagePullBackOff",
+                "the image example/none:1 cannot be pulled (see spec.image): ErrImagePull",
+                "Unschedulable: Too many pods.",
+                "container ovs-vswitchd is in CreateContainerConfigError: x",
+                "OutOfcpu: Pod was rejected",
             ]
         );
     }

@@ -14,6 +14,7 @@ use super::admission::{self, Admitted, Limits, admit};
 use super::central::{CONNECT_TIME, Connection};
 use super::context::Context;
 use super::objects::{RenderContext, daemon_sets::most_rolling, node::chassis_node};
+use super::pod_failures::PodFailures;
 use super::roll::{self, Health, RollingNode, Stage};
 use super::status::ChassisFacts;
 use super::{facts, render};
@@ -46,6 +47,7 @@ const RESYNC: Duration = Duration::from_secs(10);
 pub struct Memory {
     central: Connection,
     render: render::Memory,
+    pod_failures: PodFailures,
     /// Since when parked gateways have been healthy, by name.
     healthy_since: BTreeMap<String, Instant>,
     /// Since when the Southbound can be read.
@@ -110,6 +112,7 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
             .as_ref()
             .and_then(|central| central.access.client_secret.clone()),
         not_listed: ctx.nodes.refusal(),
+        pod_failures: memory.pod_failures.publish(ctx, &pass.key),
         silent: pods::silent(pods.iter().map(|pod| &**pod), call::now()),
         nodes,
         gone,
@@ -133,6 +136,9 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
             .zip(ctx.settings.agent_api_server_port),
     });
     let rendered = render::render(ctx, chassis, &facts, daemon_sets, &mut memory.render).await?;
+    if memory.pod_failures.fetch_events(ctx, &facts.pods).await {
+        pass.again = NOW;
+    }
     // This comes last, so that a slow answer delays no status.
     Ok(memory
         .central

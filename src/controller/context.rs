@@ -69,6 +69,8 @@ pub struct Shared {
     pub no_cert_manager_until: Option<Timestamp>,
     /// Why nodes keep a role that their labels took away, by name. None until this leader has decided.
     pub held: Option<BTreeMap<String, Hold>>,
+    /// Why pods cannot start, by node name.
+    pub pod_failures: BTreeMap<String, String>,
     /// A change in the databases may change what [`super::admission`] allows.
     pub depends_on_databases: bool,
 }

@@ -12,6 +12,7 @@ use super::admission::Hold;
 use super::context::Context;
 use super::databases::Link;
 use super::gateway_ports::{self, Availability, Other, PortsAround};
+use super::hostname;
 use super::identity::{Holder, Identity, identity};
 use super::jobs::{self, Jobs};
 use super::phase::Facts;
@@ -54,6 +55,7 @@ pub struct Memory {
     /// When `status.drain.gatewayPorts` was computed.
     pub ports_at: Option<Instant>,
     pub orphaned_at: Option<Instant>,
+    pub hostname_updated_at: Option<Instant>,
 }
 
 /// The part that is reset when another phase begins.
@@ -105,6 +107,8 @@ pub struct Observation {
     pub jobs: Jobs,
     /// Names of the DaemonSets' pods that are still on the node.
     pub pods: Vec<String>,
+    /// Why pods cannot start on the node.
+    pub pod_failure: Option<String>,
     pub now: Timestamp,
     pub phase: NodePhase,
     /// How long the phase has lasted.
@@ -160,9 +164,10 @@ pub fn observe(
             .filter(|pod| !pods::is_over(pod))
             .map(|pod| pod.name_any())
             .collect(),
+        pod_failure: shared.pod_failures.get(&object.spec.node_name).cloned(),
         phase: object.phase(),
         age: memory.phase.age(&object, now),
-        identity: identity_of(ctx, &object, node.as_deref()),
+        identity: identity_of(ctx, &chassis, &object, node.as_deref()),
         id: own_id(ctx, &object),
         link: shared.link.clone(),
         ports: None,
@@ -415,11 +420,17 @@ pub fn own_id(ctx: &Context, object: &OVNChassisNode) -> Option<SystemId> {
         .then_some(id)
 }
 
-fn identity_of(ctx: &Context, object: &OVNChassisNode, node: Option<&Node>) -> Identity {
+fn identity_of(
+    ctx: &Context,
+    chassis: &OVNChassis,
+    object: &OVNChassisNode,
+    node: Option<&Node>,
+) -> Identity {
     if let Some(id) = &object.spec.system_id {
         return Ok(SystemId::new(id));
     }
     let machine = node.and_then(machine_of);
+    let own_hostname = node.and_then(|node| hostname::configured(chassis, node));
     let was_this = |old: &OVNChassisNode| {
         machine.is_some() && old.spec.machine == machine && ctx.node_of(old).is_none()
     };
@@ -433,7 +444,9 @@ fn identity_of(ctx: &Context, object: &OVNChassisNode, node: Option<&Node>) -> I
             .link(&object.owner())
             .and_then(|link| link.southbound.read(|sb| sb.registered(id).cloned()));
         row.map_or(Holder::Unknown, |row| {
-            row.map_or(Holder::Nobody, |row| Holder::Host(row.hostname))
+            // A registration under the hostname that an administrator gave the node is its own.
+            row.filter(|row| own_hostname.as_ref() != Some(&row.hostname))
+                .map_or(Holder::Nobody, |row| Holder::Host(row.hostname))
         })
     };
     // A deleted Node gets no id.

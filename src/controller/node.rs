@@ -17,7 +17,7 @@ use super::facts::{self, Memory, Observation};
 use super::jobs::{self, Step};
 use super::objects::{jobs::cause_pod, jobs::job, node::with_settings};
 use super::phase::{self, Next, Work};
-use super::{certificates, report};
+use super::{certificates, hostname, report};
 use crate::api::{DrainFailure, DrainReport, LastGateway, NodePhase, OVNChassis, OVNChassisNode};
 use crate::cluster::events::{normal, reference, warning};
 use crate::cluster::jobs::{completed, failed, started};
@@ -28,12 +28,15 @@ use crate::model::names::{
 };
 use crate::ops::{chain, step};
 use crate::ovn::OvnError;
+use crate::ovn::southbound::commit_hostname;
 
 /// Most passes without a pause. A node that never settles must not keep the processor busy.
 const MOST_PASSES: u32 = 50;
 /// How long one transaction may take, and how soon a failed one is repeated.
 const TRANSACTION: Duration = Duration::from_secs(10);
 const TRY_AGAIN: Duration = Duration::from_millis(500);
+/// Minimum interval between two updates of one chassis' hostname in the Southbound database.
+const HOSTNAME_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 /// Time that a new leader has for a drain whose deadline passed while nobody led.
 const NEW_LEADER: Duration = Duration::from_secs(5);
 /// How long a passing phase lasts before its message is written. Most end sooner, which saves the write.
@@ -235,6 +238,7 @@ impl Pass<'_> {
             }
             if let Some(node) = node {
                 spec.node_ip = internal_ip(node).or(spec.node_ip);
+                spec.hostname = hostname::configured(chassis, node);
                 spec.overwrite_settings = is_annotated(node, names::OVERWRITE_ANNOTATION);
             }
         }
@@ -262,6 +266,7 @@ impl Pass<'_> {
         {
             return Ok(NOW);
         }
+        self.sync_hostname().await?;
         let (name, phase) = (self.seen.name.clone(), self.seen.phase);
         if phase == NodePhase::Gone && self.seen.facts.is_shown {
             return delete_object(self.ctx, &self.seen.object).await;
@@ -559,6 +564,34 @@ impl Pass<'_> {
             .patch_node(&self.ctx.nodes, node, metadata)
             .await
             .map(|()| true)
+    }
+
+    /// Updates the hostname in the Southbound database: see [`hostname::to_register`].
+    async fn sync_hostname(&mut self) -> Result<()> {
+        let seen = &self.seen;
+        let wanted = hostname::to_register(&seen.object);
+        let (Some(link), Some(id), Some(wanted)) = (&seen.link, &seen.id, wanted) else {
+            return Ok(());
+        };
+        let row = link.southbound.read(|index| index.registered(id).cloned());
+        let Some(row) = row.flatten().filter(|row| row.hostname != wanted) else {
+            return Ok(());
+        };
+
+        let last_update = self.memory.hostname_updated_at;
+        if last_update.is_none_or(|at| at.elapsed() >= HOSTNAME_UPDATE_INTERVAL) {
+            self.ctx
+                .api
+                .claim
+                .check("update the hostname of a chassis")?;
+            self.memory.hostname_updated_at = Some(Instant::now());
+            let client = &link.southbound.client;
+            if let Err(error) = commit_hostname(client, &row, wanted, TRANSACTION).await {
+                tracing::warn!(node = %seen.name, error = %chain(&error), "cannot update hostname");
+            }
+        }
+        self.seen.requeue(HOSTNAME_UPDATE_INTERVAL);
+        Ok(())
     }
 
     async fn sync_certificate(&mut self) -> Result<bool> {

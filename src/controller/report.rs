@@ -81,7 +81,7 @@ pub fn entering(
         .object
         .status
         .as_ref()
-        .and_then(|status| status.workloads)
+        .map(|status| status.describe_workloads().join(" and "))
         .unwrap_or_default();
     match next {
         Pending | Active | MovingTraffic | Parked => (drain.ports, result) = Default::default(),
@@ -120,9 +120,8 @@ pub fn entering(
                 &format!("no gateway duty is left on node {name}"),
             ));
         }
-        Stopping if workloads > 0 => {
-            let machines = count(workloads.unsigned_abs() as usize, "virtual machine");
-            let note = format!("node {name} leaves with {machines} on it: they lose their network");
+        Stopping if !workloads.is_empty() => {
+            let note = format!("node {name} leaves, which disconnects {workloads}");
             events.push(warning("WorkloadsCutOff", &note));
         }
         Gone if rows > 0 => result.push(format!("{} deleted", count(rows, "Southbound row"))),
@@ -231,7 +230,11 @@ fn in_phase(seen: &Observation, memory: &Memory, named: &mut Vec<String>) -> (Re
         seen.unreadable.clone().unwrap_or_default(),
     );
     let message = match (seen.phase, &seen.ports) {
-        (Pending | Active, _) => return settings(seen),
+        (Pending | Active, _) => {
+            let (reason, message) = settings(seen);
+            let pod_failure = seen.pod_failure.as_deref().unwrap_or_default();
+            return (reason, join(&[pod_failure, &message]));
+        }
         (MovingTraffic, None) => join(&[
             &list(
                 "cannot tell yet which gateway ports have to move",

@@ -34,6 +34,8 @@ pub struct ChassisFacts {
     pub nodes: Vec<Arc<OVNChassisNode>>,
     pub gone: Vec<Arc<OVNChassisNode>>,
     pub pods: Vec<Arc<Pod>>,
+    /// Why pods cannot start, by node name.
+    pub pod_failures: BTreeMap<String, String>,
     /// What is wrong with the central.
     pub central: Option<Explanation>,
     pub client_secret: Option<String>,
@@ -164,8 +166,12 @@ pub fn status(
     now: Timestamp,
 ) -> OVNChassisStatus {
     let (before, pods) = (chassis.shown(), || facts.pods.iter().map(|pod| &**pod));
+    let pod_failures = facts
+        .pod_failures
+        .iter()
+        .map(|(node, cause)| format!("{node}: {cause}"));
     let faults = Faults {
-        pods: [pods::cannot_start(pods()), faults.pods.clone()].concat(),
+        pods: pod_failures.chain(faults.pods.clone()).collect(),
         ..faults.clone()
     };
     let mut conditions = before.conditions.clone();
@@ -317,6 +323,7 @@ impl ChassisFacts {
         }
         let fault = |node: &Arc<OVNChassisNode>| {
             let silent = self.silent.get(&node.spec.node_name);
+            let pod_failure = self.pod_failures.get(&node.spec.node_name);
             let why = match node.condition(type_) {
                 Some(condition) if condition.status == "True" => silent?.clone(),
                 // The agent's message says more than the readiness of its pod.
@@ -325,7 +332,8 @@ impl ChassisFacts {
                     format!("not reported yet; {why}")
                 }),
             };
-            Some(format!("{}: {why}", node.spec.node_name))
+            let cause = pod_failure.map_or_else(String::new, |cause| format!("; {cause}"));
+            Some(format!("{}: {why}{cause}", node.spec.node_name))
         };
         let (failing, all) = (
             Vec::from_iter(self.staying().filter_map(fault)),

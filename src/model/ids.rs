@@ -87,6 +87,12 @@ impl SystemId {
     }
 }
 
+/// Whether the text can be the hostname of a chassis: 1 to 253 letters, digits, `-`, `_` and `.`.
+pub fn is_hostname(text: &str) -> bool {
+    // OVN accepts either in `requested-chassis`, so the same syntax applies.
+    SystemId::parse(text).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

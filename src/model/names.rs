@@ -16,6 +16,8 @@ pub const OWNER_ANNOTATION: &str = "ovn.openstack.c5c3.io/owner";
 pub const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
 /// On a Node, by an administrator: the system-id that the node brings along is its own.
 pub const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
+/// On a Node, by an administrator: the chassis' hostname. Overrides `spec.hostnameTemplate`.
+pub const HOSTNAME_ANNOTATION: &str = "ovn.openstack.c5c3.io/hostname";
 /// On an OVNChassis, by an administrator: so many nodes may leave within an hour.
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 /// On a Node: its administrator agrees that settings of an earlier installation are overwritten.

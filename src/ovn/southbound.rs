@@ -214,6 +214,25 @@ pub async fn commit_chassis_del(
     commit(client, &plan, deadline, changed).await
 }
 
+/// Sets the hostname of a chassis. Changes nothing if the row was renamed or replaced since it was
+/// read. Returns the number of updated rows.
+pub async fn commit_hostname(
+    client: &Client,
+    seen: &Registered,
+    hostname: &str,
+    timeout: Duration,
+) -> Result<u64, OvnError> {
+    let unchanged = vec![
+        Condition::equals("_uuid", seen.uuid),
+        Condition::equals("hostname", seen.hostname.as_str()),
+    ];
+    let plan = [
+        Operation::update("Chassis", unchanged, Row::new().with("hostname", hostname)),
+        Operation::comment(format!("ovn-chassis: set hostname {hostname}")),
+    ];
+    commit(client, &plan, timeout, || "the chassis changed".to_owned()).await
+}
+
 /// Ports that are requested on a chassis, alone or among others, by name; none if the Southbound is of an OVN that does not tell.
 pub async fn fetch_requested(
     client: &Client,

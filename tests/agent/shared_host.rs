@@ -320,8 +320,18 @@ fn virtual_machines_are_counted_and_other_ports_are_not() {
     );
     with(
         "tap-b",
-        &["iface-id=b", "attached-mac=\"fa:16:3e:00:00:02\""],
+        &[
+            "iface-id=b",
+            "vm-uuid=vm-b",
+            "attached-mac=\"fa:16:3e:00:00:02\"",
+        ],
     );
+    with("tap-b2", &["iface-id=b2", "vm-uuid=vm-b", "attached-mac=x"]);
+    with("o-hm0", &["iface-id=health-manager", "attached-mac=x"]);
+    stage
+        .world
+        .node(NODE)
+        .vsctl(&["set", "interface", "o-hm0", "type=internal"]);
     with("ovnmeta", &["iface-id=ovnmeta-1"]);
     with("eth1", &["note=mine"]);
     until("two virtual machines", SOON, || {
@@ -332,4 +342,7 @@ fn virtual_machines_are_counted_and_other_ports_are_not() {
             Err(found.to_string())
         }
     });
+    let status = stage.object()["status"].take();
+    assert_eq!(status["workloadPorts"], json!(["tap-a", "tap-b", "tap-b2"]));
+    assert_eq!(status["internalPorts"], json!(["o-hm0"]));
 }

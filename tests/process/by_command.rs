@@ -365,11 +365,12 @@ fn field41_what_would_be_cut_off_is_said_first_and_stays_unless_forced() {
         OVN_CHASSIS_NODE,
         &world.namespace,
         "cut-a",
-        json!({"workloads": 2}),
+        json!({"workloads": 2, "workloadPorts": ["tap1", "tap2"], "internalPorts": ["o-hm0"]}),
     );
     let cut_off = [
         "1 gateway port that no other gateway can take: lr0-p0",
-        "2 virtual machines",
+        "2 virtual machines (tap1, tap2)",
+        "1 internal port (o-hm0)",
     ];
     typed(&world, "drain cut-a --dry-run", 0, &cut_off);
     typed(&world, "ports lr0-p0", 0, &["lr0-p0  cut-a       nobody"]);

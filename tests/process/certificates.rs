@@ -13,6 +13,7 @@ use crate::harness::node::SimNode;
 use crate::harness::pki::{Authority, Files};
 use crate::harness::world::{CHASSIS_LABEL, SOON, World};
 use crate::harness::{binaries, scratch, until};
+use crate::host_options::annotate_hostname;
 
 const ISSUER: Kind = Kind {
     api_version: "cert-manager.io/v1",
@@ -517,4 +518,34 @@ fn a_certificate_is_renewed_and_ovn_controller_uses_the_new_one() {
         },
     );
     assert!(controller.pid().is_some() && !controller.log().contains("ended by itself"));
+}
+
+/// OVN's RBAC does not let the node update the hostname in its own row.
+#[test]
+fn port_binds_after_hostname_change() {
+    let scene = Scene::new("rename", &["rename-a"]);
+    let world = &scene.world;
+    let node = world.node("rename-a");
+    let id = node.system_id();
+    let identity = scene.authority.identity(&id, None);
+    let mut files = scene.authority.write(&node.folder, "node", &identity);
+    files.authority.clone_from(&world.central.client.authority);
+    let _switch = node.start_vswitchd();
+    let _controller = Program::new("ovn-controller", "ovn-controller", &node.folder)
+        .args(files.ovs_arguments())
+        .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
+        .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
+        .start();
+    scene.wait_registered(&id);
+
+    let central = &world.central;
+    central.nbctl(&["ls-add", "ls0", "--", "lsp-add", "ls0", "vm0"]);
+    central.nbctl(&["lsp-set-options", "vm0", "requested-chassis=a.example.org"]);
+    until("br-int", SOON, || {
+        node.try_vsctl(&["add-port", "br-int", "vm0"])
+    });
+    node.vsctl(&["set", "interface", "vm0", "external_ids:iface-id=vm0"]);
+
+    annotate_hostname(world, &node.name, Some("a.example.org"));
+    scene.wait_holder("vm0", &id);
 }

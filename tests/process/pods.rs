@@ -2,7 +2,7 @@
 use serde_json::json;
 
 use crate::harness::central::Shape;
-use crate::harness::kube_api::{self, OVN_CHASSIS_NODE, POD};
+use crate::harness::kube_api::{self, EVENT, OVN_CHASSIS_NODE, POD};
 use crate::harness::until;
 use crate::harness::world::{SOON, World};
 
@@ -82,4 +82,69 @@ fn a_node_whose_pod_is_not_ready_any_more_does_not_keep_its_last_words() {
     says(true);
     ready("True", "2001-02-03T05:05:06Z");
     says(false);
+}
+
+#[track_caller]
+fn wait_node_message(world: &World, node: &str, expected: &str) {
+    until("the node's message", SOON, || {
+        let chassis_node = world.chassis_node(node).unwrap_or_default();
+        let message = chassis_node["status"]["drain"]["message"].to_string();
+        message.contains(expected).then_some(()).ok_or(message)
+    });
+}
+
+#[test]
+fn start_failures_are_reported_on_the_node() {
+    let node = "mount-a";
+    let mut world = World::new("mount", Shape::default().without_northd());
+    world.create_chassis(json!({}));
+    world.create_node_object(node, true, false);
+    world.start_controller(&[], &[]);
+
+    let name = world.add_pod(
+        node,
+        "ovs",
+        "False",
+        json!({"waiting": {"reason": "PodInitializing"}}),
+    );
+    let pod = world.kube.get(POD, &world.namespace, &name).unwrap();
+    let metadata = &pod["metadata"];
+    let event = json!({
+        "metadata": {"generateName": "mount."},
+        "involvedObject": {"kind": "Pod", "namespace": world.namespace, "uid": metadata["uid"]},
+        "type": "Warning",
+        "reason": "FailedMount",
+        "message": "read-only file system",
+        "lastTimestamp": metadata["creationTimestamp"],
+    });
+    world.kube.create(EVENT, &world.namespace, event);
+    let cause = "FailedMount: read-only file system";
+    wait_node_message(&world, node, cause);
+    world.wait_said("OVSReady", "False", "DaemonSetError", &[node, &name, cause]);
+
+    // The Event outlives the failure.
+    world.kubelet_says(&name, "True", json!({"running": {}}));
+    world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
+
+    // Only its affinity says which node an unschedulable pod is for.
+    let term =
+        json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    let pending = json!({
+        "metadata": {"name": "pending", "labels": metadata["labels"]},
+        "spec": {
+            "containers": [{"name": "main", "image": "none.example/pod"}],
+            "affinity": {"nodeAffinity": {
+                "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]},
+            }},
+        },
+    });
+    world.kube.create(POD, &world.namespace, pending);
+    let condition = json!({"type": "PodScheduled", "status": "False", "message": "Too many pods"});
+    world.kube.merge_status(
+        POD,
+        &world.namespace,
+        "pending",
+        json!({"conditions": [condition]}),
+    );
+    wait_node_message(&world, node, "Unschedulable: Too many pods");
 }

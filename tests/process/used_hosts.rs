@@ -42,7 +42,7 @@ fn wait_applied_says(world: &World, node: &str, words: &[&str]) -> String {
 }
 
 #[track_caller]
-fn wait_external_id(world: &World, node: &str, key: &str, wanted: &str) {
+pub fn wait_external_id(world: &World, node: &str, key: &str, wanted: &str) {
     until(&format!("{key} of {node}"), SOON, || {
         let found = world.node(node).external_id(key);
         if found == wanted {
@@ -66,7 +66,6 @@ fn field58_settings_of_an_earlier_installation_stay_until_the_administrator_agre
     let before = world.node(node).vsctl(&["list", "open_vswitch"]);
     let differences = [
         "SettingsDiffer",
-        "a.example",
         "10.20.0.12",
         "physnet9:br-nine",
         "overwrite-settings",
@@ -104,6 +103,7 @@ fn field58_settings_of_an_earlier_installation_stay_until_the_administrator_agre
         world.node(node).encap_ip
     );
     assert_eq!(world.node(node).system_id(), "earlier");
+    assert_eq!(world.node(node).external_id("hostname"), "a.example");
 
     // From now on they are ours: a change needs no consent, also after the annotation is gone.
     world.kube.merge(

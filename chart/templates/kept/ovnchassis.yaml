@@ -166,9 +166,70 @@ spec:
                 required:
                 - name
                 type: object
+              cmsOptions:
+                description: |-
+                  Extra tokens for `external_ids:ovn-cms-options` on every node, each `NAME` or `NAME=VALUE`.
+                  A token that is removed from this list is removed from the nodes.
+                items:
+                  maxLength: 255
+                  type: string
+                maxItems: 16
+                type: array
+                x-kubernetes-validations:
+                - message: >-
+                    spec.cmsOptions must hold one NAME or NAME=VALUE per item, without commas or
+                    spaces, like enable-chassis-as-extport-host
+                  rule: self.all(o, o.matches('^[A-Za-z0-9_.-]+(=[[:graph:]]+)?$') && !o.contains(','))
+                - message: "spec.cmsOptions must not hold enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"
+                  rule: "!self.exists(o, o.matches('^(enable-chassis-as-gw|availability-zones)(=|$)'))"
+                - message: spec.cmsOptions must hold each option name only once
+                  rule: self.all(a, self.exists_one(b, a.find('^[^=]*') == b.find('^[^=]*')))
               controller:
                 description: The container of ovn-controller.
                 properties:
+                  logLevel:
+                    description: |-
+                      Log level of `ovn-controller`: `err`, `warn`, `info` or `dbg`.
+                      A change starts a rollout. Unset: `info`.
+                    enum:
+                    - err
+                    - warn
+                    - info
+                    - dbg
+                    - null
+                    type: string
+                  podAnnotations:
+                    additionalProperties:
+                      maxLength: 2048
+                      type: string
+                    description: Extra annotations of the `ovn-controller` pods. A change starts a rollout.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.controller.podAnnotations must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"
+                      rule: >-
+                        self.all(k, k.indexOf('/') <= 253 &&
+                        k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$'))
+                  podLabels:
+                    additionalProperties:
+                      maxLength: 256
+                      type: string
+                    description: Extra labels of the `ovn-controller` pods. A change starts a rollout.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.controller.podLabels must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"
+                      rule: >-
+                        self.all(k, k.indexOf('/') <= 253 &&
+                        k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$'))
+                    - message: >-
+                        spec.controller.podLabels must have values of at most 63 letters, digits, '-',
+                        '_' and '.' that start and end with a letter or digit
+                      rule: >-
+                        self.all(k,
+                        self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
+                    - message: "spec.controller.podLabels may hold any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"
+                      rule: "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', 'controller-revision-hash', 'pod-template-generation'])"
                   resources:
                     description: Requests and limits. Where they name no `cpu`, `ovn-controller` requests 100m.
                     properties:
@@ -343,6 +404,24 @@ spec:
               gateway:
                 description: "Which of the chassis are gateways. Unset: none."
                 properties:
+                  cmsOptions:
+                    description: |-
+                      Like `spec.cmsOptions`, for gateways only: the tokens are added and removed together with
+                      `enable-chassis-as-gw`. They override tokens of the same name in `spec.cmsOptions`.
+                    items:
+                      maxLength: 255
+                      type: string
+                    maxItems: 16
+                    type: array
+                    x-kubernetes-validations:
+                    - message: >-
+                        spec.gateway.cmsOptions must hold one NAME or NAME=VALUE per item, without
+                        commas or spaces, like enable-chassis-as-extport-host
+                      rule: self.all(o, o.matches('^[A-Za-z0-9_.-]+(=[[:graph:]]+)?$') && !o.contains(','))
+                    - message: "spec.gateway.cmsOptions must not hold enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"
+                      rule: "!self.exists(o, o.matches('^(enable-chassis-as-gw|availability-zones)(=|$)'))"
+                    - message: spec.gateway.cmsOptions must hold each option name only once
+                      rule: self.all(a, self.exists_one(b, a.find('^[^=]*') == b.find('^[^=]*')))
                   nodeSelector:
                     additionalProperties:
                       maxLength: 256
@@ -363,6 +442,21 @@ spec:
                 required:
                 - nodeSelector
                 type: object
+              hostnameTemplate:
+                description: |-
+                  Hostname of each chassis (`external_ids:hostname`), such as `{nodeName}.example.org`. It
+                  must equal Nova's `host`, or ports do not bind. `{nodeName}` is the name of the Node,
+                  `{shortName}` the part before its first dot. The Node annotation
+                  `ovn.openstack.c5c3.io/hostname` overrides it. Unset: a migrated chassis keeps its
+                  hostname, and any other uses the name of its Node.
+                maxLength: 253
+                type: string
+                x-kubernetes-validations:
+                - message: >-
+                    spec.hostnameTemplate must be a hostname (letters, digits, '-', '_' and '.')
+                    with exactly one {nodeName} or {shortName}, like {nodeName}.example.org
+                  rule: >-
+                    self.matches('^([A-Za-z0-9_][A-Za-z0-9_-]*[.]?)*[{](nodeName|shortName)[}]([.]?[A-Za-z0-9_-]+)*$')
               image:
                 description: "Image that holds Open vSwitch and OVN. Unset: the image of this software, which holds both."
                 properties:
@@ -498,9 +592,9 @@ spec:
                         spec.ovs.externalIDs must have keys of 1 to 128 letters, digits, '_', '.' and
                         '-'
                       rule: self.all(k, k.matches('^[A-Za-z0-9_.-]{1,128}$'))
-                    - message: "spec.ovs.externalIDs must not hold what other fields set: for ovn-remote use spec.centralRef or spec.central, for ovn-remote-probe-interval spec.remoteProbeIntervalMs, for ovn-encap-type spec.encapType, for ovn-encap-ip spec.encapCIDRs, for ovn-bridge-mappings spec.bridgeMappings, for ovn-bridge-datapath-type spec.datapathType, for ovn-cms-options spec.availabilityZones and spec.gateway"
+                    - message: "spec.ovs.externalIDs must not hold what other fields set: for ovn-remote use spec.centralRef or spec.central, for ovn-remote-probe-interval spec.remoteProbeIntervalMs, for ovn-encap-type spec.encapType, for ovn-encap-ip spec.encapCIDRs, for ovn-bridge-mappings spec.bridgeMappings, for ovn-bridge-datapath-type spec.datapathType, for ovn-cms-options spec.cmsOptions, spec.availabilityZones and spec.gateway"
                       rule: "!self.exists(k, k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings|bridge-datapath-type|cms-options)(-|$)'))"
-                    - message: "spec.ovs.externalIDs must not hold system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or belong to restarts of its daemons, and are set for you"
+                    - message: "spec.ovs.externalIDs must not hold system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or belong to restarts of its daemons, and are set for you; for hostname use spec.hostnameTemplate"
                       rule: "!self.exists(k, k in ['system-id', 'hostname', 'rundir', 'ovn-bridge', 'ovn-ofctrl-wait-before-clear', 'ovn-managed-flow-restore-wait'])"
                   localPort:
                     description: |-
@@ -511,6 +605,17 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.ovs.localPort must be a port from 1024 to 65535, usually 6640
                       rule: self >= 1024 && self <= 65535
+                  logLevel:
+                    description: |-
+                      Log level of `ovsdb-server` and `ovs-vswitchd`: `err`, `warn`, `info` or `dbg`.
+                      A change starts a rollout. Unset: `info`.
+                    enum:
+                    - err
+                    - warn
+                    - info
+                    - dbg
+                    - null
+                    type: string
                   otherConfig:
                     additionalProperties:
                       maxLength: 1024
@@ -529,6 +634,38 @@ spec:
                       rule: "!('n-revalidator-threads' in self)"
                     - message: "spec.ovs.otherConfig must not hold flow-restore-wait, vlan-limit or ovn-chassis-idx-…: they belong to restarts of the daemons and to ovn-controller, and are set for you"
                       rule: "!self.exists(k, k in ['flow-restore-wait', 'vlan-limit'] || k.startsWith('ovn-chassis-idx-'))"
+                  podAnnotations:
+                    additionalProperties:
+                      maxLength: 2048
+                      type: string
+                    description: Extra annotations of the `ovs` pods. A change starts a rollout.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.ovs.podAnnotations must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"
+                      rule: >-
+                        self.all(k, k.indexOf('/') <= 253 &&
+                        k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$'))
+                  podLabels:
+                    additionalProperties:
+                      maxLength: 256
+                      type: string
+                    description: Extra labels of the `ovs` pods. A change starts a rollout.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.ovs.podLabels must have keys like example.org/name: an optional DNS prefix, then at most 63 letters, digits, '-', '_' and '.'"
+                      rule: >-
+                        self.all(k, k.indexOf('/') <= 253 &&
+                        k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$'))
+                    - message: >-
+                        spec.ovs.podLabels must have values of at most 63 letters, digits, '-', '_' and
+                        '.' that start and end with a letter or digit
+                      rule: >-
+                        self.all(k,
+                        self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
+                    - message: "spec.ovs.podLabels may hold any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"
+                      rule: "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', 'controller-revision-hash', 'pod-template-generation'])"
                   resources:
                     description: >-
                       Requests and limits. Where they name no `cpu`, `ovs-vswitchd` requests 100m,
@@ -679,6 +816,15 @@ spec:
                     spec.remoteProbeIntervalMs must be 0 (no probes) or between 1000 and 3600000
                     milliseconds
                   rule: self == 0 || (self >= 1000 && self <= 3600000)
+              seLinuxType:
+                description: |-
+                  SELinux type of the node pods (`securityContext.seLinuxOptions.type`). Where the container
+                  runtime enforces SELinux, they need `spc_t` to write to host paths. Unset: the runtime's
+                  default.
+                type: string
+                x-kubernetes-validations:
+                - message: "spec.seLinuxType must be an SELinux type like spc_t, without user, role or level: a letter, then at most 127 letters, digits, '_', '.' and '-'"
+                  rule: self.matches('^[A-Za-z][A-Za-z0-9_.-]{0,127}$')
               tolerations:
                 description: "Not needed: the pods tolerate every taint, and the way off a node is its label. Accepted for manifests that have it."
                 items:

@@ -118,6 +118,14 @@ spec:
               chassisName:
                 description: Name of the OVNChassis, in the same namespace, that owns the node.
                 type: string
+              cmsOptions:
+                description: >-
+                  Extra tokens of `ovn-cms-options`. Of two with the same name, the later one
+                  applies.
+                items:
+                  type: string
+                maxItems: 32
+                type: array
               configHash:
                 default: ""
                 description: Hash over everything above that the agent applies.
@@ -161,6 +169,9 @@ spec:
                     maxItems: 8
                     type: array
                 type: object
+              hostname:
+                description: "The configured hostname. Unset: the one from before a migration, or else `nodeName`."
+                type: string
               machine:
                 description: "The machine (`status.nodeInfo.systemUUID` of the Node): it may come back under another name."
                 type: string
@@ -395,6 +406,15 @@ spec:
                     maxLength: 4096
                     type: string
                 type: object
+              internalPorts:
+                description: |-
+                  The first 64 such interfaces of type `internal`. They belong to services on the host, like
+                  Octavia's `o-hm0`.
+                items:
+                  maxLength: 4096
+                  type: string
+                maxItems: 64
+                type: array
               observed:
                 description: What the node's own database says.
                 properties:
@@ -456,10 +476,19 @@ spec:
                     maxLength: 4096
                     type: string
                 type: object
+              workloadPorts:
+                description: |-
+                  The first 64 ports of these virtual machines: interfaces with `external_ids:iface-id` and
+                  `attached-mac` that are not of type `internal`.
+                items:
+                  maxLength: 4096
+                  type: string
+                maxItems: 64
+                type: array
               workloads:
                 description: |-
-                  Virtual machines on the node: interfaces with `external_ids:attached-mac`, which Nova and other CMS set. They lose their network with the
-                  node's chassis role. Counted at most twice a minute.
+                  Number of virtual machines on the node. They lose their network with the node's chassis
+                  role. Counted at most twice a minute.
                 format: int32
                 type: integer
             type: object

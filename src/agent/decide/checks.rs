@@ -110,7 +110,7 @@ fn find_bridges_without_port(database: &LocalDatabase, probes: &Probes) -> Vec<S
 
 /// Workloads whose packets are too large for the tunnels. Those that fit into a physical network may be on that, and need none.
 fn find_small_mtu(database: &LocalDatabase, probes: &Probes) -> Option<String> {
-    let workloads = probes.workloads?;
+    let workloads = probes.workloads.as_ref()?;
     let get = |key: &str| database.external_ids.get(key).map(String::as_str);
     let ip: IpAddr = get("ovn-encap-ip")?.parse().ok()?;
     let address = probes.addresses.iter().find(|address| address.ip == ip)?;
@@ -150,7 +150,8 @@ mod tests {
     use crate::agent::decide::tests::pairs;
     use crate::agent::host::Address;
     use crate::agent::host::tests::address;
-    use crate::agent::observe::{BrokenInterface, Workloads};
+    use crate::agent::observe::BrokenInterface;
+    use crate::agent::workloads::Workloads;
 
     /// A node with a tunnel network of its own, a mapped bridge with a port, and a workload.
     fn sound() -> (LocalDatabase, Probes) {
@@ -180,6 +181,7 @@ mod tests {
                 count: 1,
                 mtu: Some(1500),
                 physical_mtu: Some(1500),
+                ..Workloads::default()
             }),
             ..Probes::default()
         };

@@ -3,6 +3,7 @@
 pub mod certificate;
 pub mod change;
 pub mod checks;
+pub mod hostname;
 pub mod record;
 pub mod setting;
 pub mod wanted;
@@ -37,6 +38,8 @@ pub struct Inputs {
     pub system_id_file: Option<String>,
     /// The pod's `status.hostIP` at its start.
     pub host_ip: String,
+    /// The host's name according to the kernel.
+    pub kernel_hostname: Option<String>,
     /// The record of this database or of the previous one.
     pub record: Option<Record>,
     pub probes: Probes,
@@ -134,6 +137,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
         ovn: inputs.probes.ovn_version.clone(),
         agent: Some(env!("CARGO_PKG_VERSION").to_owned()),
     };
+    let workloads = inputs.probes.workloads.as_ref();
     let status = OVNChassisNodeStatus {
         applied_hash,
         observed_generation,
@@ -143,7 +147,9 @@ pub fn decide(inputs: &Inputs) -> Decision {
             .as_ref()
             .and_then(|kept| kept.request.clone()),
         versions: Some(versions),
-        workloads: inputs.probes.workloads.map(|workloads| workloads.count),
+        workloads: workloads.map(|found| found.count),
+        workload_ports: workloads.map_or_else(Vec::new, |found| found.ports.clone()),
+        internal_ports: workloads.map_or_else(Vec::new, |found| found.internal_ports.clone()),
         ..OVNChassisNodeStatus::default()
     };
     let record = record.filter(|record| inputs.record.as_ref() != Some(record));
@@ -236,6 +242,17 @@ fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
             let message = format!("{error}; nothing was written, the node keeps its settings");
             return untouched(false, "InvalidSettings", message);
         }
+    };
+    if !before.is_some_and(|record| record.is_ours(database)) {
+        let found = hostname::find_inherited(database, inputs.kernel_hostname.as_deref());
+        record.inherited_hostname = found.or(record.inherited_hostname);
+    }
+    let hostname_key = Setting::ExternalId("hostname".to_owned());
+    match hostname::choose(spec, record.inherited_hostname.as_ref()) {
+        Ok(name) => wanted.insert(hostname_key, Some(name.to_owned())),
+        // An invalid hostname must not block a drain.
+        Err(_) if leaves || loses_flag => wanted.remove(&hostname_key),
+        Err(error) => return untouched(false, "InvalidSettings", error.to_string()),
     };
     let (named, of_others) = record.judge_named(spec, database);
     if !before.is_some_and(|record| record.is_ours(database)) && !spec.overwrite_settings {

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::hostname::InheritedHostname;
 use super::setting::{CMS_OPTIONS, Setting, named_settings};
-use super::wanted::{OUR_KEYS, Wanted};
+use super::wanted::{OUR_KEYS, Wanted, has_chassis_settings};
 use crate::agent::observe::LocalDatabase;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::lists::cut;
@@ -48,6 +49,9 @@ pub struct Record {
     /// `enable-chassis-as-gw` was there before us. It stays until the node has had the gateway label once.
     #[serde(default)]
     pub keeps_gateway_flag: bool,
+    /// The hostname from before a migration. It applies while none is configured.
+    #[serde(default)]
+    pub inherited_hostname: Option<InheritedHostname>,
     /// Settings of [`named_settings`] that are ours: they go when the specification names them no more.
     #[serde(default)]
     pub written: BTreeSet<Setting>,
@@ -283,17 +287,15 @@ fn say_difference(name: &str, now: &str, then: Option<&str>) -> String {
 /// What an apply would change in a database that is not ours yet. A host on which Open vSwitch merely ran has a `system-id` and a
 /// `hostname` by `ovs-ctl`, and was no chassis: there nothing differs.
 pub fn find_differences(wanted: &Wanted, database: &LocalDatabase) -> Vec<String> {
-    if !OUR_KEYS
-        .iter()
-        .any(|key| key.starts_with("ovn-") && database.external_ids.contains_key(*key))
-    {
+    if !has_chassis_settings(database) {
         return Vec::new();
     }
     let differs = |(setting, then): (&Setting, &Option<String>)| {
         let Setting::ExternalId(key) = setting else {
             return None;
         };
-        let now = setting.find(database)?;
+        // OVN treats an empty value as unset.
+        let now = setting.find(database).filter(|value| !value.is_empty())?;
         let is_same = then
             .as_ref()
             .is_some_and(|then| elements(then) == elements(&now));

@@ -33,6 +33,9 @@ pub enum Setting {
     /// The token `enable-chassis-as-gw` of `ovn-cms-options`. Its value is empty.
     #[strum(to_string = "enable-chassis-as-gw in ovn-cms-options")]
     Gateway,
+    /// Any other token of `ovn-cms-options`, by name. Its value is the whole token.
+    #[strum(to_string = "{0} in ovn-cms-options")]
+    CmsOption(String),
 }
 
 impl Setting {
@@ -57,6 +60,7 @@ impl Setting {
                 .strip_prefix(ZONES)
                 .map(|zones| join_zones(zones.split(':'))),
             Self::Gateway => (token.trim() == GATEWAY_TOKEN).then(String::new),
+            Self::CmsOption(name) => (option_name(token) == name).then(|| token.trim().to_owned()),
             _ => None,
         }
     }
@@ -78,20 +82,18 @@ impl Setting {
         let Some(value) = value else {
             return (!others.is_empty()).then(|| others.join(","));
         };
-        let (others, name) = (
-            others.join(","),
-            if *self == Self::Gateway {
-                GATEWAY_TOKEN
-            } else {
-                ZONES
-            },
-        );
+        let others = others.join(",");
+        let prefix = match self {
+            Self::Gateway => GATEWAY_TOKEN,
+            Self::AvailabilityZones => ZONES,
+            _ => "",
+        };
         let separator = if others.is_empty() || others.ends_with(',') {
             ""
         } else {
             ","
         };
-        Some(format!("{others}{separator}{name}{value}"))
+        Some(format!("{others}{separator}{prefix}{value}"))
     }
 
     /// Whether the value is only our default. An existing value on the node then takes precedence.
@@ -99,6 +101,11 @@ impl Setting {
         spec.revalidator_threads.is_none()
             && matches!(self, Self::OtherConfig(key) if key == REVALIDATORS.0)
     }
+}
+
+/// The name of a token `NAME` or `NAME=VALUE`.
+fn option_name(token: &str) -> &str {
+    token.split_once('=').map_or(token, |(name, _)| name).trim()
 }
 
 /// The zones as the token holds them. Their order means nothing.
@@ -128,9 +135,16 @@ pub fn named_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
         .into_iter()
         .map(|(key, value)| (Setting::ExternalId(key), value));
     let other_config = spec.other_config.clone().into_iter().chain([threads]);
+    let cms_options = spec.cms_options.iter().map(|token| {
+        (
+            Setting::CmsOption(option_name(token).to_owned()),
+            token.clone(),
+        )
+    });
     external_ids
         .chain(other_config.map(|(key, value)| (Setting::OtherConfig(key), value)))
         .chain(zones)
+        .chain(cms_options)
         .collect()
 }
 

@@ -460,3 +460,74 @@ fn field58_a_named_setting_counts_among_those_of_an_earlier_installation() {
         "external_ids:ovn-monitor-all is false, would become true",
     );
 }
+
+/// A chassis of another installation that the agent sees for the first time.
+fn migrated(hostname: &str) -> Inputs {
+    let mut case = Inputs::applied();
+    case.record = None;
+    case.set("hostname", hostname);
+    case
+}
+
+fn written(case: &Inputs, key: &str) -> Option<String> {
+    decide(case).change.external_ids.remove(key).flatten()
+}
+
+#[test]
+fn inherited_hostname_survives_database_loss() {
+    let mut case = migrated("old.example");
+    case.says("Applied", "True/Applied", "");
+    case.record = decide(&case).record;
+
+    case.seen = Some(database(&[]));
+    case.local().id = "2".into();
+    assert_eq!(written(&case, "hostname").unwrap(), "old.example");
+
+    case.spec().system_id = Some("id-of-a-clone".into());
+    assert_eq!(written(&case, "hostname").unwrap(), "node-a");
+}
+
+#[test]
+fn migration_keeps_implicit_hostname() {
+    let mut case = migrated("");
+    case.kernel_hostname = Some("kernel.example".into());
+    assert_eq!(written(&case, "hostname").unwrap(), "kernel.example");
+}
+
+#[test]
+fn renaming_during_migration_needs_consent() {
+    let mut case = migrated("old.example");
+    case.spec().hostname = Some("new.example".into());
+    case.says("Applied", "False/SettingsDiffer", "hostname is old.example");
+    case.spec().overwrite_settings = true;
+    assert_eq!(written(&case, "hostname").unwrap(), "new.example");
+}
+
+#[test]
+fn empty_value_does_not_block_migration() {
+    let mut case = migrated("node-a");
+    case.set("ovn-bridge-mappings", "");
+    assert_eq!(case.writes(), ["ovn-bridge-mappings"]);
+}
+
+#[test]
+fn invalid_hostname_does_not_block_drain() {
+    let mut case = Inputs::applied();
+    case.spec().hostname = Some("a,b".into());
+    case.says("Applied", "False/InvalidSettings", "c5c3.io/hostname");
+    case.set("ovn-cms-options", "enable-chassis-as-gw");
+    assert_eq!(case.writes(), ["ovn-cms-options"]);
+}
+
+#[test]
+fn foreign_cms_option_needs_consent() {
+    let mut case = Inputs::applied();
+    case.set("ovn-cms-options", "rack=1,rack-unit=7");
+    case.spec().cms_options = vec!["rack=2".into()];
+    case.says("Applied", "False/SettingsDiffer", "would become rack=2");
+    case.spec().overwrite_settings = true;
+    assert_eq!(
+        written(&case, "ovn-cms-options").unwrap(),
+        "rack-unit=7,rack=2"
+    );
+}

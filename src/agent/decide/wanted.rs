@@ -7,6 +7,7 @@ use ipnet::IpNet;
 
 use super::setting::Setting;
 use crate::agent::host::Address;
+use crate::agent::observe::LocalDatabase;
 use crate::api::{DatapathType, OVNChassisNodeSpec};
 use crate::model::lists::some_of;
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
@@ -31,6 +32,14 @@ pub const OUR_KEYS: [&str; 7] = [
     "ovn-encap-ip",
     "ovn-bridge-mappings",
 ];
+
+/// Whether the database was configured for OVN. `ovs-ctl` alone sets only `system-id` and
+/// `hostname`.
+pub fn has_chassis_settings(database: &LocalDatabase) -> bool {
+    OUR_KEYS
+        .iter()
+        .any(|key| key.starts_with("ovn-") && database.external_ids.contains_key(*key))
+}
 
 /// The address that other chassis send their tunnel packets to: the node's own inside `spec.encapCIDRs`, or the Node's
 /// `InternalIP`, or what the pod was told when it started.

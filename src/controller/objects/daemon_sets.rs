@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
+use super::pod_options::PodOptions;
 use super::{RenderContext, labels, manifest, metadata, selector_labels};
 use crate::api::{DEFAULT_SOCKET_GROUP, DatapathType, OVNChassis, UpdateStrategyType};
 use crate::model::names::{
@@ -182,14 +183,18 @@ impl Pods<'_> {
             "containers": daemons,
             "volumes": binary.into_iter().chain(folders).chain(access).chain(volume).collect::<Vec<_>>(),
         });
-        manifest(json!({
+        let mut set: DaemonSet = manifest(json!({
             "metadata": metadata(chassis, us.named(component), component),
             "spec": {
                 "selector": { "matchLabels": selector_labels(chassis, component) },
                 "updateStrategy": self.update_strategy(component),
                 "template": { "metadata": { "labels": labels(chassis, component), "annotations": annotations }, "spec": pod },
             },
-        }))
+        }));
+        if let Some(spec) = &mut set.spec {
+            PodOptions::of(chassis, component).apply(&mut spec.template);
+        }
+        set
     }
 
     /// Volume names and host paths. Each directory has the same path inside the containers.

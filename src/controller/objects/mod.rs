@@ -13,6 +13,7 @@ pub mod daemon_sets;
 pub mod jobs;
 pub mod node;
 pub mod nodes_view;
+mod pod_options;
 
 use std::collections::{BTreeMap, BTreeSet};
 

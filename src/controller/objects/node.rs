@@ -14,6 +14,9 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     let mut settings = chassis.spec.clone();
     settings.bridge_mappings.sort();
     settings.availability_zones.sort();
+    if let Some(gateway) = settings.gateway.filter(|_| spec.gateway) {
+        settings.cms_options.extend(gateway.cms_options);
+    }
     let ovs = settings.ovs.unwrap_or_default();
     let certificate = settings.node_certificates.map(|asked| {
         let (issuer, before) = (
@@ -33,6 +36,7 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
         encap_type: settings.encap_type,
         encap_cidrs: settings.encap_cidrs,
         availability_zones: settings.availability_zones,
+        cms_options: settings.cms_options,
         external_ids: ovs.external_ids,
         other_config: ovs.other_config,
         revalidator_threads: ovs.revalidator_threads,

@@ -1,0 +1,28 @@
+# Chassis for CobaltCore (https://github.com/C5C3/cobaltcore), whose operator runs the OVNCentral.
+# That operator also reconciles OVNChassis objects: read docs/cobaltcore.md first.
+apiVersion: ovn.openstack.c5c3.io/v1alpha1
+kind: OVNChassis
+metadata:
+  name: controlplane-chassis
+  namespace: openstack
+spec:
+  # The database addresses and the client certificate come from this OVNCentral.
+  centralRef:
+    name: controlplane-ovn
+  # CobaltCore's default central runs a newer OVN than our default image (see docs/upgrade.md).
+  # To run the same version, name the image in status.installedImage of the OVNCentral:
+  # image:
+  #   repository: registry.example/ovn
+  #   tag: "26.03"
+  nodeSelector:
+    openstack.c5c3.io/chassis: "true"
+  gateway:
+    nodeSelector:
+      openstack.c5c3.io/gateway: "true"
+  # Our pods tolerate every taint. CobaltCore's metadata agent copies this list, and has to run on
+  # the same nodes.
+  tolerations:
+  - operator: Exists
+  bridgeMappings:
+  - physicalNetwork: physnet1
+    bridge: br-ex

@@ -1,0 +1,30 @@
+# Chassis for OVN databases that you run yourself, here a Raft cluster with TLS. Create the Secret:
+#   kubectl create secret generic ovn-client -n ovn \
+#     --from-file=tls.crt --from-file=tls.key --from-file=ca.crt
+# Server certificates made by ovs-pki need the chart value ovsdbVerify=chain (docs/security.md).
+apiVersion: ovn.openstack.c5c3.io/v1alpha1
+kind: OVNChassis
+metadata:
+  name: chassis
+  namespace: ovn
+spec:
+  central:
+    northbound: ssl:192.0.2.1:6641,ssl:192.0.2.2:6641,ssl:192.0.2.3:6641
+    southbound: ssl:192.0.2.1:6642,ssl:192.0.2.2:6642,ssl:192.0.2.3:6642
+    clientSecretName: ovn-client
+  nodeSelector:
+    openstack.c5c3.io/chassis: "true"
+  gateway:
+    nodeSelector:
+      openstack.c5c3.io/gateway: "true"
+  bridgeMappings:
+  - physicalNetwork: physnet1
+    bridge: br-ex
+  # Tunnels use the Node's InternalIP, unless you name a network for them:
+  # encapCIDRs: [10.20.0.0/24]
+  # If the hosts already keep conf.db outside /var/lib/openvswitch, set this now. It is immutable:
+  # ovs:
+  #   databaseDirectory: /etc/openvswitch
+  drain:
+    # `kubectl drain` moves gateway traffic away, too.
+    onCordon: MoveGateways

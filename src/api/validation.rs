@@ -1,0 +1,26 @@
+//! CEL rules that several fields share.
+
+/// Each item is one token of the comma-separated `ovn-cms-options`.
+pub const CMS_OPTION_SYNTAX: &str =
+    "self.all(o, o.matches('^[A-Za-z0-9_.-]+(=[[:graph:]]+)?$') && !o.contains(','))";
+/// No item is a token that another field manages.
+pub const CMS_OPTIONS_UNRESERVED: &str =
+    "!self.exists(o, o.matches('^(enable-chassis-as-gw|availability-zones)(=|$)'))";
+/// No two items have the same name.
+pub const CMS_OPTIONS_UNIQUE: &str =
+    "self.all(a, self.exists_one(b, a.find('^[^=]*') == b.find('^[^=]*')))";
+
+/// The keys of a map are valid keys of labels or annotations.
+pub const METADATA_KEYS: &str = concat!(
+    "self.all(k, k.indexOf('/') <= 253 && k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?",
+    "[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$'))",
+);
+/// The values of a map are valid label values.
+pub const LABEL_VALUES: &str =
+    "self.all(k, self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))";
+/// No key is a label by which our controller or the DaemonSet controller identifies pods.
+pub const POD_LABELS_UNRESERVED: &str = concat!(
+    "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', ",
+    "'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', ",
+    "'controller-revision-hash', 'pod-template-generation'])",
+);
