@@ -50,7 +50,7 @@ use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
     .message("set at most one of spec.nodeCertificates (one certificate for each node) and spec.nodeClientSecretName (one for all nodes)"))]
 #[x_kube(validation = Rule::new("has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) || self.centralRef.name == oldSelf.centralRef.name)")
     .message("spec.centralRef cannot be changed: drain the nodes, delete this OVNChassis and create one with the other reference"))]
-#[x_kube(validation = Rule::new("self.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch') == oldSelf.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch')")
+#[x_kube(validation = Rule::new("(has(self.ovs) && has(self.ovs.databaseDirectory) ? self.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.ovs) && has(oldSelf.ovs.databaseDirectory) ? oldSelf.ovs.databaseDirectory : '/var/lib/openvswitch')")
     .message("spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"))]
 pub struct OVNChassisSpec {
     /// The OVNCentral, in the same namespace, whose databases the chassis register with. Cannot be changed later.

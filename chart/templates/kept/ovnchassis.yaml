@@ -925,9 +925,7 @@ spec:
                 has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) ||
                 self.centralRef.name == oldSelf.centralRef.name)
             - message: "spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"
-              rule: >-
-                self.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch') ==
-                oldSelf.?ovs.?databaseDirectory.orValue('/var/lib/openvswitch')
+              rule: "(has(self.ovs) && has(self.ovs.databaseDirectory) ? self.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.ovs) && has(oldSelf.ovs.databaseDirectory) ? oldSelf.ovs.databaseDirectory : '/var/lib/openvswitch')"
           status:
             description: What was observed and done.
             properties:
