@@ -17,6 +17,8 @@ mod smoke;
 mod bench;
 #[path = "process/by_command.rs"]
 mod by_command;
+#[path = "process/central_ref.rs"]
+mod central_ref;
 #[path = "process/certificates.rs"]
 mod certificates;
 #[path = "process/chart.rs"]

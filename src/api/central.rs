@@ -47,10 +47,9 @@ pub struct OVNCentralStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CentralDatabase {
-    /// Inside the cluster: the controller dials these.
+    /// One cluster IP per Raft member. The neighbouring `dbAddress` is not used: it is empty by
+    /// default, and its node ports change whenever a member moves.
     pub internal_db_address: Option<String>,
-    /// Outside: nodes on the host network dial the Southbound's.
-    pub db_address: Option<String>,
 }
 
 /// A condition as other operators write it; absent fields are tolerated.

@@ -53,7 +53,7 @@ use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 #[x_kube(validation = Rule::new("(has(self.ovs) && has(self.ovs.databaseDirectory) ? self.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.ovs) && has(oldSelf.ovs.databaseDirectory) ? oldSelf.ovs.databaseDirectory : '/var/lib/openvswitch')")
     .message("spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"))]
 pub struct OVNChassisSpec {
-    /// The OVNCentral, in the same namespace, whose databases the chassis register with. Cannot be changed later.
+    /// The OVNCentral, in the same namespace, whose databases the chassis register with. Its name cannot be changed later.
     pub central_ref: Option<CentralRef>,
 
     /// Addresses of the databases, for clusters without an OVNCentral. Takes the place of `centralRef`.
@@ -270,11 +270,20 @@ fn default_probe_interval() -> i64 {
 
 /// Names an OVNCentral.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct CentralRef {
     /// Name of the OVNCentral in the same namespace.
     #[x_kube(validation = Rule::new(OBJECT_NAME)
         .message("spec.centralRef.name must be the name of an OVNCentral (lower case letters, digits, '-' and '.')"))]
     pub name: String,
+    /// Southbound address for the nodes, such as a listener with `role=ovn-controller`:
+    /// comma-separated `ssl:HOST:PORT` or `tcp:HOST:PORT`. Unset: the OVNCentral's
+    /// `status.relayAddress`, or else its `status.southbound.internalDbAddress`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 1024))]
+    #[x_kube(validation = Rule::new(ADDRESS_LIST)
+        .message("spec.centralRef.southboundForNodes must be a comma-separated list like ssl:192.0.2.1:16642,ssl:[2001:db8::1]:16642"))]
+    pub southbound_for_nodes: Option<String>,
 }
 
 /// Addresses of the two databases.

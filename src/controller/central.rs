@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::Secret;
 
 use super::context::{CentralForNodes, Context};
-use super::databases::Access;
+use super::databases::{Access, Servers};
 use super::status::Explanation as Problem;
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNChassis};
 use crate::cluster::{By, NEVER, NOW, ObjectKey};
 use crate::ops::chain;
+use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, TlsMaterial};
 
 /// How soon a broken Secret is read again, and a good one. The controller has no right to watch Secrets.
@@ -51,11 +52,10 @@ fn resolve(
                 .as_ref()
                 .map(|r| r.name.as_str())
                 .unwrap_or_default();
-            let remote = "relayAddress or status.southbound.dbAddress";
             let fields = [
                 "northbound.internalDbAddress",
                 "southbound.internalDbAddress",
-                remote,
+                "relayAddress",
             ];
             (
                 published(name, central, refusal)?,
@@ -69,8 +69,19 @@ fn resolve(
     };
     let northbound = endpoints(of_northbound, &found.northbound)?;
     let southbound = endpoints(of_southbound, &found.southbound)?;
-    let ovn_remote = found.southbound_for_nodes.unwrap_or(found.southbound);
-    endpoints(of_remote, &ovn_remote)?;
+    let listener = chassis
+        .spec
+        .central_ref
+        .as_ref()
+        .and_then(|central| central.southbound_for_nodes.clone());
+    let (of_remote, ovn_remote) = match listener {
+        Some(listener) => ("spec.centralRef.southboundForNodes".to_owned(), listener),
+        None => (
+            of_remote,
+            found.southbound_for_nodes.unwrap_or(found.southbound),
+        ),
+    };
+    endpoints(of_remote.clone(), &ovn_remote)?;
     let (uses_tls, client_secret) = (ovn_remote.contains("ssl:"), found.client_secret_name);
     let has_own = chassis.spec.node_certificates.is_some();
     if has_own && !uses_tls {
@@ -85,9 +96,16 @@ fn resolve(
         .as_ref()
         .or(client_secret.as_ref());
     let node_secret = shared.filter(|_| uses_tls && !has_own).cloned();
+    if uses_tls && !has_own && node_secret.is_none() {
+        let message = format!(
+            "{of_remote} is an ssl: address, but the nodes have no client certificate: set \
+             spec.nodeClientSecretName"
+        );
+        return Err(("AddressInvalid", message));
+    }
     let access = Access {
-        northbound,
-        southbound,
+        northbound: servers(chassis, northbound, "nb"),
+        southbound: servers(chassis, southbound, "sb"),
         client_secret,
         namespace: ObjectKey::of(chassis).namespace,
     };
@@ -96,6 +114,27 @@ fn resolve(
         ovn_remote,
         node_secret,
     })
+}
+
+/// Adds the names that identify the servers of a database (`nb` or `sb`).
+///
+/// CobaltCore publishes cluster IPs, but issues its certificates for the database's Service, always
+/// in the domain `cluster.local`.
+fn servers(chassis: &OVNChassis, endpoints: Endpoints, database: &str) -> Servers {
+    let namespace = ObjectKey::of(chassis).namespace;
+    let hosts = endpoints.iter().filter_map(Endpoint::host);
+    let mut accepted_names: Vec<String> = hosts.map(str::to_owned).collect();
+    accepted_names.dedup();
+    if let Some(central) = &chassis.spec.central_ref {
+        accepted_names.push(format!(
+            "{}-{database}.{namespace}.svc.cluster.local",
+            central.name
+        ));
+    }
+    Servers {
+        endpoints,
+        accepted_names,
+    }
 }
 
 /// The addresses that an OVNCentral publishes, or what is missing.
@@ -161,10 +200,10 @@ fn published(
         "status.southbound.internalDbAddress",
         of_southbound.internal_db_address,
     )?;
-    let ovn_remote = match status.relay_address.filter(is_set) {
-        Some(relay) => relay,
-        None => field("status.southbound.dbAddress", of_southbound.db_address)?,
-    };
+    let ovn_remote = status
+        .relay_address
+        .filter(is_set)
+        .unwrap_or_else(|| southbound.clone());
     let uses_tls = [&northbound, &southbound, &ovn_remote]
         .iter()
         .any(|a| a.contains("ssl:"));
@@ -411,7 +450,7 @@ mod tests {
             "clientSecretName": "client",
             "installedImage": "r.example/ovn:24.03",
             "northbound": {"internalDbAddress": "ssl:192.0.2.1:6641"},
-            "southbound": {"internalDbAddress": "ssl:192.0.2.1:6642", "dbAddress": "ssl:192.0.2.1:6642"},
+            "southbound": {"internalDbAddress": "ssl:192.0.2.1:6642"},
         });
         status[field] = value;
         let central =

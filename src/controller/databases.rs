@@ -23,11 +23,28 @@ const NETWORKS_VALID: Duration = Duration::from_secs(60);
 /// How long the query for pins may take. They are only reported, so a drain does not wait long for them.
 const PINS_DEADLINE: Duration = Duration::from_secs(1);
 
+/// The servers of one database.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Servers {
+    pub endpoints: Endpoints,
+    /// See [`Settings::accepted_names`].
+    pub accepted_names: Vec<String>,
+}
+
+impl Servers {
+    fn settings(&self, database: &str) -> Settings {
+        Settings {
+            accepted_names: self.accepted_names.clone(),
+            ..Settings::new(self.endpoints.clone(), database)
+        }
+    }
+}
+
 /// How the databases are reached.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Access {
-    pub northbound: Endpoints,
-    pub southbound: Endpoints,
+    pub northbound: Servers,
+    pub southbound: Servers,
     /// The Secret with the controller's certificate, and its namespace.
     pub client_secret: Option<String>,
     pub namespace: String,
@@ -89,8 +106,7 @@ impl Link {
     ) -> Result<Arc<Self>, ClientError> {
         let (tls, own) = (watch::Sender::new(tls), access.clone());
         let notify: Notify = Arc::new(move |change| listener(&own, change));
-        let settings =
-            |to: &Endpoints, name| Settings::new(to.clone(), name).with_tls(tls.subscribe(), names);
+        let settings = |to: &Servers, name| to.settings(name).with_tls(tls.subscribe(), names);
         let northbound = follow(
             settings(&access.northbound, "OVN_Northbound"),
             notify.clone(),

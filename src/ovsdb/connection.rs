@@ -35,6 +35,9 @@ pub struct Settings {
     pub database: String,
     pub credentials: Credentials,
     pub server_names: ServerNames,
+    /// DNS names or IP addresses, one of which the server certificate must have. The first one is
+    /// sent as SNI. Empty: the host of the endpoint.
+    pub accepted_names: Vec<String>,
     /// The time to connect and to verify that the server is an up-to-date leader.
     pub connect_deadline: Duration,
     /// The client sends an echo after this much silence. It disconnects after twice as much.
@@ -52,6 +55,7 @@ impl Settings {
             database: database.to_owned(),
             credentials: watch::channel(None).1,
             server_names: ServerNames::Verify,
+            accepted_names: Vec::new(),
             connect_deadline: Duration::from_secs(3),
             probe_interval: Duration::from_secs(5),
             backoff_least: Duration::from_millis(100),
@@ -289,9 +293,19 @@ async fn connect(endpoint: &Endpoint, settings: &Settings) -> Result<Box<dyn Str
             let missing = || {
                 Fault::Tls("the address says `ssl:`, but no certificate is configured".to_owned())
             };
-            let config = client_config(&material.ok_or_else(missing)?, settings.server_names)?;
-            let name = ServerName::try_from(host.clone())
-                .map_err(|error| Fault::Tls(error.to_string()))?;
+            let name = parse_server_name(settings.accepted_names.first().unwrap_or(host))?;
+            // No certificate can match a malformed name, so those are skipped.
+            let others = settings
+                .accepted_names
+                .iter()
+                .skip(1)
+                .flat_map(|name| parse_server_name(name));
+            let accepted = std::iter::once(name.clone()).chain(others).collect();
+            let config = client_config(
+                &material.ok_or_else(missing)?,
+                settings.server_names,
+                accepted,
+            )?;
             let tcp = connect_tcp(host, *port).await?;
             let stream = tokio_rustls::TlsConnector::from(config)
                 .connect(name, tcp)
@@ -299,6 +313,10 @@ async fn connect(endpoint: &Endpoint, settings: &Settings) -> Result<Box<dyn Str
             Ok(Box::new(stream.map_err(|error| io_fault(error, endpoint))?))
         }
     }
+}
+
+fn parse_server_name(name: &str) -> Result<ServerName<'static>, Fault> {
+    ServerName::try_from(name.to_owned()).map_err(|error| Fault::Tls(error.to_string()))
 }
 
 async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, Fault> {

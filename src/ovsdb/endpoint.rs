@@ -18,6 +18,16 @@ pub enum Endpoint {
     Ssl { host: String, port: u16 },
 }
 
+impl Endpoint {
+    /// The DNS name or IP address (without brackets). None for a Unix socket.
+    pub fn host(&self) -> Option<&str> {
+        match self {
+            Self::Unix(_) => None,
+            Self::Tcp { host, .. } | Self::Ssl { host, .. } => Some(host),
+        }
+    }
+}
+
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (scheme, host, port) = match self {

@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use clap::ValueEnum;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, OtherError,
     RootCertStore, SignatureScheme,
@@ -50,7 +51,7 @@ pub enum ServerNames {
     /// That our CA signed it. For certificates without names, as ovs-pki makes them.
     #[value(name = "chain")]
     ChainOnly,
-    /// That our CA signed it for the address that is dialled.
+    /// That our CA signed it for the configured address, or for the database's Service.
     #[value(name = "name")]
     Verify,
 }
@@ -77,7 +78,7 @@ impl TlsMaterial {
     /// Checks that the PEM is readable, the key matches the certificate, and the certificate is valid now. The error is
     /// meant for a status condition.
     pub fn check(&self) -> Result<(), Fault> {
-        client_config(self, ServerNames::Verify).map(|_| ())
+        client_config(self, ServerNames::Verify, Vec::new()).map(|_| ())
     }
 
     /// When the client certificate, or one between it and the CA, expires, in seconds of Unix time.
@@ -91,9 +92,12 @@ impl TlsMaterial {
 }
 
 /// Builds the TLS configuration. It rejects bad credentials early, because a server's alert explains little.
+///
+/// With [`ServerNames::Verify`], the server certificate must be valid for one of `accepted_names`.
 pub(super) fn client_config(
     material: &TlsMaterial,
-    names: ServerNames,
+    mode: ServerNames,
+    accepted_names: Vec<ServerName<'static>>,
 ) -> Result<Arc<ClientConfig>, Fault> {
     let provider = Arc::new(ring::default_provider());
     let mut roots = RootCertStore::empty();
@@ -122,10 +126,11 @@ pub(super) fn client_config(
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .build()
         .map_err(|error| unusable(CA, error))?;
-    let verifier: Arc<dyn ServerCertVerifier> = match names {
-        ServerNames::Verify => inner,
-        ServerNames::ChainOnly => Arc::new(ChainOnlyVerifier(inner)),
-    };
+    let verifier = Arc::new(Verifier {
+        inner,
+        mode,
+        accepted_names,
+    });
     let mismatch = |error| {
         Fault::Tls(format!(
             "client certificate and key do not belong together: {error}"
@@ -145,11 +150,24 @@ fn date(time: ASN1Time) -> String {
     time.to_datetime().date().to_string()
 }
 
-/// Verifies the chain and its dates, not the name.
-#[derive(Debug)]
-struct ChainOnlyVerifier(Arc<WebPkiServerVerifier>);
+/// The server certificate is trusted, but was issued for none of these names.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it is not valid for {}; issue a certificate with that name, or use --ovsdb-verify=chain \
+     (ovs-pki certificates have no names)",
+    .0.join(" or ")
+)]
+struct NameMismatch(Vec<String>);
 
-impl ServerCertVerifier for ChainOnlyVerifier {
+/// Verifies the chain and, depending on `mode`, that the certificate has an accepted name.
+#[derive(Debug)]
+struct Verifier {
+    inner: Arc<WebPkiServerVerifier>,
+    mode: ServerNames,
+    accepted_names: Vec<ServerName<'static>>,
+}
+
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -158,16 +176,36 @@ impl ServerCertVerifier for ChainOnlyVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match self
-            .0
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-        {
-            // The name is verified last: all else is right.
-            Err(rustls::Error::InvalidCertificate(
+        match self.inner.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        ) {
+            // rustls checks the name last, so these errors imply a valid chain.
+            Ok(_)
+            | Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verdict => verdict,
+            )) => {}
+            Err(error) => return Err(error),
         }
+
+        let certificate = ParsedCertificate::try_from(end_entity)?;
+        let has_name = self
+            .accepted_names
+            .iter()
+            .any(|name| verify_server_name(&certificate, name).is_ok());
+        if has_name || self.mode == ServerNames::ChainOnly {
+            return Ok(ServerCertVerified::assertion());
+        }
+
+        let names = self
+            .accepted_names
+            .iter()
+            .map(|name| name.to_str().into_owned());
+        let mismatch = OtherError(Arc::new(NameMismatch(names.collect())));
+        Err(CertificateError::Other(mismatch).into())
     }
 
     fn verify_tls12_signature(
@@ -176,7 +214,7 @@ impl ServerCertVerifier for ChainOnlyVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0
+        self.inner
             .verify_tls12_signature(message, certificate, signature)
     }
 
@@ -186,12 +224,12 @@ impl ServerCertVerifier for ChainOnlyVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0
+        self.inner
             .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }
 
@@ -206,12 +244,6 @@ pub(super) fn explain(error: &rustls::Error, server: &Endpoint) -> Fault {
         rustls::Error::InvalidCertificate(problem) => match problem {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 of_server("is not signed by our CA (ca.crt)")
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                of_server(
-                    "does not carry that address or name; \
-                 issue one that does, or verify the chain only (certificates of ovs-pki carry no names)",
-                )
             }
             CertificateError::ExpiredContext { not_after, .. } => {
                 of_server(&format!("expired on {}", day(not_after)))

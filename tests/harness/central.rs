@@ -246,16 +246,24 @@ pub struct Central {
 
 impl Central {
     pub fn start(shape: Shape, folder: &Path) -> Self {
+        Self::start_named(shape, folder, "central", "openstack")
+    }
+
+    /// Starts the databases with the certificates that CobaltCore issues for this OVNCentral.
+    pub fn start_named(shape: Shape, folder: &Path, name: &str, namespace: &str) -> Self {
         let authority = Authority::new("ovn-central");
-        let server = authority.write(folder, "ovsdb", &authority.identity("ovsdb", None));
+        let [nb_tls, sb_tls, relay_tls] = ["nb", "sb", "sb-relay"].map(|suffix| {
+            let identity = authority.service_identity(&format!("{name}-{suffix}"), namespace);
+            authority.write(folder, suffix, &identity)
+        });
         let client = authority.write(folder, "client", &authority.identity("client", None));
-        let northbound = Database::start(Schema::Northbound, shape.members, folder, &server);
-        let southbound = Database::start(Schema::Southbound, shape.members, folder, &server);
+        let northbound = Database::start(Schema::Northbound, shape.members, folder, &nb_tls);
+        let southbound = Database::start(Schema::Southbound, shape.members, folder, &sb_tls);
         let relay = shape.relay.then(|| {
             member(
                 "relay",
                 folder,
-                &server,
+                &relay_tls,
                 &format!("relay:OVN_Southbound:{}", southbound.addresses()),
             )
         });

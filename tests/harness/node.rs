@@ -123,6 +123,18 @@ impl SimNode {
         .to_owned()
     }
 
+    #[track_caller]
+    pub fn wait_external_id(&self, key: &str, expected: &str) {
+        until(
+            &format!("{key}={expected}"),
+            super::world::SOON,
+            || match self.external_id(key) {
+                found if found == expected => Ok(()),
+                found => Err(found),
+            },
+        );
+    }
+
     pub fn system_id(&self) -> String {
         self.external_id("system-id")
     }

@@ -1,4 +1,4 @@
-//! A certificate authority of the test's own. Server certificates carry 127.0.0.1, so names are verified as in a real installation.
+//! A certificate authority of the test's own.
 use std::path::{Path, PathBuf};
 
 use rcgen::{
@@ -63,7 +63,27 @@ impl Authority {
         last_year: i32,
     ) -> Identity {
         let names = ["127.0.0.1", "localhost", "kubernetes.default.svc"].map(String::from);
-        let mut params = CertificateParams::new(names).expect("loopback names");
+        self.issue(&names, common_name, organisation, last_year)
+    }
+
+    /// A certificate for a Service, without IP addresses. `localhost` lets tests connect by name
+    /// without a DNS server.
+    pub fn service_identity(&self, service: &str, namespace: &str) -> Identity {
+        let names = [
+            format!("{service}.{namespace}.svc.cluster.local"),
+            "localhost".to_owned(),
+        ];
+        self.issue(&names, service, None, 2100)
+    }
+
+    fn issue(
+        &self,
+        names: &[String],
+        common_name: &str,
+        organisation: Option<&str>,
+        last_year: i32,
+    ) -> Identity {
+        let mut params = CertificateParams::new(names).expect("valid names");
         params.distinguished_name = rcgen::DistinguishedName::new();
         params
             .distinguished_name

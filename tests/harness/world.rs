@@ -101,7 +101,7 @@ impl World {
             json!({"metadata": {"name": "default"}}),
         );
         let recorder = Recorder::start(&kube, &namespace, &[OVN_CHASSIS, OVN_CHASSIS_NODE, JOB]);
-        let central = Central::start(shape, folder.path());
+        let central = Central::start_named(shape, folder.path(), central_name, &namespace);
         let world = Self {
             controllers: Vec::new(),
             nodes: BTreeMap::new(),
@@ -163,8 +163,8 @@ impl World {
         );
         let mut status = json!({
             "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }, "reason": "Test", "message": "as the test wants it"}],
-            "northbound": {"internalDbAddress": northbound, "dbAddress": northbound},
-            "southbound": {"internalDbAddress": southbound, "dbAddress": southbound},
+            "northbound": {"internalDbAddress": northbound},
+            "southbound": {"internalDbAddress": southbound},
             "clientSecretName": CLIENT_SECRET,
         });
         if let Some(relay) = &self.central.relay {
@@ -284,6 +284,12 @@ impl World {
         }
         self.controllers.push(program.start());
         index
+    }
+
+    /// Stops the first controller gracefully and starts it again.
+    pub fn restart_controller(&mut self) {
+        self.controllers[0].terminate(SOON);
+        self.controllers[0].start_again();
     }
 
     /// Starts the node's agent with a token that is bound to a pod on that node, as kubelet would hand it one.

@@ -44,7 +44,7 @@ async fn a_certificate_for_another_address_is_refused_unless_only_the_chain_is_a
         authority.client(),
         ServerNames::Verify,
     ));
-    let message = away_because(&strict, "does not carry that address or name").await;
+    let message = away_because(&strict, "is not valid for 127.0.0.1").await;
     assert!(message.starts_with(&server.remote()), "{message}");
     let chain = Client::spawn(tls_settings(
         &server,

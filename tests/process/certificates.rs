@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::harness::central::Shape;
 use crate::harness::control_plane::base64;
 use crate::harness::daemon::{Daemon, Program, run};
-use crate::harness::kube_api::{self, Kind, OVN_CENTRAL, OVN_CHASSIS_NODE, SECRET};
+use crate::harness::kube_api::{self, Kind, OVN_CHASSIS_NODE, SECRET};
 use crate::harness::node::SimNode;
 use crate::harness::pki::{Authority, Files};
 use crate::harness::world::{CHASSIS_LABEL, SOON, World};
@@ -55,11 +55,10 @@ impl Scene {
             .central
             .sbctl(&["set-connection", "role=ovn-controller", &role]);
         let world = &mut scene.world;
-        let address = json!({"southbound": {"dbAddress": format!("ssl:127.0.0.1:{port}")}});
-        world
-            .kube
-            .merge_status(OVN_CENTRAL, &world.namespace, &world.central_name, address);
-        world.create_chassis(json!({"nodeCertificates": {"issuerRef": {"name": "nodes"}}}));
+        world.create_chassis(json!({
+            "centralRef": {"name": "central", "southboundForNodes": format!("ssl:127.0.0.1:{port}")},
+            "nodeCertificates": {"issuerRef": {"name": "nodes"}},
+        }));
         for node in nodes {
             world.add_node(node, true, false);
         }

@@ -302,7 +302,7 @@ fn field45_an_address_that_leads_nowhere_is_named() {
     );
     // Nobody listens there, and nobody says so.
     let nowhere = "ssl:192.0.2.1:6641";
-    let status = json!({"northbound": {"internalDbAddress": nowhere, "dbAddress": nowhere}});
+    let status = json!({"northbound": {"internalDbAddress": nowhere}});
     world.kube.merge_status(
         kube_api::OVN_CENTRAL,
         &world.namespace,
@@ -331,7 +331,7 @@ fn field45_an_address_that_leads_nowhere_is_named() {
     // The same typo in the Southbound's address reaches no node that works.
     let remote = || world.chassis_node("field45-a").unwrap()["spec"]["ovnRemote"].clone();
     let before = remote();
-    let status = json!({"southbound": {"internalDbAddress": nowhere, "dbAddress": nowhere}});
+    let status = json!({"southbound": {"internalDbAddress": nowhere}});
     world.kube.merge_status(
         kube_api::OVN_CENTRAL,
         &world.namespace,

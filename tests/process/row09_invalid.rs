@@ -37,6 +37,11 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "must be the name of an OVNCentral",
         ),
         (
+            "node listener without a port",
+            json!({"centralRef": {"name": "central", "southboundForNodes": "ssl:192.0.2.1"}}),
+            "spec.centralRef.southboundForNodes must be a comma-separated list like",
+        ),
+        (
             "ssl without a certificate",
             endpoints("ssl:192.0.2.1:6641", "ssl:192.0.2.1:6642", None),
             "clientSecretName is needed for ssl:",

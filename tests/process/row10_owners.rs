@@ -131,11 +131,15 @@ fn second_owner(test: &str, other_namespace: bool) {
             .kube
             .get(kube_api::OVN_CENTRAL, &world.namespace, "central")
             .unwrap();
+        // The server certificates do not name the Services of this namespace.
+        let status = central["status"]
+            .to_string()
+            .replace("127.0.0.1", "localhost");
         world.kube.merge_status(
             kube_api::OVN_CENTRAL,
             &namespace,
             "central",
-            central["status"].clone(),
+            serde_json::from_str(&status).unwrap(),
         );
     }
     let spec = World::chassis_spec(&json!({"encapType": "vxlan"}));

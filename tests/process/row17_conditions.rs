@@ -99,7 +99,7 @@ fn row17_an_ovncentral_without_addresses_is_named_with_the_field() {
             OVN_CENTRAL,
             &world.namespace,
             "central",
-            json!({"southbound": {"internalDbAddress": bad, "dbAddress": bad}}),
+            json!({"southbound": {"internalDbAddress": bad}}),
         );
         wait_message(&world, "CentralReady", "False", &["central", words]);
     }

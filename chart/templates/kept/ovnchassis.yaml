@@ -153,7 +153,7 @@ spec:
               centralRef:
                 description: >-
                   The OVNCentral, in the same namespace, whose databases the chassis register
-                  with. Cannot be changed later.
+                  with. Its name cannot be changed later.
                 properties:
                   name:
                     description: Name of the OVNCentral in the same namespace.
@@ -163,6 +163,19 @@ spec:
                         spec.centralRef.name must be the name of an OVNCentral (lower case letters,
                         digits, '-' and '.')
                       rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$') && size(self) <= 253
+                  southboundForNodes:
+                    description: |-
+                      Southbound address for the nodes, such as a listener with `role=ovn-controller`:
+                      comma-separated `ssl:HOST:PORT` or `tcp:HOST:PORT`. Unset: the OVNCentral's
+                      `status.relayAddress`, or else its `status.southbound.internalDbAddress`.
+                    maxLength: 1024
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        spec.centralRef.southboundForNodes must be a comma-separated list like
+                        ssl:192.0.2.1:16642,ssl:[2001:db8::1]:16642
+                      rule: >-
+                        self.matches('^(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(,(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))*$')
                 required:
                 - name
                 type: object

@@ -1,0 +1,85 @@
+//! An OVNCentral with CobaltCore's defaults: internal IP addresses and DNS-only certificates.
+use serde_json::{Value, json};
+
+use crate::harness::central::Shape;
+use crate::harness::kube_api::{OVN_CENTRAL, OVN_CHASSIS};
+use crate::harness::world::World;
+
+fn publish(world: &World, status: Value) {
+    world
+        .kube
+        .merge_status(OVN_CENTRAL, &world.namespace, &world.central_name, status);
+}
+
+#[test]
+fn nodes_follow_published_addresses() {
+    const NODE: &str = "published-a";
+    let mut world = World::ready("published", Shape::default().without_northd(), &[NODE], &[]);
+    let internal = world.central.southbound.addresses();
+    world.node(NODE).wait_external_id("ovn-remote", &internal);
+
+    let relay = "ssl:192.0.2.1:6642";
+    publish(&world, json!({"relayAddress": relay}));
+    world.node(NODE).wait_external_id("ovn-remote", relay);
+
+    // Cleared addresses do not reach the node, even if a new leader writes other settings.
+    let cleared = json!({"internalDbAddress": ""});
+    publish(
+        &world,
+        json!({"northbound": cleared, "southbound": cleared, "relayAddress": ""}),
+    );
+    world.wait_said(
+        "CentralReady",
+        "False",
+        "CentralNotReady",
+        &["internalDbAddress"],
+    );
+    world.restart_controller();
+    let patch = json!({"spec": {"encapType": "vxlan"}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+    world.node(NODE).wait_external_id("ovn-encap-type", "vxlan");
+    assert_eq!(world.node(NODE).external_id("ovn-remote"), relay);
+
+    // Node ports are ignored.
+    publish(
+        &world,
+        json!({"southbound": {"dbAddress": "ssl:192.0.2.2:30642"}}),
+    );
+    world.write_central_status(true);
+    world.node(NODE).wait_external_id("ovn-remote", &internal);
+
+    let listener = "ssl:192.0.2.3:16642";
+    publish(&world, json!({"relayAddress": relay}));
+    let patch = json!({"spec": {"centralRef": {"southboundForNodes": listener}}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+    world.node(NODE).wait_external_id("ovn-remote", listener);
+}
+
+#[test]
+fn rejects_certificate_of_another_service() {
+    let mut world = World::new("impostor", Shape::default().with_relay().without_northd());
+    // The relay serves the same database, with a certificate from the same CA.
+    let relay = format!(
+        "ssl:127.0.0.1:{}",
+        world.central.relay.as_ref().unwrap().proxy.port
+    );
+    publish(&world, json!({"southbound": {"internalDbAddress": relay}}));
+    world.create_chassis(json!({}));
+    world.start_controller(&[], &[]);
+
+    let expected = format!("central-sb.{}.svc.cluster.local", world.namespace);
+    world.wait_said(
+        "CentralReady",
+        "False",
+        "DatabaseNotReachable",
+        &["is not valid for", &expected],
+    );
+
+    world.write_central_status(true);
+    world.wait_connected("OVN_Southbound", 0);
+    world.wait_condition("CentralReady", "True", "CentralResolved");
+}
