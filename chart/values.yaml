@@ -37,3 +37,12 @@ monitoring:
   enabled: false
   # Labels by which your Prometheus selects PodMonitors and rules, like {release: kube-prometheus-stack}.
   labels: {}
+
+# Running beside CobaltCore's OVN operator (docs/cobaltcore.md).
+cobaltcore:
+  fence:
+    # That operator's ServiceAccount, as NAMESPACE/NAME. If set, an admission policy denies its
+    # writes to every OVNChassis and to the objects they own. It can still manage its OVNCentral.
+    serviceAccount: ""
+    # Each OVNChassis with spec.fabric that it should keep managing, as NAMESPACE/NAME.
+    except: []

@@ -17,10 +17,12 @@ tests:
   - {series: 'ovn_chassis_controller_returned_registrations', values: 0x90}
   - {series: 'ovn_chassis_controller_failed_drains{namespace="n", chassis="c"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="CentralReady", reason="CentralResolved"}', values: 1x90}
+  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="SpecAccepted", reason="UnsupportedField"}', values: 0x90}
   - {series: 'ovn_chassis_controller_nodes{phase="Active", reason="AsDesired"}', values: 3x90}
   - {series: 'up{job="ovn-chassis-system/ovn-chassis", node="a"}', values: 1x90}
   alert_rule_test:
   - {alertname: OVNChassisAgentAway, eval_time: 80m}
+  - {alertname: OVNChassisSuspended, eval_time: 80m}
   - {alertname: OVNChassisCertificateNotSigned, eval_time: 80m}
   - {alertname: OVNChassisDrainFailed, eval_time: 80m}
   - {alertname: OVNChassisDrainSlow, eval_time: 80m}
@@ -45,6 +47,7 @@ tests:
   - {series: 'ovn_chassis_controller_failed_drains{namespace="n", chassis="c"}', values: 1x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="CentralReady", reason="DatabaseNotReachable"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="other", condition="CentralReady", reason="CentralNotFound"}', values: 0x90}
+  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="SpecAccepted", reason="CRDReplaced"}', values: 0x90}
   - {series: 'ovn_chassis_controller_nodes{phase="Active", reason="CertificateNotSigned"}', values: 2x90}
   - {series: 'up{job="ovn-chassis-system/ovn-chassis", node="a"}', values: 0x90}
   - {series: 'up{job="ovn-chassis-system/ovn-chassis", pod="ovn-chassis-controller"}', values: 0x90}
@@ -56,6 +59,13 @@ tests:
   - {series: 'ovn_chassis_controller_certificate_expiry_timestamp_seconds{namespace="n", secret="s"}', values: 91200x90}
   - {series: 'ovn_chassis_controller_returned_registrations', values: 2x90}
   alert_rule_test:
+  - alertname: OVNChassisSuspended
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: "n", chassis: c}
+      exp_annotations:
+        summary: OVNChassis n/c is suspended because its CRD was replaced
+        runbook: docs/cobaltcore.md#if-the-crd-is-replaced
   - alertname: OVNChassisDrainFailed
     eval_time: 80m
     exp_alerts:

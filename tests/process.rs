@@ -23,6 +23,10 @@ mod central_ref;
 mod certificates;
 #[path = "process/chart.rs"]
 mod chart;
+#[path = "process/cluster_policies.rs"]
+mod cluster_policies;
+#[path = "process/cobaltcore.rs"]
+mod cobaltcore;
 #[path = "process/cordon.rs"]
 mod cordon;
 #[path = "process/foreign_daemon_set.rs"]

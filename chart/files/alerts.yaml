@@ -73,6 +73,13 @@ groups:
     annotations:
       summary: A chassis registered again after its node had left
       runbook: docs/troubleshooting.md#a-registration-comes-back
+  - alert: OVNChassisSuspended
+    expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="SpecAccepted", reason!="UnsupportedField"}) == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} is suspended because its CRD was replaced
+      runbook: docs/cobaltcore.md#if-the-crd-is-replaced
   - alert: OVNChassisControllerAway
     expr: absent(ovn_chassis_controller_leading == 1)
     for: 10m

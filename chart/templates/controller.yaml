@@ -15,6 +15,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
+      annotations: {kubectl.kubernetes.io/default-container: controller}
     spec:
       serviceAccountName: ovn-chassis-controller
       automountServiceAccountToken: true

@@ -27,6 +27,11 @@ rules:
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovncentrals]
   verbs: [get, list, watch]
+# To detect that another chart has replaced the CRD.
+- apiGroups: [apiextensions.k8s.io]
+  resources: [customresourcedefinitions]
+  resourceNames: [ovnchassis.ovn.openstack.c5c3.io]
+  verbs: [list, watch]
 # The channel to the agents.
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassisnodes]

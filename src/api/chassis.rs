@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::validation::{
-    CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, LABEL_VALUES, METADATA_KEYS,
-    POD_LABELS_UNRESERVED,
+    CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, DATABASE_DIRECTORY_UNCHANGED,
+    LABEL_VALUES, METADATA_KEYS, POD_LABELS_UNRESERVED,
 };
-use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
+use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
 
 /// A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 ///
@@ -37,6 +37,8 @@ use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
     derive = "PartialEq",
     validation = Rule::new("size(self.metadata.name) <= 42")
         .message("metadata.name must have at most 42 characters, because Job names are made of it: use a shorter name"),
+    validation = Rule::new(DATABASE_DIRECTORY_UNCHANGED)
+        .message("spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"),
     printcolumn(name = "Desired", type_ = "integer", json_path = ".status.desiredNumberScheduled"),
     printcolumn(name = "Ready", type_ = "integer", json_path = ".status.numberReady"),
     printcolumn(name = "Status", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status"),
@@ -50,8 +52,6 @@ use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
     .message("set at most one of spec.nodeCertificates (one certificate for each node) and spec.nodeClientSecretName (one for all nodes)"))]
 #[x_kube(validation = Rule::new("has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) || self.centralRef.name == oldSelf.centralRef.name)")
     .message("spec.centralRef cannot be changed: drain the nodes, delete this OVNChassis and create one with the other reference"))]
-#[x_kube(validation = Rule::new("(has(self.ovs) && has(self.ovs.databaseDirectory) ? self.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.ovs) && has(oldSelf.ovs.databaseDirectory) ? oldSelf.ovs.databaseDirectory : '/var/lib/openvswitch')")
-    .message("spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"))]
 pub struct OVNChassisSpec {
     /// The OVNCentral, in the same namespace, whose databases the chassis register with. Its name cannot be changed later.
     pub central_ref: Option<CentralRef>,
@@ -184,9 +184,35 @@ pub struct OVNChassisSpec {
     /// What deleting this object does: `Orphan` leaves the rows in the databases, `Drain` lets each node leave first.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
+
+    /// Preserved for CobaltCore's operator. ovn-chassis does not manage an OVNChassis that sets it.
+    pub target_cluster_ref: Option<OpaqueObject>,
+
+    /// Preserved for CobaltCore's operator. ovn-chassis does not manage an OVNChassis that sets it.
+    pub fabric: Option<OpaqueObject>,
+
+    /// Preserved for CobaltCore's operator and ignored: our Jobs do their work without pods.
+    pub jobs: Option<OpaqueObject>,
+
+    /// Preserved for CobaltCore's operator and ignored. Use `ovs.resources` and
+    /// `controller.resources` instead.
+    pub vertical_autoscaling: Option<OpaqueObject>,
+}
+
+/// An object that the API server stores without validating or pruning its fields.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct OpaqueObject(#[schemars(schema_with = "opaque_object")] serde_json::Value);
+
+fn opaque_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
 impl OVNChassis {
+    /// Whether the controller has added its finalizer, which it does before it changes any node.
+    pub fn is_managed(&self) -> bool {
+        self.finalizers().iter().any(|name| name == FINALIZER)
+    }
+
     pub fn is_deleted(&self) -> bool {
         self.metadata.deletion_timestamp.is_some()
     }
@@ -399,6 +425,18 @@ pub struct ImageRef {
     #[x_kube(validation = Rule::new("self.matches('^sha256:[0-9a-f]{64}$')")
         .message("spec.image.digest must be sha256: followed by 64 lower case hexadecimal digits"))]
     pub digest: Option<String>,
+    /// Pull policy for this image. Defaults to that of the controller's image. With `Always`, the
+    /// daemons cannot restart while the registry is unreachable.
+    #[serde(rename = "pullPolicy")]
+    pub pull_policy: Option<PullPolicy>,
+}
+
+/// A container's `imagePullPolicy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum PullPolicy {
+    Always,
+    IfNotPresent,
+    Never,
 }
 
 impl ImageRef {
@@ -665,7 +703,7 @@ pub enum DeletionPolicy {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisStatus {
-    /// `CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up.
+    /// `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -690,6 +728,10 @@ pub struct OVNChassisStatus {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     #[schemars(length(max = 1000))]
     pub departed: Vec<DepartedNode>,
+    /// Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
+    /// that the object was pruned.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub schema_marker: bool,
 }
 
 /// What is recorded of one node.

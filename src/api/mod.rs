@@ -4,12 +4,14 @@ mod central;
 mod certificate_request;
 mod chassis;
 mod chassis_node;
+mod schema;
 mod validation;
 
 pub use central::*;
 pub use certificate_request::*;
 pub use chassis::*;
 pub use chassis_node::*;
+pub use schema::pruned_fields;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,

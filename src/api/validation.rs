@@ -24,3 +24,14 @@ pub const POD_LABELS_UNRESERVED: &str = concat!(
     "'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', ",
     "'controller-revision-hash', 'pod-template-generation'])",
 );
+
+/// A transition rule for the whole OVNChassis. The exception lets an administrator restore a value
+/// that another CRD has pruned. `orValue()` would exceed the API server's cost budget.
+pub const DATABASE_DIRECTORY_UNCHANGED: &str = concat!(
+    "(has(self.spec.ovs) && has(self.spec.ovs.databaseDirectory)",
+    " ? self.spec.ovs.databaseDirectory : '/var/lib/openvswitch') ==",
+    " (has(oldSelf.spec.ovs) && has(oldSelf.spec.ovs.databaseDirectory)",
+    " ? oldSelf.spec.ovs.databaseDirectory : '/var/lib/openvswitch')",
+    " || has(oldSelf.status) && has(oldSelf.status.conditions)",
+    " && oldSelf.status.conditions.exists(c, c.reason in ['CRDReplaced', 'ConfirmationRequired'])",
+);

@@ -20,7 +20,7 @@ use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::cluster::ObjectKey;
 use crate::cluster::call::now;
 use crate::cluster::pods::silent;
-use crate::model::conditions::chassis::{CENTRAL_READY, MAINTENANCE_READY};
+use crate::model::conditions::chassis::{CENTRAL_READY, MAINTENANCE_READY, SPEC_ACCEPTED};
 use crate::model::lists::count;
 use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 use crate::model::reason::Reason;
@@ -185,10 +185,9 @@ fn render(chassis: &[OVNChassis], rows: &[Row], is_wide: bool) -> Vec<String> {
             ObjectKey::of(chassis)
         ));
         // The other conditions sum up what is said of the nodes.
-        let own = status
-            .conditions
-            .iter()
-            .filter(|c| [CENTRAL_READY, MAINTENANCE_READY].contains(&c.type_.as_str()));
+        let own = status.conditions.iter().filter(|c| {
+            [SPEC_ACCEPTED, CENTRAL_READY, MAINTENANCE_READY].contains(&c.type_.as_str())
+        });
         let own = own.filter(|condition| !condition.message.is_empty());
         lines.extend(own.map(|condition| format!("  {}: {}", condition.reason, condition.message)));
     }

@@ -16,6 +16,7 @@ use super::output::{Stop, tell};
 use super::progress::View;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
 use crate::cluster::{ClusterError, ObjectKey, call_within, connect_to};
+use crate::model::conditions::chassis::SPEC_ACCEPTED;
 use crate::model::names::DRAINED_LABELS_ANNOTATION;
 
 /// How long one call to the API server may take.
@@ -204,7 +205,9 @@ impl Cluster {
         let mut views: Vec<View> = Vec::new();
         for name in names {
             if !views.iter().any(|view| view.name == name) {
-                views.push(self.look(&name).await?);
+                let view = self.look(&name).await?;
+                ensure_not_suspended(&view.chassis)?;
+                views.push(view);
             }
         }
         Ok(views)
@@ -263,6 +266,20 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// Fails if the controller would not act on a changed label or annotation.
+fn ensure_not_suspended(chassis: &OVNChassis) -> anyhow::Result<()> {
+    let mut conditions = chassis.shown().conditions.iter();
+    if let Some(condition) = conditions.find(|c| c.type_ == SPEC_ACCEPTED && c.status == "False") {
+        bail!(
+            "OVNChassis {} is suspended ({}): {}",
+            ObjectKey::of(chassis),
+            condition.reason,
+            condition.message
+        );
+    }
+    Ok(())
 }
 
 pub async fn list<K>(api: &Api<K>, params: &ListParams) -> Result<Vec<K>, ClusterError>

@@ -9,9 +9,12 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
-use super::call::{ClusterError, call};
+use super::call::{ClusterError, call, retried};
 use crate::model::lists::cut;
 use crate::model::names::JOB_MANAGED_BY;
+
+/// The feature gate `JobManagedBy` is on by default since Kubernetes 1.32.
+const MANAGED_BY_MINOR_VERSION: u32 = 32;
 
 /// How far a Job is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,14 +94,29 @@ fn condition(type_: &str, reason: &str, message: &str, now: Timestamp) -> Value 
     })
 }
 
-/// Asks the API server, by a dry run, whether it keeps `spec.managedBy`.
+/// Whether the API server keeps `spec.managedBy`. If not, Kubernetes starts pods for our Jobs.
 ///
-/// One that drops it (before Kubernetes 1.32) would start a real pod for each of our Jobs.
+/// Only a dry run reveals a disabled feature gate. If a quota or an admission policy rejects the
+/// dry run, the server's version decides. Retries while the API server is unreachable.
 pub async fn keeps_managed_by(
     client: &Client,
     namespace: &str,
     image: &str,
 ) -> Result<bool, ClusterError> {
+    let version = retried(|| call("get the server version", client.apiserver_version())).await?;
+    match dry_run_job(client, namespace, image).await {
+        Ok(is_kept) => Ok(is_kept),
+        Err(error) => {
+            tracing::info!(%error, "cannot probe the Job API; relying on the server version");
+            // Managed distributions report minor versions like "32+".
+            let minor = version.minor.trim_end_matches('+').parse::<u32>();
+            Ok(!minor.is_ok_and(|minor| minor < MANAGED_BY_MINOR_VERSION))
+        }
+    }
+}
+
+/// Returns whether `spec.managedBy` survived the dry run.
+async fn dry_run_job(client: &Client, namespace: &str, image: &str) -> Result<bool, ClusterError> {
     let container = Container {
         name: "never".into(),
         image: Some(image.into()),

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
+use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS, DEFAULT_CONTAINER_ANNOTATION};
 
 /// How long a pod may be without readiness: its daemons restart, and what the agent says of that is better.
 const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
@@ -70,6 +70,7 @@ pub fn trim(pod: &mut Pod) {
     let containers = containers
         .into_iter()
         .map(|c| Container {
+            name: c.name,
             image: c.image,
             ..Container::default()
         })
@@ -113,9 +114,19 @@ pub fn target_node(pod: &Pod) -> Option<&str> {
 /// The image that all ready pods run, if it is the same one.
 pub fn common_image<'a>(pods: impl Iterator<Item = &'a Pod>) -> Option<String> {
     let ready = pods.filter(|pod| is_ready(pod) && pod.metadata.deletion_timestamp.is_none());
-    let mut images = ready.filter_map(|pod| pod.spec.as_ref()?.containers.first()?.image.as_ref());
+    let mut images = ready.filter_map(|pod| main_container(pod)?.image.as_ref());
     let first = images.next()?;
     images.all(|image| image == first).then(|| first.clone())
+}
+
+/// The container that kubectl selects by default.
+fn main_container(pod: &Pod) -> Option<&Container> {
+    let containers = &pod.spec.as_ref()?.containers;
+    let name = pod.annotations().get(DEFAULT_CONTAINER_ANNOTATION);
+    containers
+        .iter()
+        .find(|container| Some(&container.name) == name)
+        .or(containers.first())
 }
 
 fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
@@ -341,6 +352,20 @@ mod tests {
         silent(pods, Timestamp::from_second(100).unwrap())
             .into_values()
             .collect()
+    }
+
+    #[test]
+    fn common_image_ignores_sidecars() {
+        let mut pod = agent("a", "True", 0);
+        pod.annotations_mut()
+            .insert(DEFAULT_CONTAINER_ANNOTATION.into(), "ovs-vswitchd".into());
+        let containers = json!([
+            {"name": "istio-proxy", "image": "proxy:1"},
+            {"name": "ovs-vswitchd", "image": "ovn:1"},
+        ]);
+        pod.spec.as_mut().unwrap().containers = serde_json::from_value(containers).unwrap();
+        trim(&mut pod);
+        assert_eq!(common_image([&pod].into_iter()).as_deref(), Some("ovn:1"));
     }
 
     #[test]

@@ -50,8 +50,22 @@ impl<'a> Watches<'a> {
     }
 
     /// Adds a watch of the objects that match a label selector.
-    pub fn with<K: Kept>(mut self, cache: &'a Cache<K>, labels: &str, absent: Absent) -> Self {
-        let config = watcher::Config::default().labels(labels);
+    pub fn with<K: Kept>(self, cache: &'a Cache<K>, labels: &str, absent: Absent) -> Self {
+        self.with_config(cache, watcher::Config::default().labels(labels), absent)
+    }
+
+    /// Adds a watch of a single object, which RBAC can grant through `resourceNames`.
+    pub fn with_name<K: Kept>(self, cache: &'a Cache<K>, name: &str, absent: Absent) -> Self {
+        let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
+        self.with_config(cache, config, absent)
+    }
+
+    fn with_config<K: Kept>(
+        mut self,
+        cache: &'a Cache<K>,
+        config: watcher::Config,
+        absent: Absent,
+    ) -> Self {
         self.watches.push(Box::pin(follow(
             Api::all(self.client.clone()),
             config,

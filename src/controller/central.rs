@@ -235,6 +235,7 @@ fn wanted_image(central: &OVNCentral) -> Option<String> {
             repository: image.repository,
             tag: image.tag,
             digest: image.digest,
+            pull_policy: None,
         }
         .reference(),
     )

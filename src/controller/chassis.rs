@@ -17,7 +17,7 @@ use super::objects::{RenderContext, daemon_sets::most_rolling, node::chassis_nod
 use super::pod_failures::PodFailures;
 use super::roll::{self, Health, RollingNode, Stage};
 use super::status::ChassisFacts;
-use super::{facts, render};
+use super::{facts, render, suspension};
 use crate::api::{
     Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
 };
@@ -75,12 +75,15 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
     if chassis.is_deleted() && ctx.objects_of(&key).is_empty() {
         return set_finalizer(ctx, chassis, None).await.map(|()| RESYNC);
     }
-    if !chassis.is_deleted()
-        && !chassis
-            .finalizers()
-            .iter()
-            .any(|finalizer| finalizer == FINALIZER)
-    {
+    let suspension = ctx.suspension(chassis);
+    if suspension::consume_confirmation(ctx, chassis, suspension.as_ref()).await? {
+        return Ok(NOW);
+    }
+    if let Some(suspension) = suspension {
+        suspension::report(ctx, chassis, &suspension).await?;
+        return Ok(RESYNC);
+    }
+    if !chassis.is_deleted() && !chassis.is_managed() {
         set_finalizer(ctx, chassis, Some(FINALIZER)).await?;
         step("finalizer-set");
         return Ok(NOW);
@@ -263,6 +266,8 @@ impl Pass<'_> {
             self.ctx.chassis.all(),
             Vec::new(),
         );
+        // The selector of such an OVNChassis refers to the nodes of another cluster.
+        all.retain(|chassis| chassis.spec.target_cluster_ref.is_none());
         all.sort_by_key(|chassis| (chassis.creation_timestamp(), ObjectKey::of(&**chassis)));
         for node in self.ctx.nodes.all() {
             let name = node.metadata.name.as_deref().unwrap_or_default();

@@ -6,13 +6,16 @@ use std::time::Instant;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, ServiceAccount};
+use k8s_openapi::api::rbac::v1::RoleBinding;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use serde_json::{Value, json};
 
+use super::acceptance::{self, Suspension};
 use super::admission::Hold;
 use super::databases::{Access, Link, Listener};
 use super::objects::OwnImage;
@@ -39,6 +42,12 @@ pub struct Context {
     pub pods: Cache<Pod>,
     pub config_maps: Cache<ConfigMap>,
     pub daemon_sets: Cache<DaemonSet>,
+    pub service_accounts: Cache<ServiceAccount>,
+    pub role_bindings: Cache<RoleBinding>,
+    /// The installed OVNChassis CRD.
+    pub crd: Cache<CustomResourceDefinition>,
+    /// The paths of our fields that this CRD lacks.
+    pub pruned_fields: Mutex<Vec<String>>,
     pub centrals: Cache<OVNCentral>,
     pub certificate_requests: Cache<CertificateRequest>,
     pub chassis_reconciler: Arc<Reconciler>,
@@ -88,6 +97,11 @@ pub struct CentralForNodes {
 }
 
 impl Context {
+    /// Why the reconcilers must not act on this state of an OVNChassis, if they must not.
+    pub fn suspension(&self, chassis: &OVNChassis) -> Option<Suspension> {
+        acceptance::suspension(chassis, &self.pruned_fields.lock())
+    }
+
     pub fn shared(&self, chassis: &ObjectKey) -> Arc<Shared> {
         self.shared.lock().get(chassis).cloned().unwrap_or_default()
     }

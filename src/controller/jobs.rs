@@ -7,7 +7,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 
 use super::status::is_shown;
-use crate::api::{DrainFailure, NodePhase, NodeRecord, OVNChassisNode, Role};
+use crate::api::{DrainFailure, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, Role};
 use crate::cluster::jobs::{JobPhase, phase};
 use crate::model::names::{JOB_MANAGED_BY, JobKind, NODE_ANNOTATION};
 
@@ -25,6 +25,18 @@ pub fn node_of(job: &Job) -> Option<&str> {
 
 pub fn is_for(job: &Job, object: &OVNChassisNode) -> bool {
     node_of(job) == Some(&object.spec.node_name)
+}
+
+/// Whether a foreign Job may be replaced: a previous operator ran it for the same OVNChassis, and
+/// it has finished.
+pub fn is_leftover(job: &Job, chassis: &OVNChassis) -> bool {
+    let uid = chassis.metadata.uid.as_ref();
+    let is_owned = job
+        .owner_references()
+        .iter()
+        .any(|owner| Some(&owner.uid) == uid);
+    let is_finished = matches!(phase(job), JobPhase::Complete(_) | JobPhase::Failed);
+    is_owned && is_finished && job.metadata.deletion_timestamp.is_none()
 }
 
 /// What a Job is to be.

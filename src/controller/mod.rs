@@ -8,6 +8,7 @@
 //!
 //! This file starts the two reconcilers and says what wakes them. `docs/architecture.md` describes the other files.
 
+mod acceptance;
 pub mod admission;
 mod central;
 mod certificates;
@@ -29,6 +30,7 @@ mod report;
 mod roll;
 mod settings;
 mod status;
+mod suspension;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -36,10 +38,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, ensure};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{Api, Client, ResourceExt};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::{Api, Client, CustomResourceExt, ResourceExt};
 use tokio::task::JoinSet;
 
-use crate::api::{NodePhase, OVNChassis, OVNChassisNode};
+use crate::api::{NodePhase, OVNChassis, OVNChassisNode, pruned_fields};
 use crate::cluster::call::retried;
 use crate::cluster::lease::{self, Claim, LeaseSettings};
 use crate::cluster::watch::{Absent, Watches};
@@ -93,12 +96,7 @@ async fn serve(
     let client = connect().await?;
     let image = own_image(&client, &args).await?;
     ensure!(
-        retried(|| cluster::jobs::keeps_managed_by(
-            &client,
-            &args.lease_namespace,
-            &image.reference
-        ))
-        .await?,
+        cluster::jobs::keeps_managed_by(&client, &args.lease_namespace, &image.reference).await?,
         "this API server drops spec.managedBy of Jobs (Kubernetes before 1.32): it would start real pods for the \
          controller's Jobs. Use Kubernetes 1.32 or later, or turn the feature gate JobManagedBy on"
     );
@@ -141,7 +139,8 @@ async fn own_image(client: &Client, args: &ControllerArgs) -> anyhow::Result<Own
             .clone_from(reference);
     }
     image.context(
-        "the controller does not know its image: give --image, or set POD_NAME and POD_NAMESPACE",
+        "the controller does not know its image: give --image, or set POD_NAME and POD_NAMESPACE \
+         and name its container \"controller\"",
     )
 }
 
@@ -164,6 +163,9 @@ async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) 
         )
         .with(&ctx.config_maps, &ours, Absent::Wait)
         .with(&ctx.daemon_sets, &ours, Absent::Wait)
+        .with(&ctx.service_accounts, &ours, Absent::Wait)
+        .with(&ctx.role_bindings, &ours, Absent::Wait)
+        .with_name(&ctx.crd, OVNChassis::crd_name(), Absent::IsEmpty)
         .with(&ctx.centrals, "", Absent::IsEmpty)
         .with(&ctx.certificate_requests, &ours, Absent::IsEmpty);
     let reconcile = async {
@@ -220,12 +222,12 @@ fn context(
         certificate_requests: cache(ctx, |ctx, request, _| {
             ctx.node_reconciler.wake(certificates::node_of(request))
         }),
-        config_maps: cache(ctx, |ctx, map, _| {
-            ctx.chassis_reconciler.wake(chassis_of(map))
-        }),
-        daemon_sets: cache(ctx, |ctx, set, _| {
-            ctx.chassis_reconciler.wake(chassis_of(set))
-        }),
+        config_maps: cache(ctx, owned_object_changed),
+        daemon_sets: cache(ctx, owned_object_changed),
+        service_accounts: cache(ctx, owned_object_changed),
+        role_bindings: cache(ctx, owned_object_changed),
+        crd: cache(ctx, crd_changed),
+        pruned_fields: Default::default(),
         centrals: cache(ctx, |ctx, _, _| wake_all_chassis(ctx)),
         database_listener: Arc::new(move |access, change| {
             listener
@@ -286,6 +288,19 @@ fn wake_all_chassis(ctx: &Context) {
     );
 }
 
+fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, states: States<K>) {
+    ctx.chassis_reconciler
+        .wake(states.into_iter().flatten().filter_map(chassis_of));
+}
+
+fn crd_changed(ctx: &Context, crd: &CustomResourceDefinition, _: States<CustomResourceDefinition>) {
+    *ctx.pruned_fields.lock() = pruned_fields(crd);
+    wake_all_chassis(ctx);
+    for chassis in ctx.chassis.all() {
+        ctx.wake_nodes(By::Owner(ObjectKey::of(&*chassis)));
+    }
+}
+
 fn node_changed<'a>(ctx: &Context, node: &Node, [old, new]: States<'a, Node>) {
     let relevant = |n: &'a Node| {
         (
@@ -313,6 +328,7 @@ fn chassis_changed(ctx: &Context, chassis: &OVNChassis, [old, new]: States<OVNCh
             chassis.uid(),
             chassis.metadata.generation,
             chassis.is_deleted(),
+            acceptance::needs_confirmation(chassis),
         )
     };
     match old

@@ -18,7 +18,7 @@ use super::jobs::{self, Step};
 use super::objects::{jobs::cause_pod, jobs::job, node::with_settings};
 use super::phase::{self, Next, Work};
 use super::{certificates, hostname, report};
-use crate::api::{DrainFailure, DrainReport, LastGateway, NodePhase, OVNChassis, OVNChassisNode};
+use crate::api::{DrainFailure, DrainReport, LastGateway, NodePhase, OVNChassisNode};
 use crate::cluster::events::{normal, reference, warning};
 use crate::cluster::jobs::{completed, failed, started};
 use crate::cluster::nodes::{internal_ip, is_annotated};
@@ -66,12 +66,17 @@ pub async fn reconcile(
 }
 
 async fn pass(ctx: &Context, object: Arc<OVNChassisNode>, memory: &mut Memory) -> Result<Duration> {
-    let owns = |chassis: &Arc<OVNChassis>| {
+    let chassis = ctx.chassis.get(&object.owner()).filter(|chassis| {
         let owner = object.owner_references().first();
         owner.is_none_or(|owner| chassis.metadata.uid.as_ref() == Some(&owner.uid))
-            && !chassis.orphans_nodes()
-    };
-    let Some(chassis) = ctx.chassis.get(&object.owner()).filter(owns) else {
+    });
+    // This also delays a deletion, because `deletionPolicy: Drain` may have been pruned.
+    if let Some(chassis) = &chassis
+        && ctx.suspension(chassis).is_some()
+    {
+        return Ok(NEVER);
+    }
+    let Some(chassis) = chassis.filter(|chassis| !chassis.orphans_nodes()) else {
         return orphan(ctx, &object, memory).await;
     };
     let is_deleted_by_hand = object.metadata.deletion_timestamp.is_some() && !chassis.is_deleted();
@@ -659,12 +664,16 @@ impl Pass<'_> {
             &self.seen.name,
         );
         self.ctx.jobs.put(match api.create(&job).await {
-            // It may be ours, and not in the cache yet.
-            Err(error @ ClusterError::AlreadyExists { .. }) => api
-                .get(&ObjectKey::of(&job))
-                .await?
-                .filter(|job| jobs::node_of(job).is_some())
-                .ok_or(error)?,
+            Err(error @ ClusterError::AlreadyExists { .. }) => {
+                match api.get::<Job>(&ObjectKey::of(&job)).await? {
+                    // It is ours, and not in the cache yet.
+                    Some(found) if jobs::node_of(&found).is_some() => found,
+                    Some(found) if jobs::is_leftover(&found, &self.seen.chassis) => {
+                        return api.delete(&self.ctx.jobs, &found).await;
+                    }
+                    _ => return Err(error),
+                }
+            }
             created => created?,
         });
         step("job-created");

@@ -6,15 +6,18 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Event};
 use kube::ResourceExt;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::acceptance::accepted_status;
 use super::context::Context;
 use super::facts::is_replaced;
-use super::objects::{RenderContext, access, daemon_sets, nodes_view::nodes_config_map};
+use super::objects::{RenderContext, access, daemon_sets, nodes_view};
 use super::status::{self, ChassisFacts, Faults, drain_state};
-use crate::api::{OVNChassis, OVNChassisStatus};
+use crate::api::{OVNChassis, OVNChassisStatus, Role};
 use crate::cluster::events::{reference, warning};
-use crate::cluster::{ClusterError, NEVER, NOW, Namespaced, ObjectKey, Result, call, difference};
+use crate::cluster::{
+    By, Cache, ClusterError, NEVER, NOW, Namespaced, ObjectKey, Result, call, difference,
+};
 use crate::model::conditions::chassis::{CONTROLLER_READY, OVS_READY};
 use crate::model::ids::SystemId;
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
@@ -31,8 +34,8 @@ const WHILE_REFUSED: Duration = Duration::from_secs(5);
 pub struct Memory {
     /// The next status shows them.
     pub faults: Faults,
-    /// What was applied last, by kind and name: the text and the generation that came of it.
-    applied: BTreeMap<String, (String, Option<i64>)>,
+    /// What was applied last, by kind and name: the manifest and the resulting [`revision`].
+    applied: BTreeMap<String, (String, Value)>,
     /// When the last write of ConfigMap and status began, and how long it took.
     pub written: Option<(Instant, Duration)>,
     /// Since when they are out of date.
@@ -57,14 +60,21 @@ pub async fn render(
         memory,
     };
     let again = output.write_status().await?;
+    if chassis.orphans_nodes() {
+        // Do not restore what the garbage collector deletes or orphans.
+        return Ok(again);
+    }
     let account = refusal(
         output
-            .apply(&access::agent_service_account(chassis), None)
+            .apply(
+                &ctx.service_accounts,
+                &access::agent_service_account(chassis),
+            )
             .await,
     )?;
     let binding = refusal(
         output
-            .apply(&access::agent_role_binding(chassis), None)
+            .apply(&ctx.role_bindings, &access::agent_role_binding(chassis))
             .await,
     )?;
     // The text of a refusal may differ each time. The first one stays.
@@ -117,16 +127,22 @@ impl Output<'_> {
             &self.key.namespace,
             self.key.named("nodes"),
         ));
-        let map = || nodes_config_map(self.chassis, self.facts.nodes.iter().map(|node| &node.spec));
+        // A map that has lost its owner is adopted again.
+        let live = live.filter(|live| !live.owner_references().is_empty());
+        let map = || {
+            nodes_view::nodes_config_map(
+                self.chassis,
+                self.facts.nodes.iter().map(|node| &node.spec),
+            )
+        };
         let is_map_due = || match self.memory.faults.config_map {
             Some(_) => self
                 .memory
                 .written
                 .is_none_or(|(at, _)| at.elapsed() >= WHILE_REFUSED),
-            None => live
-                .as_ref()
-                .zip(map().ok())
-                .is_none_or(|(live, map)| !has_same_data(live, &map)),
+            None => live.as_ref().zip(map().ok()).is_none_or(|(live, map)| {
+                !has_same_data(live, &self.with_inherited_entries(map, live))
+            }),
         };
         if status == *before && !is_map_due() {
             self.memory.stale_since = None;
@@ -177,7 +193,8 @@ impl Output<'_> {
             node.returned =
                 is_registered.unwrap_or(node.returned) && ctx.objects_with_id(&id).is_empty();
         }
-        status::status(self.chassis, self.facts, &self.memory.faults, departed, now)
+        let status = status::status(self.chassis, self.facts, &self.memory.faults, departed, now);
+        accepted_status(self.chassis, status, now)
     }
 
     /// How long a write waits, by the number of nodes whose drain state changed. `took * 3` keeps two thirds of the time free of writes.
@@ -223,24 +240,24 @@ impl Output<'_> {
         let Ok(map) = map else { return Ok(map.err()) };
         let key = ObjectKey::of(&map);
         if live.is_none() {
-            // A map without our label may come from a backup. It is ours if it holds only nodes.
-            let data = api
-                .get::<ConfigMap>(&key)
-                .await?
-                .and_then(|found| found.data)
-                .unwrap_or_default();
-            if data.values().any(|text| !text.starts_with("SYSTEM_ID=")) {
+            // A map without our label may come from a backup or from a previous operator. It is
+            // ours if it holds only nodes.
+            let found = api.get::<ConfigMap>(&key).await?.unwrap_or_default();
+            let mut entries = found.data.iter().flatten();
+            if entries.any(|(_, text)| !text.starts_with("SYSTEM_ID=")) {
                 let advice = "rename or delete it; it is left untouched";
                 return Ok(Some(format!(
                     "ConfigMap {key} exists and is not ours: {advice}"
                 )));
             }
+            let map = self.with_inherited_entries(map.clone(), &found);
             config_maps.put(api.apply(&map).await?);
         }
-        if let Some(live) = config_maps
-            .get(&key)
-            .filter(|live| !has_same_data(live, &map))
-        {
+        let Some(live) = config_maps.get(&key) else {
+            return Ok(None);
+        };
+        let map = self.with_inherited_entries(map, &live);
+        if !has_same_data(&live, &map) {
             api.patch(
                 config_maps,
                 &live,
@@ -252,43 +269,43 @@ impl Output<'_> {
         Ok(None)
     }
 
-    /// Applies an object, unless it is what was applied last. `generation` is the live object's, if its kind has one.
-    async fn apply<K: Namespaced>(
-        &mut self,
-        object: &K,
-        generation: Option<i64>,
-    ) -> Result<Option<K>> {
-        let (key, text) = (
-            format!("{} {}", K::kind(&()), object.name_any()),
-            json!(object).to_string(),
-        );
-        if self
-            .memory
-            .applied
-            .get(&key)
-            .is_some_and(|last| last.0 == text && last.1 == generation)
+    fn with_inherited_entries(&self, map: ConfigMap, live: &ConfigMap) -> ConfigMap {
+        nodes_view::with_inherited_entries(map, live, |name| self.awaits_object(name))
+    }
+
+    /// Whether a node is selected but has no OVNChassisNode yet. They are created in batches.
+    fn awaits_object(&self, name: &str) -> bool {
+        let node = self.ctx.nodes.get(&ObjectKey::new("", name));
+        node.is_some_and(|node| self.chassis.role_of(&node) != Role::None)
+            && self.ctx.objects.keys(&By::Node(name.into())).is_empty()
+    }
+
+    /// Applies an object if its manifest or the live object has changed since the last apply.
+    async fn apply<K: Namespaced>(&mut self, cache: &Cache<K>, object: &K) -> Result<()> {
+        let key = format!("{} {}", K::kind(&()), object.name_any());
+        let manifest = json!(object).to_string();
+        if let Some((last_manifest, last_revision)) = self.memory.applied.get(&key)
+            && let Some(live) = cache.get(&ObjectKey::of(object))
+            && *last_manifest == manifest
+            && *last_revision == revision(&*live)
         {
-            return Ok(None);
+            return Ok(());
         }
+
         let applied = self.ctx.api.apply(object).await?;
         self.memory
             .applied
-            .insert(key, (text, applied.meta().generation));
+            .insert(key, (manifest, revision(&applied)));
+        cache.put(applied);
         step("object-applied");
-        Ok(Some(applied))
+        Ok(())
     }
 
     /// `condition` shows a refusal of the API server.
     async fn apply_daemon_set(&mut self, condition: &'static str, set: DaemonSet) -> Result<()> {
         let key @ ObjectKey { namespace, name } = &ObjectKey::of(&set);
         let live = self.ctx.daemon_sets.get(key);
-        let fault = match self
-            .apply(
-                &set,
-                live.as_ref().and_then(|live| live.metadata.generation),
-            )
-            .await
-        {
+        let fault = match self.apply(&self.ctx.daemon_sets, &set).await {
             // The cache holds only our DaemonSets. Another operator's refuses our selector.
             Err(error @ ClusterError::Invalid { .. }) if live.is_none() => format!(
                 "{error}. If it is another operator's, it is left alone: stop that operator, delete the DaemonSet without its pods (kubectl -n \
@@ -296,9 +313,7 @@ impl Output<'_> {
             ),
             Err(error) if error.is_refusal() => error.to_string(),
             applied => {
-                applied?
-                    .into_iter()
-                    .for_each(|set| self.ctx.daemon_sets.put(set));
+                applied?;
                 self.memory.faults.daemon_sets.remove(condition);
                 return Ok(());
             }
@@ -366,6 +381,15 @@ impl Output<'_> {
         }
         self.memory.faults.pods = refused;
         lacks_pods
+    }
+}
+
+/// A value that changes when an object is edited or recreated, but not when only its status does.
+fn revision<K: Namespaced>(object: &K) -> Value {
+    let meta = object.meta();
+    match meta.generation {
+        Some(generation) => json!([meta.uid, generation, meta.labels, meta.owner_references]),
+        None => json!(meta.resource_version),
     }
 }
 

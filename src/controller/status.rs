@@ -202,6 +202,7 @@ pub fn status(
             .collect(),
         conditions,
         departed,
+        schema_marker: before.schema_marker,
     }
 }
 

@@ -6,6 +6,7 @@ use super::lists::cut;
 
 /// Condition types of an OVNChassis.
 pub mod chassis {
+    pub const SPEC_ACCEPTED: &str = "SpecAccepted";
     pub const CENTRAL_READY: &str = "CentralReady";
     pub const NODES_READY: &str = "NodesReady";
     pub const OVS_READY: &str = "OVSReady";

@@ -20,6 +20,10 @@ pub const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
 pub const HOSTNAME_ANNOTATION: &str = "ovn.openstack.c5c3.io/hostname";
 /// On an OVNChassis, by an administrator: so many nodes may leave within an hour.
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
+/// On an OVNChassis, by an administrator: the spec is complete again after a CRD replacement.
+pub const CONFIRM_SPEC_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
+/// On a pod: its main container, which need not be the first after a sidecar was injected.
+pub const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
 /// On a Node: its administrator agrees that settings of an earlier installation are overwritten.
 pub const OVERWRITE_ANNOTATION: &str = "ovn.openstack.c5c3.io/overwrite-settings";
 /// On a Node, by a person: its gateway traffic moves away for the time being.

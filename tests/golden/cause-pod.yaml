@@ -2,11 +2,15 @@
 apiVersion: v1
 kind: Pod
 metadata:
+  annotations:
+    kubectl.kubernetes.io/default-container: cause
+    linkerd.io/inject: disabled
   labels:
     app.kubernetes.io/component: evacuate
     app.kubernetes.io/instance: controlplane-chassis
     app.kubernetes.io/managed-by: ovn-chassis-controller
     app.kubernetes.io/name: ovn-chassis
+    sidecar.istio.io/inject: "false"
   name: controlplane-chassis-evacuate-66570ff0-e79acd97
   namespace: openstack
   ownerReferences:
@@ -26,6 +30,13 @@ spec:
     image: ovn-chassis:1
     imagePullPolicy: Always
     name: cause
+    resources:
+      limits:
+        cpu: "1"
+        memory: 64Mi
+      requests:
+        cpu: 10m
+        memory: 16Mi
     securityContext:
       allowPrivilegeEscalation: false
       capabilities:

@@ -41,6 +41,13 @@ spec:
         image: ovn-chassis:1
         imagePullPolicy: Always
         name: cause
+        resources:
+          limits:
+            cpu: "1"
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 16Mi
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -106,6 +113,13 @@ spec:
         image: ovn-chassis:1
         imagePullPolicy: Always
         name: cause
+        resources:
+          limits:
+            cpu: "1"
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 16Mi
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -171,6 +185,13 @@ spec:
         image: ovn-chassis:1
         imagePullPolicy: Always
         name: cause
+        resources:
+          limits:
+            cpu: "1"
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 16Mi
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:

@@ -35,6 +35,13 @@ pub const SECRET: Kind = kind("v1", "Secret", "secrets", true);
 pub const CONFIG_MAP: Kind = kind("v1", "ConfigMap", "configmaps", true);
 pub const EVENT: Kind = kind("v1", "Event", "events", true);
 pub const SERVICE_ACCOUNT: Kind = kind("v1", "ServiceAccount", "serviceaccounts", true);
+pub const RESOURCE_QUOTA: Kind = kind("v1", "ResourceQuota", "resourcequotas", true);
+pub const ROLE_BINDING: Kind = kind(
+    "rbac.authorization.k8s.io/v1",
+    "RoleBinding",
+    "rolebindings",
+    true,
+);
 pub const JOB: Kind = kind("batch/v1", "Job", "jobs", true);
 pub const DAEMON_SET: Kind = kind("apps/v1", "DaemonSet", "daemonsets", true);
 pub const LEASE: Kind = kind("coordination.k8s.io/v1", "Lease", "leases", true);

@@ -154,6 +154,10 @@ fn a_mistake_in_the_values_is_named() {
     for (value, words) in [
         ("imge.tag=v1", &["imge"][..]),
         ("image.tag=1", &["/image/tag", "want string"]),
+        (
+            "cobaltcore.fence.serviceAccount=ovn-operator",
+            &["/cobaltcore/fence/serviceAccount"],
+        ),
         ("image.digest=abc", &["/image/digest"]),
         (
             "image.pullPolicy=always",
@@ -292,6 +296,13 @@ fn pull_policy_and_pull_secrets_reach_the_daemon_sets_and_the_pod_that_prints_a_
         .expect("a Deployment");
     let mut own = deployment["spec"]["template"].clone();
     own["metadata"]["name"] = json!("controller-of-private");
+    // A service mesh injects its proxy as the first container.
+    let proxy =
+        json!({"name": "proxy", "image": "mesh.example/proxy", "imagePullPolicy": "Always"});
+    own["spec"]["containers"]
+        .as_array_mut()
+        .unwrap()
+        .insert(0, proxy);
     world.kube.create(POD, SYSTEM_NAMESPACE, own);
 
     world.create_chassis(json!({"image": {"repository": "registry.example/ovn", "tag": "v1"}}));

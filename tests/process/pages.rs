@@ -17,7 +17,7 @@ use crate::scale::agents;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// In the order in which one cluster lives through them. `maintenance.rs` has the page that is missing.
+/// In the order in which one cluster lives through them.
 const PAGES: [&str; 8] = [
     "README.md",
     "docs/install.md",
@@ -28,6 +28,9 @@ const PAGES: [&str; 8] = [
     "docs/troubleshooting.md",
     "docs/security.md",
 ];
+
+/// Pages whose commands run in the test module of the same name.
+const TESTED_SEPARATELY: [&str; 2] = ["docs/cobaltcore.md", "docs/maintenance.md"];
 
 /// How the lines begin that cannot run here.
 const LEFT_OUT: [&str; 5] = [
@@ -280,7 +283,9 @@ fn no_page_is_forgotten_and_no_exception_is_without_need() {
     );
     for file in std::fs::read_dir(Path::new(ROOT).join("docs")).unwrap() {
         let page = format!("docs/{}", file.unwrap().file_name().to_str().unwrap());
-        if page.ends_with(".md") && page != "docs/maintenance.md" && !PAGES.contains(&page.as_str())
+        if page.ends_with(".md")
+            && !TESTED_SEPARATELY.contains(&page.as_str())
+            && !PAGES.contains(&page.as_str())
         {
             // Pages for developers.
             let is_make = |block: &String| block.lines().all(|line| line.contains("make "));

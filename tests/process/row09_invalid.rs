@@ -102,6 +102,16 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "from 1024 to 65535",
         ),
         (
+            "an unknown pull policy",
+            json!({"image": {"repository": "ovn", "tag": "1", "pullPolicy": "always"}}),
+            "IfNotPresent",
+        ),
+        (
+            "a target cluster as a string",
+            json!({"targetClusterRef": "edge"}),
+            "must be of type object",
+        ),
+        (
             "no revalidators",
             json!({"ovs": {"revalidatorThreads": 0}}),
             "must be a number from 1",

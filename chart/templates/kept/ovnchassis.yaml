@@ -414,6 +414,12 @@ spec:
                 - geneve
                 - vxlan
                 type: string
+              fabric:
+                description: >-
+                  Preserved for CobaltCore's operator. ovn-chassis does not manage an OVNChassis
+                  that sets it.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               gateway:
                 description: "Which of the chassis are gateways. Unset: none."
                 properties:
@@ -479,6 +485,16 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.image.digest must be sha256: followed by 64 lower case hexadecimal digits"
                       rule: self.matches('^sha256:[0-9a-f]{64}$')
+                  pullPolicy:
+                    description: |-
+                      Pull policy for this image. Defaults to that of the controller's image. With `Always`, the
+                      daemons cannot restart while the registry is unreachable.
+                    enum:
+                    - Always
+                    - IfNotPresent
+                    - Never
+                    - null
+                    type: string
                   repository:
                     description: Registry and path, without tag or digest.
                     type: string
@@ -499,6 +515,10 @@ spec:
                 x-kubernetes-validations:
                 - message: spec.image needs exactly one of tag and digest
                   rule: has(self.tag) != has(self.digest)
+              jobs:
+                description: "Preserved for CobaltCore's operator and ignored: our Jobs do their work without pods."
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               nodeCertificates:
                 description: |-
                   Each node gets a client certificate of its own for the Southbound database, with its system-id as the common name. What
@@ -838,6 +858,12 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.seLinuxType must be an SELinux type like spc_t, without user, role or level: a letter, then at most 127 letters, digits, '_', '.' and '-'"
                   rule: self.matches('^[A-Za-z][A-Za-z0-9_.-]{0,127}$')
+              targetClusterRef:
+                description: >-
+                  Preserved for CobaltCore's operator. ovn-chassis does not manage an OVNChassis
+                  that sets it.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               tolerations:
                 description: "Not needed: the pods tolerate every taint, and the way off a node is its label. Accepted for manifests that have it."
                 items:
@@ -921,6 +947,12 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.updateStrategy.maxUnavailable goes with type RollingUpdate only: remove it or set type: RollingUpdate"
                   rule: "!has(self.maxUnavailable) || self.type == 'RollingUpdate'"
+              verticalAutoscaling:
+                description: |-
+                  Preserved for CobaltCore's operator and ignored. Use `ovs.resources` and
+                  `controller.resources` instead.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
             required:
             - nodeSelector
             type: object
@@ -937,8 +969,6 @@ spec:
               rule: >-
                 has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) ||
                 self.centralRef.name == oldSelf.centralRef.name)
-            - message: "spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"
-              rule: "(has(self.ovs) && has(self.ovs.databaseDirectory) ? self.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.ovs) && has(oldSelf.ovs.databaseDirectory) ? oldSelf.ovs.databaseDirectory : '/var/lib/openvswitch')"
           status:
             description: What was observed and done.
             properties:
@@ -946,7 +976,7 @@ spec:
                 description: "Secret with a client certificate for the databases, in the same namespace: other pods may mount it."
                 type: string
               conditions:
-                description: "`CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up."
+                description: "`SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up."
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1081,6 +1111,11 @@ spec:
                 description: Generation of the specification that the conditions speak of.
                 format: int64
                 type: integer
+              schemaMarker:
+                description: |-
+                  Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
+                  that the object was pruned.
+                type: boolean
             type: object
         required:
         - spec
@@ -1089,6 +1124,8 @@ spec:
         x-kubernetes-validations:
         - message: "metadata.name must have at most 42 characters, because Job names are made of it: use a shorter name"
           rule: size(self.metadata.name) <= 42
+        - message: "spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"
+          rule: "(has(self.spec.ovs) && has(self.spec.ovs.databaseDirectory) ? self.spec.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.spec.ovs) && has(oldSelf.spec.ovs.databaseDirectory) ? oldSelf.spec.ovs.databaseDirectory : '/var/lib/openvswitch') || has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.reason in ['CRDReplaced', 'ConfirmationRequired'])"
     served: true
     storage: true
     subresources:

@@ -275,6 +275,9 @@ impl Pods<'_> {
             |image| image.reference(),
         );
         let mut container = self.container(name, &image, command);
+        if let Some(policy) = theirs.and_then(|image| image.pull_policy) {
+            container["imagePullPolicy"] = json!(policy);
+        }
         container["securityContext"]["capabilities"]["add"] = json!(capabilities);
         let folders = self
             .host_directories()

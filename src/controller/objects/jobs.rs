@@ -12,7 +12,9 @@ use super::{OwnImage, labels, manifest, metadata};
 use crate::api::OVNChassis;
 use crate::model::hash::hash8;
 use crate::model::ids::NodeName;
-use crate::model::names::{JOB_MANAGED_BY, JobKind, NODE_ANNOTATION, ObjectKey};
+use crate::model::names::{
+    DEFAULT_CONTAINER_ANNOTATION, JOB_MANAGED_BY, JobKind, NODE_ANNOTATION, ObjectKey,
+};
 
 /// The Job of one kind for one node.
 pub fn job(
@@ -66,11 +68,14 @@ pub fn cause_pod(job: &Job, image: &OwnImage, cause: &str) -> Pod {
             .and_then(|s| s.match_labels)
             .unwrap_or_default(),
     );
+    // An injected proxy would keep the pod running forever.
+    labels.insert("sidecar.istio.io/inject".to_owned(), "false".to_owned());
     manifest(json!({
         "metadata": {
             "name": format!("{}-{}", job.name_any(), hash8(&job.uid().unwrap_or_default())),
             "namespace": job.namespace(),
             "labels": labels,
+            "annotations": { DEFAULT_CONTAINER_ANNOTATION: "cause", "linkerd.io/inject": "disabled" },
             "ownerReferences": job.controller_owner_ref(&()).into_iter().collect::<Vec<_>>(),
         },
         "spec": speaking_pod_spec(image, cause),
@@ -94,6 +99,11 @@ fn speaking_pod_spec(image: &OwnImage, text: &str) -> Value {
             "image": image.reference,
             "imagePullPolicy": image.pull_policy,
             "command": ["ovn-chassis", "say", "--", text],
+            // Quotas and common admission policies reject containers without requests and limits.
+            "resources": {
+                "requests": { "cpu": "10m", "memory": "16Mi" },
+                "limits": { "cpu": "1", "memory": "64Mi" },
+            },
             "securityContext": {
                 "runAsNonRoot": true,
                 "runAsUser": 65_532,

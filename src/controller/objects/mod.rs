@@ -64,9 +64,14 @@ impl Default for OwnImage {
 }
 
 impl OwnImage {
-    /// What the controller's own pod runs.
+    /// Reads the controller's own pod. A service mesh may inject containers at any position, so
+    /// this returns `None` if there are several and none is named `controller`.
     pub fn of_pod(pod: PodSpec) -> Option<Self> {
-        let container = pod.containers.into_iter().next()?;
+        let is_single = pod.containers.len() == 1;
+        let container = pod
+            .containers
+            .into_iter()
+            .find(|container| is_single || container.name == "controller")?;
         let image = Self::default();
         Some(Self {
             reference: container.image?,
@@ -157,6 +162,18 @@ pub(crate) mod tests {
             node_client_secret: Some("ovn-client".to_owned()),
             most_rolling: 1,
             ..RenderContext::default()
+        }
+    }
+
+    #[test]
+    fn own_image_ignores_sidecars() {
+        for (name, expected) in [("controller", Some("ours:1")), ("renamed", None)] {
+            let spec = serde_json::json!({"containers": [
+                {"name": "istio-proxy", "image": "proxy:1"},
+                {"name": name, "image": "ours:1"},
+            ]});
+            let image = OwnImage::of_pod(serde_json::from_value(spec).unwrap());
+            assert_eq!(image.map(|image| image.reference).as_deref(), expected);
         }
     }
 

@@ -40,6 +40,35 @@ pub fn nodes_config_map<'a>(
     })
 }
 
+/// Keeps the entries of `live` for nodes whose system-id we do not know yet. `is_expected` says
+/// whether a node that is missing from `map` will be added.
+///
+/// During a migration, CobaltCore's pods still configure their node from its entry when they start,
+/// and its operator recovers the system-ids from there after a rollback.
+pub fn with_inherited_entries(
+    mut map: ConfigMap,
+    live: &ConfigMap,
+    is_expected: impl Fn(&str) -> bool,
+) -> ConfigMap {
+    let data = map.data.get_or_insert_default();
+    for (name, inherited) in live.data.iter().flatten() {
+        let is_pending = match data.get(name) {
+            Some(entry) => !has_system_id(entry),
+            None => is_expected(name),
+        };
+        if is_pending && has_system_id(inherited) {
+            data.insert(name.clone(), inherited.clone());
+        }
+    }
+    map
+}
+
+fn has_system_id(entry: &str) -> bool {
+    entry
+        .strip_prefix("SYSTEM_ID=")
+        .is_some_and(|rest| !rest.starts_with('\n'))
+}
+
 /// One node's lines. `LEAVING=true` comes last, and only while the node leaves.
 fn node_entry(node: &OVNChassisNodeSpec) -> String {
     // As `ovn-bridge-mappings` has them.

@@ -1,0 +1,114 @@
+//! Clusters in which policies reject our objects, or other tools change them.
+use serde_json::{Value, json};
+
+use crate::harness::central::Shape;
+use crate::harness::kube_api::{
+    CONFIG_MAP, DAEMON_SET, Kind, OVN_CHASSIS, RESOURCE_QUOTA, ROLE_BINDING, SERVICE_ACCOUNT,
+};
+use crate::harness::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
+use crate::harness::{until, until_true};
+
+const NODE: &str = "node-a";
+
+#[test]
+fn runs_when_jobs_are_rejected() {
+    let mut world = World::new("no-jobs", Shape::default().without_northd());
+    let none = json!({"count/jobs.batch": "0"});
+    for namespace in [SYSTEM_NAMESPACE, &world.namespace] {
+        let quota = json!({"metadata": {"name": "no-jobs"}, "spec": {"hard": none}});
+        world.kube.create(RESOURCE_QUOTA, namespace, quota);
+        world.kube.merge_status(
+            RESOURCE_QUOTA,
+            namespace,
+            "no-jobs",
+            json!({"hard": none, "used": none}),
+        );
+    }
+    world.create_chassis(json!({}));
+    world.add_node(NODE, true, true);
+    world.start_controller(&[], &[]);
+    world.start_agent(NODE);
+    world.wait_gateway(NODE);
+    assert!(world.controllers[0].log().contains("exceeded quota"));
+
+    // A drain needs Jobs only in the namespace of the OVNChassis, and reports their rejection.
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    world.wait_said(
+        "MaintenanceReady",
+        "False",
+        "MaintenanceError",
+        &["exceeded quota"],
+    );
+    world
+        .kube
+        .delete(RESOURCE_QUOTA, &world.namespace, "no-jobs");
+    world.wait_evacuated(NODE);
+    world
+        .kube
+        .delete(RESOURCE_QUOTA, SYSTEM_NAMESPACE, "no-jobs");
+}
+
+/// An object without the metadata that the API server maintains.
+fn content(world: &World, kind: Kind, name: &str) -> Option<Value> {
+    let mut object = world.kube.get(kind, &world.namespace, name)?;
+    let metadata = object["metadata"].take();
+    Some(json!([
+        object,
+        metadata["labels"],
+        metadata["ownerReferences"]
+    ]))
+}
+
+#[test]
+fn owned_objects_are_restored() {
+    let world = World::ready("restored", Shape::default().without_northd(), &[NODE], &[]);
+    let pod_edit = json!({"spec": {"template": {"spec": {"hostNetwork": false}}}});
+    assert_restored(&world, ROLE_BINDING, "agent", json!({"subjects": []}));
+    assert_restored(
+        &world,
+        CONFIG_MAP,
+        "nodes",
+        json!({"data": {NODE: "edited"}}),
+    );
+    assert_restored(&world, DAEMON_SET, "ovs", pod_edit.clone());
+    assert_restored(&world, DAEMON_SET, "ovn-controller", pod_edit);
+
+    // The agent has its permissions again.
+    let edit = json!({"spec": {"encapType": "vxlan"}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, edit);
+    until_true("the new setting", SOON, || {
+        world.node(NODE).external_id("ovn-encap-type") == "vxlan"
+    });
+    world.wait_applied(NODE);
+
+    // Last, because deleting it invalidates the agent's token.
+    assert_restored(
+        &world,
+        SERVICE_ACCOUNT,
+        "agent",
+        json!({"automountServiceAccountToken": true}),
+    );
+}
+
+/// Edits, unlabels, disowns and deletes an object, and waits for its restoration after each.
+fn assert_restored(world: &World, kind: Kind, suffix: &str, edit: Value) {
+    let name = format!("{}-{suffix}", world.chassis);
+    let original = until(&name, SOON, || content(world, kind, &name).ok_or("missing"));
+    for patch in [
+        Some(edit),
+        Some(json!({"metadata": {"labels": null}})),
+        Some(json!({"metadata": {"ownerReferences": null}})),
+        None,
+    ] {
+        let what = format!("{} {name} to be restored after {patch:?}", kind.kind);
+        match patch {
+            Some(patch) => _ = world.kube.merge(kind, &world.namespace, &name, patch),
+            None => world.kube.delete(kind, &world.namespace, &name),
+        }
+        until_true(&what, SOON, || {
+            content(world, kind, &name).as_ref() == Some(&original)
+        });
+    }
+}

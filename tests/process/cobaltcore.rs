@@ -1,0 +1,400 @@
+//! Running beside CobaltCore's operator, with the commands of `docs/cobaltcore.md`.
+use serde_json::{Value, json};
+
+use crate::harness::central::Shape;
+use crate::harness::kube_api::{
+    CONFIG_MAP, CRD, DAEMON_SET, JOB, KubeApi, OVN_CENTRAL, OVN_CHASSIS, Refused, condition,
+};
+use crate::harness::world::{GATEWAY_LABEL, SOON, World};
+use crate::harness::{until, until_true};
+use crate::pages::{blocks, prepare_home, shell};
+
+const NODE: &str = "node-a";
+const SYSTEM_ID: &str = "7d1f0c52-3b7e-4a55-9c0e-5a1d2e3f4b6c";
+const CRD_NAME: &str = "ovnchassis.ovn.openstack.c5c3.io";
+const CONFIRM: &str = "ovn.openstack.c5c3.io/confirm-spec";
+
+/// Runs the page's shell block that contains `text`.
+fn run_documented(world: &World, text: &str) {
+    let blocks = blocks("docs/cobaltcore.md", "sh");
+    let block = blocks.iter().find(|block| block.contains(text)).unwrap();
+    shell(world, block).unwrap();
+}
+
+/// Returns a world and a client with a token of the operator's ServiceAccount.
+fn world_with_operator() -> (World, KubeApi) {
+    let mut world = World::as_in_the_guide(Shape::default().without_northd());
+    world.lane.is_spent = true;
+    prepare_home(&world);
+
+    let script = "kubectl create namespace ovn-system
+        kubectl create serviceaccount ovn-operator -n ovn-system
+        kubectl create clusterrolebinding ovn-operator --clusterrole=cluster-admin \
+            --serviceaccount=ovn-system:ovn-operator";
+    shell(&world, script).unwrap();
+    let token = shell(&world, "kubectl create token ovn-operator -n ovn-system").unwrap();
+    let path = world.folder.join("operator.kubeconfig");
+    let operator = world.lane.kubeconfig(&path, json!({"token": token.trim()}));
+    (world, operator)
+}
+
+/// The fields and defaults of CobaltCore's OVNChassis.
+fn their_schema() -> Value {
+    let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let list = json!({"type": "array", "items": any});
+    let string = json!({"type": "string"});
+    let integer = json!({"type": "integer"});
+    let spec = json!({
+        "centralRef": any, "nodeSelector": any, "gateway": any, "image": any,
+        "jobs": any, "verticalAutoscaling": any, "fabric": any, "targetClusterRef": any,
+        "tolerations": list, "bridgeMappings": list,
+        "encapType": {"type": "string", "default": "geneve"},
+        "remoteProbeIntervalMs": {"type": "integer", "default": 60000},
+        "updateStrategy": {"type": "object", "default": {}, "properties": {
+            "type": {"type": "string", "default": "RollingUpdate"},
+            "maxUnavailable": {"x-kubernetes-int-or-string": true},
+        }},
+        "ovs": {"type": "object", "properties": {"resources": any, "revalidatorThreads": integer}},
+        "controller": {"type": "object", "properties": {"resources": any}},
+    });
+    let status = json!({
+        "conditions": list, "nodes": list, "installedImage": string, "clientSecretName": string,
+        "observedGeneration": integer, "desiredNumberScheduled": integer, "numberReady": integer,
+    });
+    json!({"type": "object", "properties": {
+        "spec": {"type": "object", "required": ["centralRef", "nodeSelector"], "properties": spec},
+        "status": {"type": "object", "properties": status},
+    }})
+}
+
+/// Replaces the whole CRD, as Flux does.
+fn install_their_crd(world: &World) {
+    let mut crd = world.kube.get(CRD, "", CRD_NAME).unwrap();
+    crd["metadata"]["labels"] = Value::Null;
+    crd["metadata"]["annotations"] = Value::Null;
+    crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = their_schema();
+    let path = CRD.path("", CRD_NAME);
+    world
+        .kube
+        .request("PUT", &path, "application/json", Some(&crd))
+        .unwrap();
+    wait_for_schema(world, false);
+}
+
+/// The API server takes a moment to serve a changed schema. Only ours defaults `datapathType`.
+fn wait_for_schema(world: &World, is_ours: bool) {
+    let path = format!("{}?dryRun=All", OVN_CHASSIS.path(&world.namespace, ""));
+    let probe = json!({
+        "apiVersion": OVN_CHASSIS.api_version, "kind": OVN_CHASSIS.kind,
+        "metadata": {"name": "probe"}, "spec": World::chassis_spec(&json!({})),
+    });
+    until_true("the schema to be served", SOON, || {
+        let created = world
+            .kube
+            .request("POST", &path, "application/json", Some(&probe));
+        created.is_ok_and(|created| created["spec"]["datapathType"].is_string() == is_ours)
+    });
+}
+
+fn owned_by(owner: &Value, name: &str) -> Value {
+    json!({"metadata": {"name": name, "ownerReferences": [{
+        "apiVersion": owner["apiVersion"], "kind": owner["kind"], "controller": true,
+        "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"],
+    }]}})
+}
+
+fn their_job(owner: &Value, name: &str) -> Value {
+    let mut job = owned_by(owner, name);
+    let containers = json!([{"name": "main", "image": "none.example/ovn"}]);
+    job["spec"] =
+        json!({"template": {"spec": {"restartPolicy": "Never", "containers": containers}}});
+    job
+}
+
+fn true_condition(type_: &str) -> Value {
+    json!({
+        "type": type_, "status": "True", "reason": "Test", "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    })
+}
+
+fn patch_chassis(world: &World, patch: Value) {
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+}
+
+fn is_fenced(result: Result<Value, Refused>) -> bool {
+    result.is_err_and(|refused| refused.message.contains("is managed by ovn-chassis"))
+}
+
+fn ovs_daemon_set(world: &World) -> Value {
+    let name = format!("{}-ovs", world.chassis);
+    until("the DaemonSet", SOON, || {
+        world
+            .kube
+            .get(DAEMON_SET, &world.namespace, &name)
+            .ok_or("missing")
+    })
+}
+
+#[test]
+fn takes_over_behind_the_fence() {
+    let (mut world, operator) = world_with_operator();
+    let namespace = &world.namespace.clone();
+    let name = &world.chassis.clone();
+    install_their_crd(&world);
+
+    // What their operator leaves behind.
+    let chassis = world.create_chassis(json!({
+        "image": {"repository": "registry.example/ovn", "tag": "26.03", "pullPolicy": "Always"},
+        "jobs": {"priorityClassName": "low"},
+        "verticalAutoscaling": {"updateMode": "Off"},
+        "ovs": {"resources": {"limits": {"cpu": 2}}},
+    }));
+    world.add_node(NODE, true, true);
+    let system_id = format!("external_ids:system-id={SYSTEM_ID}");
+    world
+        .node(NODE)
+        .vsctl(&["set", "Open_vSwitch", ".", &system_id]);
+    let status = json!({
+        "conditions": [true_condition("Ready"), true_condition("VPAReady")],
+        "nodes": [{"name": NODE, "systemID": SYSTEM_ID, "gateway": true, "configHash": "0a1b2c3d"}],
+    });
+    operator.merge_status(OVN_CHASSIS, namespace, name, status);
+    let map_name = &format!("{name}-nodes");
+    let mut map = owned_by(&chassis, map_name);
+    map["data"][NODE] = json!(format!(
+        "SYSTEM_ID={SYSTEM_ID}\nGATEWAY=true\nBRIDGE_MAPPINGS=\nENCAP_TYPE=geneve\n"
+    ));
+    operator.create(CONFIG_MAP, namespace, map.clone());
+    let job_name = &world.job_name("apply", NODE);
+    operator.create(JOB, namespace, their_job(&chassis, job_name));
+    let complete = json!({
+        "startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:00:00Z",
+        "conditions": [true_condition("SuccessCriteriaMet"), true_condition("Complete")],
+    });
+    operator.merge_status(JOB, namespace, job_name, complete);
+
+    run_documented(&world, "helm upgrade --install");
+    wait_for_schema(&world, true);
+    let write = json!({"status": {"numberReady": 1}});
+    until_true("the fence", SOON, || {
+        is_fenced(operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write))
+    });
+    let disown = json!({"metadata": {"ownerReferences": null, "finalizers": null}});
+    assert!(is_fenced(operator.try_merge(
+        OVN_CHASSIS,
+        namespace,
+        name,
+        "",
+        &disown
+    )));
+    assert!(is_fenced(
+        operator.try_merge(CONFIG_MAP, namespace, map_name, "", &disown)
+    ));
+    assert!(is_fenced(operator.try_delete(JOB, namespace, job_name)));
+    assert!(is_fenced(operator.try_create(
+        JOB,
+        namespace,
+        their_job(&chassis, "new")
+    )));
+
+    // It still reads the OVNChassis, and manages the OVNCentral and objects without an owner.
+    assert_eq!(operator.list(OVN_CHASSIS, namespace, "").len(), 1);
+    let central = operator.merge_status(
+        OVN_CENTRAL,
+        namespace,
+        &world.central_name,
+        json!({"observedGeneration": 1}),
+    );
+    operator.create(JOB, namespace, their_job(&central, "backup"));
+    operator.delete(JOB, namespace, "backup");
+    operator.create(
+        CONFIG_MAP,
+        namespace,
+        json!({"metadata": {"generateName": "unowned-"}}),
+    );
+
+    world.start_controller(&[], &[]);
+    world.wait_said(
+        "SpecAccepted",
+        "True",
+        "Accepted",
+        &["spec.jobs", "spec.verticalAutoscaling"],
+    );
+    world.wait_condition("NodesReady", "False", "NodesNotApplied");
+    let adopted = world.kube.get(CONFIG_MAP, namespace, map_name).unwrap();
+    assert_eq!(adopted["data"], map["data"], "their pods still read it");
+    for (field, value) in chassis["spec"].as_object().unwrap() {
+        assert_eq!(world.chassis_object()["spec"][field], *value);
+    }
+    let pod = &ovs_daemon_set(&world)["spec"]["template"]["spec"];
+    assert_eq!(pod["containers"][0]["imagePullPolicy"], "Always");
+    assert_eq!(pod["initContainers"][0]["imagePullPolicy"], "IfNotPresent");
+
+    // Their finished Job has a name that this drain needs.
+    world.start_agent(NODE);
+    world.wait_applied(NODE);
+    assert_eq!(world.recorded_system_id(NODE), SYSTEM_ID);
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    world.wait_job("evacuate", NODE, "Complete");
+
+    world.controllers[0].terminate(SOON);
+    run_documented(&world, "kubectl delete");
+    until("the fence to be lifted", SOON, || {
+        operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write)
+    });
+
+    // Their status writes drop unknown fields, so a second migration needs a confirmation.
+    operator.merge_status(OVN_CHASSIS, namespace, name, json!({"schemaMarker": null}));
+    run_documented(&world, "helm upgrade --install");
+    until_true("the fence", SOON, || {
+        is_fenced(operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write))
+    });
+    world.controllers[0].start_again();
+    world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
+    run_documented(&world, CONFIRM);
+}
+
+#[test]
+fn unsupported_chassis_stay_theirs() {
+    let (mut world, operator) = world_with_operator();
+    let namespace = &world.namespace.clone();
+    let fence = "helm template chart -s templates/cobaltcore-fence.yaml \
+        --set cobaltcore.fence.serviceAccount=ovn-system/ovn-operator \
+        --set 'cobaltcore.fence.except={openstack/bgp}' | kubectl apply -f -";
+    shell(&world, fence).unwrap();
+    let theirs = [
+        ("a-remote", json!({"targetClusterRef": {"name": "edge"}})),
+        (
+            "bgp",
+            json!({"fabric": {"peers": [{"asn": 65000}]}, "nodeSelector": {"bgp": "true"}}),
+        ),
+    ];
+    for (name, fields) in &theirs {
+        let object = json!({"metadata": {"name": name}, "spec": World::chassis_spec(fields)});
+        world.kube.create(OVN_CHASSIS, namespace, object);
+    }
+    world.create_chassis(json!({}));
+    until_true("the fence", SOON, || {
+        is_fenced(operator.try_merge(OVN_CHASSIS, namespace, &world.chassis, "status", &json!({})))
+    });
+    for (name, _) in &theirs {
+        operator.merge_status(
+            OVN_CHASSIS,
+            namespace,
+            name,
+            json!({"conditions": [true_condition("Ready")]}),
+        );
+    }
+    let exempt = operator.get(OVN_CHASSIS, namespace, "bgp").unwrap();
+    operator.create(JOB, namespace, their_job(&exempt, "bgp-apply"));
+
+    world.create_node_object(NODE, true, false);
+    world.start_controller(&[], &[]);
+    for (name, fields) in &theirs {
+        let chassis = until("the condition", SOON, || {
+            let chassis = world.kube.get(OVN_CHASSIS, namespace, name);
+            chassis
+                .filter(|chassis| condition(chassis, "SpecAccepted").is_some())
+                .ok_or("missing")
+        });
+        assert_eq!(
+            condition(&chassis, "SpecAccepted").unwrap()["reason"],
+            "UnsupportedField"
+        );
+        assert_eq!(condition(&chassis, "Ready").unwrap()["status"], "True");
+        assert!(chassis["metadata"]["finalizers"].is_null());
+        for field in ["fabric", "targetClusterRef"] {
+            assert_eq!(chassis["spec"][field], fields[field]);
+        }
+    }
+
+    // The older OVNChassis has the same selector, but for another cluster.
+    let node = until("the OVNChassisNode", SOON, || {
+        world.chassis_node(NODE).ok_or("missing")
+    });
+    assert_eq!(node["spec"]["chassisName"], world.chassis);
+}
+
+#[test]
+fn pruned_spec_needs_confirmation() {
+    let (mut world, _) = world_with_operator();
+    run_documented(&world, "helm upgrade --install");
+    let spec = json!({"ovs": {
+        "externalIDs": {"ovn-monitor-all": "true"},
+        "databaseDirectory": "/var/lib/ovs",
+    }});
+    world.create_chassis(spec.clone());
+    world.add_node(NODE, true, false);
+    world.start_controller(&[], &[]);
+    world.start_agent(NODE);
+    world.wait_applied(NODE);
+    let node_before = world.chassis_node(NODE).unwrap();
+    let daemon_set_before = ovs_daemon_set(&world);
+
+    install_their_crd(&world);
+    world.wait_said(
+        "SpecAccepted",
+        "False",
+        "CRDReplaced",
+        &["spec.availabilityZones"],
+    );
+    world.wait_condition("Ready", "False", "NotAllReady");
+    let error = shell(&world, &format!("ovn-chassis drain {NODE}")).unwrap_err();
+    assert!(error.contains("CRDReplaced"), "{error}");
+
+    // Neither a premature confirmation, nor a restart, nor our CRD ends the suspension.
+    patch_chassis(
+        &world,
+        json!({"metadata": {"annotations": {CONFIRM: "true"}}}),
+    );
+    until_true("the annotation to be removed", SOON, || {
+        world.chassis_object()["metadata"]["annotations"][CONFIRM].is_null()
+    });
+    world.controllers[0].terminate(SOON);
+    world.controllers[0].start_again();
+    run_documented(&world, "--reset-then-reuse-values");
+    wait_for_schema(&world, true);
+    assert_eq!(world.chassis_object()["spec"]["ovs"], json!({}));
+
+    // A confirmation must not move the database.
+    patch_chassis(
+        &world,
+        json!({"metadata": {"annotations": {CONFIRM: "true"}}}),
+    );
+    until_true("the rejection", SOON, || {
+        !world.events("ConfirmationRejected").is_empty()
+    });
+    patch_chassis(&world, json!({"spec": spec}));
+    run_documented(&world, CONFIRM);
+
+    // The second time, no controller ever sees their CRD.
+    world.controllers[0].terminate(SOON);
+    let ours = world.kube.get(CRD, "", CRD_NAME).unwrap();
+    install_their_crd(&world);
+    patch_chassis(&world, json!({"spec": {"remoteProbeIntervalMs": 5000}}));
+    world
+        .kube
+        .merge(CRD, "", CRD_NAME, json!({"spec": ours["spec"]}));
+    wait_for_schema(&world, true);
+    world.controllers[0].start_again();
+    world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
+    for (before, after) in [
+        (node_before, world.chassis_node(NODE).unwrap()),
+        (daemon_set_before, ovs_daemon_set(&world)),
+    ] {
+        assert_eq!(
+            before["metadata"]["generation"],
+            after["metadata"]["generation"]
+        );
+    }
+
+    patch_chassis(&world, json!({"spec": spec}));
+    run_documented(&world, CONFIRM);
+    until_true("the edit to reach the node", SOON, || {
+        world.node(NODE).external_id("ovn-remote-probe-interval") == "5000"
+    });
+    assert_eq!(world.node(NODE).external_id("ovn-monitor-all"), "true");
+}
