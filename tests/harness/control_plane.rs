@@ -104,6 +104,8 @@ impl ControlPlane {
                 "--allow-privileged=true",
             ])
             .args(["--endpoint-reconciler-type=none", "--profiling=false"])
+            // WatchList needs etcd 3.4.31. With ours, watches from resourceVersion 0 would fail.
+            .arg("--feature-gates=WatchList=false")
             .args(extra.iter().copied())
             .start();
 
