@@ -63,7 +63,11 @@ mod tests {
 
     #[rstest]
     #[case::additional_field("future", json!({"type": "string"}), &[])]
-    #[case::nested_field("gateway", json!({}), &["spec.gateway.nodeSelector"])]
+    #[case::nested_field(
+        "drain",
+        json!({"properties": {"onCordon": {}}}),
+        &["spec.drain.lastGateway"]
+    )]
     #[case::map_values("nodeSelector", json!({}), &["spec.nodeSelector[]"])]
     #[case::preserved("ovs", json!({"x-kubernetes-preserve-unknown-fields": true}), &[])]
     #[case::list_item(
