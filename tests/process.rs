@@ -86,6 +86,8 @@ mod row17_conditions;
 
 #[path = "process/rendered_objects.rs"]
 mod rendered_objects;
+#[path = "process/service_names.rs"]
+mod service_names;
 #[path = "process/turns.rs"]
 mod turns;
 #[path = "process/used_hosts.rs"]

@@ -324,7 +324,8 @@ pub struct CentralEndpoints {
     #[x_kube(validation = Rule::new(ADDRESS_LIST)
         .message("spec.central.northbound must be a comma-separated list like ssl:192.0.2.1:6641,ssl:[2001:db8::1]:6641"))]
     pub northbound: String,
-    /// Southbound database, in the same syntax. Nodes get it as `ovn-remote`.
+    /// Southbound database, in the same syntax. Nodes get it as `ovn-remote`, with DNS names
+    /// resolved by the controller.
     #[schemars(length(max = 1024))]
     #[x_kube(validation = Rule::new(ADDRESS_LIST)
         .message("spec.central.southbound must be a comma-separated list like ssl:192.0.2.1:6642,ssl:[2001:db8::1]:6642"))]
@@ -719,6 +720,10 @@ pub struct OVNChassisStatus {
     pub number_ready: i32,
     /// Secret with a client certificate for the databases, in the same namespace: other pods may mount it.
     pub client_secret_name: Option<String>,
+    /// Last known IP addresses of each DNS name in the database addresses. They stay in use while
+    /// the name cannot be resolved.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub resolved_addresses: BTreeMap<String, Vec<String>>,
     /// One entry for each node, sorted by name; gone once the node is forgotten. The OVNChassisNode of the same name says more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Atomic)]

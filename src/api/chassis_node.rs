@@ -105,6 +105,9 @@ pub struct OVNChassisNodeSpec {
     pub overwrite_settings: bool,
     /// Where ovn-controller finds the Southbound database. Unset while the central is not ready.
     pub ovn_remote: Option<String>,
+    /// `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
+    /// count as a differing setting.
+    pub unresolved_remote: Option<String>,
     /// Milliseconds of silence after which ovn-controller probes the Southbound database.
     #[serde(default)]
     pub remote_probe_interval_ms: i64,

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Secret;
 
-use super::context::{CentralForNodes, Context};
+use super::context::{CentralForNodes, Context, NodeRemote};
 use super::databases::{Access, Servers};
+use super::dns::{Resolver, Unresolved};
 use super::status::Explanation as Problem;
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNChassis};
 use crate::cluster::{By, NEVER, NOW, ObjectKey};
+use crate::model::service_names::canonical_service_name;
 use crate::ops::chain;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, TlsMaterial};
@@ -25,9 +27,31 @@ const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 pub struct Central {
     pub access: Access,
     /// The Southbound as the nodes reach it.
-    pub ovn_remote: String,
+    pub ovn_remote: Endpoints,
+    /// `ovn_remote` as configured, if it has DNS names.
+    pub unresolved_remote: Option<String>,
     /// The Secret with the nodes' certificate, if they share one.
     pub node_secret: Option<String>,
+}
+
+impl Central {
+    fn resolve_names(&mut self, dns: &Resolver) -> Result<(), Unresolved> {
+        for endpoints in [
+            &mut self.access.northbound.endpoints,
+            &mut self.access.southbound.endpoints,
+            &mut self.ovn_remote,
+        ] {
+            *endpoints = dns.resolve(endpoints)?;
+        }
+        Ok(())
+    }
+
+    fn node_remote(&self) -> NodeRemote {
+        NodeRemote {
+            resolved: self.ovn_remote.to_string(),
+            unresolved: self.unresolved_remote.clone(),
+        }
+    }
 }
 
 /// Reads the addresses from the OVNChassis itself, or from its OVNCentral. `refusal`: why no OVNCentral can be read.
@@ -81,7 +105,7 @@ fn resolve(
             found.southbound_for_nodes.unwrap_or(found.southbound),
         ),
     };
-    endpoints(of_remote.clone(), &ovn_remote)?;
+    let remote = endpoints(of_remote.clone(), &ovn_remote)?;
     let (uses_tls, client_secret) = (ovn_remote.contains("ssl:"), found.client_secret_name);
     let has_own = chassis.spec.node_certificates.is_some();
     if has_own && !uses_tls {
@@ -109,9 +133,11 @@ fn resolve(
         client_secret,
         namespace: ObjectKey::of(chassis).namespace,
     };
+    let has_names = remote.dns_names().next().is_some();
     Ok(Central {
         access,
-        ovn_remote,
+        unresolved_remote: has_names.then_some(ovn_remote),
+        ovn_remote: remote,
         node_secret,
     })
 }
@@ -124,13 +150,19 @@ fn servers(chassis: &OVNChassis, endpoints: Endpoints, database: &str) -> Server
     let namespace = ObjectKey::of(chassis).namespace;
     let hosts = endpoints.iter().filter_map(Endpoint::host);
     let mut accepted_names: Vec<String> = hosts.map(str::to_owned).collect();
-    accepted_names.dedup();
+    for name in endpoints.dns_names() {
+        if let Some(service) = canonical_service_name(name, &namespace) {
+            accepted_names.extend([format!("{service}.cluster.local"), service]);
+        }
+    }
     if let Some(central) = &chassis.spec.central_ref {
         accepted_names.push(format!(
             "{}-{database}.{namespace}.svc.cluster.local",
             central.name
         ));
     }
+    let mut seen = BTreeSet::new();
+    accepted_names.retain(|name| seen.insert(name.clone()));
     Servers {
         endpoints,
         accepted_names,
@@ -244,6 +276,7 @@ fn wanted_image(central: &OVNCentral) -> Option<String> {
 /// The state of an OVNChassis' connection to its central.
 #[derive(Default)]
 pub struct Connection {
+    pub dns: Resolver,
     /// The Secrets of the controller and of the nodes.
     names: [Option<String>; 2],
     read_at: Option<Instant>,
@@ -265,7 +298,7 @@ impl Connection {
         let key = ObjectKey::of(chassis);
         let result = self.try_connect(ctx, chassis, &key).await;
         let (central, problem, shared) = (result.clone().ok(), result.err(), ctx.shared(&key));
-        let ovn_remote = central.as_ref().map(|central| central.ovn_remote.clone());
+        let ovn_remote = central.as_ref().map(Central::node_remote);
         let is_proven = central.is_some()
             && shared
                 .link
@@ -320,7 +353,17 @@ impl Connection {
             .as_ref()
             .map(|central| ObjectKey::new(&key.namespace, &central.name));
         let found = named.and_then(|name| ctx.centrals.get(&name));
-        let central = resolve(chassis, found.as_deref(), ctx.centrals.refusal())?;
+        let mut central = resolve(chassis, found.as_deref(), ctx.centrals.refusal())?;
+        let lists = [
+            &central.ovn_remote,
+            &central.access.southbound.endpoints,
+            &central.access.northbound.endpoints,
+        ];
+        self.dns.follow(&lists, chassis, &ctx.chassis_reconciler);
+        central
+            .resolve_names(&self.dns)
+            .map_err(|error| ("AddressNotResolved", error.to_string()))?;
+
         let names = [
             central.access.client_secret.clone(),
             central.node_secret.clone(),
@@ -328,6 +371,7 @@ impl Connection {
         if names != self.names {
             *self = Self {
                 names,
+                dns: std::mem::take(&mut self.dns),
                 ..Self::default()
             };
             self.refresh(ctx, key).await;

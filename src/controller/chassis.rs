@@ -111,6 +111,8 @@ async fn pass(ctx: &Context, chassis: &OVNChassis, memory: &mut Memory) -> Resul
         .partition(|object| object.phase() == NodePhase::Gone);
     let facts = ChassisFacts {
         central: problem,
+        resolved_addresses: central.is_some().then(|| memory.central.dns.addresses()),
+        dns_warning: memory.central.dns.warning(),
         client_secret: central
             .as_ref()
             .and_then(|central| central.access.client_secret.clone()),

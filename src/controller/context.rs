@@ -89,11 +89,19 @@ pub struct Shared {
 pub struct CentralForNodes {
     /// Why it cannot be used.
     pub problem: Option<String>,
-    pub ovn_remote: Option<String>,
+    pub ovn_remote: Option<NodeRemote>,
     /// `ovn-remote` of the last central whose Southbound the controller has read.
-    pub proven_remote: Option<String>,
+    pub proven_remote: Option<NodeRemote>,
     /// The CA of the databases, for nodes with their own certificates. They must not read a Secret that holds a key.
     pub authority: Option<String>,
+}
+
+/// The Southbound address list for the nodes.
+#[derive(Clone, PartialEq)]
+pub struct NodeRemote {
+    pub resolved: String,
+    /// The list as configured, if it has DNS names.
+    pub unresolved: Option<String>,
 }
 
 impl Context {

@@ -15,6 +15,7 @@ mod certificates;
 mod chassis;
 mod context;
 mod databases;
+mod dns;
 mod facts;
 pub mod gateway_ports;
 mod hostname;

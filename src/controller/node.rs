@@ -234,10 +234,11 @@ impl Pass<'_> {
             spec.system_id = Some(id.to_string());
             spec.gateway = phase::announces_gateway(*phase, facts);
             // The nodes keep their `ovn-remote` until the controller has read the Southbound of the new central.
-            spec.ovn_remote = central
-                .proven_remote
-                .or(spec.ovn_remote)
-                .or(central.ovn_remote);
+            let first_remote = central.ovn_remote.filter(|_| spec.ovn_remote.is_none());
+            if let Some(remote) = central.proven_remote.or(first_remote) {
+                spec.ovn_remote = Some(remote.resolved);
+                spec.unresolved_remote = remote.unresolved;
+            }
             if central.authority.is_some() {
                 spec.certificate.get_or_insert_default().authority = central.authority;
             }

@@ -39,6 +39,9 @@ pub struct ChassisFacts {
     /// What is wrong with the central.
     pub central: Option<Explanation>,
     pub client_secret: Option<String>,
+    /// IP addresses by DNS name. None keeps the stored ones.
+    pub resolved_addresses: Option<BTreeMap<String, Vec<String>>>,
+    pub dns_warning: Option<String>,
     /// Selected nodes that another OVNChassis owns.
     pub owned_elsewhere: Vec<String>,
     /// Why Nodes cannot be listed.
@@ -195,6 +198,10 @@ pub fn status(
             .client_secret
             .clone()
             .or_else(|| before.client_secret_name.clone()),
+        resolved_addresses: facts
+            .resolved_addresses
+            .clone()
+            .unwrap_or_else(|| before.resolved_addresses.clone()),
         nodes: facts
             .nodes
             .iter()
@@ -217,9 +224,13 @@ impl ChassisFacts {
         let mut all = vec![
             (
                 chassis::CENTRAL_READY,
-                self.central
-                    .clone()
-                    .map_or(Ok(("CentralResolved", String::new())), Err),
+                self.central.clone().map_or(
+                    Ok((
+                        "CentralResolved",
+                        self.dns_warning.clone().unwrap_or_default(),
+                    )),
+                    Err,
+                ),
             ),
             (chassis::NODES_READY, self.nodes_ready(faults)),
             (

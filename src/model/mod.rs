@@ -8,3 +8,4 @@ pub mod links;
 pub mod lists;
 pub mod names;
 pub mod reason;
+pub mod service_names;

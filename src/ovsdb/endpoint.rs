@@ -1,7 +1,7 @@
 //! Addresses of database servers in the syntax of the OVS tools: `ssl:10.0.0.1:6641,tcp:[fd00::1]:6641,unix:/run/db.sock`.
 
 use std::fmt;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -104,6 +104,37 @@ fn parse_host_port(text: &str) -> Result<(String, u16), String> {
 /// The remotes of one database, at least one, without duplicates, in the order given.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoints(Vec<Endpoint>);
+
+impl Endpoints {
+    /// Replaces each endpoint by one per host that `hosts` returns for it, keeping scheme and port.
+    /// Returns None if no endpoint is left.
+    pub fn replace_hosts(&self, hosts: impl Fn(&str) -> Vec<String>) -> Option<Self> {
+        let mut endpoints = Vec::new();
+        for endpoint in &self.0 {
+            let Some(old_host) = endpoint.host() else {
+                endpoints.push(endpoint.clone());
+                continue;
+            };
+            for new_host in hosts(old_host) {
+                let mut endpoint = endpoint.clone();
+                if let Endpoint::Tcp { host, .. } | Endpoint::Ssl { host, .. } = &mut endpoint {
+                    *host = new_host;
+                }
+                if !endpoints.contains(&endpoint) {
+                    endpoints.push(endpoint);
+                }
+            }
+        }
+        (!endpoints.is_empty()).then_some(Self(endpoints))
+    }
+
+    /// The hosts that are not IP addresses.
+    pub fn dns_names(&self) -> impl Iterator<Item = &str> {
+        self.iter()
+            .filter_map(Endpoint::host)
+            .filter(|host| host.parse::<IpAddr>().is_err())
+    }
+}
 
 impl Deref for Endpoints {
     type Target = [Endpoint];

@@ -240,6 +240,17 @@ impl World {
 
     /// Starts one more replica of the controller, with the rights of its ServiceAccount; the first one leads. Returns its index.
     pub fn start_controller(&mut self, arguments: &[&str], environment: &[(&str, &str)]) -> usize {
+        let program = self.controller_program(arguments, environment);
+        self.controllers.push(program.start());
+        self.controllers.len() - 1
+    }
+
+    /// The command line of the next controller replica.
+    pub fn controller_program(
+        &mut self,
+        arguments: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Program {
         let index = self.controllers.len();
         let kubeconfig = self.folder.join(format!("controller{index}.kubeconfig"));
         let user = format!("system:serviceaccount:{SYSTEM_NAMESPACE}:{CONTROLLER_ACCOUNT}");
@@ -282,8 +293,7 @@ impl World {
         for (key, value) in environment {
             program = program.env(key, *value);
         }
-        self.controllers.push(program.start());
-        index
+        program
     }
 
     /// Stops the first controller gracefully and starts it again.

@@ -357,52 +357,6 @@ fn field08_the_southbound_away_is_said_in_a_condition_and_restarts_nothing() {
 }
 
 #[test]
-fn field29_a_dns_name_in_ovn_remote_works_for_the_node_and_for_the_controller() {
-    let mut world = World::new("field29", Shape::default().without_northd());
-    let by_name = |addresses: String| addresses.replace("127.0.0.1", "localhost");
-    let (north, south) = (
-        by_name(world.central.northbound.addresses()),
-        by_name(world.central.southbound.addresses()),
-    );
-    let central =
-        json!({"northbound": north, "southbound": south, "clientSecretName": "central-client"});
-    let mut spec = World::chassis_spec(&json!({"central": central}));
-    spec.as_object_mut().unwrap().remove("centralRef");
-    world.kube.create(
-        OVN_CHASSIS,
-        &world.namespace,
-        json!({"metadata": {"name": world.chassis}, "spec": spec}),
-    );
-    world.add_node("field29-a", true, true);
-    world.start_controller(&[], &[]);
-    world.start_agent("field29-a");
-    world.wait_gateway("field29-a");
-    assert_eq!(world.node("field29-a").external_id("ovn-remote"), south);
-    let id = world.recorded_system_id("field29-a");
-    let central = &world.central;
-    world
-        .nodes
-        .get_mut("field29-a")
-        .unwrap()
-        .start_ovn_controller(central);
-    until("ovn-controller to register through the name", SOON, || {
-        let names = world.central.chassis_names();
-        if names == [id.as_str()] {
-            Ok(())
-        } else {
-            Err(format!("{names:?}"))
-        }
-    });
-    world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    world.label("field29-a", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("field29-a");
-    assert!(
-        world.central.gateway_rows().is_empty(),
-        "the controller dialled the name too"
-    );
-}
-
-#[test]
 fn field09_an_agent_killed_alone_comes_back_and_writes_nothing() {
     let mut world = World::ready(
         "field09",

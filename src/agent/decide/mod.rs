@@ -24,7 +24,7 @@ use change::{find_overrides, find_wrong_datapaths, plan_change};
 use checks::Problems;
 use record::{Record, find_differences};
 use setting::{CMS_OPTIONS, Setting};
-use wanted::{Wanted, choose_encap_ip, dns_names, read_spec};
+use wanted::{Wanted, choose_encap_ip, read_spec, without_equivalent_remote};
 
 /// Everything a decision rests on.
 #[derive(Debug, Default)]
@@ -256,7 +256,9 @@ fn judge_settings(inputs: &Inputs) -> (DatabaseChange, Option<Record>, Said) {
     };
     let (named, of_others) = record.judge_named(spec, database);
     if !before.is_some_and(|record| record.is_ours(database)) && !spec.overwrite_settings {
-        let differences = [find_differences(&wanted, database), of_others.clone()].concat();
+        let remote = database.external_ids.get("ovn-remote");
+        let compared = without_equivalent_remote(&wanted, &inputs.object, remote);
+        let differences = [find_differences(&compared, database), of_others.clone()].concat();
         if !differences.is_empty() && leaves {
             let message = "this node leaves with the settings of an earlier installation; nothing was written";
             return untouched(true, node::SETTINGS_DIFFER, message.to_owned());
@@ -474,19 +476,7 @@ fn judge_controller(inputs: &Inputs) -> Said {
             ),
         },
         Ok(status) => {
-            let names = inputs
-                .object
-                .spec
-                .ovn_remote
-                .as_deref()
-                .map(dns_names)
-                .unwrap_or_default();
-            let mut message =
-                format!("ovn-controller says about the Southbound database: {status}");
-            if !names.is_empty() {
-                let hint = "an ovn-controller built without libunbound cannot look up names";
-                message += &format!("; ovn-remote names {}: {hint}", names.join(", "));
-            }
+            let message = format!("ovn-controller says about the Southbound database: {status}");
             (false, "NotConnected", message)
         }
         Err(fault) => (

@@ -321,18 +321,25 @@ fn an_override_is_reported_and_never_claimed_as_applied() {
 }
 
 #[test]
-fn field29_a_dns_name_is_applied_and_named_when_it_does_not_connect() {
+fn unresolved_remote_is_no_difference() {
     let mut case = Inputs::applied();
-    case.spec().ovn_remote =
-        Some("ssl:sb.example.org:6642,tcp:192.0.2.1:6642,ssl:[2001:db8::1]:6642".into());
-    assert_eq!(case.writes(), ["ovn-remote"]);
-    case.says("ControllerReady", "True/Connected", "");
-    case.probes.ovn_controller = Ok("not connected".into());
-    case.says(
-        "ControllerReady",
-        "False/NotConnected",
-        "names sb.example.org: an ovn-controller built without",
+    case.record = None;
+    case.spec().unresolved_remote = Some("ssl:sb-0.sb.ovn.svc:6642,ssl:sb-1.sb.ovn:6642".into());
+
+    case.set(
+        "ovn-remote",
+        "ssl:sb-1.sb.ovn.svc.cluster.local:6642,ssl:sb-0.sb.ovn.svc:6642",
     );
+    assert_eq!(case.writes(), ["ovn-remote"]);
+
+    for other in [
+        "ssl:sb-0.sb.other.svc:6642,ssl:sb-1.sb.ovn:6642",
+        "ssl:sb-0.sb.ovn.svc:16642,ssl:sb-1.sb.ovn:6642",
+        "nonsense",
+    ] {
+        case.set("ovn-remote", other);
+        case.says("Applied", "False/SettingsDiffer", other);
+    }
 }
 
 #[test]

@@ -8,8 +8,9 @@ use ipnet::IpNet;
 use super::setting::Setting;
 use crate::agent::host::Address;
 use crate::agent::observe::LocalDatabase;
-use crate::api::{DatapathType, OVNChassisNodeSpec};
+use crate::api::{DatapathType, OVNChassisNode, OVNChassisNodeSpec};
 use crate::model::lists::some_of;
+use crate::model::service_names::canonical_service_name;
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
 use crate::ovsdb::Endpoints;
 use crate::ovsdb::endpoint::Endpoint;
@@ -119,8 +120,6 @@ pub fn read_spec(
     ];
     // Without an address the central is not ready: what the database holds stays, and the node goes on with it.
     if let Some(remote) = &spec.ovn_remote {
-        // A DNS name passes as it is: `ovn-controller` looks it up at each connection, if its build can, and [`dns_names`] says so
-        // when it does not connect.
         let refuse = |error| {
             refuse(
                 "spec.ovnRemote",
@@ -150,18 +149,28 @@ pub fn bridges(spec: &OVNChassisNodeSpec) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The DNS names in a list of addresses.
-pub fn dns_names(remote: &str) -> Vec<String> {
-    let Ok(endpoints) = remote.parse::<Endpoints>() else {
-        return Vec::new();
-    };
-    let names = endpoints.iter().filter_map(|endpoint| match endpoint {
-        Endpoint::Unix(_) => None,
-        Endpoint::Tcp { host, .. } | Endpoint::Ssl { host, .. } => {
-            host.parse::<IpAddr>().is_err().then(|| host.clone())
-        }
-    });
-    names.collect()
+/// Returns `wanted` without `ovn-remote` if `current` has the DNS names that it was resolved from,
+/// in any order and with or without the cluster domain.
+pub fn without_equivalent_remote(
+    wanted: &Wanted,
+    chassis_node: &OVNChassisNode,
+    current: Option<&String>,
+) -> Wanted {
+    let namespace = chassis_node.owner().namespace;
+    let configured = canonical_remotes(chassis_node.spec.unresolved_remote.as_ref(), &namespace);
+    let mut wanted = wanted.clone();
+    if configured.is_some() && configured == canonical_remotes(current, &namespace) {
+        wanted.remove(&Setting::ExternalId("ovn-remote".to_owned()));
+    }
+    wanted
+}
+
+fn canonical_remotes(list: Option<&String>, namespace: &str) -> Option<BTreeSet<String>> {
+    let endpoints: Endpoints = list?.parse().ok()?;
+    let canonical = endpoints.replace_hosts(|host| {
+        vec![canonical_service_name(host, namespace).unwrap_or_else(|| host.to_owned())]
+    })?;
+    Some(canonical.iter().map(Endpoint::to_string).collect())
 }
 
 #[cfg(test)]

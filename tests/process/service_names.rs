@@ -1,0 +1,166 @@
+//! Service names in database addresses, served by CoreDNS.
+use std::net::Ipv4Addr;
+
+use serde_json::json;
+
+use crate::harness::central::Shape;
+use crate::harness::daemon::{Daemon, Program};
+use crate::harness::kube_api::OVN_CHASSIS;
+use crate::harness::world::{GATEWAY_LABEL, SOON, World};
+use crate::harness::{binaries, scratch, until};
+
+/// Starts CoreDNS with shuffled answers, and writes a resolv.conf as kubelet would for a pod.
+fn start_dns(world: &World) -> Daemon {
+    // resolv.conf cannot name a port, so each server gets its own loopback address.
+    let [high, low] = scratch::free_port().to_be_bytes();
+    let address = Ipv4Addr::new(127, 53, high, low);
+    let resolv_conf = format!(
+        "nameserver {address}\noptions ndots:5\n\
+         search ovn-chassis-system.svc.cluster.local svc.cluster.local cluster.local\n"
+    );
+    std::fs::write(world.folder.join("resolv.conf"), resolv_conf).unwrap();
+
+    let corefile = world.folder.join("Corefile");
+    let config = format!(
+        ". {{
+            bind {address}
+            loadbalance
+            hosts {} {{
+                reload 100ms
+            }}
+        }}",
+        world.folder.join("hosts").display()
+    );
+    std::fs::write(&corefile, config).unwrap();
+    Program::new("coredns", binaries::tool("coredns"), world.folder.path())
+        .args(["-conf", corefile.to_str().unwrap()])
+        .start()
+}
+
+fn write_records(world: &World, southbound: &[&str]) {
+    let domain = format!("{}.svc.cluster.local", world.namespace);
+    let mut hosts = format!("127.0.0.1 central-nb.{domain} other.{domain}\n");
+    for address in southbound {
+        hosts += &format!("{address} central-sb.{domain}\n");
+    }
+    let temporary = world.folder.join("hosts.new");
+    std::fs::write(&temporary, hosts).unwrap();
+    std::fs::rename(temporary, world.folder.join("hosts")).unwrap();
+}
+
+/// Starts the controller in a mount namespace, so that only it sees the cluster DNS.
+fn start_controller(world: &mut World) {
+    let mut program = world.controller_program(&[], &[]);
+    let resolv_conf = world.folder.join("resolv.conf");
+    let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
+    let wrapper = [
+        "--mount",
+        "sh",
+        "-c",
+        script,
+        resolv_conf.to_str().unwrap(),
+        program.path.to_str().unwrap(),
+    ];
+    program.arguments.splice(..0, wrapper.map(String::from));
+    program.path = "unshare".into();
+    world.controllers.push(program.start());
+}
+
+fn southbound(world: &World, hosts: &[&str]) -> String {
+    let address = world.central.southbound.addresses();
+    let list: Vec<_> = hosts
+        .iter()
+        .map(|host| address.replace("127.0.0.1", host))
+        .collect();
+    list.join(",")
+}
+
+fn set_southbound(world: &World, hosts: &[&str]) {
+    let patch = json!({"spec": {"central": {"southbound": southbound(world, hosts)}}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+}
+
+#[track_caller]
+fn wait_remote(world: &World, node: &str, hosts: &[&str]) {
+    world
+        .node(node)
+        .wait_external_id("ovn-remote", &southbound(world, hosts));
+}
+
+#[test]
+fn nodes_follow_dns_and_survive_its_outage() {
+    let mut world = World::new("dns", Shape::default().without_northd());
+    write_records(&world, &["127.0.0.1"]);
+    let mut dns = start_dns(&world);
+    let short_name = format!("central-sb.{}.svc", world.namespace);
+    let full_name = format!("{short_name}.cluster.local");
+    world.create_chassis(json!({"centralRef": null, "central": {
+        "northbound": world.central.northbound.addresses().replace("127.0.0.1", "central-nb"),
+        "southbound": southbound(&world, &[&short_name]),
+        "clientSecretName": "central-client",
+    }}));
+
+    // The previous installation left the unresolved name on the node.
+    world.add_node("dns-a", true, true);
+    let previous = format!(
+        "external_ids:ovn-remote={}",
+        southbound(&world, &[&full_name])
+    );
+    world
+        .node("dns-a")
+        .vsctl(&["set", "open_vswitch", ".", &previous]);
+    start_controller(&mut world);
+    world.start_agent("dns-a");
+    wait_remote(&world, "dns-a", &["127.0.0.1"]);
+    world.wait_gateway("dns-a");
+
+    write_records(&world, &["127.0.0.10", "::1", "127.0.0.1", "127.0.0.9"]);
+    let sorted = ["127.0.0.1", "127.0.0.9", "127.0.0.10", "[::1]"];
+    wait_remote(&world, "dns-a", &sorted);
+
+    // Neither an unknown name nor one that the certificate lacks reaches the node.
+    set_southbound(&world, &["missing"]);
+    world.wait_said("CentralReady", "False", "AddressNotResolved", &["missing"]);
+    set_southbound(&world, &["other"]);
+    world.wait_said(
+        "CentralReady",
+        "False",
+        "DatabaseNotReachable",
+        &["is not valid for other"],
+    );
+    wait_remote(&world, "dns-a", &sorted);
+
+    // One member without a record does not block the others.
+    write_records(&world, &["127.0.0.1"]);
+    set_southbound(&world, &["missing", &full_name]);
+    wait_remote(&world, "dns-a", &["127.0.0.1"]);
+    world.wait_said("CentralReady", "True", "CentralResolved", &["missing"]);
+
+    // Without DNS, a new leader still adds one node and drains another.
+    dns.kill();
+    world.restart_controller();
+    world.wait_said(
+        "CentralReady",
+        "True",
+        "CentralResolved",
+        &["last known", &full_name],
+    );
+    world.add_node("dns-b", true, false);
+    world.start_agent("dns-b");
+    world.wait_applied("dns-b");
+    world
+        .nodes
+        .get_mut("dns-b")
+        .unwrap()
+        .start_ovn_controller(&world.central);
+    until("ovn-controller to register", SOON, || {
+        world.central.chassis_names().pop().ok_or("no chassis")
+    });
+
+    world.seed_gateway_ports("lr0", 1, &[(&world.recorded_system_id("dns-a"), 1)]);
+    world.label("dns-a", &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated("dns-a");
+    assert!(world.central.gateway_rows().is_empty());
+}
