@@ -51,6 +51,8 @@ mod monitoring;
 mod node_account;
 #[path = "process/others.rs"]
 mod others;
+#[path = "process/ovn_versions.rs"]
+mod ovn_versions;
 #[path = "process/pages.rs"]
 mod pages;
 #[path = "process/pods.rs"]

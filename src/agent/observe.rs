@@ -293,6 +293,8 @@ pub struct Probes {
     /// `connection-status` of `ovn-controller`, or why there is no answer.
     pub ovn_controller: Result<String, String>,
     pub ovn_version: Option<String>,
+    /// The version of `ovn-controller` in this pod's image, whether or not it runs.
+    pub image_ovn_version: Option<String>,
     /// Versions of the database's schema: what runs, and what this image would make.
     pub schemas: Option<[String; 2]>,
     /// Tunnels that forwarded before the last restart of `ovs-vswitchd` and whose BFD sessions are not up yet.
@@ -321,6 +323,7 @@ impl Default for Probes {
             vswitchd: not_yet(),
             ovn_controller: not_yet(),
             ovn_version: None,
+            image_ovn_version: None,
             schemas: None,
             tunnels_on_their_way: Vec::new(),
             foreign: None,
@@ -388,6 +391,9 @@ pub async fn probe_daemons(
         }
         probes.ovsdb_blocker = node.folder.read_blocker(Daemon::OvsdbServer);
         probes.controller_blocker = node.folder.read_blocker(Daemon::OvnController);
+        if probes.image_ovn_version.is_none() {
+            probes.image_ovn_version = read_image_ovn_version().await;
+        }
         probes.addresses = read_addresses();
         probes.missing_modules = read_missing_modules();
         let pause = if probes.all_well() {
@@ -455,6 +461,15 @@ async fn ask_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, String> {
         .await
         .map_err(|error| error.to_string())?;
     parse_version(&answer).ok_or_else(|| "its version is empty".to_owned())
+}
+
+async fn read_image_ovn_version() -> Option<String> {
+    let output = run(
+        Command::new("ovn-controller").arg("--version"),
+        ANSWER_BOUND,
+    )
+    .await;
+    parse_version(&output.ok()?)
 }
 
 /// "ovn-controller 23.03.1" or "ovs-vswitchd (Open vSwitch) 3.1.0", and more lines: the last word of the first.

@@ -705,6 +705,7 @@ pub enum DeletionPolicy {
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisStatus {
     /// `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up.
+    /// `VersionsCompatible` is a warning and does not affect `Ready`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

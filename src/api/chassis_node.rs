@@ -117,6 +117,8 @@ pub struct OVNChassisNodeSpec {
     /// Hash over everything above that the agent applies.
     #[serde(default)]
     pub config_hash: String,
+    /// OVN version of northd, such as `25.03.1`, for the condition `VersionsCompatible`.
+    pub northd_version: Option<String>,
     /// It is the node's turn in a rollout: which standby pods may take over.
     pub handover: Option<Handover>,
     /// The node has a certificate of its own for the Southbound database.
@@ -227,6 +229,7 @@ pub struct OVNChassisNodeStatus {
     /// The signing request (PKCS #10, in PEM) for the certificate that the agent waits for. Unset: it waits for none.
     pub certificate_request: Option<String>,
     /// `Applied`, `OVSReady`, `ControllerReady`, `CertificateReady` for a node with a certificate of its own, and `ChecksPassed`, which names common mistakes and on which nothing depends.
+    /// `VersionsCompatible` is also only a warning.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -13,6 +13,7 @@ use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNChassis};
 use crate::cluster::{By, NEVER, NOW, ObjectKey};
 use crate::model::service_names::canonical_service_name;
 use crate::ops::chain;
+use crate::ovn::southbound::ChassisIndex;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, TlsMaterial};
 
@@ -189,7 +190,7 @@ fn published(
         }
     })?;
     let status = central.status.clone().unwrap_or_default();
-    // Nodes are upgraded after the central: an older ovn-controller understands a newer Southbound, not the other way round.
+    // In both of OVN's upgrade procedures, the central and the nodes change one after the other.
     if let (Some(wanted), Some(installed)) = (wanted_image(central), &status.installed_image)
         && wanted != *installed
     {
@@ -308,7 +309,12 @@ impl Connection {
             .material
             .as_ref()
             .filter(|_| chassis.spec.node_certificates.is_some());
+        let northd_version = shared
+            .link
+            .as_ref()
+            .and_then(|link| link.southbound.read(ChassisIndex::northd_version)?);
         let for_nodes = CentralForNodes {
+            northd_version: northd_version.or_else(|| shared.central.northd_version.clone()),
             problem: problem.clone().map(|(_, message)| message),
             proven_remote: if is_proven {
                 ovn_remote.clone()

@@ -94,6 +94,8 @@ pub struct CentralForNodes {
     pub proven_remote: Option<NodeRemote>,
     /// The CA of the databases, for nodes with their own certificates. They must not read a Secret that holds a key.
     pub authority: Option<String>,
+    /// The last version that northd published in the Southbound.
+    pub northd_version: Option<String>,
 }
 
 /// The Southbound address list for the nodes.

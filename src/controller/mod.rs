@@ -32,6 +32,7 @@ mod roll;
 mod settings;
 mod status;
 mod suspension;
+mod versions;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -411,6 +412,13 @@ fn database_changed(ctx: &Context, access: &Access, change: Change) {
                 .flatten()
                 .map(|object| ObjectKey::of(&**object)),
         );
+        let northd_version = link
+            .southbound
+            .read(|index| index.northd_version())
+            .flatten();
+        if northd_version.is_some() && northd_version != shared.central.northd_version {
+            ctx.chassis_reconciler.wake([key.clone()]);
+        }
         let is_concerned = shared.depends_on_databases
             && nodes.iter().flatten().any(|object| object.owner() == key);
         ctx.chassis_reconciler

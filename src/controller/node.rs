@@ -228,9 +228,10 @@ impl Pass<'_> {
             return Ok(false);
         }
         let mut spec = object.spec.clone();
+        let central = self.ctx.shared(&object.owner()).central.clone();
+        spec.northd_version = central.northd_version.or(spec.northd_version);
         // The agent applies nothing without an id, so these fields wait for it.
         if let Ok(id) = identity {
-            let central = self.ctx.shared(&object.owner()).central.clone();
             spec.system_id = Some(id.to_string());
             spec.gateway = phase::announces_gateway(*phase, facts);
             // The nodes keep their `ovn-remote` until the controller has read the Southbound of the new central.

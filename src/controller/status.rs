@@ -178,7 +178,16 @@ pub fn status(
         ..faults.clone()
     };
     let mut conditions = before.conditions.clone();
-    for condition in facts.conditions(&faults, &departed) {
+    let staying: Vec<_> = facts.staying().map(Arc::as_ref).collect();
+    let versions = super::versions::summarize(&staying);
+    if versions.is_none() {
+        conditions.retain(|condition| condition.type_ != chassis::VERSIONS_COMPATIBLE);
+    }
+    for condition in facts
+        .conditions(&faults, &departed)
+        .into_iter()
+        .chain(versions)
+    {
         set_condition(
             &mut conditions,
             &condition,

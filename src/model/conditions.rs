@@ -12,8 +12,10 @@ pub mod chassis {
     pub const OVS_READY: &str = "OVSReady";
     pub const CONTROLLER_READY: &str = "ControllerReady";
     pub const MAINTENANCE_READY: &str = "MaintenanceReady";
-    /// All of the others together.
+    /// All of the above together.
     pub const READY: &str = "Ready";
+    /// Summarizes the node condition of the same type. Not part of `Ready`.
+    pub const VERSIONS_COMPATIBLE: &str = super::node::VERSIONS_COMPATIBLE;
 }
 
 /// Condition types of an OVNChassisNode; the agent writes them.
@@ -25,6 +27,8 @@ pub mod node {
     pub const CERTIFICATE_READY: &str = "CertificateReady";
     /// Nothing depends on it: it names common mistakes.
     pub const CHECKS_PASSED: &str = "ChecksPassed";
+    /// Whether OVN supports this ovn-controller with the central's northd. Only a warning.
+    pub const VERSIONS_COMPATIBLE: &str = "VersionsCompatible";
 
     /// Reason of `Applied`: somebody else set something on the node before, and it stays.
     pub const SETTINGS_DIFFER: &str = "SettingsDiffer";
@@ -32,6 +36,14 @@ pub mod node {
     pub const FLOW_RESTORE_WAIT: &str = "FlowRestoreWait";
     /// Reason of `OVSReady`: it waits no longer, and they are not in.
     pub const FLOW_RESTORE_OVERDUE: &str = "FlowRestoreOverdue";
+}
+
+/// Reasons of `VersionsCompatible`.
+pub mod versions {
+    pub const COMPATIBLE: &str = "Compatible";
+    pub const DOWNGRADE: &str = "DowngradePending";
+    pub const OLDER_THAN_NORTHD: &str = "OlderThanNorthd";
+    pub const PINNED: &str = "PausedByVersionPin";
 }
 
 /// Reasons of `MaintenanceReady`.

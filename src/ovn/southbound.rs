@@ -7,6 +7,7 @@ use super::indexed::{Concerned, Index};
 use super::{OvnError, commit, fetch_if_known};
 use crate::model::ids::SystemId;
 use crate::model::links::{Links, set_entry, set_link};
+use crate::model::lists::cut;
 use crate::ovsdb::{Client, Condition, Followed, Operation, Outcome, Row, Uuid, ValueError};
 
 /// A chassis that is registered.
@@ -30,6 +31,8 @@ pub struct ChassisIndex {
     /// Gateway ports by their names in the Northbound, and the row of the chassis that has each.
     ports: BTreeMap<String, Option<Uuid>>,
     ports_on: Links<Uuid, String>,
+    /// `options:northd_internal_version` by `SB_Global` row. There is at most one.
+    northd_versions: BTreeMap<Uuid, String>,
 }
 
 /// From `other_config`, where ovn-controller writes it, or from `external_ids`, where older ones did.
@@ -68,6 +71,7 @@ impl Index for ChassisIndex {
                 Followed::columns(&["chassis_name", "ip"]),
             ),
             ("Port_Binding".to_owned(), gateway_ports),
+            ("SB_Global".to_owned(), Followed::columns(&["options"])),
         ])
     }
 
@@ -78,6 +82,17 @@ impl Index for ChassisIndex {
         row: &Row,
         is_there: bool,
     ) -> Result<Concerned, ValueError> {
+        if table == "SB_Global" {
+            if let Some(version) = row.map_entry("options", "northd_internal_version")? {
+                set_entry(
+                    &mut self.northd_versions,
+                    uuid,
+                    version.to_owned(),
+                    is_there,
+                );
+            }
+            return Ok(Concerned::default());
+        }
         if table == "Port_Binding" {
             let binding = row.text("logical_port")?;
             // `cr-lrp0` is the binding of the router port `lrp0`.
@@ -139,6 +154,14 @@ impl Index for ChassisIndex {
 }
 
 impl ChassisIndex {
+    /// The OVN version of northd, such as `25.03.1`. None if northd has never run.
+    pub fn northd_version(&self) -> Option<String> {
+        const MAX_LENGTH: usize = 64;
+        // The format is `VERSION-SCHEMA-ACTIONS.MINOR`.
+        let version = self.northd_versions.values().next()?.split('-').next()?;
+        Some(cut(version, MAX_LENGTH))
+    }
+
     pub fn registered(&self, chassis: &SystemId) -> Option<&Registered> {
         self.registered.get(chassis)
     }

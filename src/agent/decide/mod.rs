@@ -6,6 +6,7 @@ pub mod checks;
 pub mod hostname;
 pub mod record;
 pub mod setting;
+mod versions;
 pub mod wanted;
 pub mod warm_restart;
 
@@ -24,6 +25,7 @@ use change::{find_overrides, find_wrong_datapaths, plan_change};
 use checks::Problems;
 use record::{Record, find_differences};
 use setting::{CMS_OPTIONS, Setting};
+use versions::{OvnVersions, is_pinned};
 use wanted::{Wanted, choose_encap_ip, read_spec, without_equivalent_remote};
 
 /// Everything a decision rests on.
@@ -125,6 +127,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
         });
     let conditions = conditions
         .chain(inputs.certificate.iter().map(|kept| kept.condition.clone()))
+        .chain(ovn_versions(inputs).condition())
         .collect();
     let versions = NodeVersions {
         // The daemon's own answer: the database holds what some script last wrote there, or nothing.
@@ -484,6 +487,21 @@ fn judge_controller(inputs: &Inputs) -> Said {
             "NotAnswering",
             format!("ovn-controller does not answer: {fault}"),
         ),
+    }
+}
+
+fn ovn_versions(inputs: &Inputs) -> OvnVersions<'_> {
+    let spec = &inputs.object.spec;
+    let external_ids = inputs
+        .seen
+        .as_ref()
+        .map_or(&spec.external_ids, |database| &database.external_ids);
+    OvnVersions {
+        image: inputs.probes.image_ovn_version.as_deref(),
+        running: inputs.probes.ovn_version.as_deref(),
+        northd: spec.northd_version.as_deref(),
+        is_waiting: inputs.is_takeover_pending() || inputs.probes.controller_blocker.is_some(),
+        is_pinned: is_pinned(external_ids),
     }
 }
 

@@ -61,6 +61,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         machine: None,
         node_ip: spec.node_ip.clone().filter(|_| spec.encap_cidrs.is_empty()),
         handover: None,
+        northd_version: None,
         certificate: None,
         config_hash: String::new(),
         ..spec.clone()

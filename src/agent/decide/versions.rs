@@ -1,0 +1,151 @@
+//! Compares the node's OVN version with northd's and with the one that it replaces. Pure.
+//!
+//! The rules are from <https://docs.ovn.org/en/latest/intro/install/ovn-upgrades.html>:
+//! ovn-controller must not be older than northd. With the version pin it pauses on any mismatch.
+
+use std::collections::BTreeMap;
+
+use crate::model::conditions::versions::{COMPATIBLE, DOWNGRADE, OLDER_THAN_NORTHD, PINNED};
+use crate::model::conditions::{ConditionSpec, node};
+
+const VERSION_PIN: &str = "ovn-match-northd-version";
+
+/// Versions such as `25.03.1`. None means unknown.
+pub struct OvnVersions<'a> {
+    /// ovn-controller in the agent's image.
+    pub image: Option<&'a str>,
+    /// The ovn-controller that runs on the node. It may belong to a previous installation.
+    pub running: Option<&'a str>,
+    pub northd: Option<&'a str>,
+    /// Our daemons have not started yet, so the image counts rather than what is running.
+    pub is_waiting: bool,
+    pub is_pinned: bool,
+}
+
+impl OvnVersions<'_> {
+    /// Returns `VersionsCompatible`, or None if there is nothing to compare.
+    pub fn condition(&self) -> Option<ConditionSpec> {
+        let (reason, message) = self
+            .find_downgrade()
+            .or_else(|| self.compare_with_northd())?;
+        Some(ConditionSpec {
+            type_: node::VERSIONS_COMPATIBLE,
+            status: reason == COMPATIBLE,
+            reason,
+            message,
+        })
+    }
+
+    fn find_downgrade(&self) -> Option<(&'static str, String)> {
+        let image = self.image?;
+        let running = self.running?;
+        let northd = self.northd.unwrap_or("unknown");
+        let message = format!(
+            "ovn-controller would be downgraded from {running} to {image} (northd is {northd}): \
+             set spec.image to an image with OVN {running}"
+        );
+        (parse_version(image)? < parse_version(running)?).then_some((DOWNGRADE, message))
+    }
+
+    fn compare_with_northd(&self) -> Option<(&'static str, String)> {
+        let own = self.running.filter(|_| !self.is_waiting).or(self.image)?;
+        let northd = self.northd?;
+        if self.is_pinned && parse_version(own) != parse_version(northd) {
+            let message = format!(
+                "ovn-controller {own} installs no flows and binds no ports, because northd is \
+                 {northd} and {VERSION_PIN} is set: run the same version on both"
+            );
+            return Some((PINNED, message));
+        }
+        if parse_version(own)?.release < parse_version(northd)?.release {
+            let message = format!(
+                "ovn-controller {own} is older than northd {northd} and may not understand its \
+                 logical flows: set spec.image to an image with OVN {northd}"
+            );
+            return Some((OLDER_THAN_NORTHD, message));
+        }
+        Some((COMPATIBLE, format!("ovn-controller {own}, northd {northd}")))
+    }
+}
+
+/// Reads the version pin as ovn-controller(8) does: the chassis-specific key takes precedence.
+pub fn is_pinned(external_ids: &BTreeMap<String, String>) -> bool {
+    external_ids
+        .get("system-id")
+        .and_then(|id| external_ids.get(&format!("{VERSION_PIN}-{id}")))
+        .or_else(|| external_ids.get(VERSION_PIN))
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+#[derive(PartialEq, PartialOrd)]
+struct Version {
+    /// Year and month.
+    release: (u32, u32),
+    patch: u32,
+}
+
+/// Parses `25.03.1`, ignoring a distribution's suffix.
+fn parse_version(text: &str) -> Option<Version> {
+    let mut numbers = text
+        .split(|c: char| !c.is_ascii_digit())
+        .map_while(|number| number.parse().ok());
+    Some(Version {
+        release: (numbers.next()?, numbers.next()?),
+        patch: numbers.next().unwrap_or(0),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BASE: OvnVersions = OvnVersions {
+        image: Some("25.03.2"),
+        running: None,
+        northd: Some("25.03.2"),
+        is_waiting: false,
+        is_pinned: false,
+    };
+
+    #[test]
+    fn compares_with_northd() {
+        for (northd, is_pinned, expected) in [
+            ("25.03.2", true, Some(COMPATIBLE)),
+            ("24.09.9", false, Some(COMPATIBLE)),
+            ("25.03.3", false, Some(COMPATIBLE)),
+            ("25.09.0", false, Some(OLDER_THAN_NORTHD)),
+            ("25.03.3", true, Some(PINNED)),
+            ("24.03.0", true, Some(PINNED)),
+            ("foo", true, Some(PINNED)),
+            ("foo", false, None),
+        ] {
+            let versions = OvnVersions {
+                northd: Some(northd),
+                is_pinned,
+                ..BASE
+            };
+            assert_eq!(
+                versions.condition().map(|c| c.reason),
+                expected,
+                "{northd} {is_pinned}"
+            );
+        }
+    }
+
+    #[test]
+    fn compares_with_running_daemon() {
+        for (running, is_waiting, expected) in [
+            ("26.03.0", true, DOWNGRADE),
+            ("25.03.10-1.el9", true, DOWNGRADE),
+            ("24.03.0", true, COMPATIBLE),
+            ("24.03.0", false, OLDER_THAN_NORTHD),
+        ] {
+            let versions = OvnVersions {
+                running: Some(running),
+                is_waiting,
+                ..BASE
+            };
+            assert_eq!(versions.condition().unwrap().reason, expected, "{running}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Summarizes the nodes' `VersionsCompatible` conditions for the OVNChassis. Pure.
+
+use std::collections::BTreeMap;
+
+use crate::api::OVNChassisNode;
+use crate::model::conditions::versions::{COMPATIBLE, DOWNGRADE, OLDER_THAN_NORTHD, PINNED};
+use crate::model::conditions::{ConditionSpec, chassis, node};
+use crate::model::lists::{cut, some_of};
+
+/// The longest message, in bytes, that is copied from an agent.
+const MAX_NODE_MESSAGE: usize = 512;
+
+/// Reports the most urgent reason, with the nodes grouped by message. None if no node reports.
+pub fn summarize(nodes: &[&OVNChassisNode]) -> Option<ConditionSpec> {
+    [PINNED, DOWNGRADE, OLDER_THAN_NORTHD, COMPATIBLE]
+        .into_iter()
+        .find_map(|reason| summarize_reason(nodes, reason))
+}
+
+fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<ConditionSpec> {
+    let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for chassis_node in nodes {
+        if let Some(condition) = chassis_node.condition(node::VERSIONS_COMPATIBLE)
+            && condition.reason == reason
+        {
+            groups
+                .entry(&condition.message)
+                .or_default()
+                .push(chassis_node.spec.node_name.clone());
+        }
+    }
+    if groups.is_empty() {
+        return None;
+    }
+
+    let status = reason == COMPATIBLE;
+    let problems: Vec<_> = groups
+        .iter()
+        .filter(|_| !status)
+        .map(|(message, names)| {
+            format!("{} (on {})", cut(message, MAX_NODE_MESSAGE), some_of(names))
+        })
+        .collect();
+    Some(ConditionSpec {
+        type_: chassis::VERSIONS_COMPATIBLE,
+        status,
+        reason,
+        message: some_of(&problems),
+    })
+}

@@ -1,0 +1,102 @@
+//! Version skew between the image, a running ovn-controller and northd.
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::harness::central::Shape;
+use crate::harness::daemon::{Program, run};
+use crate::harness::kube_api::OVN_CHASSIS;
+use crate::harness::world::{SOON, World};
+
+const CONDITION: &str = "VersionsCompatible";
+const NODE: &str = "versions-a";
+
+fn installed_version() -> String {
+    let output = run(Command::new("ovn-controller").arg("--version"), SOON).unwrap();
+    output.split_whitespace().nth(1).unwrap().to_owned()
+}
+
+/// Restarts the agent as if its image had this OVN version.
+fn set_image_version(world: &mut World, version: &str) {
+    let program = world.folder.join("ovn-controller");
+    std::fs::write(
+        &program,
+        format!("#!/bin/sh\necho ovn-controller {version}\n"),
+    )
+    .unwrap();
+    std::fs::set_permissions(program, Permissions::from_mode(0o755)).unwrap();
+    let path = format!(
+        "{}:{}",
+        world.folder.path().display(),
+        std::env::var("PATH").unwrap()
+    );
+
+    let agent = world.node_mut(NODE).agent.as_mut().unwrap();
+    agent.kill();
+    agent.program.environment.push(("PATH".into(), path));
+    agent.start_again();
+}
+
+#[test]
+fn newer_northd_is_reported_but_ready() {
+    let mut world = World::ready("skew", Shape::default(), &[NODE], &[]);
+    let _vswitchd = world.node(NODE).start_vswitchd();
+    world
+        .nodes
+        .get_mut(NODE)
+        .unwrap()
+        .start_ovn_controller(&world.central);
+    world.wait_condition(CONDITION, "True", "Compatible");
+
+    world.central.northd = None;
+    world.central.sbctl(&[
+        "set",
+        "SB_Global",
+        ".",
+        "options:northd_internal_version=99.03.1-21.0.0-80.9",
+    ]);
+    let details = [&installed_version(), "99.03.1", NODE];
+    world.wait_said(CONDITION, "False", "OlderThanNorthd", &details);
+    world.wait_condition("Ready", "True", "AllReady");
+
+    let pin = json!({"spec": {"ovs": {"externalIDs": {"ovn-match-northd-version": "true"}}}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, pin);
+    world.wait_said(CONDITION, "False", "PausedByVersionPin", &details);
+}
+
+#[test]
+fn downgrade_is_reported_before_daemons_start() {
+    let mut world = World::new("downgrade", Shape::default());
+    world.create_chassis(json!({}));
+    world.add_node(NODE, true, false);
+    world.node_mut(NODE).database.kill();
+    let node = world.node(NODE);
+    let _previous_database = Program::new("previous", "ovsdb-server", &node.folder)
+        .arg(node.folder.join("conf.db").display().to_string())
+        .args(["--remote=punix:db.sock", "--pidfile"])
+        .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
+        .start();
+    world.start_controller(&[], &[]);
+    world.start_agent(NODE);
+    set_image_version(&mut world, "21.06.0");
+    let installed = installed_version();
+    world.wait_said(
+        CONDITION,
+        "False",
+        "OlderThanNorthd",
+        &["21.06.0", &installed],
+    );
+
+    // The previous installation's ovn-controller answers on its control socket.
+    world
+        .nodes
+        .get_mut(NODE)
+        .unwrap()
+        .start_ovn_controller(&world.central);
+    let change = format!("from {installed} to 21.06.0");
+    world.wait_said(CONDITION, "False", "DowngradePending", &[&change, NODE]);
+}
