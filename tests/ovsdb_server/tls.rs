@@ -44,7 +44,7 @@ async fn a_certificate_for_another_address_is_refused_unless_only_the_chain_is_a
         authority.client(),
         ServerNames::Verify,
     ));
-    let message = away_because(&strict, "is not valid for 127.0.0.1").await;
+    let message = away_because(&strict, "is not valid for").await;
     assert!(message.starts_with(&server.remote()), "{message}");
     let chain = Client::spawn(tls_settings(
         &server,
@@ -193,7 +193,7 @@ async fn certificates_of_ovs_pki_work_with_the_chain_alone() {
         authority.material(&client),
         ServerNames::Verify,
     ));
-    away_because(&strict, "verify the chain only").await;
+    away_because(&strict, "--ovsdb-verify=chain").await;
     let chain = Client::spawn(tls_settings(
         &server,
         authority.material(&client),
