@@ -122,7 +122,9 @@ spec:
                       rule: >-
                         self.matches('^(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(,(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))*$')
                   southbound:
-                    description: Southbound database, in the same syntax. Nodes get it as `ovn-remote`.
+                    description: |-
+                      Southbound database, in the same syntax. Nodes get it as `ovn-remote`, with DNS names
+                      resolved by the controller.
                     maxLength: 1024
                     type: string
                     x-kubernetes-validations:
@@ -976,7 +978,9 @@ spec:
                 description: "Secret with a client certificate for the databases, in the same namespace: other pods may mount it."
                 type: string
               conditions:
-                description: "`SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up."
+                description: |-
+                  `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up.
+                  `VersionsCompatible` is a warning and does not affect `Ready`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1111,6 +1115,15 @@ spec:
                 description: Generation of the specification that the conditions speak of.
                 format: int64
                 type: integer
+              resolvedAddresses:
+                additionalProperties:
+                  items:
+                    type: string
+                  type: array
+                description: |-
+                  Last known IP addresses of each DNS name in the database addresses. They stay in use while
+                  the name cannot be resolved.
+                type: object
               schemaMarker:
                 description: |-
                   Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows

@@ -181,6 +181,11 @@ spec:
               nodeName:
                 description: Name of the Node.
                 type: string
+              northdVersion:
+                description: >-
+                  OVN version of northd, such as `25.03.1`, for the condition
+                  `VersionsCompatible`.
+                type: string
               otherConfig:
                 additionalProperties:
                   type: string
@@ -221,6 +226,11 @@ spec:
               systemID:
                 description: "The id under which the node registers. Unset until it is known: a node may bring one along."
                 type: string
+              unresolvedRemote:
+                description: |-
+                  `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
+                  count as a differing setting.
+                type: string
             required:
             - chassisName
             - nodeName
@@ -237,7 +247,9 @@ spec:
                 maxLength: 4096
                 type: string
               conditions:
-                description: "`Applied`, `OVSReady`, `ControllerReady`, `CertificateReady` for a node with a certificate of its own, and `ChecksPassed`, which names common mistakes and on which nothing depends."
+                description: |-
+                  `Applied`, `OVSReady`, `ControllerReady`, `CertificateReady` for a node with a certificate of its own, and `ChecksPassed`, which names common mistakes and on which nothing depends.
+                  `VersionsCompatible` is also only a warning.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
