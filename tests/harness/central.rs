@@ -234,6 +234,20 @@ impl Shape {
     }
 }
 
+/// Writes the certificates that CobaltCore issues for the Northbound, Southbound and relay of the
+/// OVNCentral `name`.
+pub fn write_server_certificates(
+    authority: &Authority,
+    directory: &Path,
+    name: &str,
+    namespace: &str,
+) -> [Files; 3] {
+    ["nb", "sb", "sb-relay"].map(|suffix| {
+        let identity = authority.service_identity(&format!("{name}-{suffix}"), namespace);
+        authority.write(directory, suffix, &identity)
+    })
+}
+
 pub struct Central {
     pub northbound: Database,
     pub southbound: Database,
@@ -252,10 +266,8 @@ impl Central {
     /// Starts the databases with the certificates that CobaltCore issues for this OVNCentral.
     pub fn start_named(shape: Shape, folder: &Path, name: &str, namespace: &str) -> Self {
         let authority = Authority::new("ovn-central");
-        let [nb_tls, sb_tls, relay_tls] = ["nb", "sb", "sb-relay"].map(|suffix| {
-            let identity = authority.service_identity(&format!("{name}-{suffix}"), namespace);
-            authority.write(folder, suffix, &identity)
-        });
+        let [nb_tls, sb_tls, relay_tls] =
+            write_server_certificates(&authority, folder, name, namespace);
         let client = authority.write(folder, "client", &authority.identity("client", None));
         let northbound = Database::start(Schema::Northbound, shape.members, folder, &nb_tls);
         let southbound = Database::start(Schema::Southbound, shape.members, folder, &sb_tls);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::central::Shape;
+use crate::harness::central::{Shape, write_server_certificates};
 use crate::harness::daemon::run;
 use crate::harness::kube_api::SECRET;
 use crate::harness::pki::{Authority, Files};
@@ -52,7 +52,7 @@ fn a_secret_rotated_in_the_middle_of_a_drain_is_read_again_and_the_drain_ends() 
     };
     is_taken(&world, &before).expect("the certificate is good before");
     let authority = Authority::new("the next central");
-    authority.write(&folder, "ovsdb", &authority.identity("ovsdb", None));
+    write_server_certificates(&authority, &folder, &world.central_name, &world.namespace);
     authority.write(&folder, "client", &authority.identity("client", None));
     world.central.authority = authority;
     for database in [&mut world.central.northbound, &mut world.central.southbound] {
