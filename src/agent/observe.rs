@@ -368,7 +368,7 @@ pub async fn probe_daemons(
             probes.foreign,
         ) = tokio::join!(
             ask_version(Daemon::OvsVswitchd, dirs),
-            Daemon::OvnController.ask(dirs, "connection-status", ANSWER_BOUND),
+            Daemon::OvnController.ask_any_instance(dirs, "connection-status", ANSWER_BOUND),
             ask_version(Daemon::OvnController, dirs),
             read_schemas(dirs, &probes),
             node.tunnels_on_their_way(),
@@ -457,7 +457,7 @@ async fn look_for_foreign(node: &Node, before: &Probes) -> Option<String> {
 
 async fn ask_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, String> {
     let answer = daemon
-        .ask(dirs, "version", ANSWER_BOUND)
+        .ask_any_instance(dirs, "version", ANSWER_BOUND)
         .await
         .map_err(|error| error.to_string())?;
     parse_version(&answer).ok_or_else(|| "its version is empty".to_owned())

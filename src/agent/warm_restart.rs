@@ -136,7 +136,7 @@ async fn ask(node: &Node, database: &Client, facts: &mut Facts) {
         .unwrap_or(false);
     let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
     let (status, rules, awaited) = tokio::join!(
-        Daemon::OvnController.ask(&node.dirs, "connection-status", ANSWER_BOUND),
+        Daemon::OvnController.ask_any_instance(&node.dirs, "connection-status", ANSWER_BOUND),
         appctl::count_rules(&vswitchd, ANSWER_BOUND),
         datapath::is_nb_cfg_awaited(database, ANSWER_BOUND)
     );

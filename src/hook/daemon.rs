@@ -94,6 +94,22 @@ impl Daemon {
         appctl::ask(&self.control_socket(dirs), command, &[], deadline).await
     }
 
+    /// Like [`Self::ask`], but also reaches the `ovn-controller` of a previous installation that
+    /// uses the run directory of Open vSwitch.
+    pub async fn ask_any_instance(
+        self,
+        dirs: &RunDirs,
+        command: &str,
+        deadline: Duration,
+    ) -> Result<String, AppctlError> {
+        let answer = self.ask(dirs, command, deadline).await;
+        if answer.is_ok() || self != Daemon::OvnController {
+            return answer;
+        }
+        let shared = dirs.with_shared_run_directory();
+        self.ask(&shared, command, deadline).await.or(answer)
+    }
+
     /// The arguments it is started with, in the foreground and logging to the console. `tls` is the folder with the
     /// certificate, when there is one.
     pub fn arguments(self, dirs: &RunDirs, tls: Option<&Path>) -> Vec<String> {

@@ -44,6 +44,14 @@ pub async fn find_foreign_ovs(node: &Node) -> anyhow::Result<Option<String>> {
     }
 }
 
+/// Finds a foreign `ovn-controller` in either run directory. Ours must not be running.
+pub(super) async fn find_foreign_controller(dirs: &RunDirs) -> anyhow::Result<Option<String>> {
+    if let Some(foreign) = find_foreign(Daemon::OvnController, dirs).await? {
+        return Ok(Some(foreign));
+    }
+    find_foreign(Daemon::OvnController, &dirs.with_shared_run_directory()).await
+}
+
 /// Names a living daemon of this kind. The caller knows that it is not ours.
 pub async fn find_foreign(daemon: Daemon, dirs: &RunDirs) -> anyhow::Result<Option<String>> {
     let pid_file = daemon.pid_file(dirs);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::daemon::Daemon;
-use super::foreign::{find_foreign, find_foreign_ovs};
+use super::foreign::{find_foreign, find_foreign_controller, find_foreign_ovs};
 use super::lock::{LOCK_POLL, LockError};
 use super::migration::{self, Source};
 use super::pod::{Node, Pod};
@@ -70,7 +70,8 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
         }
         let foreign = match daemon {
             Daemon::OvsdbServer => find_foreign_ovs(node).await?,
-            Daemon::OvsVswitchd | Daemon::OvnController => find_foreign(daemon, &node.dirs).await?,
+            Daemon::OvsVswitchd => find_foreign(daemon, &node.dirs).await?,
+            Daemon::OvnController => find_foreign_controller(&node.dirs).await?,
         };
         let Some(foreign) = foreign else {
             if is_reported {

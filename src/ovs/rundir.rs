@@ -70,6 +70,15 @@ impl RunDirs {
         self.ovs.join("conf.db")
     }
 
+    /// The directories as openstack-helm uses them: its `ovn-controller` has the pidfile and the
+    /// control socket in the run directory of Open vSwitch.
+    pub fn with_shared_run_directory(&self) -> Self {
+        Self {
+            ovn: self.ovs.clone(),
+            ..self.clone()
+        }
+    }
+
     /// The file in which distributions keep an id for this machine.
     pub fn system_id_conf(&self) -> PathBuf {
         self.database.join("system-id.conf")

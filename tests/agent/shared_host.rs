@@ -34,6 +34,20 @@ fn start_cni(stage: &Stage) -> (Daemon, String) {
     (foreign, pid_file)
 }
 
+/// The downgrade warning and the end of `flow-restore-wait` depend on its answers.
+#[test]
+fn ovn_controller_in_the_ovs_run_directory_is_probed() {
+    let mut stage = Stage::applied("agent-shared-rundir");
+    let world = &mut stage.world;
+    let node = world.nodes.get_mut(NODE).unwrap();
+    let _vswitchd = node.start_vswitchd();
+    node.ovn_rundir = node.ovs_rundir.clone();
+    node.start_ovn_controller(&world.central);
+
+    stage.wait_condition("ControllerReady", "True");
+    assert!(stage.object()["status"]["versions"]["ovn"].is_string());
+}
+
 #[test]
 fn field33_another_cni_that_comes_later_is_named_and_not_written_to() {
     let stage = Stage::applied("agent-field33-later");

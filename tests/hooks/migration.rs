@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::node::{Container, Node, OVSDB};
+use super::node::{CONTROLLER, Container, Node, OVSDB, until};
 use super::shared_host::Foreign;
 use super::user_space::{Network, ip};
 
@@ -112,6 +112,33 @@ fn ports_survive_rollback_and_second_migration() {
 
     let _ours = start(&node, "second");
     assert_eq!(ports(&node), "tap1 tap2 tap3");
+}
+
+#[test]
+fn waits_for_ovn_controller_in_the_ovs_run_directory() {
+    let node = Node::new();
+    let _server = start(&node, "ovs");
+    node.configure("unix:/nonexistent");
+
+    // openstack-helm mounts the host's /run/openvswitch as /run/ovn.
+    let directory = node.path("ovs").display().to_string();
+    let arguments = [
+        format!("OVN_RUNDIR={directory}"),
+        CONTROLLER.to_owned(),
+        format!("unix:{directory}/db.sock"),
+        "--pidfile".to_owned(),
+    ];
+    let predecessor = Foreign::start("env", &arguments);
+    until("the old ovn-controller runs", || {
+        node.path("ovs/ovn-controller.pid").exists()
+    });
+
+    let ours = node.pod("first").start(CONTROLLER);
+    ours.wait_for_log("another ovn-controller");
+    assert_eq!(node.pid(CONTROLLER), None);
+
+    drop(predecessor);
+    node.pod("first").until_ready(CONTROLLER);
 }
 
 #[test]
