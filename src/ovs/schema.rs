@@ -4,20 +4,19 @@
 //! Both steps write a new file next to the old one and rename it, so that a container killed in the middle leaves
 //! either the old database or the new one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, BufRead, ErrorKind};
 use std::iter::once;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use serde_json::Value;
 use tokio::process::Command;
 
 use super::run::{RunError, run};
-use crate::ovsdb::operation::{check_results, transact_params};
-use crate::ovsdb::{Operation, Outcome};
 
 /// Conversion reads and writes a few kilobytes; minutes mean a broken disk.
 const TOOL_DEADLINE: Duration = Duration::from_secs(30);
@@ -86,20 +85,35 @@ pub async fn read_interface_names(path: &Path) -> anyhow::Result<Option<BTreeSet
     if !path.exists() || find_damage(path).await?.is_some() {
         return Ok(None);
     }
-    let select = [Operation::select("Interface", vec![], &["name"])];
-    let mut query = Command::new("ovsdb-tool");
-    query
-        .arg("query")
-        .arg(path)
-        .arg(transact_params(DATABASE, &select));
-    let reply = run(&mut query, TOOL_DEADLINE).await?;
+    let log = fs::read(path).with_context(cannot("read", path))?;
+    Ok(Some(parse_interface_names(&log)))
+}
 
-    let outcomes = check_results(&select, serde_json::from_str(&reply)?)?;
-    let mut names = BTreeSet::new();
-    for row in outcomes.iter().flat_map(Outcome::rows) {
-        names.insert(row.text("name")?.to_owned());
+/// Replays the log up to its first incomplete record, as `ovsdb-server` does. `ovsdb-tool query`
+/// fails on such a record, which a killed server or a full disk leaves behind.
+fn parse_interface_names(mut log: &[u8]) -> BTreeSet<String> {
+    let mut names = BTreeMap::new();
+    while let Some((record, rest)) = parse_record(log) {
+        let rows = record.get("Interface").and_then(Value::as_object);
+        for (uuid, row) in rows.into_iter().flatten() {
+            if row.is_null() {
+                names.remove(uuid);
+            } else if let Some(name) = row.get("name").and_then(Value::as_str) {
+                names.insert(uuid.clone(), name.to_owned());
+            }
+        }
+        log = rest;
     }
-    Ok(Some(names))
+    names.into_values().collect()
+}
+
+/// Splits off one record: the line `OVSDB JSON LENGTH HASH`, then LENGTH bytes of JSON (ovsdb(5)).
+fn parse_record(mut log: &[u8]) -> Option<(Value, &[u8])> {
+    let mut header = String::new();
+    log.read_line(&mut header).ok()?;
+    let (length, _hash) = header.strip_prefix("OVSDB JSON ")?.split_once(' ')?;
+    let (json, rest) = log.split_at_checked(length.parse().ok()?)?;
+    Some((serde_json::from_slice(json).ok()?, rest))
 }
 
 /// Replaces `target` with a copy of `source`, atomically. The copy is writable by the group of this
@@ -227,8 +241,6 @@ fn replace(fresh: &Path, path: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     /// A database, and two schemas of which the second one is newer.
@@ -345,6 +357,23 @@ mod tests {
         fs::create_dir(stage.db.with_added_extension("converting")).unwrap();
         prepare_database(&stage.db, Some(&stage.new)).await.unwrap();
         assert_eq!(fs::read(&stage.db).unwrap(), before);
+    }
+
+    #[test]
+    fn interface_names_follow_the_log() {
+        let records = [
+            r#"{"Interface":{"a":{"name":"tap1"},"b":{"name":"tap2"}}}"#,
+            r#"{"Interface":{"a":{"ofport":1},"b":null},"Port":{"c":{"name":"bond0"}}}"#,
+            r#"{"Interface":{"d":{"name":"tap3"}}}"#,
+        ];
+        let log = records
+            .map(|json| format!("OVSDB JSON {} 0\n{json}\n", json.len() + 1))
+            .concat();
+
+        let names = parse_interface_names(log.as_bytes());
+        assert_eq!(Vec::from_iter(names), ["tap1", "tap3"]);
+        let names = parse_interface_names(log.trim_end().as_bytes());
+        assert_eq!(Vec::from_iter(names), ["tap1"]);
     }
 
     #[test]

@@ -115,6 +115,20 @@ fn ports_survive_rollback_and_second_migration() {
 }
 
 #[test]
+fn imports_a_database_with_an_incomplete_last_record() {
+    let node = Node::new();
+    let predecessor = start_predecessor(&node);
+    plug(&node, "tap1");
+    plug(&node, "tap2");
+    drop(predecessor);
+    let log = std::fs::read(node.path("ovs/conf.db")).unwrap();
+    std::fs::write(node.path("ovs/conf.db"), &log[..log.len() - 10]).unwrap();
+
+    let _ours = start(&node, "first");
+    assert_eq!(ports(&node), "tap1");
+}
+
+#[test]
 fn waits_for_ovn_controller_in_the_ovs_run_directory() {
     let node = Node::new();
     let _server = start(&node, "ovs");
