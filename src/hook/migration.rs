@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use super::daemon::Daemon;
 use super::lock::{LockError, read, read_uid, replace, write_uid};
 use super::pod::{Node, Pod};
-use crate::ovs::datapath::read_kernel_ports;
+use crate::ovs::datapath::{read_kernel_ports, remove_flow_restore_wait};
 use crate::ovs::schema::{copy_database, read_interface_names};
 
 /// State file with the path of the database that the kernel datapath was configured from.
@@ -126,7 +126,7 @@ pub struct ExportArgs {
 pub(super) fn request_export(ExportArgs { pod }: &ExportArgs) -> anyhow::Result<()> {
     let node = &pod.node;
     ensure!(
-        pod.claim(Daemon::OvsdbServer).is_own()? && node.folder.is_running(Daemon::OvsdbServer)?,
+        is_serving_database(pod)?,
         "this pod does not run the node's ovsdb-server: use the node's active ovs pod. \
          A node that has not been migrated needs no export"
     );
@@ -134,17 +134,35 @@ pub(super) fn request_export(ExportArgs { pod }: &ExportArgs) -> anyhow::Result<
     export_if_requested(pod)
 }
 
+/// Removes `flow-restore-wait` from a database that is about to be exported. The previous
+/// installation would never remove it, and its `ovs-vswitchd` would install no datapath flows.
+pub(super) async fn prepare_export(pod: &Pod) -> anyhow::Result<()> {
+    if is_export_requested(pod)? && is_serving_database(pod)? {
+        remove_flow_restore_wait(&pod.node.dirs, false).await?;
+    }
+    Ok(())
+}
+
 /// Copies the database into the run directory if [`request_export`] ran in this pod.
 pub(super) fn export_if_requested(pod: &Pod) -> anyhow::Result<()> {
-    let requester = read_uid(&pod.node.folder.file(EXPORT_REQUEST))?;
     let own = pod.node.dirs.conf_db();
     let target = pod.node.dirs.run_conf_db();
 
-    if requester.as_ref() == Some(&pod.uid) && !is_same_file(&own, &target) {
+    if is_export_requested(pod)? && !is_same_file(&own, &target) {
         copy_database(&own, &target)?;
         tracing::info!("exported {} to {}", own.display(), target.display());
     }
     Ok(())
+}
+
+fn is_export_requested(pod: &Pod) -> Result<bool, LockError> {
+    let requester = read_uid(&pod.node.folder.file(EXPORT_REQUEST))?;
+    Ok(requester.as_ref() == Some(&pod.uid))
+}
+
+fn is_serving_database(pod: &Pod) -> Result<bool, LockError> {
+    let daemon = Daemon::OvsdbServer;
+    Ok(pod.claim(daemon).is_own()? && pod.node.folder.is_running(daemon)?)
 }
 
 fn has_previous_database(node: &Node) -> bool {

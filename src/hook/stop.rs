@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::daemon::Daemon;
 use super::lock::{LockError, poll};
-use super::migration::export_if_requested;
+use super::migration::{export_if_requested, prepare_export};
 use super::pod::Pod;
 use crate::ovs::appctl;
 
@@ -91,6 +91,9 @@ pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> a
             tracing::warn!(
                 "ovs-vswitchd is still there after {waited:.0} s; ovsdb-server goes first"
             );
+        }
+        if let Err(error) = prepare_export(pod).await {
+            tracing::error!("flow-restore-wait may be left in the exported database: {error:#}");
         }
     } else if folder.is_running(daemon)?
         && claim.is_own()?

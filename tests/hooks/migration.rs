@@ -115,6 +115,21 @@ fn ports_survive_rollback_and_second_migration() {
 }
 
 #[test]
+fn export_drops_flow_restore_wait() {
+    let node = Node::new();
+    let ours = start(&node, "first");
+    node.configure("unix:/nonexistent");
+    let flag = "other_config:flow-restore-wait=true";
+    node.vsctl(&["--no-wait", "set", "open_vswitch", ".", flag]);
+    assert_eq!(node.pod("first").export().code, 0);
+    stop(&node, "first", ours);
+
+    let _predecessor = start_predecessor(&node);
+    let other_config = node.vsctl(&["get", "open_vswitch", ".", "other_config"]);
+    assert_eq!(other_config, "{}");
+}
+
+#[test]
 fn imports_a_database_with_an_incomplete_last_record() {
     let node = Node::new();
     let predecessor = start_predecessor(&node);
