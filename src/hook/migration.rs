@@ -30,7 +30,7 @@ pub(super) enum Source {
     Own,
     /// The one that a previous installation left in the run directory.
     Previous,
-    /// Neither lists any of these datapath ports, so a start would unplug them.
+    /// The best candidate does not list these datapath ports, so a start would unplug them.
     NotFound { ports: Vec<String> },
 }
 
@@ -48,15 +48,26 @@ impl Candidates {
         let in_own = count_listed(kernel_ports, self.own.as_ref());
         let in_previous = count_listed(kernel_ports, self.previous.as_ref());
 
-        if !is_restart && !kernel_ports.is_empty() && in_own == 0 && in_previous == 0 {
-            let ports = kernel_ports.iter().cloned().collect();
-            return Source::NotFound { ports };
-        }
-        match &self.previous {
-            Some(_) if self.own.is_none() => Source::Previous,
+        let prefers_previous = match &self.previous {
+            Some(_) if self.own.is_none() => true,
             // The init container of a stray pod creates an empty database.
-            Some(names) if !names.is_empty() && in_previous >= in_own => Source::Previous,
-            _ => Source::Own,
+            Some(names) => !names.is_empty() && in_previous >= in_own,
+            None => false,
+        };
+        // A port can be deleted between the exits of the previous installation's two daemons. Its
+        // database is accepted without that port, because waiting would prolong the downtime.
+        if prefers_previous && (is_restart || kernel_ports.is_empty() || in_previous > 0) {
+            return Source::Previous;
+        }
+
+        // The database directory may hold an old file that lists the uplink, but not the VMs.
+        let is_in_own = |port: &String| self.own.as_ref().is_some_and(|own| own.contains(port));
+        let mut ports = Vec::from_iter(kernel_ports.iter().cloned());
+        ports.retain(|port| !is_in_own(port));
+        if is_restart || ports.is_empty() {
+            Source::Own
+        } else {
+            Source::NotFound { ports }
         }
     }
 }
@@ -206,6 +217,8 @@ mod tests {
     #[case::outdated_export("tap1 tap2", Some("tap1 tap2"), Some("tap1"), Source::Own)]
     #[case::stray_empty_database("", Some("br-int"), Some(""), Source::Own)]
     #[case::host_package("tap1", Some("tap1"), None, Source::Own)]
+    #[case::port_deleted_at_exit("tap1 tap2", None, Some("tap2"), Source::Previous)]
+    #[case::old_host_package("eth1 tap1", Some("eth1"), None, not_found())]
     #[case::no_database("tap1", None, None, not_found())]
     #[case::unrelated_databases("tap1", Some("br-int"), Some(""), not_found())]
     fn first_start(

@@ -112,8 +112,8 @@ fn missing_database_message(node: &Node, ports: &[String]) -> String {
     format!(
         "the kernel datapath has ports ({ports}) that are in neither {own} nor {previous}, and \
          starting Open vSwitch would unplug them. Copy the previous installation's conf.db to \
-         {previous}. To discard the ports instead, reboot the node or run `ovs-dpctl del-dp \
-         ovs-system` in its ovs pod",
+         {previous}. To discard the ports instead, reboot the node or run `ovs-dpctl del-if \
+         ovs-system PORT...` in its ovs pod",
         ports = some_of(ports),
         own = node.dirs.conf_db().display(),
         previous = node.dirs.run_conf_db().display(),
