@@ -9,7 +9,7 @@ use super::context::{CentralForNodes, Context, NodeRemote};
 use super::databases::{Access, Servers};
 use super::dns::{Resolver, Unresolved};
 use super::status::Explanation as Problem;
-use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNChassis};
+use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
 use crate::cluster::{By, NEVER, NOW, ObjectKey};
 use crate::model::service_names::canonical_service_name;
 use crate::ops::chain;
@@ -201,7 +201,7 @@ fn published(
     }
     let not_ready = |why: String| ("CentralNotReady", format!("OVNCentral {name} {why}"));
     match status.conditions.iter().find(|c| c.type_ == "Ready") {
-        Some(ready) if ready.status == "True" => {}
+        Some(ready) if ready.status == "True" || has_usable_addresses(&status) => {}
         Some(ready) => {
             let why = format!(
                 "is not Ready ({}: {}): look at its own conditions",
@@ -253,6 +253,17 @@ fn published(
         southbound,
         southbound_for_nodes: Some(ovn_remote),
         client_secret_name,
+    })
+}
+
+/// Whether the published addresses can be used although the OVNCentral is not Ready.
+///
+/// CobaltCore's `Ready` is also False after a failed backup, or while one Raft member is down.
+/// `RelayReady` matters because a new relay's address is published before its pods run.
+fn has_usable_addresses(status: &OVNCentralStatus) -> bool {
+    ["EndpointsReady", "RelayReady"].iter().all(|type_| {
+        let mut conditions = status.conditions.iter();
+        conditions.any(|c| c.type_ == *type_ && c.status == "True")
     })
 }
 

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use crate::harness::central::Shape;
 use crate::harness::kube_api::{OVN_CENTRAL, OVN_CHASSIS};
-use crate::harness::world::World;
+use crate::harness::world::{GATEWAY_LABEL, World};
 
 fn publish(world: &World, status: Value) {
     world
@@ -57,6 +57,37 @@ fn nodes_follow_published_addresses() {
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
     world.node(NODE).wait_external_id("ovn-remote", listener);
+}
+
+/// Publishes CobaltCore's conditions, of which `failing` and therefore `Ready` are False.
+fn publish_failure(world: &World, failing: &str) {
+    let conditions = ["Ready", "EndpointsReady", "RelayReady", "BackupReady"].map(|type_| {
+        let is_failing = type_ == "Ready" || type_ == failing;
+        let status = if is_failing { "False" } else { "True" };
+        json!({"type": type_, "status": status, "reason": "Test", "message": failing})
+    });
+    publish(world, json!({"conditions": conditions}));
+}
+
+#[test]
+fn failed_backup_does_not_block_nodes() {
+    const NODE: &str = "backup-a";
+    let mut world = World::new("backup", Shape::default().without_northd());
+    publish_failure(&world, "BackupReady");
+    world.create_chassis(json!({}));
+    world.add_node(NODE, true, true);
+    world.start_controller(&[], &[]);
+    world.start_agent(NODE);
+    world.wait_condition("CentralReady", "True", "CentralResolved");
+    world.wait_gateway(NODE);
+
+    world.seed_gateway_ports("lr0", 1, &[(&world.recorded_system_id(NODE), 1)]);
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(NODE);
+
+    // A new relay's address is published before its pods run.
+    publish_failure(&world, "RelayReady");
+    world.wait_said("CentralReady", "False", "CentralNotReady", &["RelayReady"]);
 }
 
 #[test]
