@@ -177,6 +177,13 @@ fn a_mistake_in_the_values_is_named() {
     }
 }
 
+/// `helm upgrade --reuse-values` ignores the defaults of the new chart version.
+#[test]
+fn renders_without_cobaltcore_values() {
+    let manifests = template(&["--set", "cobaltcore=null"]).unwrap();
+    assert!(!manifests.contains("cobaltcore-fence"));
+}
+
 #[test]
 fn the_values_reach_the_controller() {
     let digest = format!("sha256:{}", "0".repeat(64));
