@@ -305,6 +305,10 @@ fn names(all: &[OVNChassis]) -> String {
 
 /// How far a node is from an OVNChassis: 0 it has the node, 1 selects it, 2 had it, 3 does not know it.
 fn distance(chassis: &OVNChassis, name: &str, node: Option<&Node>) -> usize {
+    // Its selector and its status refer to the nodes of another cluster.
+    if chassis.spec.target_cluster_ref.is_some() {
+        return usize::MAX;
+    }
     let status = chassis.status.as_ref();
     let ties = [
         status.is_some_and(|status| status.nodes.iter().any(|node| node.name == name)),

@@ -316,6 +316,14 @@ fn unsupported_chassis_stay_theirs() {
         world.chassis_node(NODE).ok_or("missing")
     });
     assert_eq!(node["spec"]["chassisName"], world.chassis);
+
+    // The CLI is not confused by a node of the same name in that cluster.
+    until("the node's entry", SOON, || {
+        world.record(NODE).ok_or("missing")
+    });
+    let remote_nodes = json!({"nodes": [{"name": NODE}]});
+    operator.merge_status(OVN_CHASSIS, namespace, "a-remote", remote_nodes);
+    shell(&world, &format!("ovn-chassis park {NODE}")).unwrap();
 }
 
 #[test]
