@@ -49,6 +49,9 @@ pub struct Limits {
     pub may_drain_last_gateway: Option<bool>,
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub most_rolling: usize,
+    /// The version pin has paused a gateway. It claims no ports until it is upgraded, so a rollout
+    /// that waited for gateway traffic to move would never end.
+    pub gateways_paused: bool,
 }
 
 /// Why a node does not get what its labels ask for.
@@ -138,8 +141,8 @@ pub fn admit(
         if may_take_over {
             rolling.extend(&node.id);
         }
-        let must_park =
-            role == Role::Gateway && node.stays_parked || may_take_over && node.must_park_first;
+        let parks_for_rollout = may_take_over && node.must_park_first && !limits.gateways_paused;
+        let must_park = role == Role::Gateway && node.stays_parked || parks_for_rollout;
         admitted.push(Admitted {
             role,
             must_park,
@@ -275,6 +278,7 @@ pub(super) mod tests {
             allow_leaving: 0,
             may_drain_last_gateway: None,
             most_rolling: 4,
+            gateways_paused: false,
         }
     }
 

@@ -17,7 +17,7 @@ use super::objects::{RenderContext, daemon_sets::most_rolling, node::chassis_nod
 use super::pod_failures::PodFailures;
 use super::roll::{self, Health, RollingNode, Stage};
 use super::status::ChassisFacts;
-use super::{facts, render, suspension};
+use super::{facts, render, suspension, versions};
 use crate::api::{
     Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
 };
@@ -206,7 +206,14 @@ impl Pass<'_> {
             .is_some_and(|link| link.southbound.is_synced());
         memory.southbound_since = is_synced.then(|| memory.southbound_since.unwrap_or(now));
         let healthy_since = std::mem::take(&mut memory.healthy_since);
-        for object in &ctx.objects_of(&self.key) {
+        let objects = ctx.objects_of(&self.key);
+        let gateways_paused = objects.iter().any(|object| {
+            let pods = pods_on.get(&Some(object.spec.node_name.as_str()));
+            // The last report of a dead node must not disable parking for all others.
+            let is_alive = pods.into_iter().flatten().any(|pod| pod.ready);
+            object.spec.gateway && is_alive && versions::is_paused(object)
+        });
+        for object in &objects {
             let spec = &object.spec;
             let health = |type_| Health::of(object.condition(type_), memory.southbound_since, now);
             let mut rolling = RollingNode {
@@ -225,6 +232,7 @@ impl Pass<'_> {
                     .as_ref()
                     .and_then(|status| status.reported_by.clone()),
                 granted: spec.handover.clone().unwrap_or_default().grants,
+                gateways_paused,
             };
             if spec.park && rolling.is_settled() {
                 let since = healthy_since
@@ -538,6 +546,7 @@ impl Pass<'_> {
                 .last_gateway()
                 .map(|policy| policy == LastGateway::Proceed),
             most_rolling: self.most_rolling(),
+            gateways_paused: self.members.iter().any(|m| m.rolling.gateways_paused),
         }
     }
 }

@@ -85,6 +85,8 @@ pub struct RollingNode {
     pub reported_by: Option<String>,
     /// Grants that its object carries now.
     pub granted: Vec<String>,
+    /// See [`super::admission::Limits::gateways_paused`].
+    pub gateways_paused: bool,
 }
 
 /// The versions of the DaemonSets that the standbys of all nodes were made from.
@@ -126,13 +128,16 @@ impl RollingNode {
 
     /// Whether its gateway traffic has to be elsewhere for the turn that it has or gets.
     pub fn needs_parking(&self) -> bool {
-        self.is_gateway && (self.parked_for_roll || self.standbys().any(PodView::is_ovs))
+        // A gateway that cannot be parked still counts, so that gateways go one at a time.
+        let is_under_way = self.parked_for_roll || self.gateways_paused && self.has_turn();
+        self.is_gateway && (is_under_way || self.standbys().any(PodView::is_ovs))
     }
 
     /// Which pods may take over on a node whose turn it is.
     pub fn grants(&self, southbound: bool) -> Vec<String> {
         // The datapath stops for a moment: not before its gateway traffic has left.
-        let must_wait = self.needs_parking() && self.phase != NodePhase::Parked;
+        let must_wait =
+            self.needs_parking() && !self.gateways_paused && self.phase != NodePhase::Parked;
         let is_there = |uid: &&String| self.pods.iter().any(|pod| pod.uid == **uid);
         let next = self
             .next(southbound)

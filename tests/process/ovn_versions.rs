@@ -5,10 +5,13 @@ use std::process::Command;
 
 use serde_json::json;
 
+use crate::gateways::bind;
 use crate::harness::central::Shape;
 use crate::harness::daemon::{Program, run};
 use crate::harness::kube_api::OVN_CHASSIS;
+use crate::harness::until;
 use crate::harness::world::{SOON, World};
+use crate::turns::standby;
 
 const CONDITION: &str = "VersionsCompatible";
 const NODE: &str = "versions-a";
@@ -39,6 +42,24 @@ fn set_image_version(world: &mut World, version: &str) {
     agent.start_again();
 }
 
+/// Replaces northd by one that is newer than any node.
+fn upgrade_northd(world: &mut World) {
+    world.central.northd = None;
+    world.central.sbctl(&[
+        "set",
+        "SB_Global",
+        ".",
+        "options:northd_internal_version=99.03.1-21.0.0-80.9",
+    ]);
+}
+
+fn set_version_pin(world: &World) {
+    let pin = json!({"spec": {"ovs": {"externalIDs": {"ovn-match-northd-version": "true"}}}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, pin);
+}
+
 #[test]
 fn newer_northd_is_reported_but_ready() {
     let mut world = World::ready("skew", Shape::default(), &[NODE], &[]);
@@ -50,22 +71,41 @@ fn newer_northd_is_reported_but_ready() {
         .start_ovn_controller(&world.central);
     world.wait_condition(CONDITION, "True", "Compatible");
 
-    world.central.northd = None;
-    world.central.sbctl(&[
-        "set",
-        "SB_Global",
-        ".",
-        "options:northd_internal_version=99.03.1-21.0.0-80.9",
-    ]);
+    upgrade_northd(&mut world);
     let details = [&installed_version(), "99.03.1", NODE];
     world.wait_said(CONDITION, "False", "OlderThanNorthd", &details);
     world.wait_condition("Ready", "True", "AllReady");
 
-    let pin = json!({"spec": {"ovs": {"externalIDs": {"ovn-match-northd-version": "true"}}}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, pin);
+    set_version_pin(&world);
     world.wait_said(CONDITION, "False", "PausedByVersionPin", &details);
+}
+
+#[test]
+fn paused_gateways_are_upgraded_without_parking() {
+    let nodes = ["paused-a", "paused-b"];
+    let mut world = World::ready("paused", Shape::default().without_northd(), &nodes, &nodes);
+    let ids = nodes.map(|node| world.recorded_system_id(node));
+    world.central.seed_chassis(&[&ids[0], &ids[1]]);
+    world.seed_gateway_ports("lr0", 1, &[(&ids[0], 2), (&ids[1], 1)]);
+    bind(&world, "lr0-p0", &ids[0]);
+    for node in nodes {
+        world.add_daemon_pod(node, "ovn-controller");
+    }
+    set_version_pin(&world);
+    upgrade_northd(&mut world);
+    world.wait_said(CONDITION, "False", "PausedByVersionPin", &nodes);
+
+    // A paused ovn-controller claims no ports, so the binding never moves.
+    standby(&world, nodes[0], "ovs");
+    let spec = until("the grant", SOON, || {
+        let spec = world.chassis_node(nodes[0]).unwrap()["spec"].take();
+        if spec["handover"]["grants"].is_array() {
+            Ok(spec)
+        } else {
+            Err(spec)
+        }
+    });
+    assert_ne!(spec["park"], true);
 }
 
 #[test]
