@@ -108,6 +108,22 @@ fn paused_gateways_are_upgraded_without_parking() {
     assert_ne!(spec["park"], true);
 }
 
+/// The agent runs in the `ovs` pod, which may be upgraded long after the `ovn-controller` pod.
+#[test]
+fn upgrading_ovn_controller_first_is_no_downgrade() {
+    let mut world = World::ready("controller-first", Shape::default(), &[NODE], &[]);
+    set_image_version(&mut world, "21.06.0");
+    world.wait_said(CONDITION, "False", "OlderThanNorthd", &["21.06.0"]);
+
+    let _vswitchd = world.node(NODE).start_vswitchd();
+    world
+        .nodes
+        .get_mut(NODE)
+        .unwrap()
+        .start_ovn_controller(&world.central);
+    world.wait_condition(CONDITION, "True", "Compatible");
+}
+
 #[test]
 fn downgrade_is_reported_before_daemons_start() {
     let mut world = World::new("downgrade", Shape::default());

@@ -36,9 +36,11 @@ impl OvnVersions<'_> {
         })
     }
 
+    /// Only applies to a migration. Later, the `ovn-controller` pod may be upgraded before ours, so
+    /// the agent's image says nothing about what replaces the running daemon.
     fn find_downgrade(&self) -> Option<(&'static str, String)> {
         let image = self.image?;
-        let running = self.running?;
+        let running = self.running.filter(|_| self.is_waiting)?;
         let northd = self.northd.unwrap_or("unknown");
         let message = format!(
             "ovn-controller would be downgraded from {running} to {image} (northd is {northd}): \
@@ -137,6 +139,7 @@ mod tests {
         for (running, is_waiting, expected) in [
             ("26.03.0", true, DOWNGRADE),
             ("25.03.10-1.el9", true, DOWNGRADE),
+            ("26.03.0", false, COMPATIBLE),
             ("24.03.0", true, COMPATIBLE),
             ("24.03.0", false, OLDER_THAN_NORTHD),
         ] {
