@@ -24,13 +24,13 @@ test-cluster: ## three real nodes with a kernel datapath
 	@tests/run cluster
 
 roll: packages ## packets lost while things happen to the chassis, ours beside the guide's way and the plain one; EVENTS=, WAYS=, IMAGES=, N=3
-	@tests/roll/run
+	@benches/packet-loss/run
 
 test-neutron: ## a real Neutron as the second writer of the Northbound; not part of test
 	@tests/run neutron
 
 bench: packages tools ## the drain against the same by the OVN tools, in the same run
-	cargo bench --locked --bench central
+	cargo bench --locked --bench database
 	cargo test --locked --release --test process bench_ -- --ignored --nocapture
 
 scale: packages tools ## what 100, 1000 and 3000 nodes cost the controller; N='100 500' chooses others; writes target/scale.json

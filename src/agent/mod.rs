@@ -27,12 +27,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::cluster::connect;
 use crate::hook::changes::Changes;
 use crate::hook::claim::Claim;
 use crate::hook::daemon::Daemon;
 use crate::hook::lock::{LockError, RunFolder};
 use crate::hook::pod::Node;
+use crate::k8s::connect;
 use crate::ops::{Health, Metrics, Shutdown, chain, http, one_thread};
 use metrics::AgentMetrics;
 

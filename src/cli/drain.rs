@@ -12,7 +12,7 @@ use super::output::{Stop, tell};
 use super::progress::{Goal, View, cut_off, goes_to, moves, plan, take};
 use super::target::NodeArgs;
 use crate::api::{GatewayPorts, NodePhase, Role};
-use crate::cluster::call::now;
+use crate::k8s::call::now;
 
 /// The controller reports a change of a gateway's ports within 30 seconds.
 const WRITTEN: Duration = Duration::from_secs(35);

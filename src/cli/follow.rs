@@ -19,7 +19,7 @@ use super::output::{Stop, tell};
 use super::progress::{Goal, View, judge};
 use super::target::{Cluster, NodeArgs};
 use crate::api::{OVNChassis, OVNChassisNode};
-use crate::cluster::ClusterError;
+use crate::k8s::ClusterError;
 use crate::ops::{Shutdown, chain};
 
 /// The nodes that a command works on.

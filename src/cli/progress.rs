@@ -12,8 +12,8 @@ use crate::api::{
     DeletionPolicy, DepartedNode, DrainFailure, DrainReport, GatewayPorts, NodePhase, NodeRecord,
     OVNChassis, OVNChassisNode, Role,
 };
-use crate::cluster::ObjectKey;
-use crate::cluster::nodes::{is_annotated, is_unschedulable};
+use crate::k8s::ObjectKey;
+use crate::k8s::nodes::{is_annotated, is_unschedulable};
 use crate::model::lists::{count, some_of};
 use crate::model::names::{
     DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, PARK_ANNOTATION,

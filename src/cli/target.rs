@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::output::{Stop, tell};
 use super::progress::View;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
-use crate::cluster::{ClusterError, ObjectKey, call_within, connect_to};
+use crate::k8s::{ClusterError, ObjectKey, call_within, connect_to};
 use crate::model::conditions::chassis::SPEC_ACCEPTED;
 use crate::model::names::DRAINED_LABELS_ANNOTATION;
 

@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::Secret;
 use super::context::{CentralForNodes, Context, NodeRemote};
 use super::databases::{Access, Servers};
 use super::dns::{Resolver, Unresolved};
-use super::status::Explanation as Problem;
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
-use crate::cluster::{By, NEVER, NOW, ObjectKey};
+use crate::controller::chassis::status::Explanation as Problem;
+use crate::k8s::{By, NEVER, NOW, ObjectKey};
 use crate::model::service_names::canonical_service_name;
 use crate::ops::chain;
 use crate::ovn::southbound::ChassisIndex;
@@ -501,7 +501,7 @@ async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMa
 
 #[cfg(test)]
 mod tests {
-    use super::super::objects::tests::chassis;
+    use super::super::resources::tests::chassis;
     use super::*;
     use serde_json::{Value, json};
 

@@ -15,15 +15,13 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use serde_json::{Value, json};
 
-use super::acceptance::{self, Suspension};
-use super::admission::Hold;
 use super::databases::{Access, Link, Listener};
-use super::objects::OwnImage;
+use super::resources::OwnImage;
 use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
-use crate::cluster::{
-    ApiServer, By, Cache, ClusterError, Events, ObjectKey, Reconciler, Result, pods,
-};
+use crate::controller::chassis::acceptance::{self, Suspension};
+use crate::controller::chassis::budget::Hold;
+use crate::k8s::{ApiServer, By, Cache, ClusterError, Events, ObjectKey, Reconciler, Result, pods};
 use crate::model::ids::SystemId;
 use crate::ovsdb::{ClientError, TlsMaterial};
 
@@ -80,7 +78,7 @@ pub struct Shared {
     pub held: Option<BTreeMap<String, Hold>>,
     /// Why pods cannot start, by node name.
     pub pod_failures: BTreeMap<String, String>,
-    /// A change in the databases may change what [`super::admission`] allows.
+    /// A change in the databases may change what [`crate::controller::chassis::budget`] allows.
     pub depends_on_databases: bool,
 }
 

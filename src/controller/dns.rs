@@ -12,7 +12,7 @@ use std::{io, thread};
 use parking_lot::Mutex;
 
 use crate::api::OVNChassis;
-use crate::cluster::{ObjectKey, Reconciler};
+use crate::k8s::{ObjectKey, Reconciler};
 use crate::model::lists::some_of;
 use crate::model::service_names::canonical_service_name;
 use crate::ovsdb::Endpoints;

@@ -5,7 +5,7 @@ use prometheus_client::metrics::{
 };
 
 use super::context::{Context, Counters};
-use crate::cluster::{ObjectKey, api_server::Requests};
+use crate::k8s::{ObjectKey, api_server::Requests};
 use crate::model::reason::Reason;
 use crate::ops::Metrics;
 

@@ -8,31 +8,15 @@
 //!
 //! This file starts the two reconcilers and says what wakes them. `docs/architecture.md` describes the other files.
 
-mod acceptance;
-pub mod admission;
 mod central;
-mod certificates;
 mod chassis;
 mod context;
 mod databases;
 mod dns;
-mod facts;
-pub mod gateway_ports;
-mod hostname;
-mod identity;
-mod jobs;
 mod metrics;
 mod node;
-pub mod objects;
-pub mod phase;
-mod pod_failures;
-mod render;
-mod report;
-mod roll;
+pub mod resources;
 mod settings;
-mod status;
-mod suspension;
-mod versions;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -45,17 +29,17 @@ use kube::{Api, Client, CustomResourceExt, ResourceExt};
 use tokio::task::JoinSet;
 
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, pruned_fields};
-use crate::cluster::call::retried;
-use crate::cluster::lease::{self, Claim, LeaseSettings};
-use crate::cluster::watch::{Absent, Watches};
-use crate::cluster::{self, ApiServer, By, Cache, Events, ObjectKey, call, connect, nodes, pods};
+use crate::k8s::call::retried;
+use crate::k8s::lease::{self, Claim, LeaseSettings};
+use crate::k8s::watch::{Absent, Watches};
+use crate::k8s::{self, ApiServer, By, Cache, Events, ObjectKey, call, connect, nodes, pods};
 use crate::model::names::{self, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 use crate::ops::{self, Health, Metrics, Shutdown, chain};
 
 use context::Context;
 use databases::{Access, Change};
 pub use metrics::ControllerMetrics;
-use objects::OwnImage;
+use resources::OwnImage;
 pub use settings::ControllerArgs;
 
 /// How many objects are reconciled at the same time. A pass mostly waits for answers.
@@ -98,7 +82,7 @@ async fn serve(
     let client = connect().await?;
     let image = own_image(&client, &args).await?;
     ensure!(
-        cluster::jobs::keeps_managed_by(&client, &args.lease_namespace, &image.reference).await?,
+        k8s::jobs::keeps_managed_by(&client, &args.lease_namespace, &image.reference).await?,
         "this API server drops spec.managedBy of Jobs (Kubernetes before 1.32): it would start real pods for the \
          controller's Jobs. Use Kubernetes 1.32 or later, or turn the feature gate JobManagedBy on"
     );
@@ -219,10 +203,12 @@ fn context(
                 .collect()
         }),
         jobs: cache(ctx, |ctx, job, _| {
-            ctx.node_reconciler.wake(beside(job, jobs::node_of(job)))
+            ctx.node_reconciler
+                .wake(beside(job, node::jobs::node_of(job)))
         }),
         certificate_requests: cache(ctx, |ctx, request, _| {
-            ctx.node_reconciler.wake(certificates::node_of(request))
+            ctx.node_reconciler
+                .wake(node::certificates::node_of(request))
         }),
         config_maps: cache(ctx, owned_object_changed),
         daemon_sets: cache(ctx, owned_object_changed),
@@ -253,7 +239,7 @@ fn context(
 type States<'a, K> = [Option<&'a K>; 2];
 
 /// Returns a cache that calls `changed` with the last known state of an object, and with both states.
-fn cache<K: cluster::cache::Kept>(
+fn cache<K: k8s::cache::Kept>(
     ctx: &Weak<Context>,
     changed: fn(&Context, &K, States<K>),
 ) -> Cache<K> {
@@ -330,7 +316,7 @@ fn chassis_changed(ctx: &Context, chassis: &OVNChassis, [old, new]: States<OVNCh
             chassis.uid(),
             chassis.metadata.generation,
             chassis.is_deleted(),
-            acceptance::needs_confirmation(chassis),
+            chassis::acceptance::needs_confirmation(chassis),
         )
     };
     match old

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cluster::lease::LeaseSettings;
+use crate::k8s::lease::LeaseSettings;
 use crate::ops::LogFormat;
 use crate::ovsdb::ServerNames;
 

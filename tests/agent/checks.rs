@@ -3,10 +3,10 @@ use std::net::TcpListener;
 
 use serde_json::json;
 
-use crate::harness::daemon::Program;
-use crate::harness::until;
-use crate::harness::world::SOON;
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
+use test_support::daemon::Program;
+use test_support::until;
+use test_support::world::SOON;
 
 #[test]
 fn a_mapped_bridge_without_a_port_and_a_southbound_out_of_reach_are_named_until_they_are_mended() {

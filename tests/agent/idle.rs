@@ -2,7 +2,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// Of `/proc/PID/stat`: a hundredth of a second on every Linux.

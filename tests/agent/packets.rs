@@ -3,11 +3,11 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::harness::daemon::run;
-use crate::harness::proxy::Line;
-use crate::harness::until;
-use crate::harness::world::SOON;
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
+use test_support::daemon::run;
+use test_support::proxy::Line;
+use test_support::until;
+use test_support::world::SOON;
 
 /// Two workloads on one logical switch. The second one takes what is for addresses that nobody knows.
 struct Workloads<'a> {

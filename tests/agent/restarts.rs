@@ -3,10 +3,10 @@ use std::fmt::Write;
 use std::fs::File;
 use std::process::Command;
 
-use crate::harness::daemon::run;
-use crate::harness::until;
-use crate::harness::world::SOON;
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
+use test_support::daemon::run;
+use test_support::until;
+use test_support::world::SOON;
 
 /// As a restart finds it; its flows are gone with the daemon before.
 const ADD_BRIDGE: [&str; 7] = [

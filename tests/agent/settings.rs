@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::daemon::run;
-use crate::harness::monitor::RowMonitor;
-use crate::harness::until;
-use crate::harness::world::SOON;
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
+use test_support::daemon::run;
+use test_support::monitor::RowMonitor;
+use test_support::until;
+use test_support::world::SOON;
 
 #[test]
 fn the_first_report_names_the_id_of_the_node_and_nothing_is_written_before_it_is_decided() {

@@ -3,11 +3,11 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::harness::daemon::{Daemon, Program, run};
-use crate::harness::kube_api::OVN_CHASSIS_NODE;
-use crate::harness::until;
-use crate::harness::world::SOON;
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
+use test_support::daemon::{Daemon, Program, run};
+use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::until;
+use test_support::world::SOON;
 
 /// The `ovsdb-server` of another CNI on the usual socket, and its pid file.
 fn start_cni(stage: &Stage) -> (Daemon, String) {

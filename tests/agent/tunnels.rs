@@ -1,8 +1,8 @@
 //! After a restart of `ovs-vswitchd` the node is ready when the sessions of its tunnels are up again.
-use crate::harness::daemon::run;
-use crate::harness::until;
-use crate::harness::world::SOON;
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
+use test_support::daemon::run;
+use test_support::until;
+use test_support::world::SOON;
 
 #[test]
 fn a_tunnel_that_forwarded_before_a_restart_is_waited_for_and_named_until_its_session_is_up() {

@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::until;
-use crate::harness::world::SOON;
-use crate::stage::{NODE, Stage};
+use crate::fixture::{NODE, Stage};
+use test_support::until;
+use test_support::world::SOON;
 
 #[test]
 fn only_the_agent_whose_pod_holds_the_claim_acts() {

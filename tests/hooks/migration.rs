@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::node::{CONTROLLER, Container, Node, OVSDB, until};
 use super::shared_host::Foreign;
-use super::user_space::{Network, ip};
+use super::userspace_datapath::{Network, ip};
 
 fn create_database_if_missing(node: &Node) {
     let database = node.path("ovs/conf.db");

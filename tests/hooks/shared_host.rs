@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::node::{Node, OVSDB, VSWITCHD, until};
-use super::user_space::{Network, ip};
+use super::userspace_datapath::{Network, ip};
 
 /// A daemon that none of our entrypoints started. It ends with the test.
 pub struct Foreign(Child);

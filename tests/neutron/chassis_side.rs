@@ -7,9 +7,9 @@ use ovn_chassis::ovsdb::{
     Client, Condition, Datum, Endpoints, Followed, Operation, Replica, Row, Settings, Uuid, View,
 };
 
-use crate::harness::node::SimNode;
-use crate::harness::runtime;
-use crate::harness::world::World;
+use test_support::node::SimNode;
+use test_support::runtime;
+use test_support::world::World;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

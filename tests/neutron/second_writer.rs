@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::chassis_side::{Played, bind_gateway_ports, register};
-use crate::harness::central::Shape;
-use crate::harness::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use crate::harness::{until, until_true};
 use crate::server::Neutron;
 use crate::transactions::trespasses;
+use test_support::central::Shape;
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
 
 const ROUTERS: usize = 4;
 /// Neutron answers an event of the Southbound within a second; three times that is quiet.

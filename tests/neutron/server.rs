@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::central::Central;
-use crate::harness::daemon::{Daemon, Program, run};
-use crate::harness::{scratch, until};
+use test_support::central::Central;
+use test_support::daemon::{Daemon, Program, run};
+use test_support::{scratch, until};
 
 const PROJECT: &str = "0123456789abcdef0123456789abcdef";
 /// A process of this size takes its time to import itself on a busy machine.
@@ -67,9 +67,8 @@ fn start_records(folder: &Path) -> (Daemon, String) {
 }
 
 fn configuration(folder: &Path, records: &str, venv: &Path, central: &Central) -> String {
-    let socket = |members: &[crate::harness::central::Member]| {
-        format!("unix:{}", members[0].socket.display())
-    };
+    let socket =
+        |members: &[test_support::central::Member]| format!("unix:{}", members[0].socket.display());
     let (folder, paste) = (folder.display(), venv.join("etc/neutron/api-paste.ini"));
     format!(
         "[DEFAULT]\ncore_plugin = ml2\nservice_plugins = ovn-router\nauth_strategy = noauth\ntransport_url = fake://\n\

@@ -1,9 +1,9 @@
 //! An OVNCentral with CobaltCore's defaults: internal IP addresses and DNS-only certificates.
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{OVN_CENTRAL, OVN_CHASSIS};
-use crate::harness::world::{GATEWAY_LABEL, World};
+use test_support::central::Shape;
+use test_support::kube_api::{OVN_CENTRAL, OVN_CHASSIS};
+use test_support::world::{GATEWAY_LABEL, World};
 
 fn publish(world: &World, status: Value) {
     world

@@ -5,15 +5,15 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::control_plane::base64;
-use crate::harness::daemon::{Daemon, Program, run};
-use crate::harness::kube_api::{self, Kind, OVN_CHASSIS_NODE, SECRET};
-use crate::harness::node::SimNode;
-use crate::harness::pki::{Authority, Files};
-use crate::harness::world::{CHASSIS_LABEL, SOON, World};
-use crate::harness::{binaries, scratch, until};
 use crate::host_options::annotate_hostname;
+use test_support::central::Shape;
+use test_support::control_plane::base64;
+use test_support::daemon::{Daemon, Program, run};
+use test_support::kube_api::{self, Kind, OVN_CHASSIS_NODE, SECRET};
+use test_support::node::SimNode;
+use test_support::pki::{Authority, Files};
+use test_support::world::{CHASSIS_LABEL, SOON, World};
+use test_support::{binaries, scratch, until};
 
 const ISSUER: Kind = Kind {
     api_version: "cert-manager.io/v1",

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::control_plane::ControlPlane;
-use crate::harness::daemon::run;
-use crate::harness::kube_api::{CRD, DAEMON_SET, NAMESPACE, OVN_CHASSIS, POD};
-use crate::harness::proxy::Line;
-use crate::harness::scratch::Folder;
-use crate::harness::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
-use crate::harness::{binaries, until};
+use test_support::central::Shape;
+use test_support::control_plane::ControlPlane;
+use test_support::daemon::run;
+use test_support::kube_api::{CRD, DAEMON_SET, NAMESPACE, OVN_CHASSIS, POD};
+use test_support::proxy::Line;
+use test_support::scratch::Folder;
+use test_support::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
+use test_support::{binaries, until};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart");
 

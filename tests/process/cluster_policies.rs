@@ -1,12 +1,12 @@
 //! Clusters in which policies reject our objects, or other tools change them.
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{
+use test_support::central::Shape;
+use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, Kind, OVN_CHASSIS, RESOURCE_QUOTA, ROLE_BINDING, SERVICE_ACCOUNT,
 };
-use crate::harness::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
-use crate::harness::{until, until_true};
+use test_support::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
+use test_support::{until, until_true};
 
 const NODE: &str = "node-a";
 

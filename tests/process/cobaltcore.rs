@@ -1,13 +1,13 @@
 //! Running beside CobaltCore's operator, with the commands of `docs/cobaltcore.md`.
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{
+use crate::docs_examples::{blocks, prepare_home, shell};
+use test_support::central::Shape;
+use test_support::kube_api::{
     CONFIG_MAP, CRD, DAEMON_SET, JOB, KubeApi, OVN_CENTRAL, OVN_CHASSIS, Refused, condition,
 };
-use crate::harness::world::{GATEWAY_LABEL, SOON, World};
-use crate::harness::{until, until_true};
-use crate::pages::{blocks, prepare_home, shell};
+use test_support::world::{GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
 
 const NODE: &str = "node-a";
 const SYSTEM_ID: &str = "7d1f0c52-3b7e-4a55-9c0e-5a1d2e3f4b6c";

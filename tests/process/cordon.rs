@@ -4,15 +4,15 @@ use std::time::Duration;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
+use crate::controller_crashes::end_lease;
 use crate::gateways::bind;
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
-use crate::harness::proxy::Line;
-use crate::harness::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use crate::harness::{until, until_true};
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
-use crate::row07_crashes::end_lease;
-use crate::turns::{set_ready, standby};
+use crate::rollout_order::{set_ready, standby};
+use test_support::central::Shape;
+use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
+use test_support::proxy::Line;
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
 
 const PARK: &str = "ovn.openstack.c5c3.io/park";
 const FORCE: &str = "ovn.openstack.c5c3.io/force-drain";

@@ -1,10 +1,10 @@
 //! A DaemonSet that is not ours is left alone and named.
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::DAEMON_SET;
-use crate::harness::until;
-use crate::harness::world::{SOON, World};
+use test_support::central::Shape;
+use test_support::kube_api::DAEMON_SET;
+use test_support::until;
+use test_support::world::{SOON, World};
 
 fn rolling(world: &World, suffix: &str) -> Value {
     let name = format!("{}-{suffix}", world.chassis);

@@ -3,12 +3,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{EVENT, OVN_CHASSIS};
-use crate::harness::until;
-use crate::harness::until_true;
-use crate::harness::world::{GATEWAY_LABEL, SOON, World};
 use crate::history;
+use test_support::central::Shape;
+use test_support::kube_api::{EVENT, OVN_CHASSIS};
+use test_support::until;
+use test_support::until_true;
+use test_support::world::{GATEWAY_LABEL, SOON, World};
 
 /// Waits for an event or a status of the node that holds all the words.
 #[track_caller]
@@ -227,8 +227,7 @@ fn field20_a_binding_that_stays_past_the_deadline_is_named() {
     bind(&world, "lr0-p0", &id);
     world.label("field20-b", &[(GATEWAY_LABEL, None)]);
     let job = world.wait_job("evacuate", "field20-b", "Failed");
-    let message =
-        crate::harness::kube_api::condition(&job, "Failed").unwrap()["message"].to_string();
+    let message = test_support::kube_api::condition(&job, "Failed").unwrap()["message"].to_string();
     assert!(message.contains("lr0-p0"), "{message}");
     assert_eq!(
         job["metadata"]["annotations"]["ovn.openstack.c5c3.io/ports-without-gateway"],

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::kube_api::{JOB, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use crate::harness::monitor::RowMonitor;
-use crate::harness::recorder::Version;
-use crate::harness::world::{World, job_has, record_in};
+use test_support::kube_api::{JOB, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::monitor::RowMonitor;
+use test_support::recorder::Version;
+use test_support::world::{World, job_has, record_in};
 
 const NODE_ANNOTATION: &str = "ovn.openstack.c5c3.io/node";
 

@@ -3,11 +3,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{DAEMON_SET, NODE, OVN_CHASSIS};
-use crate::harness::until;
-use crate::harness::world::{GATEWAY_LABEL, SOON, World};
-use crate::used_hosts::wait_external_id;
+use crate::existing_hosts::wait_external_id;
+use test_support::central::Shape;
+use test_support::kube_api::{DAEMON_SET, NODE, OVN_CHASSIS};
+use test_support::until;
+use test_support::world::{GATEWAY_LABEL, SOON, World};
 
 fn patch_spec(world: &World, spec: Value) {
     world.kube.merge(

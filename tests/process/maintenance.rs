@@ -1,12 +1,12 @@
 //! The commands of docs/maintenance.md, in their order, as an operator copies them.
 use serde_json::json;
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::NODE;
-use crate::harness::runtime;
-use crate::harness::world::World;
-use crate::pages::{blocks, prepare_home, shell, with_nodes};
+use crate::docs_examples::{blocks, prepare_home, shell, with_nodes};
 use crate::scale::agents;
+use test_support::central::Shape;
+use test_support::kube_api::NODE;
+use test_support::runtime;
+use test_support::world::World;
 
 const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
 const PORTS: [&str; 2] = ["lr0-p0", "lr1-p0"];

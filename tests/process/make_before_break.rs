@@ -3,15 +3,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::controller_crashes::end_lease;
 use crate::cordon::get_well;
 use crate::gateways::{bind, lead_outside, register_with_network};
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{OVN_CHASSIS, OVN_CHASSIS_NODE};
-use crate::harness::proxy::Line;
-use crate::harness::world::{GATEWAY_LABEL, SOON, World};
-use crate::harness::{until, until_true};
 use crate::history;
-use crate::row07_crashes::end_lease;
+use test_support::central::Shape;
+use test_support::kube_api::{OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::proxy::Line;
+use test_support::world::{GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
 
 /// Priority and notes of a chassis' rows in one table, sorted.
 fn rows(world: &World, table: &str, chassis: &str) -> Vec<(i64, String)> {
@@ -716,7 +716,7 @@ fn field39_traffic_does_not_go_to_a_cordoned_gateway() {
     world.seed_gateway_ports("lr0", 1, &[(&a, 3), (&b, 2), (&c, 1)]);
     bind(&world, "lr0-p0", &a);
     world.kube.merge(
-        crate::harness::kube_api::NODE,
+        test_support::kube_api::NODE,
         "",
         "field39-b",
         json!({"spec": {"unschedulable": true}}),

@@ -3,10 +3,10 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::central::Shape;
-use crate::harness::daemon::run;
-use crate::harness::until;
-use crate::harness::world::{GATEWAY_LABEL, SOON, World};
+use test_support::central::Shape;
+use test_support::daemon::run;
+use test_support::until;
+use test_support::world::{GATEWAY_LABEL, SOON, World};
 
 /// The samples of the first controller, by name and labels.
 fn samples(world: &World) -> BTreeMap<String, f64> {

@@ -3,11 +3,11 @@
 //! The API server judges as for a kubelet: Node authorizer, NodeRestriction, and our admission policy.
 use serde_json::{Value, json};
 
-use crate::harness::control_plane::Lane;
-use crate::harness::kube_api::{KubeApi, NODE, Refused};
-use crate::harness::scratch::Folder;
-use crate::harness::until;
-use crate::harness::world::SOON;
+use test_support::control_plane::Lane;
+use test_support::kube_api::{KubeApi, NODE, Refused};
+use test_support::scratch::Folder;
+use test_support::until;
+use test_support::world::SOON;
 
 const POLICY: &str = "ovn-chassis-node-account";
 const OURS: [&str; 6] = [

@@ -6,12 +6,12 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::gateways::bind;
-use crate::harness::central::Shape;
-use crate::harness::daemon::{Program, run};
-use crate::harness::kube_api::OVN_CHASSIS;
-use crate::harness::until;
-use crate::harness::world::{SOON, World};
-use crate::turns::standby;
+use crate::rollout_order::standby;
+use test_support::central::Shape;
+use test_support::daemon::{Program, run};
+use test_support::kube_api::OVN_CHASSIS;
+use test_support::until;
+use test_support::world::{SOON, World};
 
 const CONDITION: &str = "VersionsCompatible";
 const NODE: &str = "versions-a";

@@ -3,13 +3,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{
+use test_support::central::Shape;
+use test_support::kube_api::{
     CONFIG_MAP, CRD, DAEMON_SET, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
     SERVICE_ACCOUNT,
 };
-use crate::harness::until;
-use crate::harness::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
+use test_support::until;
+use test_support::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
 
 fn kubectl(world: &World, verb: &[&str], folder: &str) {
     let folder = format!("{}/manifests/{folder}", env!("CARGO_MANIFEST_DIR"));

@@ -4,14 +4,14 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use ovn_chassis::api::{Handover, OVNChassis, OVNChassisNodeSpec, Role};
-use ovn_chassis::controller::objects::{
-    OwnImage, RenderContext, access, daemon_sets, jobs, node, nodes_view,
+use ovn_chassis::controller::resources::{
+    OwnImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
 };
 use ovn_chassis::model::ids::NodeName;
 use ovn_chassis::model::names::JobKind;
 
-use crate::harness::control_plane::Lane;
-use crate::harness::kube_api::{
+use test_support::control_plane::Lane;
+use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NAMESPACE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
     SERVICE_ACCOUNT,
 };
@@ -121,16 +121,12 @@ fn every_rendered_object_is_taken_and_a_second_apply_changes_nothing() {
         node.spec.handover = Some(Handover {
             grants: vec!["0c1d".to_owned()],
         });
-        let view = nodes_view::nodes_config_map(&chassis, [&node.spec]).unwrap();
+        let view = config_map::nodes_config_map(&chassis, [&node.spec]).unwrap();
         let jobs = JobKind::ALL.map(|kind| jobs::job(&chassis, &context().image, 300, kind, &name));
         let apply_all = || {
             let mut taken = vec![
-                apply(
-                    api,
-                    SERVICE_ACCOUNT,
-                    &access::agent_service_account(&chassis),
-                ),
-                apply(api, ROLE_BINDING, &access::agent_role_binding(&chassis)),
+                apply(api, SERVICE_ACCOUNT, &rbac::agent_service_account(&chassis)),
+                apply(api, ROLE_BINDING, &rbac::agent_role_binding(&chassis)),
                 apply(
                     api,
                     DAEMON_SET,
@@ -169,11 +165,7 @@ fn pods_of_the_daemon_sets_are_taken_where_privileged_pods_are() {
         .enumerate()
     {
         let chassis = chassis(api, "pods-privileged", changes);
-        apply(
-            api,
-            SERVICE_ACCOUNT,
-            &access::agent_service_account(&chassis),
-        );
+        apply(api, SERVICE_ACCOUNT, &rbac::agent_service_account(&chassis));
         for set in [
             daemon_sets::ovs_daemon_set(&chassis, &context()),
             daemon_sets::ovn_controller_daemon_set(&chassis, &context()),

@@ -6,10 +6,10 @@ use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::{Value, json};
 
-use crate::harness::central::Shape;
-use crate::harness::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use crate::harness::runtime;
-use crate::harness::world::{CHASSIS_LABEL, GATEWAY_LABEL, World, record_in};
+use test_support::central::Shape;
+use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::runtime;
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, World, record_in};
 
 const GATEWAYS: usize = 20;
 const LEASE_S: f64 = 15.0;

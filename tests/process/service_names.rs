@@ -3,11 +3,11 @@ use std::net::Ipv4Addr;
 
 use serde_json::json;
 
-use crate::harness::central::Shape;
-use crate::harness::daemon::{Daemon, Program};
-use crate::harness::kube_api::OVN_CHASSIS;
-use crate::harness::world::{GATEWAY_LABEL, SOON, World};
-use crate::harness::{binaries, scratch, until};
+use test_support::central::Shape;
+use test_support::daemon::{Daemon, Program};
+use test_support::kube_api::OVN_CHASSIS;
+use test_support::world::{GATEWAY_LABEL, SOON, World};
+use test_support::{binaries, scratch, until};
 
 /// Starts CoreDNS with shuffled answers, and writes a resolv.conf as kubelet would for a pod.
 fn start_dns(world: &World) -> Daemon {

@@ -1,0 +1,50 @@
+//! Process-level tests: real API server, real OVN databases and daemons, our controller and agents as processes. Nodes are API objects.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    reason = "a test may panic: that is how it fails"
+)]
+
+mod agent_rbac;
+mod central_ref;
+mod certificate_rotation;
+mod certificates;
+mod chart;
+mod chassis_ownership;
+mod cli;
+mod cluster_policies;
+mod cobaltcore;
+mod conditions;
+mod controller_crashes;
+mod cordon;
+mod database_contents;
+mod docs_examples;
+mod drain_failures;
+mod drain_guide;
+mod drain_latency;
+mod existing_hosts;
+mod foreign_daemon_set;
+mod gateways;
+mod harness;
+mod history;
+mod host_options;
+mod label_flapping;
+mod maintenance;
+mod make_before_break;
+mod misconfiguration;
+mod monitoring;
+mod node_account;
+mod node_ownership;
+mod node_removal;
+mod node_settings;
+mod ovn_versions;
+mod pod_status;
+mod raft;
+mod reinstall;
+mod rendered_objects;
+mod rollout_order;
+mod scale;
+mod service_names;
+mod system_id;
+mod validation;
