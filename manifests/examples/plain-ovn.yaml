@@ -1,4 +1,7 @@
-# Chassis for OVN databases that you run yourself, here a Raft cluster with TLS. Create the Secret:
+# Chassis for OVN databases that you run yourself, here a Raft cluster with TLS.
+# Create the namespace and the Secret first:
+#   kubectl create namespace ovn
+#   kubectl label namespace ovn pod-security.kubernetes.io/enforce=privileged
 #   kubectl create secret generic ovn-client -n ovn \
 #     --from-file=tls.crt --from-file=tls.key --from-file=ca.crt
 # Server certificates made by ovs-pki need the chart value ovsdbVerify=chain (docs/security.md).
