@@ -590,8 +590,8 @@ pub struct OvsSettings {
     pub database_directory: Option<String>,
     /// TCP port on which `ovsdb-server` also listens, on 127.0.0.1 only. os-vif connects to 6640 by
     /// default. The listener has no authentication. Unset: no listener.
-    #[x_kube(validation = Rule::new("self >= 1024 && self <= 65535")
-        .message("spec.ovs.localPort must be a port from 1024 to 65535, usually 6640"))]
+    #[x_kube(validation = Rule::new("self >= 1024 && self <= 65535 && self != 9478")
+        .message("spec.ovs.localPort must be a port from 1024 to 65535 other than the agent's 9478, usually 6640"))]
     pub local_port: Option<i32>,
     /// Threads of `ovs-vswitchd` that check and expire the flows of the datapath (`other_config:n-revalidator-threads`,
     /// ovs-vswitchd.conf.db(5)). Unset: 2, and a node that has another number already keeps it.

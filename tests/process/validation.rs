@@ -102,6 +102,11 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "from 1024 to 65535",
         ),
         (
+            "the agent's port",
+            json!({"ovs": {"localPort": 9478}}),
+            "other than the agent's 9478",
+        ),
+        (
             "an unknown pull policy",
             json!({"image": {"repository": "ovn", "tag": "1", "pullPolicy": "always"}}),
             "IfNotPresent",
