@@ -11,6 +11,9 @@ FROM rust:1.95-trixie AS build
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
 COPY src src
+# Cargo reads the manifests and targets of the whole workspace.
+COPY benches benches
+COPY tests tests
 RUN target=$(rustc -vV | sed -n 's/^host: //p') \
  && RUSTFLAGS='-C target-feature=+crt-static' cargo build --release --locked --target "$target" --bin ovn-chassis \
  && cp "target/$target/release/ovn-chassis" /ovn-chassis
