@@ -1,9 +1,9 @@
-//! The part of an OVNCentral that we read. The kind is another operator's; nothing here is ever written.
+//! A read-only subset of `OVNCentral`, which is owned by another operator.
 
 use kube::CustomResource;
 use serde::{Deserialize, Serialize};
 
-/// Of the specification we need the image only.
+/// The desired state of an OVNCentral. Only the image is read.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "ovn.openstack.c5c3.io",
@@ -19,7 +19,7 @@ pub struct OVNCentralSpec {
     pub image: Option<CentralImage>,
 }
 
-/// The image that an OVNCentral asks for.
+/// The image requested by an OVNCentral.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CentralImage {
@@ -28,18 +28,19 @@ pub struct CentralImage {
     pub digest: Option<String>,
 }
 
-/// Where the databases answer, and with which client certificate.
+/// The addresses of the databases and the client certificate for them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OVNCentralStatus {
     pub conditions: Vec<CentralCondition>,
     pub northbound: Option<CentralDatabase>,
     pub southbound: Option<CentralDatabase>,
-    /// When set, the whole `ovn-remote` of the nodes: OVSDB clients shuffle a list.
+    /// If set, the only `ovn-remote` of the nodes. OVSDB clients shuffle a list of addresses, so
+    /// the relay would not be preferred in one.
     pub relay_address: Option<String>,
     /// Secret with `tls.crt`, `tls.key` and `ca.crt`.
     pub client_secret_name: Option<String>,
-    /// The image that its servers run.
+    /// The image that the database servers run.
     pub installed_image: Option<String>,
 }
 
@@ -52,7 +53,7 @@ pub struct CentralDatabase {
     pub internal_db_address: Option<String>,
 }
 
-/// A condition as other operators write it; absent fields are tolerated.
+/// A condition written by another operator. All fields are optional.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CentralCondition {

@@ -1,4 +1,4 @@
-//! The part of cert-manager's CertificateRequest that we write and read.
+//! The subset of cert-manager's `CertificateRequest` that the controller uses.
 
 use k8s_openapi::ByteString;
 use kube::CustomResource;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CentralCondition, IssuerRef};
 
-/// What is to be signed, and by whom. cert-manager lets nobody change it.
+/// The request and its issuer. Immutable.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "cert-manager.io",
@@ -19,7 +19,7 @@ use super::{CentralCondition, IssuerRef};
 )]
 #[serde(rename_all = "camelCase", default)]
 pub struct CertificateRequestSpec {
-    /// The signing request in PEM.
+    /// The PEM-encoded certificate signing request.
     pub request: ByteString,
     pub issuer_ref: IssuerRef,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -27,12 +27,12 @@ pub struct CertificateRequestSpec {
     pub usages: Vec<String>,
 }
 
-/// What became of it.
+/// The outcome of a CertificateRequest.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateRequestStatus {
     /// `Approved`, `Denied`, `InvalidRequest` and `Ready`.
     pub conditions: Vec<CentralCondition>,
-    /// The certificate in PEM, and those between it and the CA.
+    /// The PEM-encoded certificate, followed by any intermediates.
     pub certificate: Option<ByteString>,
 }

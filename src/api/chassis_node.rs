@@ -1,4 +1,4 @@
-//! `OVNChassisNode`: the only channel between the controller and one node's agent.
+//! The `OVNChassisNode` resource, the only channel between the controller and a node's agent.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,14 +9,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use super::chassis::{BridgeMapping, DatapathType, EncapType, NodePhase, Role, is_false};
+use super::chassis::{BridgeMapping, DatapathType, EncapType, is_false};
+use super::chassis_status::{NodePhase, Role};
 use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
 use crate::model::lists::{count, cut};
 use crate::model::{names::ObjectKey, reason::Reason};
 
-/// What one node is to be, and what it is.
+/// The desired state of one chassis node.
 ///
-/// The controller writes `spec` and `status.drain`; the node's agent writes the rest of `status`. Nobody else writes.
+/// The controller writes `spec` and `status.drain`, and the node's agent writes the rest of
+/// `status`. No other client should modify this object.
 #[skip_serializing_none]
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
@@ -26,7 +28,8 @@ use crate::model::{names::ObjectKey, reason::Reason};
     shortname = "ocn",
     category = "ovn",
     namespaced,
-    doc = "What one chassis node is to be, and what it is. Written by the controller and the node's agent; not for editing.",
+    doc = "The desired and observed state of one chassis node. Managed by the controller and the \
+        node's agent; do not edit.",
     status = "OVNChassisNodeStatus",
     derive = "PartialEq",
     derive = "Default",
@@ -34,14 +37,44 @@ use crate::model::{names::ObjectKey, reason::Reason};
         .message("metadata.name must equal spec.nodeName"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.drain.phase"),
     printcolumn(name = "Role", type_ = "string", json_path = ".spec.role"),
-    printcolumn(name = "Bindings", type_ = "integer", json_path = ".status.drain.remainingBindings"),
-    printcolumn(name = "Applied", type_ = "string", json_path = ".status.conditions[?(@.type==\"Applied\")].status"),
-    printcolumn(name = "OVS", type_ = "string", json_path = ".status.conditions[?(@.type==\"OVSReady\")].status"),
-    printcolumn(name = "Controller", type_ = "string", json_path = ".status.conditions[?(@.type==\"ControllerReady\")].status"),
-    printcolumn(name = "Checks", type_ = "string", json_path = ".status.conditions[?(@.type==\"ChecksPassed\")].status"),
+    printcolumn(
+        name = "Bindings",
+        type_ = "integer",
+        json_path = ".status.drain.remainingBindings"
+    ),
+    printcolumn(
+        name = "Applied",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Applied\")].status"
+    ),
+    printcolumn(
+        name = "OVS",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"OVSReady\")].status"
+    ),
+    printcolumn(
+        name = "Controller",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"ControllerReady\")].status"
+    ),
+    printcolumn(
+        name = "Checks",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"ChecksPassed\")].status"
+    ),
     printcolumn(name = "Workloads", type_ = "integer", json_path = ".status.workloads"),
-    printcolumn(name = "Reason", type_ = "string", json_path = ".status.drain.reason", priority = "1"),
-    printcolumn(name = "Message", type_ = "string", json_path = ".status.drain.message", priority = "1"),
+    printcolumn(
+        name = "Reason",
+        type_ = "string",
+        json_path = ".status.drain.reason",
+        priority = "1"
+    ),
+    printcolumn(
+        name = "Message",
+        type_ = "string",
+        json_path = ".status.drain.message",
+        priority = "1"
+    ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[serde(rename_all = "camelCase")]
@@ -50,19 +83,22 @@ pub struct OVNChassisNodeSpec {
     pub chassis_name: String,
     /// Name of the Node.
     pub node_name: String,
-    /// The id under which the node registers. Unset until it is known: a node may bring one along.
+    /// The system-id under which the node registers. Unset until the agent has reported whether the
+    /// node already has one.
     #[serde(rename = "systemID")]
     pub system_id: Option<String>,
-    /// `Gateway`, `Chassis` or `None`: what the labels ask for, as far as it may happen now.
+    /// The role that the node's labels select, subject to the disruption budget and the drain
+    /// policy: `Gateway`, `Chassis` or `None`.
     #[serde(default)]
     pub role: Role,
-    /// A gateway that has to be without gateway traffic for the time being.
+    /// Whether gateway traffic must be temporarily moved off the node.
     #[serde(default, skip_serializing_if = "is_false")]
     pub park: bool,
-    /// Announce `enable-chassis-as-gw`.
+    /// Whether to set `enable-chassis-as-gw`.
     #[serde(default)]
     pub gateway: bool,
-    /// The machine (`status.nodeInfo.systemUUID` of the Node): it may come back under another name.
+    /// The Node's `status.nodeInfo.systemUUID`. Identifies a machine that rejoins under another
+    /// name.
     pub machine: Option<String>,
     /// Physical networks and their bridges.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -74,59 +110,61 @@ pub struct OVNChassisNodeSpec {
     /// The Node's first `InternalIP`.
     #[serde(rename = "nodeIP")]
     pub node_ip: Option<String>,
-    /// The tunnel address is the node's own in one of these networks. Empty: `nodeIP`.
+    /// CIDRs from which the node's tunnel address is selected. If empty, `nodeIP` is used.
     #[serde(rename = "encapCIDRs", default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub encap_cidrs: Vec<String>,
-    /// Availability zones, in the order of the alphabet.
+    /// Availability zones, sorted alphabetically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub availability_zones: Vec<String>,
-    /// Extra tokens of `ovn-cms-options`. Of two with the same name, the later one applies.
+    /// Additional entries for `ovn-cms-options`. If two have the same name, the later one wins.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub cms_options: Vec<String>,
-    /// The configured hostname. Unset: the one from before a migration, or else `nodeName`.
+    /// Hostname of the chassis. If unset, a migrated chassis keeps its hostname and any other uses
+    /// `nodeName`.
     pub hostname: Option<String>,
-    /// More keys of `external_ids`.
+    /// Additional `external_ids`.
     #[serde(
         rename = "externalIDs",
         default,
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub external_ids: BTreeMap<String, String>,
-    /// More keys of `other_config`.
+    /// Additional `other_config`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_config: BTreeMap<String, String>,
-    /// Threads that check and expire the flows of the datapath. Unset: 2, unless the node has another number already.
+    /// Number of revalidator threads. If unset, an existing value on the node is preserved, and
+    /// other nodes use 2.
     pub revalidator_threads: Option<i64>,
-    /// The administrator agrees that settings of an earlier installation are overwritten.
+    /// Whether the settings of a previous installation may be overwritten.
     #[serde(default, skip_serializing_if = "is_false")]
     pub overwrite_settings: bool,
-    /// Where ovn-controller finds the Southbound database. Unset while the central is not ready.
+    /// Address of the Southbound database for ovn-controller. Unset while the central is not ready.
     pub ovn_remote: Option<String>,
     /// `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
     /// count as a differing setting.
     pub unresolved_remote: Option<String>,
-    /// Milliseconds of silence after which ovn-controller probes the Southbound database.
+    /// Inactivity probe interval of the Southbound connection, in milliseconds.
     #[serde(default)]
     pub remote_probe_interval_ms: i64,
     /// Datapath of the bridges.
     #[serde(default)]
     pub datapath_type: DatapathType,
-    /// Hash over everything above that the agent applies.
+    /// Hash of the settings that the agent applies.
     #[serde(default)]
     pub config_hash: String,
     /// OVN version of northd, such as `25.03.1`, for the condition `VersionsCompatible`.
     pub northd_version: Option<String>,
-    /// It is the node's turn in a rollout: which standby pods may take over.
+    /// Set while the node has a rollout slot. Lists the standby pods that may take over.
     pub handover: Option<Handover>,
-    /// The node has a certificate of its own for the Southbound database.
+    /// Set if the node uses a per-node certificate for the Southbound database.
     pub certificate: Option<NodeCertificate>,
 }
 
 impl OVNChassisNode {
-    /// The key of its OVNChassis.
+    /// The key of the owning OVNChassis.
     pub fn owner(&self) -> ObjectKey {
         ObjectKey::new(
             self.metadata.namespace.clone().unwrap_or_default(),
@@ -143,29 +181,31 @@ impl OVNChassisNode {
             .unwrap_or(&EMPTY)
     }
 
+    /// The current phase, or `Pending` if the controller has not written one.
     pub fn phase(&self) -> NodePhase {
         self.drain().phase.unwrap_or_default()
     }
 
-    /// Why the node is in its phase. None if no reason is written yet, or only a newer version knows it.
+    /// The reason for the current phase. `None` if it is unset or unknown to this version.
     pub fn reason(&self) -> Option<Reason> {
         self.drain().reason.as_ref()?.parse().ok()
     }
 
-    /// The conditions that the agent reported last.
+    /// The conditions that the agent last reported.
     pub fn conditions(&self) -> &[Condition] {
         self.status
             .as_ref()
             .map_or(&[], |status| &status.conditions)
     }
 
+    /// The condition of the given type.
     pub fn condition(&self, type_: &str) -> Option<&Condition> {
         self.conditions()
             .iter()
             .find(|condition| condition.type_ == type_)
     }
 
-    /// What the node's own database holds. None before the agent's first report.
+    /// The settings in the node's local database. `None` before the agent's first report.
     pub fn observed(&self) -> Option<&ObservedSettings> {
         self.status.as_ref()?.observed.as_ref()
     }
@@ -176,6 +216,7 @@ impl OVNChassisNode {
     }
 
     /// Whether the agent has applied settings with the current hash.
+    #[deprecated(note = "has_current_settings")]
     pub fn has_settings(&self) -> bool {
         self.status
             .as_ref()
@@ -184,59 +225,63 @@ impl OVNChassisNode {
 
     /// Whether the agent reports that the daemons run with the current settings.
     pub fn is_ready(&self) -> bool {
-        let is_true = |type_| {
-            self.condition(type_)
-                .is_some_and(|condition| condition.status == "True")
-        };
-        self.has_settings() && is_true(OVS_READY) && is_true(CONTROLLER_READY)
+        self.has_settings()
+            && self.is_condition_true(OVS_READY)
+            && self.is_condition_true(CONTROLLER_READY)
+    }
+
+    fn is_condition_true(&self, type_: &str) -> bool {
+        self.condition(type_)
+            .is_some_and(|condition| condition.status == "True")
     }
 }
 
-/// A node's own certificate and what belongs to it. None of this is secret: the key never leaves the node.
+/// A per-node certificate. Contains no secrets: the private key never leaves the node.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeCertificate {
-    /// Who signs it. The agent asks for another certificate when this changes.
+    /// The issuer of the certificate. The agent requests a new certificate when this changes.
     pub issuer: String,
-    /// CA certificates of the databases' servers, in PEM.
+    /// PEM-encoded CA certificates of the database servers.
     pub authority: Option<String>,
-    /// The certificate that was signed last, in PEM.
+    /// The most recently issued certificate, PEM-encoded.
     pub signed: Option<String>,
 }
 
-/// Leave for standby pods to take over from the active ones.
+/// Permission for standby pods to take over from the active ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
-    /// UIDs of the pods that may turn Ready and take over.
+    /// UIDs of the pods that may become ready and take over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub grants: Vec<String>,
 }
 
-/// What the node is.
+/// The observed state of one chassis node.
 #[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisNodeStatus {
-    /// Hash of the settings that the agent applied last.
+    /// Hash of the settings that the agent last applied.
     pub applied_hash: Option<String>,
-    /// Generation of the specification that `appliedHash` belongs to.
+    /// The generation of the spec that `appliedHash` corresponds to.
     pub observed_generation: Option<i64>,
-    /// What the node's own database says.
+    /// The settings in the node's local Open vSwitch database.
     pub observed: Option<ObservedSettings>,
-    /// The signing request (PKCS #10, in PEM) for the certificate that the agent waits for. Unset: it waits for none.
+    /// PEM-encoded PKCS #10 request for the certificate that the agent is waiting for, if any.
     pub certificate_request: Option<String>,
-    /// `Applied`, `OVSReady`, `ControllerReady`, `CertificateReady` for a node with a certificate of its own, and `ChecksPassed`, which names common mistakes and on which nothing depends.
-    /// `VersionsCompatible` is also only a warning.
+    /// The agent's latest observations: `Applied`, `OVSReady`, `ControllerReady` and, with a
+    /// per-node certificate, `CertificateReady`. `ChecksPassed` reports common misconfigurations;
+    /// like `VersionsCompatible`, it is informational only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
     /// Versions of the daemons.
     pub versions: Option<NodeVersions>,
-    /// Number of virtual machines on the node. They lose their network with the node's chassis
-    /// role. Counted at most twice a minute.
+    /// Number of virtual machines on the node. They lose connectivity if the node stops being a
+    /// chassis. Updated at most twice a minute.
     pub workloads: Option<i32>,
     /// The first 64 ports of these virtual machines: interfaces with `external_ids:iface-id` and
     /// `attached-mac` that are not of type `internal`.
@@ -246,9 +291,10 @@ pub struct OVNChassisNodeStatus {
     /// Octavia's `o-hm0`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub internal_ports: Vec<String>,
-    /// UID of the pod whose agent says all this. Once another pod has taken over, it is about one that is gone.
+    /// UID of the pod whose agent reported this status. If another pod has taken over since, the
+    /// status is stale.
     pub reported_by: Option<String>,
-    /// Where the node is on its way; written by the controller.
+    /// The node's lifecycle phase and drain progress. Written by the controller.
     pub drain: Option<DrainReport>,
 }
 
@@ -259,18 +305,18 @@ impl OVNChassisNodeStatus {
         let mut items = Vec::new();
         if let Some(number) = self.workloads.filter(|number| *number > 0) {
             let machines = count(number.unsigned_abs() as usize, "virtual machine");
-            items.push(machines + &port_list(&self.workload_ports));
+            items.push(machines + &format_port_list(&self.workload_ports));
         }
         if !self.internal_ports.is_empty() {
             let ports = count(self.internal_ports.len(), "internal port");
-            items.push(ports + &port_list(&self.internal_ports));
+            items.push(ports + &format_port_list(&self.internal_ports));
         }
         items
     }
 }
 
 /// Formats names as ` (tap1, tap2)`, cut to a few lines. Empty if there are none.
-fn port_list(names: &[String]) -> String {
+fn format_port_list(names: &[String]) -> String {
     const MAX_BYTES: usize = 256;
     if names.is_empty() {
         return String::new();
@@ -278,104 +324,108 @@ fn port_list(names: &[String]) -> String {
     format!(" ({})", cut(&names.join(", "), MAX_BYTES))
 }
 
-/// `Open_vSwitch.external_ids` as far as they matter here.
+/// The relevant `external_ids` of the node's `Open_vSwitch` row.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ObservedSettings {
-    /// `system-id`; unset when the database holds none.
+    /// The value of `system-id`, if any.
     #[serde(rename = "systemID")]
     pub system_id: Option<String>,
-    /// `enable-chassis-as-gw` is among `ovn-cms-options`.
+    /// Whether `ovn-cms-options` contains `enable-chassis-as-gw`.
     #[serde(default, skip_serializing_if = "is_false")]
     pub gateway: bool,
-    /// `hostname`.
+    /// The value of `hostname`.
     pub hostname: Option<String>,
-    /// `ovn-remote`.
+    /// The value of `ovn-remote`.
     pub ovn_remote: Option<String>,
-    /// `ovn-encap-type`.
+    /// The value of `ovn-encap-type`.
     pub encap_type: Option<String>,
-    /// `ovn-encap-ip`.
+    /// The value of `ovn-encap-ip`.
     #[serde(rename = "encapIP")]
     pub encap_ip: Option<String>,
-    /// `ovn-bridge-mappings`.
+    /// The value of `ovn-bridge-mappings`.
     pub bridge_mappings: Option<String>,
-    /// `ovn-cms-options`, whole.
+    /// The full value of `ovn-cms-options`.
     pub cms_options: Option<String>,
 }
 
-/// Versions of what runs on the node.
+/// Versions of the software on the node.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeVersions {
-    /// Of Open vSwitch.
+    /// Version of Open vSwitch.
     pub ovs: Option<String>,
-    /// Of OVN.
+    /// Version of OVN.
     pub ovn: Option<String>,
-    /// Of the agent.
+    /// Version of the agent.
     pub agent: Option<String>,
 }
 
-/// Where the node is on its way.
+/// The lifecycle phase and drain progress of a node.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainReport {
-    /// The phase.
+    /// The current phase.
     pub phase: Option<NodePhase>,
-    /// Why, in one word.
+    /// Machine-readable, CamelCase reason for the phase.
     pub reason: Option<String>,
-    /// Why, for people.
+    /// Human-readable details about the phase.
     pub message: Option<String>,
-    /// Gateway ports whose binding is still on the node.
+    /// Number of gateway ports that are still bound to the node.
     pub remaining_bindings: Option<i32>,
-    /// Ports that it is about, at most 64 of them: those that are still here, or that are left without any gateway.
+    /// Up to 64 affected ports: those still bound to the node, or those left without a gateway.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<String>,
-    /// The gateway ports that a gateway carries now, by who would take them over. At most 1,000 names in all; written at most
-    /// twice a minute.
+    /// The gateway ports that the node currently hosts, grouped by successor. Lists at most 1,000
+    /// names in total. Updated at most twice a minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateway_ports: Vec<GatewayPorts>,
-    /// When the phase last changed.
+    /// Time of the last phase change.
     pub last_transition_time: Option<Time>,
-    /// Both databases confirmed that the node has no gateway duties; until it has the role again.
+    /// Whether both databases confirmed that the node has no gateway assignments. Reset when the
+    /// node becomes a gateway again.
     #[serde(default, skip_serializing_if = "is_false")]
     pub gateway_evacuated: bool,
-    /// What the last drain did, for people, as `1 port moved to node-b, 2 Northbound rows removed`.
+    /// Human-readable summary of the last drain, such as `1 port moved to node-b, 2 Northbound rows
+    /// removed`.
     pub result: Option<String>,
-    /// What went wrong. Nothing is tried again before its Job is deleted or the labels change.
+    /// Set if the drain failed. It is not retried until its Job is deleted or the node's labels
+    /// change.
     pub failure: Option<DrainFailure>,
 }
 
-/// Gateway ports with one successor.
+/// Gateway ports that have the same successor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GatewayPorts {
-    /// The node that would take them over, or the system-id of a chassis that is no node. Unset: nobody could.
+    /// The node that would take over the ports, or the system-id of a chassis that is not a node.
+    /// Unset if there is no successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// How many.
+    /// Number of ports.
     pub count: i32,
-    /// Their names.
+    /// Names of the ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1000))]
     pub ports: Vec<String>,
 }
 
-/// A drain that failed.
+/// A failed drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainFailure {
-    /// Name of the Job that stands for it.
+    /// Name of the Job that represents the drain.
     pub job: String,
-    /// Its uid: another Job of the same name is a new try.
+    /// UID of the Job. A new Job with the same name is a new attempt.
     pub uid: String,
-    /// Why, in one word.
+    /// Machine-readable, CamelCase reason for the failure.
     pub reason: String,
-    /// Why, for people.
+    /// Human-readable details about the failure.
     pub message: String,
-    /// What the node was to be then.
+    /// The node's desired role at the time of the failure.
     #[serde(default)]
     pub role: Role,
 }

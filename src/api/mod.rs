@@ -1,9 +1,10 @@
-//! The Kubernetes kinds that users, agents and the controller meet. Doc comments here are what `kubectl explain` shows.
+//! The Kubernetes API types. Their doc comments become the descriptions in `kubectl explain`.
 
 mod central;
 mod certificate_request;
 mod chassis;
 mod chassis_node;
+mod chassis_status;
 mod schema;
 mod validation;
 
@@ -11,6 +12,7 @@ pub use central::*;
 pub use certificate_request::*;
 pub use chassis::*;
 pub use chassis_node::*;
+pub use chassis_status::*;
 pub use schema::pruned_fields;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
@@ -22,60 +24,66 @@ use kube::{CustomResourceExt, Resource};
 pub fn crds() -> [CustomResourceDefinition; 2] {
     let mut crds = [OVNChassis::crd(), OVNChassisNode::crd()];
     for crd in &mut crds {
-        // Removing the chart leaves the CRD, because every object of its kind would go with it.
+        // Keep the CRD when the chart is uninstalled: deleting it would delete all of its objects.
         let annotations = crd.metadata.annotations.get_or_insert_default();
         annotations.insert("helm.sh/resource-policy".to_owned(), "keep".to_owned());
-        for schema in crd
+
+        let is_written_by_agents = crd.spec.names.kind == OVNChassisNode::kind(&());
+        let schemas = crd
             .spec
             .versions
             .iter_mut()
-            .filter_map(|v| v.schema.as_mut()?.open_api_v3_schema.as_mut())
-        {
-            // An explicit null counts as left out (the API server prunes it), so that rules with `has()` see one case, not two.
-            change_all(schema, &|schema| schema.nullable = None);
-            let status = schema
-                .properties
-                .as_mut()
-                .and_then(|properties| properties.get_mut("status"));
-            if let Some(status) =
-                status.filter(|_| crd.spec.names.kind == OVNChassisNode::kind(&()))
+            .filter_map(|version| version.schema.as_mut()?.open_api_v3_schema.as_mut());
+        for schema in schemas {
+            // The API server prunes explicit nulls from non-nullable fields, so CEL rules that use
+            // `has()` need not handle them.
+            visit_schemas(schema, &|schema| schema.nullable = None);
+
+            if is_written_by_agents
+                && let Some(properties) = &mut schema.properties
+                && let Some(status) = properties.get_mut("status")
             {
-                change_all(status, &limit_size);
+                visit_schemas(status, &limit_size);
             }
         }
     }
     crds
 }
 
-/// Most characters of a text that an agent reports, and most elements of a list. The API server refuses a report that has more.
+/// The default `maxLength` of strings in the status of an OVNChassisNode.
+#[deprecated(note = "MAX_STATUS_STRING_LENGTH")]
 pub const MOST_CHARACTERS: usize = 4096;
-const MOST_ELEMENTS: i64 = 64;
+/// The default `maxItems` of lists in the status of an OVNChassisNode.
+const MAX_STATUS_LIST_ITEMS: i64 = 64;
 
-/// Bounds a text or a list that has no bound of its own.
+/// Applies the default size limit to a string or list that has none.
 fn limit_size(schema: &mut JSONSchemaProps) {
-    let may_be_text = schema.type_.as_deref() == Some("string") && schema.enum_.is_none();
-    if may_be_text && schema.format.as_deref() != Some("date-time") {
+    let is_free_form_string = schema.type_.as_deref() == Some("string") && schema.enum_.is_none();
+    if is_free_form_string && schema.format.as_deref() != Some("date-time") {
         schema
             .max_length
             .get_or_insert(i64::try_from(MOST_CHARACTERS).unwrap_or(i64::MAX));
     }
     if schema.type_.as_deref() == Some("array") {
-        schema.max_items.get_or_insert(MOST_ELEMENTS);
+        schema.max_items.get_or_insert(MAX_STATUS_LIST_ITEMS);
     }
 }
 
-/// Changes a schema and all schemas in it.
-fn change_all(schema: &mut JSONSchemaProps, change: &impl Fn(&mut JSONSchemaProps)) {
+/// Calls `change` on a schema and, recursively, on its children.
+fn visit_schemas(schema: &mut JSONSchemaProps, change: &impl Fn(&mut JSONSchemaProps)) {
     change(schema);
-    schema
+
+    for property in schema
         .properties
         .iter_mut()
         .flat_map(|all| all.values_mut())
-        .for_each(|property| change_all(property, change));
+    {
+        visit_schemas(property, change);
+    }
     if let Some(JSONSchemaPropsOrArray::Schema(item)) = &mut schema.items {
-        change_all(item, change);
+        visit_schemas(item, change);
     }
     if let Some(JSONSchemaPropsOrBool::Schema(value)) = &mut schema.additional_properties {
-        change_all(value, change);
+        visit_schemas(value, change);
     }
 }

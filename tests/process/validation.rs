@@ -44,7 +44,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "ssl without a certificate",
             endpoints("ssl:192.0.2.1:6641", "ssl:192.0.2.1:6642", None),
-            "clientSecretName is needed for ssl:",
+            "clientSecretName is required for ssl:",
         ),
         (
             "northbound without a scheme",
@@ -69,7 +69,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "a zone that would be two",
             json!({"availabilityZones": ["az-1:az-2"]}),
-            "spec.availabilityZones must hold names",
+            "spec.availabilityZones must contain names",
         ),
         (
             "a zone that is a token",
@@ -79,7 +79,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "a zone with a blank at its end",
             json!({"availabilityZones": ["az-1 "]}),
-            "without blanks",
+            "without leading or trailing spaces",
         ),
         (
             "a relative database directory",
@@ -134,7 +134,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "an identity by key",
             external_id("system-id"),
-            "are set for you",
+            "are managed automatically",
         ),
         (
             "a key with a colon",
@@ -149,12 +149,12 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "a flag of restarts",
             other_config("flow-restore-wait"),
-            "belong to restarts",
+            "control daemon restarts",
         ),
         (
             "empty node selector",
             json!({"nodeSelector": {}}),
-            "spec.nodeSelector must hold at least one label",
+            "spec.nodeSelector must contain at least one label",
         ),
         (
             "node selector of 17 labels",
@@ -164,7 +164,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "empty gateway selector",
             json!({"gateway": {"nodeSelector": {}}}),
-            "spec.gateway.nodeSelector must hold at least one label",
+            "spec.gateway.nodeSelector must contain at least one label",
         ),
         (
             "image with tag and digest",
@@ -244,12 +244,12 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "a selector that no label can match",
             json!({"nodeSelector": {"a b": "true"}}),
-            "spec.nodeSelector must hold labels as nodes",
+            "spec.nodeSelector must contain valid labels",
         ),
         (
             "a gateway value that no label can have",
             json!({"gateway": {"nodeSelector": {"gateway": "x".repeat(64)}}}),
-            "spec.gateway.nodeSelector must hold labels as nodes",
+            "spec.gateway.nodeSelector must contain valid labels",
         ),
         (
             "toleration by a typo",
@@ -259,12 +259,12 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "toleration of every value of one",
             json!({"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}]}),
-            "value must be left out",
+            "value must be empty",
         ),
         (
             "toleration of nothing",
             json!({"tolerations": [{"operator": "Equal", "value": "b"}]}),
-            "key is needed",
+            "key is required",
         ),
         (
             "effect by a typo",
@@ -274,7 +274,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "seconds of a taint that evicts nothing",
             json!({"tolerations": [{"operator": "Exists", "effect": "NoSchedule", "tolerationSeconds": 5}]}),
-            "goes with effect: NoExecute only",
+            "requires effect: NoExecute",
         ),
         (
             "no node selector",
@@ -309,7 +309,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         (
             "maxUnavailable with OnDelete",
             json!({"updateStrategy": {"type": "OnDelete", "maxUnavailable": 1}}),
-            "goes with type RollingUpdate only",
+            "requires type RollingUpdate",
         ),
         (
             "maxUnavailable 0",
