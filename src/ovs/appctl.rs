@@ -1,6 +1,7 @@
-//! A client for the daemons' control sockets. It speaks the protocol of `ovs-appctl`: JSON-RPC 1.0, one request, one text reply.
-//! The database socket of `ovsdb-server` uses JSON-RPC too. Frequent calls use this client, because starting a process is
-//! expensive on a busy node.
+//! A client for the daemons' control sockets and the local database socket.
+//!
+//! It speaks the protocol of `ovs-appctl`: JSON-RPC 1.0 with one request and one reply per
+//! connection. Frequent calls use it because spawning a process is expensive on a busy node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,67 +9,73 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::time::timeout;
 
 use crate::ovsdb::frame::{FrameReader, Message, request};
 use crate::ovsdb::operation::{check_results, transact_params};
 use crate::ovsdb::{Operation, Outcome};
 
-/// The longest answer that is asked for here is `bfd/show`: some 700 bytes a tunnel, so a mesh of 20,000 nodes fits.
-const ANSWER_LIMIT: usize = 16 << 20;
+/// The largest reply is that of `bfd/show`, at about 700 bytes per tunnel. This fits 20,000
+/// tunnels.
+const MAX_REPLY_BYTES: usize = 16 << 20;
 
-/// Why a daemon gave no answer.
+/// A failed request to a daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum AppctlError {
-    /// Nobody listens: the daemon is away, or not that far yet. The command was not delivered.
+    /// The daemon is not listening, so the command was not delivered.
     #[error("cannot connect to {0}")]
     Connect(String),
     /// The daemon returned an error.
     #[error("{0}")]
+    #[deprecated(note = "Rejected")]
     Refused(String),
-    /// No answer came. The command may have run.
+    /// No valid reply arrived. The command may or may not have run.
     #[error("{0}")]
+    #[deprecated(note = "NoReply")]
     Unanswered(String),
 }
 
-/// How many rules all tables of all bridges of `ovs-vswitchd` hold, its own hidden ones included; none when it does not say.
-/// It changes whenever a table is emptied or filled, and costs `ovs-vswitchd` a sum over its tables, however full they are.
-pub async fn count_rules(socket: &Path, deadline: Duration) -> Result<Option<u64>, AppctlError> {
+/// Returns the number of OpenFlow rules in `ovs-vswitchd`, including hidden ones, or `None` if it
+/// does not report one.
+///
+/// The count changes whenever a table is cleared or filled. It is cheap to obtain however large the
+/// tables are.
+pub async fn count_rules(socket: &Path, timeout: Duration) -> Result<Option<u64>, AppctlError> {
     // `handlers:1 ports:3 revalidators:1 rules:22 udpif keys:4`
-    let counts = ask(socket, "memory/show", &[], deadline).await?;
+    let counts = ask(socket, "memory/show", &[], timeout).await?;
     Ok(counts
         .split_whitespace()
         .find_map(|word| word.strip_prefix("rules:")?.parse().ok()))
 }
 
-/// Sends one command and returns the text that it prints.
+/// Sends a command like `ovs-appctl` and returns its trimmed output.
+#[deprecated(note = "send_command")]
 pub async fn ask(
     socket: &Path,
     command: &str,
     arguments: &[&str],
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<String, AppctlError> {
-    call(socket, command, json!(arguments).to_string(), deadline)
+    call(socket, command, json!(arguments).to_string(), timeout)
         .await
-        .map(text)
+        .map(into_text)
 }
 
-/// Carries out a transaction in the node's database behind this socket.
+/// Runs a transaction on the `Open_vSwitch` database at `socket`.
 pub async fn transact(
     socket: &Path,
     operations: &[Operation],
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<Vec<Outcome>, AppctlError> {
     let result = call(
         socket,
         "transact",
         transact_params("Open_vSwitch", operations),
-        deadline,
+        timeout,
     )
     .await?;
     check_results(operations, result).map_err(|error| {
         AppctlError::Refused(format!(
-            "`transact` to {} was refused: {error}",
+            "`transact` to {} was rejected: {error}",
             socket.display()
         ))
     })
@@ -79,52 +86,50 @@ async fn call(
     socket: &Path,
     command: &str,
     params: String,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<Value, AppctlError> {
-    let socket_name = socket.display();
-    let unanswered = |why| {
-        AppctlError::Unanswered(format!(
-            "`{command}` to {socket_name} was not answered: {why}"
-        ))
-    };
+    let path = socket.display();
     let exchange = async {
-        let connected = UnixStream::connect(socket).await;
-        let stream =
-            connected.map_err(|error| AppctlError::Connect(format!("{socket_name}: {error}")))?;
-        let answer = converse(stream, command, params)
+        let stream = UnixStream::connect(socket)
             .await
-            .map_err(|error| unanswered(error.to_string()))?;
-        answer.map_err(|no| {
-            AppctlError::Refused(format!(
-                "`{command}` to {socket_name} was refused: {}",
-                text(no)
-            ))
-        })
+            .map_err(|error| AppctlError::Connect(format!("{path}: {error}")))?;
+
+        match round_trip(stream, command, params).await {
+            Ok(Ok(result)) => Ok(result),
+            Ok(Err(error)) => Err(AppctlError::Refused(format!(
+                "`{command}` to {path} was rejected: {}",
+                into_text(error)
+            ))),
+            Err(error) => Err(AppctlError::Unanswered(format!(
+                "`{command}` to {path} got no reply: {error}"
+            ))),
+        }
     };
-    let late = |_| {
-        unanswered(format!(
-            "it took longer than {:.1} s",
-            deadline.as_secs_f64()
+
+    tokio::time::timeout(timeout, exchange).await.map_err(|_| {
+        AppctlError::Unanswered(format!(
+            "`{command}` to {path} timed out after {:.1} s",
+            timeout.as_secs_f64()
         ))
-    };
-    timeout(deadline, exchange).await.map_err(late)?
+    })?
 }
 
-/// Ok(Err) is the daemon's own error.
-async fn converse(
+/// Writes a request and reads the reply. The inner `Result` is the reply's `result` or `error`.
+async fn round_trip(
     mut stream: UnixStream,
     command: &str,
     params: String,
 ) -> anyhow::Result<Result<Value, Value>> {
     let request = request(0, command, params);
     stream.write_all(request.as_bytes()).await?;
-    let mut frames = FrameReader::new(ANSWER_LIMIT);
+
+    let mut frames = FrameReader::new(MAX_REPLY_BYTES);
     let mut bytes = [0; 4096];
     loop {
         if let Some(frame) = frames.next_frame()? {
             return match Message::parse(&frame)? {
                 Message::Reply { result, error, .. } => Ok(error.map_or(Ok(result), Err)),
-                Message::Request { .. } => anyhow::bail!("a question came back"),
+                Message::Request { .. } => anyhow::bail!("expected a reply, got a request"),
             };
         }
         match stream.read(&mut bytes).await? {
@@ -134,10 +139,11 @@ async fn converse(
     }
 }
 
-fn text(value: Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), |text| text.trim().to_owned())
+fn into_text(value: Value) -> String {
+    match value {
+        Value::String(text) => text.trim().to_owned(),
+        other => other.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -145,93 +151,89 @@ mod tests {
     use super::*;
     use tokio::net::UnixListener;
 
-    const SOON: Duration = Duration::from_secs(5);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// What `ask` makes of a peer that answers with this and closes.
-    async fn answered(answer: &str) -> (Result<String, AppctlError>, Value) {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("d.ctl");
+    /// Sends a command to a fake daemon that writes `reply`. Returns the result and the request.
+    async fn call_fake_daemon(reply: &str) -> (Result<String, AppctlError>, Value) {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("d.ctl");
         let listener = UnixListener::bind(&socket).unwrap();
         let peer = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = vec![0; 4096];
             let read = stream.read(&mut request).await.unwrap();
-            // Who has read enough closes.
-            let _ = stream.write_all(answer.as_bytes()).await;
+            // The client may close the connection before it has read everything.
+            let _ = stream.write_all(reply.as_bytes()).await;
             serde_json::from_slice(&request[..read]).unwrap()
         };
-        tokio::join!(ask(&socket, "exit", &["--restart"], SOON), peer)
+        tokio::join!(ask(&socket, "exit", &["--restart"], TEST_TIMEOUT), peer)
     }
 
     #[tokio::test]
-    async fn a_command_and_its_answer() {
-        let (answer, request) = answered(r#"{"id":0,"result":"one\ntwo\n","error":null}"#).await;
-        assert_eq!(answer.unwrap(), "one\ntwo");
+    async fn sends_request_and_trims_reply() {
+        let (reply, request) =
+            call_fake_daemon(r#"{"id":0,"result":"one\ntwo\n","error":null}"#).await;
+        assert_eq!(reply.unwrap(), "one\ntwo");
         assert_eq!(
             request,
             json!({"id": 0, "method": "exit", "params": ["--restart"]})
         );
     }
 
-    #[tokio::test]
-    async fn the_answer_of_a_large_mesh_arrives_and_one_without_end_is_refused() {
+    fn bfd_reply(sessions: usize) -> String {
         let session = format!("---- ovn-node-0 ----\\n{}\\n", "x".repeat(680));
-        let of = |sessions: usize| {
-            format!(
-                r#"{{"id":0,"result":"{}","error":null}}"#,
-                session.repeat(sessions)
-            )
-        };
-        assert_eq!(
-            answered(&of(10_000))
-                .await
-                .0
-                .unwrap()
-                .matches("---- ovn")
-                .count(),
-            10_000
-        );
-        assert!(
-            answered(&of(30_000))
-                .await
-                .0
-                .unwrap_err()
-                .to_string()
-                .contains("longer than")
-        );
+        format!(
+            r#"{{"id":0,"result":"{}","error":null}}"#,
+            session.repeat(sessions)
+        )
     }
 
     #[tokio::test]
-    async fn every_other_answer_is_an_error_that_names_socket_and_command() {
-        for (answer, words) in [
+    async fn accepts_large_reply() {
+        let (result, _) = call_fake_daemon(&bfd_reply(10_000)).await;
+        assert_eq!(result.unwrap().matches("---- ovn").count(), 10_000);
+    }
+
+    #[tokio::test]
+    async fn rejects_oversized_reply() {
+        let (result, _) = call_fake_daemon(&bfd_reply(30_000)).await;
+        let message = result.unwrap_err().to_string();
+        assert!(message.contains(&MAX_REPLY_BYTES.to_string()), "{message}");
+    }
+
+    #[tokio::test]
+    async fn errors_name_socket_and_command() {
+        for (reply, expected) in [
             (
                 r#"{"id":0,"result":null,"error":"\"exit\" is not a valid command"}"#,
-                "refused: \"exit\" is not",
+                "rejected: \"exit\" is not",
             ),
             ("", "the connection was closed"),
             ("HTTP/1.1 400", "byte 0x48"),
             (
                 r#"{"id":0,"method":"echo","params":[]}"#,
-                "a question came back",
+                "expected a reply",
             ),
         ] {
-            let message = answered(answer).await.0.unwrap_err().to_string();
+            let message = call_fake_daemon(reply).await.0.unwrap_err().to_string();
             assert!(
-                message.contains("d.ctl") && message.contains("`exit`") && message.contains(words),
+                message.contains("d.ctl")
+                    && message.contains("`exit`")
+                    && message.contains(expected),
                 "{message}"
             );
         }
     }
 
     #[tokio::test]
-    async fn a_daemon_that_is_away_or_hangs_costs_no_more_than_the_deadline() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("d.ctl");
+    async fn reports_absent_or_hung_daemon() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("d.ctl");
         assert!(matches!(
-            ask(&socket, "version", &[], SOON).await,
+            ask(&socket, "version", &[], TEST_TIMEOUT).await,
             Err(AppctlError::Connect(_))
         ));
-        let _hangs = UnixListener::bind(&socket).unwrap();
+        let _unresponsive = UnixListener::bind(&socket).unwrap();
         let error = ask(&socket, "version", &[], Duration::from_millis(50))
             .await
             .unwrap_err();

@@ -1,4 +1,4 @@
-//! What a warm restart asks of Open vSwitch: `flow-restore-wait`, and the flows of a bridge.
+//! Open vSwitch operations for warm restarts: `flow-restore-wait` and a bridge's flows.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,33 +19,36 @@ pub const INTEGRATION_BRIDGE: &str = "br-int";
 /// The device of the kernel datapath, which every `ovs-vswitchd` in a network namespace shares.
 pub const KERNEL_DATAPATH: &str = "ovs-system";
 
-/// A local question; a daemon that needs longer is not well.
-const QUESTION: Duration = Duration::from_secs(3);
-/// How long a change of the flag may take to be taken up by `ovs-vswitchd`.
-const TAKEN_UP_WITHIN_SECONDS: u64 = 5;
-/// While it takes up many flows, `ovs-vswitchd` answers late.
-const FLOW_DUMP: Duration = Duration::from_secs(5);
+/// A healthy local daemon replies well within this time.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long `ovs-vswitchd` may take to apply a change of `flow-restore-wait`.
+const RECONFIGURE_TIMEOUT_SECS: u64 = 5;
+/// `ovs-vswitchd` is slow to reply while it installs many flows.
+const FLOW_DUMP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The mark that some releases of `ovn-controller` (24.03.8, 25.03.3, 25.09.3, 26.03.1) put into `external_ids` beside a
-/// `flow-restore-wait` of their own. On a chassis that shares gateway ports with others they turn the flag off as soon as a
-/// new `ovs-vswitchd` answers, and then leave it on for the next boot: a running `ovs-vswitchd` that has once seen it off
-/// does not look at it again.
+/// The `external_ids` key with which some `ovn-controller` releases (24.03.8, 25.03.3, 25.09.3,
+/// 26.03.1) mark a `flow-restore-wait` that they manage.
+///
+/// On a chassis that shares gateway ports, they clear the flag as soon as a new `ovs-vswitchd`
+/// responds, and then set it again for the next boot. A running `ovs-vswitchd` ignores the flag
+/// once it has seen it cleared.
+#[deprecated(note = "MANAGED_FLOW_RESTORE_WAIT_KEY")]
 pub const SET_BY_OVN_CONTROLLER: &str = "ovn-managed-flow-restore-wait";
-const FLAG: &str = "flow-restore-wait";
+const FLOW_RESTORE_WAIT_KEY: &str = "flow-restore-wait";
 
-/// How many milliseconds a started `ovn-controller` leaves the old flows in the tables while it computes the new ones. Releases
-/// from 25.09 on ignore it and wait for as long as they need.
+/// The key and value (in milliseconds) that make a new `ovn-controller` keep the old flows while it
+/// computes new ones. Releases from 25.09 on ignore it and wait as long as necessary.
 const WAIT_BEFORE_CLEAR: (&str, &str) = ("ovn-ofctrl-wait-before-clear", "8000");
 
-/// What `ovn-controller` writes into the integration bridge's `external_ids` once `ovs-vswitchd` has all flows for a change
-/// of the Southbound's `nb_cfg`. It writes that number only when no question to the Southbound is open, and again when it finds
-/// another one.
+/// The key in the integration bridge's `external_ids` under which `ovn-controller` reports the
+/// Southbound `nb_cfg` whose flows are installed. It writes the key only while no Southbound
+/// request is pending, and rewrites it if the value differs.
 ///
-/// No proof by itself: while an update of the Southbound is in flight it may put off its own work and write the number one
-/// round early.
-const NB_CFG: &str = "ovn-nb-cfg";
-/// Stands for no number, to `ovn-controller` as well.
-const NONE_YET: &str = "0";
+/// This alone does not prove that the flows are complete: during a Southbound update,
+/// `ovn-controller` may defer its work and report the number one iteration early.
+const NB_CFG_KEY: &str = "ovn-nb-cfg";
+/// The value that means "not reported", also to `ovn-controller`.
+const NB_CFG_UNSET: &str = "0";
 
 /// The host devices that are attached to the kernel datapath: taps, veths, NICs and bonds.
 ///
@@ -76,8 +79,8 @@ fn external_id<'a>(row: &'a Row, key: &str) -> Option<&'a str> {
     row.map_entry("external_ids", key).ok().flatten()
 }
 
-/// The bridge that `ovn-controller` programs, by the `external_ids` of the `Open_vSwitch` row: a person may have given it another
-/// name, also for this chassis alone.
+/// The name of the integration bridge according to the `Open_vSwitch` row. A chassis-specific
+/// `ovn-bridge-SYSTEM_ID` key takes precedence over `ovn-bridge`.
 pub fn integration_bridge(settings: &Row) -> &str {
     let own = external_id(settings, "system-id")
         .and_then(|id| external_id(settings, &format!("ovn-bridge-{id}")));
@@ -85,50 +88,51 @@ pub fn integration_bridge(settings: &Row) -> &str {
         .unwrap_or(INTEGRATION_BRIDGE)
 }
 
-/// The `Open_vSwitch` row, and the integration bridge if the database has it.
-async fn read(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
+/// Fetches the `Open_vSwitch` row and, if it exists, the integration bridge's row.
+async fn fetch_rows(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
     let settings = Operation::select("Open_vSwitch", vec![], &["external_ids"]);
     let bridges = Operation::select("Bridge", vec![], &["name", "datapath_type", "external_ids"]);
-    let outcomes = transact(&dirs.db_socket(), &[settings, bridges], QUESTION).await?;
+    let outcomes = transact(&dirs.db_socket(), &[settings, bridges], QUERY_TIMEOUT).await?;
+
     let mut tables = outcomes.iter().map(Outcome::rows);
     let settings = tables
         .next()
         .and_then(<[Row]>::first)
         .cloned()
         .unwrap_or_default();
-    let is_integration = |row: &&Row| {
-        row.text("name")
-            .is_ok_and(|name| name == integration_bridge(&settings))
-    };
+    let bridge_name = integration_bridge(&settings);
     let bridge = tables
         .next()
-        .and_then(|bridges| bridges.iter().find(is_integration))
+        .unwrap_or_default()
+        .iter()
+        .find(|row| row.text("name").is_ok_and(|name| name == bridge_name))
         .cloned();
+
     Ok((settings, bridge))
 }
 
-async fn change_settings(dirs: &RunDirs, mutations: Vec<Mutation>) -> Result<(), AppctlError> {
-    transact(
-        &dirs.db_socket(),
-        &[Operation::mutate("Open_vSwitch", vec![], mutations)],
-        QUESTION,
-    )
-    .await
-    .map(drop)
+async fn mutate_settings(dirs: &RunDirs, mutations: Vec<Mutation>) -> Result<(), AppctlError> {
+    let operation = Operation::mutate("Open_vSwitch", vec![], mutations);
+    transact(&dirs.db_socket(), &[operation], QUERY_TIMEOUT).await?;
+    Ok(())
 }
 
-/// Whether the database says who this node is and where its Southbound is.
+/// Whether both `system-id` and `ovn-remote` are set. False if the database is unreachable.
 pub async fn is_configured(dirs: &RunDirs) -> bool {
-    let is_set = |row: &Row, key| external_id(row, key).is_some_and(|value| !value.is_empty());
-    read(dirs)
-        .await
-        .is_ok_and(|(row, _)| is_set(&row, "system-id") && is_set(&row, "ovn-remote"))
+    let Ok((settings, _)) = fetch_rows(dirs).await else {
+        return false;
+    };
+
+    ["system-id", "ovn-remote"]
+        .iter()
+        .all(|key| external_id(&settings, key).is_some_and(|value| !value.is_empty()))
 }
 
-/// Whether the integration bridge's flows are in the kernel, where they outlast `ovs-vswitchd`, and not in
-/// `ovs-vswitchd` itself. None: there is no such bridge.
+/// Whether the integration bridge uses the kernel datapath, whose flows outlive `ovs-vswitchd`.
+/// Returns `None` if the bridge does not exist.
+#[deprecated(note = "uses_kernel_datapath")]
 pub async fn is_in_kernel(dirs: &RunDirs) -> Result<Option<bool>, AppctlError> {
-    let (_, bridge) = read(dirs).await?;
+    let (_, bridge) = fetch_rows(dirs).await?;
     Ok(bridge.map(|bridge| {
         !bridge
             .text("datapath_type")
@@ -136,53 +140,55 @@ pub async fn is_in_kernel(dirs: &RunDirs) -> Result<Option<bool>, AppctlError> {
     }))
 }
 
-/// Sets the flag, for a `ovs-vswitchd` that is not there yet. Without the mark `ovn-controller` leaves it to us.
+/// Sets `flow-restore-wait` for the next `ovs-vswitchd`, and removes the marker that would let
+/// `ovn-controller` manage the flag.
 pub async fn set_flow_restore_wait(dirs: &RunDirs) -> Result<(), AppctlError> {
-    let unset = Mutation::delete("other_config", FLAG);
-    let set = Mutation::insert("other_config", Datum::map([(FLAG, "true")]));
-    change_settings(
-        dirs,
-        vec![
-            unset,
-            set,
-            Mutation::delete("external_ids", SET_BY_OVN_CONTROLLER),
-        ],
-    )
-    .await
+    let unset = Mutation::delete("other_config", FLOW_RESTORE_WAIT_KEY);
+    let set = Mutation::insert(
+        "other_config",
+        Datum::map([(FLOW_RESTORE_WAIT_KEY, "true")]),
+    );
+    let remove_marker = Mutation::delete("external_ids", SET_BY_OVN_CONTROLLER);
+    mutate_settings(dirs, vec![unset, set, remove_marker]).await
 }
 
-/// Takes the flag away. With `wait`, returns when `ovs-vswitchd` has taken it up. Taking away what is not there
-/// changes nothing.
+/// Removes `flow-restore-wait` if it is set. With `wait`, returns only after `ovs-vswitchd` has
+/// applied the change.
 pub async fn remove_flow_restore_wait(dirs: &RunDirs, wait: bool) -> Result<(), RunError> {
     let no_wait = (!wait).then_some("--no-wait");
-    let remove = ["remove", "Open_vSwitch", ".", "other_config", FLAG];
+    let remove = [
+        "remove",
+        "Open_vSwitch",
+        ".",
+        "other_config",
+        FLOW_RESTORE_WAIT_KEY,
+    ];
     vsctl(
         dirs,
-        TAKEN_UP_WITHIN_SECONDS,
+        RECONFIGURE_TIMEOUT_SECS,
         no_wait.into_iter().chain(remove),
     )
     .await
 }
 
-/// The age of the oldest flow in the first table of the bridge that `ovn-controller` programs; none when that table is empty.
+/// Returns the age of the oldest flow in table 0 of the bridge, or `None` if the table is empty.
 ///
-/// `ovn-controller` always has flows there, a few for each port and tunnel, and a new one empties all tables at once: so this
-/// tells the flows of one from those of the next, and costs the same however many there are in the other tables.
+/// `ovn-controller` always has a few flows per port and tunnel there, and a new instance clears all
+/// tables at once. The age therefore shows which instance installed the flows, at a cost that does
+/// not depend on the size of the other tables.
+#[deprecated(note = "fetch_oldest_flow_age")]
 pub async fn find_oldest_flow(dirs: &RunDirs, bridge: &str) -> Result<Option<Duration>, RunError> {
-    // The one version that ovn-controller speaks: a bridge may allow no other, and the tool's own choice is the oldest.
+    // ovs-ofctl defaults to the oldest OpenFlow version, but the bridge may allow only the one that
+    // ovn-controller uses.
     let dump = ["--protocols=OpenFlow15", "dump-flows", bridge, "table=0"];
-    Ok(parse_oldest(
-        &run(
-            Command::new("ovs-ofctl")
-                .env("OVS_RUNDIR", &dirs.ovs)
-                .args(dump),
-            FLOW_DUMP,
-        )
-        .await?,
-    ))
+    let mut command = Command::new("ovs-ofctl");
+    command.env("OVS_RUNDIR", &dirs.ovs).args(dump);
+
+    let output = run(&mut command, FLOW_DUMP_TIMEOUT).await?;
+    Ok(parse_oldest_flow_age(&output))
 }
 
-fn parse_oldest(text: &str) -> Option<Duration> {
+fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
     let ages = text.split("duration=").skip(1).filter_map(|rest| {
         let (seconds, _) = rest.split_once('s')?;
         Duration::try_from_secs_f64(seconds.parse().ok()?).ok()
@@ -190,80 +196,81 @@ fn parse_oldest(text: &str) -> Option<Duration> {
     ages.max()
 }
 
-/// Before `ovn-controller` starts: it is to leave the old flows in the tables until it has new ones. Where there are none it
-/// starts without that wait. A value that a person set stays.
+/// Makes the next `ovn-controller` keep the old flows until it has computed new ones.
+///
+/// Does nothing if there are no flows to keep, or if an administrator has set a value.
+#[deprecated(note = "set_wait_before_clear")]
 pub async fn keep_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
-    let (settings, _) = read(dirs).await?;
+    let (settings, _) = fetch_rows(dirs).await?;
     if external_id(&settings, WAIT_BEFORE_CLEAR.0).is_some() {
         return Ok(());
     }
-    // Failed: there is no such bridge yet. Any other error, for example of a busy ovs-vswitchd, says nothing about the flows.
+
+    // `Failed` means that the bridge does not exist yet. Other errors, such as a timeout of a busy
+    // ovs-vswitchd, do not imply that there are no flows.
     if let Ok(None) | Err(RunError::Failed { .. }) =
         find_oldest_flow(dirs, integration_bridge(&settings)).await
     {
         return Ok(());
     }
-    change_settings(
-        dirs,
-        vec![Mutation::insert(
-            "external_ids",
-            Datum::map([WAIT_BEFORE_CLEAR]),
-        )],
-    )
-    .await
+
+    let insert = Mutation::insert("external_ids", Datum::map([WAIT_BEFORE_CLEAR]));
+    mutate_settings(dirs, vec![insert]).await
 }
 
-/// Before `ovs-vswitchd` starts: its tables are empty, and a running `ovn-controller` is to fill them at once. Releases before
-/// 23.06.4, 23.09.4 and 24.03.2 would wait again. Only our own value goes.
+/// Removes `ovn-ofctrl-wait-before-clear` if it has our value.
+///
+/// Call this before `ovs-vswitchd` starts with empty tables, which a running `ovn-controller`
+/// should fill immediately. Releases before 23.06.4, 23.09.4 and 24.03.2 would wait again.
+#[deprecated(note = "remove_wait_before_clear")]
 pub async fn forget_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
-    change_settings(
-        dirs,
-        vec![Mutation::delete(
-            "external_ids",
-            Datum::map([WAIT_BEFORE_CLEAR]),
-        )],
-    )
-    .await
+    let delete = Mutation::delete("external_ids", Datum::map([WAIT_BEFORE_CLEAR]));
+    mutate_settings(dirs, vec![delete]).await
 }
 
-/// Before `ovn-controller` starts: what the one before it reported is no word of the next one. Where nothing was ever
-/// reported, nobody uses `nb_cfg`, and nothing is to be expected.
+/// Resets the reported `nb_cfg` before `ovn-controller` starts, so that its predecessor's report is
+/// not mistaken for its own.
+///
+/// Does nothing if no value was ever reported: `nb_cfg` is then unused, and no report will come.
+#[deprecated(note = "reset_nb_cfg")]
 pub async fn forget_nb_cfg(dirs: &RunDirs) -> Result<(), AppctlError> {
-    let (_, bridge) = read(dirs).await?;
+    let (_, bridge) = fetch_rows(dirs).await?;
     let Some(reported) = bridge
         .as_ref()
-        .and_then(|bridge| external_id(bridge, NB_CFG))
+        .and_then(|bridge| external_id(bridge, NB_CFG_KEY))
     else {
         return Ok(());
     };
-    let reporting = vec![Condition::includes(
+
+    let has_report = vec![Condition::includes(
         "external_ids",
-        Datum::map([(NB_CFG, reported)]),
+        Datum::map([(NB_CFG_KEY, reported)]),
     )];
-    let none_yet = Mutation::insert("external_ids", Datum::map([(NB_CFG, NONE_YET)]));
-    let forget = Operation::mutate(
+    let insert_unset = Mutation::insert("external_ids", Datum::map([(NB_CFG_KEY, NB_CFG_UNSET)]));
+    let reset = Operation::mutate(
         "Bridge",
-        reporting,
-        vec![Mutation::delete("external_ids", NB_CFG), none_yet],
+        has_report,
+        vec![Mutation::delete("external_ids", NB_CFG_KEY), insert_unset],
     );
-    transact(&dirs.db_socket(), &[forget], QUESTION)
+    transact(&dirs.db_socket(), &[reset], QUERY_TIMEOUT)
         .await
         .map(drop)
 }
 
-/// True while a new `ovn-controller` has yet to report for the first time.
-pub async fn is_nb_cfg_awaited(database: &Client, deadline: Duration) -> Result<bool, ClientError> {
-    // Of all bridges only the one that ovn-controller programs has such a number.
+/// Whether a new `ovn-controller` has yet to report `nb_cfg`.
+#[deprecated(note = "is_nb_cfg_pending")]
+pub async fn is_nb_cfg_awaited(database: &Client, timeout: Duration) -> Result<bool, ClientError> {
+    // Only the integration bridge has this key.
     let outcomes = database
         .transact(
             &[Operation::select("Bridge", vec![], &["external_ids"])],
-            deadline,
+            timeout,
         )
         .await?;
     Ok(outcomes
         .iter()
         .flat_map(Outcome::rows)
-        .any(|row| external_id(row, NB_CFG) == Some(NONE_YET)))
+        .any(|row| external_id(row, NB_CFG_KEY) == Some(NB_CFG_UNSET)))
 }
 
 #[cfg(test)]
@@ -271,10 +278,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_flow_is_found_in_the_list() {
-        let dump = "NXST_FLOW reply (xid=0x4):\n cookie=0x1, duration=2.5s, table=0, n_packets=1 actions=drop\n \
-                    cookie=0x2, duration=1234.007s, table=0, n_packets=0, priority=5 actions=resubmit(,9)\n";
-        assert_eq!(parse_oldest(dump), Some(Duration::from_millis(1_234_007)));
-        assert_eq!(parse_oldest("NXST_FLOW reply (xid=0x4):\n"), None);
+    fn finds_oldest_flow() {
+        let dump = "NXST_FLOW reply (xid=0x4):\n \
+            cookie=0x1, duration=2.5s, table=0, n_packets=1 actions=drop\n \
+            cookie=0x2, duration=1234.007s, table=0, n_packets=0, priority=5 \
+            actions=resubmit(,9)\n";
+        assert_eq!(
+            parse_oldest_flow_age(dump),
+            Some(Duration::from_millis(1_234_007))
+        );
+        assert_eq!(parse_oldest_flow_age("NXST_FLOW reply (xid=0x4):\n"), None);
     }
 }

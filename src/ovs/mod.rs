@@ -1,7 +1,8 @@
 //! Access to Open vSwitch and OVN on this node.
 //!
-//! [`run`] runs a tool with a deadline, and [`appctl`] asks a daemon over its socket. [`vsctl`], [`datapath`] and [`tunnels`] build on
-//! these. [`schema`] creates and converts the database file. [`rundir`] knows the paths.
+//! [`run`] runs a command with a timeout, and [`appctl`] talks to a daemon's control socket.
+//! [`vsctl`], [`datapath`] and [`tunnels`] build on these. [`schema`] creates and converts the
+//! database file, and [`rundir`] provides the paths.
 
 pub mod appctl;
 pub mod datapath;

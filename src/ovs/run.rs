@@ -1,4 +1,4 @@
-//! One process: bounded in time and output, and reported with its arguments, its status and its stderr.
+//! Runs a child process with a timeout and bounded output.
 
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -6,47 +6,47 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
-/// A tool of the node answers in lines, not in megabytes; more than this is a fault of the tool and is cut off.
-const OUTPUT_LIMIT: u64 = 1 << 20;
-/// How much of stderr an error message carries.
-const STDERR_IN_MESSAGE: usize = 2000;
+/// Output beyond this size is discarded. The tools normally print only a few lines.
+const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+/// The maximum amount of stderr included in an error message.
+const MAX_STDERR_MESSAGE_BYTES: usize = 2000;
 
-/// Why a process gave no answer.
+/// A failure to run a command to successful completion.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The program is missing or may not be executed.
+    /// The binary is missing or not executable.
     #[error("cannot start `{command}`: {source}")]
     Start {
         command: Box<str>,
         source: std::io::Error,
     },
-    /// It ran, and said no.
-    #[error("`{command}` ended with {status}: {stderr}")]
+    /// The process exited with a non-zero status or was killed by a signal.
+    #[error("`{command}` failed with {status}: {stderr}")]
     Failed {
         command: Box<str>,
         status: ExitStatus,
         stderr: Box<str>,
     },
-    /// It did not end in time and was killed.
-    #[error("`{command}` did not end within {:.1} s and was killed: {stderr}", deadline.as_secs_f64())]
-    Deadline {
+    /// The process exceeded its timeout and was killed.
+    #[error("`{command}` timed out after {:.1} s and was killed: {stderr}", timeout.as_secs_f64())]
+    Timeout {
         command: Box<str>,
-        deadline: Duration,
+        timeout: Duration,
         stderr: Box<str>,
     },
-    /// Its output could not be read.
-    #[error("cannot read what `{command}` prints: {source}")]
+    /// Reading the output of the process failed.
+    #[error("cannot read the output of `{command}`: {source}")]
     Output {
         command: Box<str>,
         source: std::io::Error,
     },
 }
 
-/// Runs a command to its end and returns what it printed to stdout.
+/// Runs a command with an empty stdin and returns its stdout.
 ///
-/// A process that outlives the deadline is killed; so is one whose caller goes away. Its stdin is empty.
-pub async fn run(call: &mut Command, deadline: Duration) -> Result<String, RunError> {
-    let command = describe(call.as_std());
+/// The process is killed when the timeout expires or the future is dropped.
+pub async fn run(call: &mut Command, timeout: Duration) -> Result<String, RunError> {
+    let command = format_command(call.as_std());
     let mut child = call
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -57,10 +57,12 @@ pub async fn run(call: &mut Command, deadline: Duration) -> Result<String, RunEr
             command: command.clone(),
             source,
         })?;
-    let (stdout_pipe, stderr_pipe) = (child.stdout.take(), child.stderr.take());
+
+    let stdout_pipe = child.stdout.take();
+    let stderr_pipe = child.stderr.take();
     let mut stdout = Vec::new();
     let mut stderr = Vec::new();
-    let ended = tokio::time::timeout(deadline, async {
+    let result = tokio::time::timeout(timeout, async {
         let (out, err) = tokio::join!(
             read_bounded(stdout_pipe, &mut stdout),
             read_bounded(stderr_pipe, &mut stderr)
@@ -69,65 +71,68 @@ pub async fn run(call: &mut Command, deadline: Duration) -> Result<String, RunEr
         child.wait().await
     })
     .await;
-    match ended {
+
+    match result {
         Ok(Ok(status)) if status.success() => Ok(String::from_utf8_lossy(&stdout).into_owned()),
         Ok(Ok(status)) => Err(RunError::Failed {
             command,
             status,
-            stderr: message_of(&stderr),
+            stderr: summarize_stderr(&stderr),
         }),
         Ok(Err(source)) => Err(RunError::Output { command, source }),
         Err(_) => {
-            // The kill is sent by hand and waited for, so that nobody meets the process after this call. The only
-            // failure is "it has ended already".
+            // Kill and reap the process explicitly, so that it is gone when this function returns.
+            // The only possible error is that it has already exited.
             let _ = child.kill().await;
-            Err(RunError::Deadline {
+            Err(RunError::Timeout {
                 command,
-                deadline,
-                stderr: message_of(&stderr),
+                timeout,
+                stderr: summarize_stderr(&stderr),
             })
         }
     }
 }
 
-/// The command as a person would type it.
-fn describe(command: &std::process::Command) -> Box<str> {
-    let words = std::iter::once(command.get_program())
+/// Formats a command line for error messages.
+fn format_command(command: &std::process::Command) -> Box<str> {
+    let words: Vec<_> = std::iter::once(command.get_program())
         .chain(command.get_args())
-        .map(|word| {
-            let word = word.to_string_lossy();
-            let is_plain = !word.is_empty()
-                && !word.contains(|c: char| c.is_whitespace() || c == '"' || c == '\'');
-            if is_plain {
-                word.into_owned()
-            } else {
-                format!("{word:?}")
-            }
-        });
-    words.collect::<Vec<_>>().join(" ").into()
+        .map(|word| quote_if_needed(&word.to_string_lossy()))
+        .collect();
+    words.join(" ").into()
 }
 
-/// Reads a pipe to its end, keeps the first [`OUTPUT_LIMIT`] bytes and drops the rest, so that the writer never
-/// blocks on a full pipe.
+fn quote_if_needed(word: &str) -> String {
+    let needs_quotes =
+        word.is_empty() || word.contains(|c: char| c.is_whitespace() || c == '"' || c == '\'');
+    if needs_quotes {
+        format!("{word:?}")
+    } else {
+        word.to_owned()
+    }
+}
+
+/// Reads the first [`MAX_OUTPUT_BYTES`] bytes of a pipe and discards the rest, so that the writer
+/// never blocks.
 async fn read_bounded(
     pipe: Option<impl AsyncRead + Unpin>,
     into: &mut Vec<u8>,
 ) -> std::io::Result<()> {
     let Some(mut pipe) = pipe else { return Ok(()) };
-    (&mut pipe).take(OUTPUT_LIMIT).read_to_end(into).await?;
+    (&mut pipe).take(MAX_OUTPUT_BYTES).read_to_end(into).await?;
     tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     Ok(())
 }
 
-/// The last part of stderr on one line: the cause stands at the end, after the warnings.
-fn message_of(stderr: &[u8]) -> Box<str> {
+/// Joins the tail of stderr into one line. The cause of a failure comes last, after any warnings.
+fn summarize_stderr(stderr: &[u8]) -> Box<str> {
     let tail = stderr
-        .get(stderr.len().saturating_sub(STDERR_IN_MESSAGE)..)
+        .get(stderr.len().saturating_sub(MAX_STDERR_MESSAGE_BYTES)..)
         .unwrap_or(stderr);
     let text = String::from_utf8_lossy(tail);
     let lines = text
         .lines()
-        .map(|line| without_stamp(line).trim())
+        .map(|line| strip_log_prefix(line).trim())
         .filter(|line| !line.is_empty());
     let line = lines.collect::<Vec<_>>().join("; ");
     if line.is_empty() {
@@ -137,8 +142,9 @@ fn message_of(stderr: &[u8]) -> Box<str> {
     }
 }
 
-/// A log line of an Open vSwitch tool without its time and number: the same fault twice is the same message twice.
-fn without_stamp(line: &str) -> &str {
+/// Strips the timestamp and sequence number from an Open vSwitch log line, so that a repeated error
+/// yields an identical message.
+fn strip_log_prefix(line: &str) -> &str {
     match line.splitn(3, '|').collect::<Vec<_>>().as_slice() {
         [time, number, rest] if time.ends_with('Z') && number.parse::<u32>().is_ok() => rest,
         _ => line,
@@ -149,16 +155,23 @@ fn without_stamp(line: &str) -> &str {
 mod tests {
     use super::*;
 
-    async fn sh(script: &str, deadline: Duration) -> Result<String, RunError> {
-        run(Command::new("sh").args(["-c", script]), deadline).await
+    async fn sh(script: &str, timeout: Duration) -> Result<String, RunError> {
+        run(Command::new("sh").args(["-c", script]), timeout).await
     }
 
-    const SOON: Duration = Duration::from_secs(10);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
     #[tokio::test]
-    async fn the_answer_is_stdout_and_a_failure_keeps_arguments_status_and_stderr() {
-        assert_eq!(sh("echo one; echo two >&2", SOON).await.unwrap(), "one\n");
-        let text = sh("echo no such bridge >&2; exit 3", SOON)
+    async fn returns_stdout() {
+        assert_eq!(
+            sh("echo one; echo two >&2", TEST_TIMEOUT).await.unwrap(),
+            "one\n"
+        );
+    }
+
+    #[tokio::test]
+    async fn error_describes_failure() {
+        let text = sh("echo no such bridge >&2; exit 3", TEST_TIMEOUT)
             .await
             .unwrap_err()
             .to_string();
@@ -167,7 +180,11 @@ mod tests {
             text.contains("exit status: 3") && text.ends_with("no such bridge"),
             "{text}"
         );
-        let missing = run(&mut Command::new("/nonexistent/ovs-vsctl"), SOON)
+    }
+
+    #[tokio::test]
+    async fn error_names_missing_binary() {
+        let missing = run(&mut Command::new("/nonexistent/ovs-vsctl"), TEST_TIMEOUT)
             .await
             .unwrap_err()
             .to_string();
@@ -178,34 +195,31 @@ mod tests {
     }
 
     #[test]
-    fn the_same_fault_is_the_same_message_whenever_it_happens() {
-        let log = |second: u8| {
-            format!(
-                "2026-11-30T22:47:0{second}Z|00001|unixctl|WARN|failed to connect\ncannot connect\n"
-            )
-        };
-        assert_eq!(message_of(log(1).as_bytes()), message_of(log(2).as_bytes()));
-        assert_eq!(
-            &*message_of(log(1).as_bytes()),
-            "unixctl|WARN|failed to connect; cannot connect"
-        );
-        assert_eq!(&*message_of(b"a|b|c"), "a|b|c");
+    fn strips_log_timestamps() {
+        for time in ["2026-11-30T22:47:01Z", "2026-11-30T22:47:02Z"] {
+            let log = format!("{time}|00001|unixctl|WARN|failed to connect\ncannot connect\n");
+            assert_eq!(
+                &*summarize_stderr(log.as_bytes()),
+                "unixctl|WARN|failed to connect; cannot connect"
+            );
+        }
+        assert_eq!(&*summarize_stderr(b"a|b|c"), "a|b|c");
     }
 
     #[tokio::test]
-    async fn a_process_that_hangs_is_killed_at_the_deadline() {
-        let begun = std::time::Instant::now();
-        let error = sh("echo slow >&2; exec sleep 60", Duration::from_millis(200))
+    async fn kills_process_on_timeout() {
+        let running = sh("echo slow >&2; exec sleep 600", Duration::from_millis(200));
+        let error = tokio::time::timeout(TEST_TIMEOUT, running)
             .await
+            .expect("the process was not killed")
             .unwrap_err();
-        assert!(matches!(error, RunError::Deadline { .. }), "{error}");
+        assert!(matches!(error, RunError::Timeout { .. }), "{error}");
         assert!(error.to_string().contains("slow"), "{error}");
-        assert!(begun.elapsed() < Duration::from_secs(5));
     }
 
     #[tokio::test]
-    async fn endless_output_is_cut_and_does_not_block_the_writer() {
-        let answer = sh("head -c 3000000 /dev/zero", SOON).await.unwrap();
-        assert_eq!(answer.len() as u64, OUTPUT_LIMIT);
+    async fn truncates_long_output() {
+        let stdout = sh("head -c 3000000 /dev/zero", TEST_TIMEOUT).await.unwrap();
+        assert_eq!(stdout.len() as u64, MAX_OUTPUT_BYTES);
     }
 }

@@ -1,16 +1,17 @@
-//! Where the daemons of one node keep their sockets, pid files and database.
+//! Paths of the daemons' sockets, pidfiles and database.
 
 use std::path::PathBuf;
 
 use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 
 /// A longer chain of symbolic links counts as a loop.
-const MOST_LINKS: usize = 8;
+const MAX_SYMLINKS: usize = 8;
 
-/// The folders that all daemons of a node share. Every path is derived from these, so that a test can move them all.
+/// The directories shared by a node's daemons. All paths derive from them, so tests can relocate
+/// everything.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct RunDirs {
-    /// Sockets and pid files of Open vSwitch
+    /// Directory of the Open vSwitch sockets and pidfiles
     #[arg(
         long = "ovs-rundir",
         env = "OVS_RUNDIR",
@@ -18,7 +19,7 @@ pub struct RunDirs {
         value_name = "DIR"
     )]
     pub ovs: PathBuf,
-    /// Socket and pid file of ovn-controller
+    /// Directory of the ovn-controller socket and pidfile
     #[arg(
         long = "ovn-rundir",
         env = "OVN_RUNDIR",
@@ -26,7 +27,7 @@ pub struct RunDirs {
         value_name = "DIR"
     )]
     pub ovn: PathBuf,
-    /// Folder of conf.db
+    /// Directory of conf.db
     #[arg(
         long = "db-dir",
         env = "OVS_DBDIR",
@@ -37,13 +38,13 @@ pub struct RunDirs {
 }
 
 impl RunDirs {
-    /// The socket on which only an `ovsdb-server` of ours listens. Everything of ours uses this one, so that nothing of ours
-    /// ever reads or changes the database of another Open vSwitch on the same host.
+    /// The private socket of our `ovsdb-server`. All of our clients use it, so that they never
+    /// touch the database of another Open vSwitch on the same host.
     pub fn db_socket(&self) -> PathBuf {
         self.ovs.join("ovn-chassis-db.sock")
     }
 
-    /// The socket that everybody else uses. On a host that is not ours alone it may be another CNI's.
+    /// The standard socket that other clients use. On a shared host it may belong to a CNI plugin.
     pub fn public_db_socket(&self) -> PathBuf {
         self.ovs.join("db.sock")
     }
@@ -53,10 +54,11 @@ impl RunDirs {
         format!("unix:{}", self.db_socket().display())
     }
 
-    /// The database file itself: Debian's package leaves a link to `/var/lib/openvswitch` in `/etc/openvswitch`.
+    /// The database file with symbolic links resolved. Debian's package, for example, links from
+    /// `/etc/openvswitch` to `/var/lib/openvswitch`.
     pub fn conf_db(&self) -> PathBuf {
         let mut file = self.database.join("conf.db");
-        for _ in 0..MOST_LINKS {
+        for _ in 0..MAX_SYMLINKS {
             let Ok(target) = std::fs::read_link(&file) else {
                 break;
             };
@@ -79,7 +81,7 @@ impl RunDirs {
         }
     }
 
-    /// The file in which distributions keep an id for this machine.
+    /// The file in which distribution packages store the system-id.
     pub fn system_id_conf(&self) -> PathBuf {
         self.database.join("system-id.conf")
     }

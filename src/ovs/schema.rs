@@ -1,8 +1,7 @@
-//! The database file of `ovsdb-server`: made when missing, converted when the image brings a newer schema, always
-//! under a backup.
+//! Creates the database file of `ovsdb-server` and converts it to newer schemas, with a backup.
 //!
-//! Both steps write a new file next to the old one and rename it, so that a container killed in the middle leaves
-//! either the old database or the new one.
+//! Both operations write a temporary file and rename it, so a container that is killed midway
+//! leaves either the old database or the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -18,17 +17,17 @@ use tokio::process::Command;
 
 use super::run::{RunError, run};
 
-/// Conversion reads and writes a few kilobytes; minutes mean a broken disk.
-const TOOL_DEADLINE: Duration = Duration::from_secs(30);
+/// A conversion handles a few kilobytes, so only a broken disk takes this long.
+const TOOL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The database of `ovs-vswitchd` (ovs-vswitchd.conf.db(5)).
 const DATABASE: &str = "Open_vSwitch";
-/// Most unreadable files that are kept.
-const MOST_BROKEN: usize = 9;
+/// The maximum number of corrupt database files to keep.
+const MAX_CORRUPT_FILES: usize = 9;
 
-/// Makes the database at `path` usable for the `ovsdb-server` of this image. `schema` names another schema file than
-/// the image's default.
+/// Creates, replaces or converts the database at `path` as needed by this image's `ovsdb-server`.
+/// `schema` overrides the image's default schema file.
 ///
-/// The caller holds the lock of the daemon. Run twice, the second run does nothing.
+/// Idempotent. The caller must hold the daemon's lock.
 pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Result<()> {
     let file = path.display();
     if !path.exists() {
@@ -36,53 +35,72 @@ pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Res
         tracing::info!("created {file}");
         return Ok(());
     }
-    if let Some(fault) = find_damage(path).await? {
+
+    if let Some(corruption) = detect_corruption(path).await? {
         let aside = move_aside(path)?;
         create(path, schema).await?;
         tracing::error!(
-            "{file} cannot be read ({fault}): kept as {}, a new one is made",
+            "{file} is corrupt ({corruption}); moved it to {} and created a new database",
             aside.display()
         );
         return Ok(());
     }
-    let what = || format!("cannot compare the image's schema with the database {file}");
-    if ovsdb_tool("needs-conversion", once(path).chain(schema))
+
+    let Some(SchemaChange { from, to }) = find_schema_change(path, schema)
         .await
-        .with_context(what)?
-        != "yes"
-    {
+        .with_context(|| format!("cannot compare the image's schema with the database {file}"))?
+    else {
         return Ok(());
-    }
-    let from = ovsdb_tool("db-version", [path]).await.with_context(what)?;
-    let to = ovsdb_tool("schema-version", schema)
-        .await
-        .with_context(what)?;
+    };
+
     if is_newer_but_compatible(&from, &to) {
-        // A conversion back would drop columns that the next image wants.
+        // A downgrade would drop columns that the next image needs.
         tracing::warn!(
-            "{file} has schema {from}, this image brings {to}: left as it is, the daemons read the part that they know"
+            "{file} has schema {from}, which is newer than the image's {to} but compatible; \
+                 skipping the conversion"
         );
         return Ok(());
     }
+
     match convert(path, schema, &from, &to).await {
-        Ok(backup) => {
-            tracing::info!(
-                "converted {file} from schema {from} to {to}; the old one is {}",
-                backup.display()
-            )
-        }
-        // As on a full disk: the daemons read what is there.
+        Ok(backup) => tracing::info!(
+            "converted {file} from schema {from} to {to}; the backup is {}",
+            backup.display()
+        ),
+        // The disk may be full, for example. The daemons can still use the old schema.
         Err(error) if is_newer_but_compatible(&to, &from) => tracing::error!(
-            "the database keeps schema {from} although the image has {to}: {error:#}. The next start of ovsdb-server tries again"
+            "the database keeps schema {from} although the image has {to}: {error:#}. \
+                 The conversion is retried when ovsdb-server restarts"
         ),
         Err(error) => return Err(error),
     }
     Ok(())
 }
 
+/// The schema versions of the database file and of the image.
+struct SchemaChange {
+    from: String,
+    to: String,
+}
+
+/// Returns `None` if the database already has the image's schema.
+async fn find_schema_change(
+    path: &Path,
+    schema: Option<&Path>,
+) -> Result<Option<SchemaChange>, RunError> {
+    if ovsdb_tool("needs-conversion", once(path).chain(schema)).await? != "yes" {
+        return Ok(None);
+    }
+
+    Ok(Some(SchemaChange {
+        from: ovsdb_tool("db-version", [path]).await?,
+        to: ovsdb_tool("schema-version", schema).await?,
+    }))
+}
+
 /// The names in the `Interface` table of a database file; `None` if it is missing or damaged.
 pub async fn read_interface_names(path: &Path) -> anyhow::Result<Option<BTreeSet<String>>> {
-    if !path.exists() || find_damage(path).await?.is_some() {
+    if !path.exists() || detect_corruption(path).await?.is_some() {
         return Ok(None);
     }
     let log = fs::read(path).with_context(cannot("read", path))?;
@@ -132,7 +150,7 @@ pub fn copy_database(source: &Path, target: &Path) -> anyhow::Result<()> {
     replace(&partial, target)
 }
 
-/// Brings the file to the image's schema. Returns the path of its backup.
+/// Converts the file to the image's schema and returns the path of the backup.
 async fn convert(
     path: &Path,
     schema: Option<&Path>,
@@ -144,38 +162,48 @@ async fn convert(
         .with_context(cannot("read the checksum of", path))?;
     let backup = path.with_added_extension(format!("backup{from}-{}", checksum.replace(' ', "-")));
     copy_database(path, &backup)?;
-    let fresh = path.with_added_extension("converting");
-    // What the tool leaves when it is killed; it would make every later conversion fail.
-    remove_leftover(&fresh.with_added_extension("tmp"))?;
+
+    let temporary = path.with_added_extension("converting");
+    // A killed ovsdb-tool leaves this file behind, which would make every later conversion fail.
+    remove_leftover(&temporary.with_added_extension("tmp"))?;
     let converted = async {
-        fs::copy(path, &fresh)?;
-        ovsdb_tool("convert", once(&*fresh).chain(schema)).await?;
-        replace(&fresh, path)
+        fs::copy(path, &temporary)?;
+        ovsdb_tool("convert", once(&*temporary).chain(schema)).await?;
+        replace(&temporary, path)
     };
-    converted.await.inspect_err(|_| drop(remove_leftover(&fresh))).with_context(|| {
-        let (file, copy) = (path.display(), backup.display());
-        format!("cannot convert {file} from schema {from} to the image's {to} (it is unchanged, its copy is {copy})")
-    })?;
+    if let Err(error) = converted.await {
+        let _ = remove_leftover(&temporary);
+        return Err(error.context(format!(
+            "cannot convert {} from schema {from} to the image's {to} \
+                 (the file is unchanged; the backup is {})",
+            path.display(),
+            backup.display()
+        )));
+    }
+
     Ok(backup)
 }
 
 async fn create(path: &Path, schema: Option<&Path>) -> anyhow::Result<()> {
-    let fresh = path.with_added_extension("creating");
-    remove_leftover(&fresh)?;
-    let created = ovsdb_tool("create", once(&*fresh).chain(schema)).await;
+    let temporary = path.with_added_extension("creating");
+    remove_leftover(&temporary)?;
+    let created = ovsdb_tool("create", once(&*temporary).chain(schema)).await;
     created.with_context(cannot("create the database", path))?;
-    replace(&fresh, path)
+    replace(&temporary, path)
 }
 
-/// Why the file holds no database for `ovs-vswitchd`. A file that merely ends too early is fine: `ovsdb-server` takes what is
-/// whole. A disk that cannot be read is an error, and nothing is moved.
-async fn find_damage(path: &Path) -> anyhow::Result<Option<String>> {
+/// Describes why the file is not a valid `Open_vSwitch` database, or returns `None` if it is.
+///
+/// A truncated file is valid: `ovsdb-server` uses its complete records. An I/O error is returned as
+/// an error, so that the caller does not replace the file.
+async fn detect_corruption(path: &Path) -> anyhow::Result<Option<String>> {
     let read = File::open(path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
     read.with_context(cannot("read", path))?;
+
     match ovsdb_tool("db-name", [path]).await {
         Ok(name) if name == DATABASE => Ok(None),
         Ok(name) => Ok(Some(format!("it holds the database {name}"))),
-        // Its own "no". A tool that was killed says nothing about the file.
+        // Status 1 means that the tool rejected the file. Death by a signal implies nothing.
         Err(RunError::Failed { status, stderr, .. }) if status.code() == Some(1) => {
             Ok(Some(stderr.into()))
         }
@@ -183,44 +211,47 @@ async fn find_damage(path: &Path) -> anyhow::Result<Option<String>> {
     }
 }
 
-/// Renames the file to the first free `conf.db.broken-N`; the last of these names is used again and again.
+/// Renames the file to the first free `conf.db.broken-N`. If none is free, overwrites the last.
 fn move_aside(path: &Path) -> anyhow::Result<PathBuf> {
-    let name = |number: usize| path.with_added_extension(format!("broken-{number}"));
-    let aside = (1..MOST_BROKEN)
-        .map(name)
-        .find(|name| !name.exists())
-        .unwrap_or_else(|| name(MOST_BROKEN));
+    let aside = (1..MAX_CORRUPT_FILES)
+        .map(|number| broken_path(path, number))
+        .find(|candidate| !candidate.exists())
+        .unwrap_or_else(|| broken_path(path, MAX_CORRUPT_FILES));
     replace(path, &aside)?;
     Ok(aside)
 }
 
-/// Runs one command of the tool on these files, and returns its answer.
+fn broken_path(path: &Path, number: usize) -> PathBuf {
+    path.with_added_extension(format!("broken-{number}"))
+}
+
+/// Runs an `ovsdb-tool` command and returns its trimmed output.
 async fn ovsdb_tool(
     command: &str,
     files: impl IntoIterator<Item = &Path>,
 ) -> Result<String, RunError> {
-    let answer = run(
+    let output = run(
         Command::new("ovsdb-tool").arg(command).args(files),
-        TOOL_DEADLINE,
+        TOOL_TIMEOUT,
     )
     .await?;
-    Ok(answer.trim().to_owned())
+    Ok(output.trim().to_owned())
 }
 
-/// True when the first version is newer and has the same major version: old daemons then read the part that they know.
+fn parse_version(text: &str) -> Option<Vec<u64>> {
+    text.split('.').map(|part| part.parse().ok()).collect()
+}
+
+/// Whether `version` is newer than `other` within the same major version, so that daemons built for
+/// `other` can use it.
 fn is_newer_but_compatible(version: &str, other: &str) -> bool {
-    let parse = |text: &str| {
-        text.split('.')
-            .map(|part| part.parse().ok())
-            .collect::<Option<Vec<u64>>>()
-    };
-    let (Some(version), Some(other)) = (parse(version), parse(other)) else {
+    let (Some(version), Some(other)) = (parse_version(version), parse_version(other)) else {
         return false;
     };
     version.first() == other.first() && version > other
 }
 
-/// Names what failed on which file.
+/// Builds the error context `cannot ACTION PATH`.
 fn cannot(action: &str, path: &Path) -> impl FnOnce() -> String {
     move || format!("cannot {action} {}", path.display())
 }
@@ -232,39 +263,40 @@ fn remove_leftover(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-fn replace(fresh: &Path, path: &Path) -> anyhow::Result<()> {
-    let synced = File::open(fresh).and_then(|file| file.sync_all());
+/// Syncs `temporary` to disk and renames it to `path`.
+fn replace(temporary: &Path, path: &Path) -> anyhow::Result<()> {
+    let synced = File::open(temporary).and_then(|file| file.sync_all());
     synced
-        .and_then(|()| fs::rename(fresh, path))
-        .with_context(cannot("put in place", path))
+        .and_then(|()| fs::rename(temporary, path))
+        .with_context(cannot("replace", path))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A database, and two schemas of which the second one is newer.
-    struct Stage {
-        folder: tempfile::TempDir,
+    /// A database path, with an old and a new schema.
+    struct Fixture {
+        directory: tempfile::TempDir,
         db: PathBuf,
         old: PathBuf,
         new: PathBuf,
     }
 
-    impl Stage {
+    impl Fixture {
         fn new() -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let old = schema(folder.path(), "1.0.0", r#""a":{"type":"string"}"#);
+            let directory = tempfile::tempdir().unwrap();
+            let old = schema(directory.path(), "1.0.0", r#""a":{"type":"string"}"#);
             let new = schema(
-                folder.path(),
+                directory.path(),
                 "1.1.0",
                 r#""a":{"type":"string"},"b":{"type":"string"}"#,
             );
             Self {
-                db: folder.path().join("conf.db"),
+                db: directory.path().join("conf.db"),
                 old,
                 new,
-                folder,
+                directory,
             }
         }
 
@@ -272,9 +304,9 @@ mod tests {
             ovsdb_tool("db-version", [&*self.db]).await.unwrap()
         }
 
-        /// The files of the database with their content.
+        /// The contents of all files except lock files, by path.
         fn files(&self) -> BTreeMap<String, Vec<u8>> {
-            let names = fs::read_dir(self.folder.path())
+            let names = fs::read_dir(self.directory.path())
                 .unwrap()
                 .map(|entry| entry.unwrap().path());
             let files =
@@ -285,33 +317,39 @@ mod tests {
         }
     }
 
-    fn schema(folder: &Path, version: &str, columns: &str) -> PathBuf {
-        let path = folder.join(format!("{version}.ovsschema"));
-        let text = format!(
-            r#"{{"name":"Open_vSwitch","version":"{version}","tables":{{"Open_vSwitch":{{"isRoot":true,"columns":{{{columns}}}}}}}}}"#
-        );
-        fs::write(&path, text).unwrap();
+    fn schema(directory: &Path, version: &str, columns: &str) -> PathBuf {
+        let path = directory.join(format!("{version}.ovsschema"));
+        let columns: Value = serde_json::from_str(&format!("{{{columns}}}")).unwrap();
+        let schema = serde_json::json!({
+            "name": "Open_vSwitch",
+            "version": version,
+            "tables": { "Open_vSwitch": { "isRoot": true, "columns": columns } },
+        });
+        fs::write(&path, schema.to_string()).unwrap();
         path
     }
 
     #[tokio::test]
-    async fn created_then_kept_then_converted_with_a_backup_then_kept_whatever_a_killed_container_left()
-     {
-        let stage = Stage::new();
-        let (db, old, new) = (&*stage.db, Some(&*stage.old), Some(&*stage.new));
+    async fn creates_and_converts_idempotently() {
+        let fixture = Fixture::new();
+        let db = fixture.db.as_path();
+        let old = Some(fixture.old.as_path());
+        let new = Some(fixture.new.as_path());
+
+        // Each step starts with the temporary files that a killed container would leave.
         fs::write(db.with_added_extension("creating"), "half").unwrap();
         prepare_database(db, old).await.unwrap();
-        assert_eq!(stage.version().await, "1.0.0");
-        let created = stage.files();
+        assert_eq!(fixture.version().await, "1.0.0");
+        let created = fixture.files();
         prepare_database(db, old).await.unwrap();
-        assert_eq!(stage.files(), created);
+        assert_eq!(fixture.files(), created);
 
         for left in ["converting", "converting.tmp"] {
             fs::write(db.with_added_extension(left), "half").unwrap();
         }
         prepare_database(db, new).await.unwrap();
-        assert_eq!(stage.version().await, "1.1.0");
-        let converted = stage.files();
+        assert_eq!(fixture.version().await, "1.1.0");
+        let converted = fixture.files();
         let backup = converted
             .iter()
             .find(|(name, _)| name.contains("conf.db.backup1.0.0-"))
@@ -319,31 +357,41 @@ mod tests {
         assert_eq!(backup.1, &created[&db.display().to_string()]);
         assert_eq!(converted.len(), created.len() + 1);
         prepare_database(db, new).await.unwrap();
-        assert_eq!(stage.files(), converted);
+        assert_eq!(fixture.files(), converted);
     }
 
     #[tokio::test]
-    async fn field31_a_database_newer_than_the_image_is_left_alone() {
-        let stage = Stage::new();
-        prepare_database(&stage.db, Some(&stage.new)).await.unwrap();
-        let before = stage.files();
-        prepare_database(&stage.db, Some(&stage.old)).await.unwrap();
-        assert_eq!(stage.files(), before);
-    }
-
-    #[tokio::test]
-    async fn a_failed_conversion_leaves_the_database_as_it_was_and_within_a_major_version_it_is_used()
-     {
-        let stage = Stage::new();
-        prepare_database(&stage.db, Some(&stage.old)).await.unwrap();
-        let row = r#"["Open_vSwitch",{"op":"insert","table":"Open_vSwitch","row":{"a":"text"}}]"#;
-        ovsdb_tool("transact", [&*stage.db, Path::new(row)])
+    async fn keeps_newer_schema() {
+        let fixture = Fixture::new();
+        prepare_database(&fixture.db, Some(&fixture.new))
             .await
             .unwrap();
-        let before = fs::read(&stage.db).unwrap();
-        // A text that is to become a number.
-        let other = schema(stage.folder.path(), "2.0.0", r#""a":{"type":"integer"}"#);
-        let error = prepare_database(&stage.db, Some(&other))
+        let before = fixture.files();
+        prepare_database(&fixture.db, Some(&fixture.old))
+            .await
+            .unwrap();
+        assert_eq!(fixture.files(), before);
+    }
+
+    #[tokio::test]
+    async fn failed_conversion_keeps_database() {
+        let fixture = Fixture::new();
+        prepare_database(&fixture.db, Some(&fixture.old))
+            .await
+            .unwrap();
+        let row = r#"["Open_vSwitch",{"op":"insert","table":"Open_vSwitch","row":{"a":"text"}}]"#;
+        ovsdb_tool("transact", [&*fixture.db, Path::new(row)])
+            .await
+            .unwrap();
+        let before = fs::read(&fixture.db).unwrap();
+
+        // The string in column `a` cannot be converted to an integer.
+        let other = schema(
+            fixture.directory.path(),
+            "2.0.0",
+            r#""a":{"type":"integer"}"#,
+        );
+        let error = prepare_database(&fixture.db, Some(&other))
             .await
             .unwrap_err()
             .to_string();
@@ -351,12 +399,14 @@ mod tests {
             error.contains("from schema 1.0.0 to the image's 2.0.0"),
             "{error}"
         );
-        assert_eq!(fs::read(&stage.db).unwrap(), before);
+        assert_eq!(fs::read(&fixture.db).unwrap(), before);
 
-        // Nothing can be written there, as on a full disk.
-        fs::create_dir(stage.db.with_added_extension("converting")).unwrap();
-        prepare_database(&stage.db, Some(&stage.new)).await.unwrap();
-        assert_eq!(fs::read(&stage.db).unwrap(), before);
+        // Make the write fail, as on a full disk. Within a major version this is not fatal.
+        fs::create_dir(fixture.db.with_added_extension("converting")).unwrap();
+        prepare_database(&fixture.db, Some(&fixture.new))
+            .await
+            .unwrap();
+        assert_eq!(fs::read(&fixture.db).unwrap(), before);
     }
 
     #[test]

@@ -1,6 +1,8 @@
-//! The tunnels that `ovs-vswitchd` watches by BFD (RFC 5880). Every session of a started `ovs-vswitchd` begins as Down, and for
-//! as long a bundle of gateways passes its tunnel over; `bfd/set-forwarding` (ovs-vswitchd(8)) says otherwise, and changes
-//! neither the session nor what the far end sees of it.
+//! BFD sessions (RFC 5880) on the tunnels of `ovs-vswitchd`.
+//!
+//! After a restart every session starts in the Down state, and gateway bundles skip its tunnel
+//! until it is up. `bfd/set-forwarding` (ovs-vswitchd(8)) overrides that without affecting the
+//! session or what the peer sees.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,76 +11,85 @@ use std::time::Duration;
 use super::appctl::{AppctlError, ask, transact};
 use crate::ovsdb::{Condition, Datum, Mutation, Operation};
 
-/// A local question; a daemon that needs longer is not well.
-const QUESTION: Duration = Duration::from_secs(2);
+/// A healthy local daemon replies well within this time.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The state of a BFD session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session {
-    /// Packets may go there.
+    /// Whether the tunnel is used for forwarding.
     pub forwards: bool,
-    /// Both ends say that they hear each other.
+    /// Whether the local session state is Up.
     pub is_up: bool,
 }
 
-/// Who says whether packets may go there.
+/// The forwarding override of a tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Forwarding {
-    /// They may, whatever the session says.
+    /// Forward regardless of the session state.
     Always,
-    /// The session.
+    /// Follow the session state.
     BySession,
 }
 
-/// All sessions of the process behind this socket, by the names of their interfaces.
+/// Fetches all sessions from the `ovs-vswitchd` at `socket`, by interface name.
+#[deprecated(note = "fetch_sessions")]
 pub async fn sessions(socket: &Path) -> Result<BTreeMap<String, Session>, AppctlError> {
-    Ok(parse(&ask(socket, "bfd/show", &[], QUESTION).await?))
+    Ok(parse_sessions(
+        &ask(socket, "bfd/show", &[], QUERY_TIMEOUT).await?,
+    ))
 }
 
-/// Sets it for one interface; refused while that has no session.
+/// Sets the forwarding override of an interface. Fails if the interface has no session.
 pub async fn set_forwarding(
     socket: &Path,
     name: &str,
     forwarding: Forwarding,
 ) -> Result<(), AppctlError> {
-    let word = match forwarding {
+    let value = match forwarding {
         Forwarding::Always => "true",
         Forwarding::BySession => "normal",
     };
-    ask(socket, "bfd/set-forwarding", &[name, word], QUESTION)
+    ask(socket, "bfd/set-forwarding", &[name, value], QUERY_TIMEOUT)
         .await
         .map(|_| ())
 }
 
-/// Writes into the database behind this socket that these are up; what `ovs-vswitchd` wrote already stays.
+/// Sets `bfd_status:state=up` on the named interfaces, unless `ovs-vswitchd` has already written a
+/// state.
+#[deprecated(note = "mark_sessions_up")]
 pub async fn tell_up(
     database: &Path,
     names: &[&String],
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<(), AppctlError> {
-    let up = |name: &&String| {
-        let is_up = Mutation::insert("bfd_status", Datum::map([("state", "up")]));
-        Operation::mutate(
-            "Interface",
-            vec![Condition::equals("name", name.as_str())],
-            vec![is_up],
-        )
-    };
-    let operations: Vec<Operation> = names.iter().map(up).collect();
-    transact(database, &operations, deadline).await.map(|_| ())
+    let operations: Vec<Operation> = names
+        .iter()
+        .map(|name| {
+            let has_name = Condition::equals("name", name.as_str());
+            let insert_state = Mutation::insert("bfd_status", Datum::map([("state", "up")]));
+            Operation::mutate("Interface", vec![has_name], vec![insert_state])
+        })
+        .collect();
+
+    transact(database, &operations, timeout).await?;
+    Ok(())
 }
 
-/// Reads `bfd/show`: for each session a line `---- NAME ----`, and below it lines `KEY: VALUE`.
-fn parse(text: &str) -> BTreeMap<String, Session> {
-    let sessions = text.split("---- ").filter_map(|part| {
-        let (name, lines) = part.split_once(" ----")?;
-        let says = |words| lines.lines().any(|line| line.trim() == words);
-        let session = Session {
-            forwards: says("Forwarding: true"),
-            is_up: says("Local Session State: up"),
-        };
-        Some((name.to_owned(), session))
-    });
-    sessions.collect()
+/// Parses the output of `bfd/show`: a `---- NAME ----` line per session, followed by `KEY: VALUE`
+/// lines.
+fn parse_sessions(text: &str) -> BTreeMap<String, Session> {
+    text.split("---- ").filter_map(parse_session).collect()
+}
+
+fn parse_session(section: &str) -> Option<(String, Session)> {
+    let (name, body) = section.split_once(" ----")?;
+    let lines: Vec<&str> = body.lines().map(str::trim).collect();
+    let session = Session {
+        forwards: lines.contains(&"Forwarding: true"),
+        is_up: lines.contains(&"Local Session State: up"),
+    };
+    Some((name.to_owned(), session))
 }
 
 #[cfg(test)]
@@ -86,19 +97,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_session_says_whether_it_forwards_and_whether_it_is_up() {
-        let text = "---- ovn-node-b-0 ----\n\tForwarding: true\n\tDetect Multiplier: 5\n\tCPath Down: false\n\tLocal Flags: none\n\
-                    \tLocal Session State: up\n\tRemote Session State: up\n\n---- ovn-node-c-0 ----\n\tForwarding: false\n\
-                    \tLocal Session State: init\n\tRemote Session State: up\n";
-        let session = |name: &str, forwards, is_up| (name.to_owned(), Session { forwards, is_up });
+    fn parses_bfd_show() {
+        let text = "---- ovn-node-b-0 ----\n\
+            \tForwarding: true\n\
+            \tDetect Multiplier: 5\n\
+            \tCPath Down: false\n\
+            \tLocal Flags: none\n\
+            \tLocal Session State: up\n\
+            \tRemote Session State: up\n\
+            \n\
+            ---- ovn-node-c-0 ----\n\
+            \tForwarding: false\n\
+            \tLocal Session State: init\n\
+            \tRemote Session State: up\n";
+        let up = Session {
+            forwards: true,
+            is_up: true,
+        };
+        let down = Session {
+            forwards: false,
+            is_up: false,
+        };
+
         assert_eq!(
-            parse(text),
-            [
-                session("ovn-node-b-0", true, true),
-                session("ovn-node-c-0", false, false)
-            ]
-            .into()
+            parse_sessions(text),
+            [("ovn-node-b-0".into(), up), ("ovn-node-c-0".into(), down)].into()
         );
-        assert_eq!(parse(""), [].into());
+        assert_eq!(parse_sessions(""), [].into());
     }
 }

@@ -1,7 +1,7 @@
-//! Changes of the local database as plain data, and the one `ovs-vsctl` call that makes them.
+//! Changes to the local database, applied with a single `ovs-vsctl` call.
 //!
-//! A change is one transaction: all of it or nothing. `--no-wait`, because a settings change must not hang on a
-//! `ovs-vswitchd` that is away or has hundreds of ports without a device.
+//! Each change is one atomic transaction. It uses `--no-wait` so that it does not block on an
+//! `ovs-vswitchd` that is down or has hundreds of ports without a device.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -13,12 +13,14 @@ use tokio::process::Command;
 use super::run::{RunError, run};
 use super::rundir::RunDirs;
 
-/// Longest time of a change.
-const CHANGE_SECONDS: u64 = 15;
-/// The same for one that expects values: if one differs by now, the tool waits for it until the time is over, and the agent with it.
-const EXPECTING_SECONDS: u64 = 3;
+const TABLE: &str = "Open_vSwitch";
 
-/// Runs the tool. It gives up by itself after these seconds, and is killed if it does not.
+/// The timeout of a change without preconditions.
+const CHANGE_TIMEOUT_SECS: u64 = 15;
+/// Shorter, because `ovs-vsctl` blocks the agent for the whole timeout if a precondition fails.
+const PRECONDITION_TIMEOUT_SECS: u64 = 3;
+
+/// Runs `ovs-vsctl --timeout=SECONDS`, and kills it if it does not exit by itself.
 pub(super) async fn vsctl(
     dirs: &RunDirs,
     seconds: u64,
@@ -33,13 +35,14 @@ pub(super) async fn vsctl(
         .map(drop)
 }
 
-/// What to change in `Open_vSwitch.external_ids` and `other_config`, key by key, and which bridges to make.
+/// Changes to the `external_ids` and `other_config` of the `Open_vSwitch` row, and bridges to
+/// create.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatabaseChange {
-    /// Values that must still stand when the change is made, because it was computed from them. If one differs by now,
-    /// the call fails when its time is over.
+    /// Preconditions: the `external_ids` that the change was computed from. If one differs, the
+    /// call times out.
     pub expect: BTreeMap<String, String>,
-    /// Keys to set only where they are absent: a value that somebody else put there meanwhile stays.
+    /// `external_ids` to set only if absent, so that another client's value is preserved.
     pub add: BTreeMap<String, String>,
     /// New values in `external_ids`. None removes the key.
     pub external_ids: BTreeMap<String, Option<String>>,
@@ -55,7 +58,7 @@ impl DatabaseChange {
         self.names().is_empty()
     }
 
-    /// The names of what changes, for messages: keys first, bridges after.
+    /// The names of the changed keys followed by the new bridges, for messages.
     pub fn names(&self) -> Vec<String> {
         let keys: BTreeSet<_> = self
             .external_ids
@@ -69,56 +72,42 @@ impl DatabaseChange {
             .collect()
     }
 
-    /// The arguments of the call that makes this change.
+    /// The `ovs-vsctl` arguments that apply this change.
     fn arguments(&self) -> Vec<String> {
         let mut arguments = vec!["--no-wait".to_owned()];
-        let mut command = |words: &[&str]| {
-            arguments.extend(["--"].iter().chain(words).map(|word| (*word).to_owned()))
-        };
+
         for (key, value) in &self.expect {
-            command(&[
-                "wait-until",
-                "Open_vSwitch",
-                ".",
-                &format!("external_ids:{key}={}", quoted(value)),
-            ]);
+            let condition = format!("external_ids:{key}={}", quote(value));
+            push_command(&mut arguments, &["wait-until", TABLE, ".", &condition]);
         }
+
         for (key, value) in &self.add {
-            command(&[
-                "add",
-                "Open_vSwitch",
-                ".",
-                "external_ids",
-                &format!("{key}={}", quoted(value)),
-            ]);
+            let entry = format!("{key}={}", quote(value));
+            push_command(&mut arguments, &["add", TABLE, ".", "external_ids", &entry]);
         }
+
         for (column, keys) in [
             ("external_ids", &self.external_ids),
             ("other_config", &self.other_config),
         ] {
             for (key, value) in keys {
-                match value {
-                    Some(value) => command(&[
-                        "set",
-                        "Open_vSwitch",
-                        ".",
-                        &format!("{column}:{key}={}", quoted(value)),
-                    ]),
-                    None => command(&["remove", "Open_vSwitch", ".", column, key]),
+                if let Some(value) = value {
+                    let assignment = format!("{column}:{key}={}", quote(value));
+                    push_command(&mut arguments, &["set", TABLE, ".", &assignment]);
+                } else {
+                    push_command(&mut arguments, &["remove", TABLE, ".", column, key]);
                 }
             }
         }
+
         for (name, datapath_type) in &self.bridges {
-            command(&["--may-exist", "add-br", name]);
+            push_command(&mut arguments, &["--may-exist", "add-br", name]);
             if let Some(kind) = datapath_type {
-                command(&[
-                    "set",
-                    "Bridge",
-                    name,
-                    &format!("datapath_type={}", quoted(kind)),
-                ]);
+                let assignment = format!("datapath_type={}", quote(kind));
+                push_command(&mut arguments, &["set", "Bridge", name, &assignment]);
             }
         }
+
         arguments
     }
 }
@@ -129,18 +118,24 @@ impl fmt::Display for DatabaseChange {
     }
 }
 
-/// Makes the change, in one process and one transaction.
+/// Applies the change in one transaction.
 pub async fn apply_change(dirs: &RunDirs, change: &DatabaseChange) -> Result<(), RunError> {
     let seconds = if change.expect.is_empty() {
-        CHANGE_SECONDS
+        CHANGE_TIMEOUT_SECS
     } else {
-        EXPECTING_SECONDS
+        PRECONDITION_TIMEOUT_SECS
     };
     vsctl(dirs, seconds, change.arguments()).await
 }
 
-/// A value as the tool's own string syntax, which is JSON's: commas, blanks and quotes inside arrive as they are.
-fn quoted(value: &str) -> String {
+/// Appends a command, preceded by the `--` separator.
+fn push_command(arguments: &mut Vec<String>, command: &[&str]) {
+    arguments.push("--".to_owned());
+    arguments.extend(command.iter().map(|word| (*word).to_owned()));
+}
+
+/// Quotes a value in the JSON string syntax of `ovs-vsctl`, preserving commas, spaces and quotes.
+fn quote(value: &str) -> String {
     serde_json::Value::from(value).to_string()
 }
 
@@ -148,9 +143,12 @@ fn quoted(value: &str) -> String {
 mod tests {
     use super::*;
 
+    fn set(key: &str, value: &str) -> (String, Option<String>) {
+        (key.to_owned(), Some(value.to_owned()))
+    }
+
     #[test]
-    fn a_change_is_one_call_and_lists_each_key_once() {
-        let set = |key: &str, value: &str| (key.to_owned(), Some(value.to_owned()));
+    fn builds_arguments_and_summary() {
         let change = DatabaseChange {
             expect: [("ovn-cms-options".to_owned(), "a,b".to_owned())].into(),
             add: [("hostname".to_owned(), "n".to_owned())].into(),
@@ -182,15 +180,15 @@ mod tests {
                 r#"set Bridge br-ex datapath_type="netdev""#,
             ]
         );
-        let names = "hostname, hw-offload, max-idle, ovn-bridge-mappings, ovn-cms-options, system-id, bridge br-ex";
+
+        let names = "hostname, hw-offload, max-idle, ovn-bridge-mappings, ovn-cms-options, \
+                             system-id, bridge br-ex";
         assert_eq!(change.to_string(), names);
-        assert!(
-            DatabaseChange {
-                expect: change.expect,
-                ..Default::default()
-            }
-            .is_empty(),
-            "it changes nothing"
-        );
+
+        let only_preconditions = DatabaseChange {
+            expect: change.expect,
+            ..Default::default()
+        };
+        assert!(only_preconditions.is_empty());
     }
 }
