@@ -199,10 +199,7 @@ impl Link {
         id: &SystemId,
         deadline: Duration,
     ) -> Result<(), OvnError> {
-        let originals = self
-            .northbound
-            .try_read(|index| index.originals(id))
-            .map_err(OvnError::Unread)?;
+        let originals = self.northbound.try_read(|index| index.originals(id))?;
         northbound::commit_restoration(&self.northbound.client, id, &originals, deadline).await?;
         self.northbound
             .until(FRESH, |index| !index.is_lowered(id))
@@ -219,8 +216,7 @@ impl Link {
     ) -> Result<u64, OvnError> {
         let view = self
             .northbound
-            .try_read(|index| index.view(id, &BTreeSet::new()))
-            .map_err(OvnError::Unread)?;
+            .try_read(|index| index.view(id, &BTreeSet::new()))?;
         let guards = if hold {
             view.candidate_guards()
         } else {
@@ -242,8 +238,7 @@ impl Link {
     ) -> Result<u64, OvnError> {
         let seen = self
             .southbound
-            .try_read(|index| Some(index.registered(id)?.uuid))
-            .map_err(OvnError::Unread)?;
+            .try_read(|index| Some(index.registered(id)?.uuid))?;
         let rows =
             southbound::commit_chassis_del(&self.southbound.client, id, seen, deadline).await?;
         self.southbound

@@ -1,57 +1,83 @@
-//! What signing requests and certificates say, as far as it matters here. Both are PEM.
+//! Parsing of PEM-encoded certificate signing requests (CSRs) and X.509 certificates.
 
 use k8s_openapi::jiff::Timestamp;
 use x509_parser::prelude::{
     FromDer, Pem, X509Certificate, X509CertificationRequest, X509Name, parse_x509_pem,
 };
 
-const REQUEST: &str = "CERTIFICATE REQUEST";
+const CSR_HEADER: &str = "-----BEGIN CERTIFICATE REQUEST-----";
 
-/// Reads a signing request for this common name and nothing else. Returns its public key, or why the request is not passed on.
-pub fn parse_request(pem: &str, name: &str) -> Result<Vec<u8>, String> {
-    const UNREADABLE: &str = "it is no signing request in PEM";
-    // One block and no text around it: whoever signs it reads the same.
-    if !pem.starts_with(&format!("-----BEGIN {REQUEST}-----"))
-        || pem.matches("-----BEGIN").count() != 1
-    {
-        return Err(UNREADABLE.to_owned());
+/// The reason why a CSR must not be forwarded to the issuer.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CsrError {
+    #[error("not a PEM-encoded certificate signing request")]
+    Malformed,
+    #[error("the signature does not match the public key")]
+    InvalidSignature,
+    #[error("it requests more than a common name")]
+    UnexpectedAttributes,
+    #[error("unexpected common name {0:?}")]
+    WrongCommonName(String),
+}
+
+/// Validates a CSR and returns its public key as a DER-encoded `SubjectPublicKeyInfo`.
+///
+/// # Errors
+///
+/// Fails unless `pem` is a single, correctly signed CSR that requests the common name `name` and
+/// nothing else.
+pub fn parse_request(pem: &str, name: &str) -> Result<Vec<u8>, CsrError> {
+    // Require exactly one block, so that the issuer signs the same request that is validated here.
+    if !pem.starts_with(CSR_HEADER) || pem.matches("-----BEGIN").count() != 1 {
+        return Err(CsrError::Malformed);
     }
-    let (_, block) = parse_x509_pem(pem.as_bytes()).map_err(|_| UNREADABLE)?;
+
+    let (_, block) = parse_x509_pem(pem.as_bytes()).map_err(|_| CsrError::Malformed)?;
     let Ok(([], request)) = X509CertificationRequest::from_der(&block.contents) else {
-        return Err(UNREADABLE.to_owned());
+        return Err(CsrError::Malformed);
     };
     request
         .verify_signature()
-        .map_err(|_| "its signature is not one of its key")?;
+        .map_err(|_| CsrError::InvalidSignature)?;
+
     let info = &request.certification_request_info;
     if info.subject.iter_attributes().count() != 1 || !info.attributes().is_empty() {
-        return Err("it asks for more than a common name".to_owned());
+        return Err(CsrError::UnexpectedAttributes);
     }
+
     match common_name(&info.subject) {
-        Some(asked) if asked == name => Ok(info.subject_pki.raw.to_vec()),
-        other => Err(format!("it is for {:?}", other.unwrap_or_default())),
+        Some(requested) if requested == name => Ok(info.subject_pki.raw.to_vec()),
+        other => Err(CsrError::WrongCommonName(other.unwrap_or_default())),
     }
 }
 
-/// A client certificate.
+/// The relevant fields of a client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
+    /// The subject's common name.
     pub name: String,
+    /// The DER-encoded `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
+    /// The start of the validity period.
+    #[deprecated(note = "not_before")]
     pub from: Timestamp,
+    /// The end of the validity period.
+    #[deprecated(note = "not_after")]
     pub until: Timestamp,
 }
 
 impl Certificate {
-    /// Reads the first certificate in a text.
+    /// Parses the first certificate of a PEM bundle. Returns `None` if it is missing, malformed or
+    /// has no common name.
     pub fn parse(pem: &str) -> Option<Self> {
         let block = Pem::iter_from_buffer(pem.as_bytes())
             .flatten()
             .find(|block| block.label == "CERTIFICATE")?;
         let (_, certificate) = X509Certificate::from_der(&block.contents).ok()?;
-        let (subject, validity) = (certificate.subject(), certificate.validity());
+        let validity = certificate.validity();
+
         Some(Self {
-            name: common_name(subject)?,
+            name: common_name(certificate.subject())?,
             public_key: certificate.public_key().raw.to_vec(),
             from: Timestamp::from_second(validity.not_before.timestamp()).ok()?,
             until: Timestamp::from_second(validity.not_after.timestamp()).ok()?,
@@ -60,96 +86,101 @@ impl Certificate {
 }
 
 fn common_name(subject: &X509Name<'_>) -> Option<String> {
-    subject
-        .iter_common_name()
-        .next()?
-        .as_str()
-        .ok()
-        .map(str::to_owned)
+    let attribute = subject.iter_common_name().next()?;
+    attribute.as_str().ok().map(str::to_owned)
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
+    use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType};
 
-    /// A request for these names of the subject; `change` makes it ask for more.
+    /// Builds a CSR with the given subject. `customize` may add extensions.
     pub fn request(
         names: &[(DnType, &str)],
-        change: impl FnOnce(&mut CertificateParams),
+        customize: impl FnOnce(&mut CertificateParams),
     ) -> String {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
-        names
-            .iter()
-            .for_each(|(kind, name)| params.distinguished_name.push(kind.clone(), *name));
-        change(&mut params);
-        params
-            .serialize_request(&KeyPair::generate().unwrap())
-            .unwrap()
-            .pem()
-            .unwrap()
+        for (kind, name) in names {
+            params.distinguished_name.push(kind.clone(), *name);
+        }
+        customize(&mut params);
+
+        let key = KeyPair::generate().unwrap();
+        params.serialize_request(&key).unwrap().pem().unwrap()
+    }
+
+    fn valid_request() -> String {
+        request(&[(DnType::CommonName, "id-a")], |_| {})
+    }
+
+    fn rejection(pem: &str) -> CsrError {
+        parse_request(pem, "id-a").unwrap_err()
     }
 
     #[test]
-    fn a_request_is_for_one_name_and_nothing_else() {
-        let read = |pem: &str| parse_request(pem, "id-a").map(|key| key.len());
-        let refused = |why: &str| Err(why.to_owned());
-        let more = || refused("it asks for more than a common name");
-        let plain = || request(&[(DnType::CommonName, "id-a")], |_| {});
-        assert_eq!(read(&plain()), Ok(91), "a P-256 key");
-        assert_eq!(
-            read(&request(&[(DnType::CommonName, "id-b")], |_| {})),
-            refused("it is for \"id-b\"")
-        );
-        assert_eq!(read(&request(&[], |_| {})), more());
-        for names in [
-            [
-                (DnType::CommonName, "id-a"),
-                (DnType::OrganizationName, "system:masters"),
-            ],
-            [
-                (DnType::CommonName, "id-a"),
-                (DnType::CustomDnType(vec![2, 5, 4, 3]), "id-b"),
-            ],
+    fn returns_public_key() {
+        let key = parse_request(&valid_request(), "id-a").unwrap();
+        assert_eq!(key.len(), 91, "a P-256 key");
+    }
+
+    #[test]
+    fn rejects_wrong_common_name() {
+        let pem = request(&[(DnType::CommonName, "id-b")], |_| {});
+        assert_eq!(rejection(&pem), CsrError::WrongCommonName("id-b".into()));
+    }
+
+    #[test]
+    fn rejects_other_subjects() {
+        let name = (DnType::CommonName, "id-a");
+        let organization = (DnType::OrganizationName, "system:masters");
+        let second_name = (DnType::CustomDnType(vec![2, 5, 4, 3]), "id-b");
+
+        for subject in [
+            vec![],
+            vec![name.clone(), organization],
+            vec![name, second_name],
         ] {
-            assert_eq!(read(&request(&names, |_| {})), more());
+            let pem = request(&subject, |_| {});
+            assert_eq!(rejection(&pem), CsrError::UnexpectedAttributes);
         }
-        let changes: [fn(&mut CertificateParams); 3] = [
-            |params| {
-                params.subject_alt_names =
-                    vec![rcgen::SanType::DnsName("ovsdb".try_into().unwrap())]
-            },
+    }
+
+    #[test]
+    fn rejects_extensions() {
+        let extensions: [fn(&mut CertificateParams); 3] = [
+            |params| params.subject_alt_names = vec![SanType::DnsName("ovsdb".try_into().unwrap())],
             |params| params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained),
             |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth],
         ];
-        for change in changes {
-            assert_eq!(
-                read(&request(&[(DnType::CommonName, "id-a")], change)),
-                more()
-            );
+        for extension in extensions {
+            let pem = request(&[(DnType::CommonName, "id-a")], extension);
+            assert_eq!(rejection(&pem), CsrError::UnexpectedAttributes);
         }
+    }
+
+    #[test]
+    fn rejects_malformed_pem() {
         for text in [
             String::new(),
             "no PEM".into(),
-            plain() + &plain(),
-            format!("text\n{}", plain()),
+            valid_request() + &valid_request(),
+            format!("text\n{}", valid_request()),
         ] {
-            assert_eq!(
-                read(&text),
-                refused("it is no signing request in PEM"),
-                "{text}"
-            );
+            assert_eq!(rejection(&text), CsrError::Malformed, "{text}");
         }
-        // The signature is at the end.
-        let forged = plain();
-        let (before, last) = forged.trim_end().rsplit_once("\n-----END").unwrap();
-        let (before, character) = before.split_at(before.trim_end_matches('=').len() - 6);
-        let other = if character.starts_with('A') { "B" } else { "A" };
-        let forged = format!("{before}{other}{}\n-----END{last}\n", &character[1..]);
-        assert_eq!(
-            read(&forged),
-            refused("its signature is not one of its key")
-        );
+    }
+
+    #[test]
+    fn rejects_forged_signature() {
+        // Change one character of the signature, which is at the end of the block.
+        let pem = valid_request();
+        let (body, footer) = pem.trim_end().rsplit_once("\n-----END").unwrap();
+        let (head, tail) = body.split_at(body.trim_end_matches('=').len() - 6);
+        let replacement = if tail.starts_with('A') { "B" } else { "A" };
+        let forged = format!("{head}{replacement}{}\n-----END{footer}\n", &tail[1..]);
+
+        assert_eq!(rejection(&forged), CsrError::InvalidSignature);
     }
 }

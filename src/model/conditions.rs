@@ -1,4 +1,4 @@
-//! Condition types and reasons that users see, and the one way to change a condition.
+//! Condition types and reasons, and a helper that updates a list of conditions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
@@ -12,29 +12,29 @@ pub mod chassis {
     pub const OVS_READY: &str = "OVSReady";
     pub const CONTROLLER_READY: &str = "ControllerReady";
     pub const MAINTENANCE_READY: &str = "MaintenanceReady";
-    /// All of the above together.
+    /// True if all of the conditions above are true.
     pub const READY: &str = "Ready";
     /// Summarizes the node condition of the same type. Not part of `Ready`.
     pub const VERSIONS_COMPATIBLE: &str = super::node::VERSIONS_COMPATIBLE;
 }
 
-/// Condition types of an OVNChassisNode; the agent writes them.
+/// Condition types of an OVNChassisNode, written by the agent.
 pub mod node {
     pub const APPLIED: &str = "Applied";
     pub const OVS_READY: &str = "OVSReady";
     pub const CONTROLLER_READY: &str = "ControllerReady";
-    /// Whether ovn-controller has the node's own certificate, and until when it is valid.
+    /// Whether ovn-controller has a per-node certificate. The message gives its expiry.
     pub const CERTIFICATE_READY: &str = "CertificateReady";
-    /// Nothing depends on it: it names common mistakes.
+    /// Reports common misconfigurations. Informational only.
     pub const CHECKS_PASSED: &str = "ChecksPassed";
     /// Whether OVN supports this ovn-controller with the central's northd. Only a warning.
     pub const VERSIONS_COMPATIBLE: &str = "VersionsCompatible";
 
-    /// Reason of `Applied`: somebody else set something on the node before, and it stays.
+    /// Reason of `Applied`: the node has conflicting settings, which were left in place.
     pub const SETTINGS_DIFFER: &str = "SettingsDiffer";
-    /// Reason of `OVSReady`: a restarted datapath waits for its flows.
+    /// Reason of `OVSReady`: a restarted ovs-vswitchd is waiting for its flows to be restored.
     pub const FLOW_RESTORE_WAIT: &str = "FlowRestoreWait";
-    /// Reason of `OVSReady`: it waits no longer, and they are not in.
+    /// Reason of `OVSReady`: the wait timed out before the flows were restored.
     pub const FLOW_RESTORE_OVERDUE: &str = "FlowRestoreOverdue";
 }
 
@@ -55,7 +55,7 @@ pub mod maintenance {
     pub const ERROR: &str = "MaintenanceError";
 }
 
-/// A condition's desired content, without its times.
+/// The desired content of a condition, without its timestamp and generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionSpec {
     pub type_: &'static str,
@@ -64,10 +64,11 @@ pub struct ConditionSpec {
     pub message: String,
 }
 
-/// Longest message the API accepts in a condition (Kubernetes API conventions).
-pub const MAX_MESSAGE: usize = 32_768;
+/// The maximum length of `message` in a `metav1.Condition`, in bytes.
+pub const MAX_MESSAGE_BYTES: usize = 32_768;
 
-/// Sets one condition in a list and keeps `lastTransitionTime` unless the status flips (Kubernetes API conventions).
+/// Adds or updates a condition. `lastTransitionTime` changes only if the status does, as the
+/// Kubernetes API conventions require.
 pub fn set_condition(
     list: &mut Vec<Condition>,
     spec: &ConditionSpec,
@@ -76,18 +77,18 @@ pub fn set_condition(
 ) {
     let status = if spec.status { "True" } else { "False" };
     let old = list.iter_mut().find(|c| c.type_ == spec.type_);
-    let since = old
-        .as_ref()
-        .filter(|old| old.status == status)
-        .map_or(now, |old| &old.last_transition_time)
-        .clone();
+    let last_transition_time = match &old {
+        Some(old) if old.status == status => old.last_transition_time.clone(),
+        _ => now.clone(),
+    };
+
     let new = Condition {
         type_: spec.type_.to_owned(),
         status: status.to_owned(),
         reason: spec.reason.to_owned(),
-        message: cut(&spec.message, MAX_MESSAGE),
+        message: cut(&spec.message, MAX_MESSAGE_BYTES),
         observed_generation: generation,
-        last_transition_time: since,
+        last_transition_time,
     };
     match old {
         Some(old) => *old = new,

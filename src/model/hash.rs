@@ -1,4 +1,4 @@
-//! SHA-256 in the short hexadecimal forms that object names and config hashes use.
+//! Truncated SHA-256 digests for object names and config hashes.
 
 use sha2::{Digest, Sha256};
 
@@ -12,7 +12,7 @@ pub fn sha256_hex(text: &str, digits: usize) -> String {
     hex
 }
 
-/// The eight digits that stand for a node in a Job's name: what `printf %s "$NODE" | sha256sum | cut -c1-8` prints.
+/// The hash of a node name in a Job name. Equals `printf %s "$NODE" | sha256sum | cut -c1-8`.
 pub fn hash8(text: &str) -> String {
     sha256_hex(text, 8)
 }

@@ -1,6 +1,4 @@
-//! One type per kind of id, so that a node's name never stands where a system-id belongs.
-
-use std::ops::Range;
+//! Newtypes that keep node names and system-ids apart.
 
 use derive_more::{Display, From};
 use serde::Serialize;
@@ -14,7 +12,7 @@ use super::lists::cut;
 pub struct NodeName(String);
 
 impl NodeName {
-    /// Wraps a text that is known to be valid.
+    /// Wraps a string without validating it.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -24,16 +22,28 @@ impl NodeName {
     }
 }
 
-/// What OVN calls a chassis' `system-id` and the Southbound database `Chassis.name`.
+/// The name of a chassis: `external_ids:system-id` in Open vSwitch and `Chassis.name` in the
+/// Southbound database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Display, From)]
 #[from(&str)]
 pub struct SystemId(String);
 
+/// A string that is not a valid [`SystemId`]. The variants hold the (truncated) string.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseSystemIdError {
+    #[error("invalid system-id \"\": must not be empty")]
+    Empty,
+    #[error("invalid system-id {0:?}: must have at most 253 characters")]
+    TooLong(String),
+    #[error("invalid system-id {0:?}: must consist of letters, digits, '-', '_' and '.'")]
+    InvalidCharacter(String),
+}
+
 impl SystemId {
-    /// Longest id that is accepted; OVN sets no limit, an OpenFlow or ConfigMap line should have one.
+    /// The maximum length in bytes. OVN itself sets no limit.
     pub const MAX_LEN: usize = 253;
 
-    /// Wraps a text that is known to be valid.
+    /// Wraps a string without validating it.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -42,52 +52,47 @@ impl SystemId {
         &self.0
     }
 
-    /// Parses an id that a node brought along, or says why it cannot be one.
+    /// Parses a system-id found on a node.
     ///
-    /// OVN takes any string; whitespace, quotes, commas, colons and controls are refused because they
-    /// cannot stand in `KEY=value` lines or in `ovn-cms-options` style lists without changing their meaning.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let refuse = |expected| {
-            Err(format!(
-                "system-id {:?} is not usable: {expected}",
-                cut(text, 300)
-            ))
-        };
+    /// # Errors
+    ///
+    /// OVN accepts any string. This rejects whitespace, quotes, commas, colons and control
+    /// characters, because they would corrupt `KEY=value` lines and lists such as
+    /// `ovn-cms-options`.
+    pub fn parse(text: &str) -> Result<Self, ParseSystemIdError> {
+        const MAX_QUOTED_BYTES: usize = 300;
+
         if text.is_empty() {
-            return refuse("it must not be empty");
+            return Err(ParseSystemIdError::Empty);
         }
         if text.len() > Self::MAX_LEN {
-            return refuse("it must have at most 253 characters");
+            return Err(ParseSystemIdError::TooLong(cut(text, MAX_QUOTED_BYTES)));
         }
-        if !text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
-        {
-            return refuse("it must consist of letters, digits, '-', '_' and '.'");
+        if !text.chars().all(is_id_character) {
+            return Err(ParseSystemIdError::InvalidCharacter(text.to_owned()));
         }
         Ok(Self(text.to_owned()))
     }
 
-    /// The id of a node that has none yet: a UUID made from the Node object's uid.
+    /// Derives a UUID from the UID of a Node, for a node that has no system-id yet.
     ///
-    /// The uid is unique across clusters that share one OVN, and a controller that crashes before it records
-    /// the id arrives at the same one again.
+    /// The UID is unique across clusters that share an OVN deployment, and a controller that
+    /// crashes before recording the result derives the same one again.
     pub fn from_node_uid(uid: &str) -> Self {
         let hex = sha256_hex(&format!("ovn-chassis/system-id/{uid}"), 32);
-        let part = |range: Range<usize>| hex.get(range).unwrap_or_default();
-        // Version 8 (RFC 9562: custom) and the RFC's variant, so that tools that check a UUID accept it.
-        Self(format!(
-            "{}-{}-8{}-a{}-{}",
-            part(0..8),
-            part(8..12),
-            part(13..16),
-            part(17..20),
-            part(20..32)
-        ))
+        let [first, second, third, fourth, fifth] =
+            [0..8, 8..12, 13..16, 17..20, 20..32].map(|range| hex.get(range).unwrap_or_default());
+
+        // Set the version (8, custom) and variant of RFC 9562, so that UUID validators accept it.
+        Self(format!("{first}-{second}-8{third}-a{fourth}-{fifth}"))
     }
 }
 
-/// Whether the text can be the hostname of a chassis: 1 to 253 letters, digits, `-`, `_` and `.`.
+fn is_id_character(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')
+}
+
+/// Whether `text` is a valid chassis hostname: 1 to 253 letters, digits, `-`, `_` and `.`.
 pub fn is_hostname(text: &str) -> bool {
     // OVN accepts either in `requested-chassis`, so the same syntax applies.
     SystemId::parse(text).is_ok()
@@ -98,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generated_system_id_is_a_stable_uuid() {
+    fn generated_id_is_stable_uuid() {
         let id = SystemId::from_node_uid("6f1a");
         assert_eq!(id, SystemId::from_node_uid("6f1a"));
         assert_ne!(id, SystemId::from_node_uid("6f1b"));
@@ -109,11 +114,12 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_break_a_line_or_a_list_are_refused_with_what_was_found() {
+    fn error_quotes_invalid_id() {
         for bad in ["", "a b", "a,b", "a:b", "a\"b", "a\nb", &"x".repeat(254)] {
             assert!(
                 SystemId::parse(bad)
                     .unwrap_err()
+                    .to_string()
                     .contains(&format!("{bad:?}"))
             );
         }

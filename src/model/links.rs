@@ -1,8 +1,8 @@
-//! The maps that indexes are made of.
+//! Map operations shared by the indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// From one thing to several others.
+/// A multimap. Keys without values are removed.
 pub type Links<K, V> = BTreeMap<K, BTreeSet<V>>;
 
 /// Adds the link, or removes it if `is_linked` is false.
@@ -17,9 +17,9 @@ pub fn set_link<K: Ord, V: Ord>(links: &mut Links<K, V>, from: K, to: V, is_link
     }
 }
 
-/// Adds the entry, or removes it if `is_there` is false.
-pub fn set_entry<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: V, is_there: bool) {
-    if is_there {
+/// Inserts the entry, or removes it if `present` is false.
+pub fn set_entry<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: V, present: bool) {
+    if present {
         entries.insert(key, value);
     } else {
         entries.remove(&key);

@@ -1,6 +1,7 @@
-//! Numbers, lists of names and long texts in messages.
+//! Formatting of counts, name lists and long strings for messages.
 
-/// `1 port`, `2 ports`.
+/// Formats a count with a regular English noun: `1 port`, `2 ports`.
+#[deprecated(note = "format_count")]
 pub fn count(number: usize, noun: &str) -> String {
     if number == 1 {
         format!("1 {noun}")
@@ -9,28 +10,29 @@ pub fn count(number: usize, noun: &str) -> String {
     }
 }
 
-/// The first so many bytes of a text; one that is cut ends with `…`.
-pub fn cut(text: &str, most: usize) -> String {
-    if text.len() <= most {
+/// Truncates `text` to at most `max_bytes`, including the `…` that marks the truncation.
+#[deprecated(note = "truncate_text")]
+pub fn cut(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
         return text.to_owned();
     }
-    let (kept, _) = text.split_at(text.floor_char_boundary(most.saturating_sub('…'.len_utf8())));
+
+    let end = text.floor_char_boundary(max_bytes.saturating_sub('…'.len_utf8()));
+    let (kept, _) = text.split_at(end);
     format!("{kept}…")
 }
 
-/// The first few names of a list.
+/// Joins the first eight names with commas and appends `and N more` for the rest.
+#[deprecated(note = "format_name_list")]
 pub fn some_of(names: &[String]) -> String {
-    const SHOWN: usize = 8;
-    let mut text = names
-        .iter()
-        .take(SHOWN)
-        .cloned()
-        .collect::<Vec<_>>()
-        .join(", ");
-    if names.len() > SHOWN {
-        text.push_str(&format!(" and {} more", names.len() - SHOWN));
+    const MAX_NAMES: usize = 8;
+
+    match names.split_at_checked(MAX_NAMES) {
+        Some((shown, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", shown.join(", "), rest.len())
+        }
+        _ => names.join(", "),
     }
-    text
 }
 
 #[cfg(test)]
@@ -38,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_text_is_cut_at_a_character() {
+    fn truncates_at_char_boundary() {
         assert_eq!(cut("ääää", 8), "ääää");
         assert_eq!(cut("ääää", 7), "ää…");
     }

@@ -1,4 +1,4 @@
-//! Names of the objects that belong to an OVNChassis, and the labels and annotations they carry.
+//! Object names, labels and annotations.
 
 use std::fmt;
 
@@ -8,37 +8,39 @@ use kube::{Resource, ResourceExt};
 use super::hash::hash8;
 use super::ids::NodeName;
 
-/// On a Node: which OVNChassis owns it. Both DaemonSets select on it, so a node has at most one pod of each.
+/// Node label that identifies the owning OVNChassis. Both DaemonSets select on it, so a node runs
+/// at most one pod of each.
 pub const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
-/// On a Node: `namespace/name` of the OVNChassis that owns it, for people.
+/// Node annotation with the human-readable `namespace/name` of the owning OVNChassis.
 pub const OWNER_ANNOTATION: &str = "ovn.openstack.c5c3.io/owner";
-/// On a Node: the system-id recorded for it, so that it survives the loss of every other record.
+/// Node annotation that preserves the system-id if every other record of it is lost.
 pub const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
-/// On a Node, by an administrator: the system-id that the node brings along is its own.
+/// Node annotation by which an administrator confirms that an existing system-id is the node's own.
 pub const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
-/// On a Node, by an administrator: the chassis' hostname. Overrides `spec.hostnameTemplate`.
+/// Node annotation by which an administrator overrides `spec.hostnameTemplate`.
 pub const HOSTNAME_ANNOTATION: &str = "ovn.openstack.c5c3.io/hostname";
-/// On an OVNChassis, by an administrator: so many nodes may leave within an hour.
+/// OVNChassis annotation by which an administrator sets how many nodes may leave per hour.
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
-/// On an OVNChassis, by an administrator: the spec is complete again after a CRD replacement.
+/// OVNChassis annotation by which an administrator confirms the spec after a CRD replacement.
 pub const CONFIRM_SPEC_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
-/// On a pod: its main container, which need not be the first after a sidecar was injected.
+/// Pod annotation that names the main container, which may not be first after sidecar injection.
 pub const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
-/// On a Node: its administrator agrees that settings of an earlier installation are overwritten.
+/// Node annotation that allows overwriting the settings of a previous installation.
 pub const OVERWRITE_ANNOTATION: &str = "ovn.openstack.c5c3.io/overwrite-settings";
-/// On a Node, by a person: its gateway traffic moves away for the time being.
+/// Node annotation by which an administrator temporarily moves gateway traffic off the node.
 pub const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
-/// On a Node, by a person: it is drained although ports lose their last gateway. The controller takes it away after the drain.
+/// Node annotation that forces a drain even if ports lose their last gateway. The controller
+/// removes it after the drain.
 pub const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
-/// On a Node: the labels that `ovn-chassis drain` took away, as JSON, for `undrain`.
+/// Node annotation with the labels that `ovn-chassis drain` removed, as JSON, for `undrain`.
 pub const DRAINED_LABELS_ANNOTATION: &str = "ovn.openstack.c5c3.io/drained-labels";
-/// On a Job: the full name of the node whose hash is in the Job's name.
+/// Job annotation with the full node name. The Job's name contains only its hash.
 pub const NODE_ANNOTATION: &str = "ovn.openstack.c5c3.io/node";
-/// On a failed Job: gateway ports that are still on the node, or that have no gateway left.
+/// Annotation of a failed Job: the gateway ports that are still on the node or have no gateway.
 pub const PORTS_ANNOTATION: &str = "ovn.openstack.c5c3.io/ports-without-gateway";
-/// On an OVNChassis and on an OVNChassisNode: held until our labels, rows and objects are gone.
+/// Blocks the deletion of an OVNChassis or OVNChassisNode until cleanup has finished.
 pub const FINALIZER: &str = "ovn.openstack.c5c3.io/ovn-chassis";
-/// `spec.managedBy` of our Jobs: Kubernetes' own Job controller leaves them alone.
+/// `spec.managedBy` of our Jobs, which makes the built-in Job controller ignore them.
 pub const JOB_MANAGED_BY: &str = "ovn.openstack.c5c3.io/ovn-chassis";
 /// Field manager of the agent's server-side applies.
 pub const AGENT_FIELD_MANAGER: &str = "ovn-chassis-agent";
@@ -60,7 +62,7 @@ pub const COMPONENT_OVN_CONTROLLER: &str = "ovn-controller";
 /// The host directory of `conf.db` unless `spec.ovs.databaseDirectory` names another one.
 pub const DEFAULT_DATABASE_DIRECTORY: &str = "/var/lib/openvswitch";
 
-/// Namespace (empty for cluster-scoped kinds) and name.
+/// The namespace and name of an object. The namespace is empty for cluster-scoped kinds.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
     pub namespace: String,
@@ -75,10 +77,13 @@ impl ObjectKey {
         }
     }
 
+    /// The key of `object`.
+    #[deprecated(note = "from_object")]
     pub fn of<K: Resource>(object: &K) -> Self {
         Self::new(object.namespace().unwrap_or_default(), object.name_any())
     }
 
+    /// Converts the key for lookups in a reflector store.
     pub fn reference<K: Resource<DynamicType = ()>>(&self) -> ObjectRef<K> {
         let reference = ObjectRef::new(&self.name);
         if self.namespace.is_empty() {
@@ -99,30 +104,33 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// Names of what belongs to the OVNChassis with this key.
+/// Names derived from the key of an OVNChassis.
 impl ObjectKey {
-    /// Value of [`OWNER_LABEL`]: 42 characters of name, a dash and eight digits fit the 63 of a label value.
+    /// The value of [`OWNER_LABEL`]. A name of up to 42 characters, a dash and eight digits stay
+    /// within the 63-character limit of label values.
     pub fn owner_label_value(&self) -> String {
         format!("{}-{}", self.name, hash8(&self.to_string()))
     }
 
-    /// What there is once for each OVNChassis: the DaemonSets, the account of the agents, the ConfigMap `nodes`.
+    /// The name of a per-OVNChassis resource, such as a DaemonSet, the agents' ServiceAccount or
+    /// the `nodes` ConfigMap.
+    #[deprecated(note = "resource_name")]
     pub fn named(&self, component: &str) -> String {
         format!("{}-{component}", self.name)
     }
 
-    /// The CertificateRequest of one node.
+    /// The name of a node's CertificateRequest.
     pub fn certificate_request(&self, node: &NodeName) -> String {
         format!("{}-certificate-{}", self.name, hash8(node.as_str()))
     }
 
-    /// The Job of one kind for one node.
+    /// The name of a node's Job of the given kind.
     pub fn job(&self, kind: JobKind, node: &NodeName) -> String {
         format!("{}-{kind}-{}", self.name, hash8(node.as_str()))
     }
 }
 
-/// The three pieces of work that have a Job as their handle.
+/// The node operations that are represented by a Job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum JobKind {
@@ -140,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field14_every_name_fits_with_the_longest_chassis_and_node_names() {
+    fn longest_names_fit_label_limit() {
         let chassis = ObjectKey::new("n".repeat(63), "c".repeat(42));
         let node = NodeName::new(format!("{}.{}", "a".repeat(100), "b".repeat(152)));
         for kind in JobKind::ALL {
@@ -151,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn same_name_in_two_namespaces_gives_two_owner_labels() {
+    fn owner_label_depends_on_namespace() {
         assert_ne!(
             ObjectKey::new("a", "x").owner_label_value(),
             ObjectKey::new("b", "x").owner_label_value()

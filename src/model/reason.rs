@@ -1,50 +1,59 @@
-//! The values of `OVNChassisNode.status.drain.reason`, and what each means for `MaintenanceReady`.
+//! The values of `OVNChassisNode.status.drain.reason` and their effect on `MaintenanceReady`.
 
 use super::conditions::maintenance::{DEFERRED, ERROR, IDLE, JOB_FAILED, RUNNING};
 
+/// The reason why a node is in its current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
 pub enum Reason {
+    /// The node's agent has yet to report.
     WaitingForAgent,
-    /// Another node has the id that this one brings along.
+    /// Another node uses this node's system-id.
     DuplicateSystemID,
-    /// The id that the node brings along cannot be one.
+    /// The node's existing system-id is malformed.
     InvalidSystemID,
-    /// Another host is registered under the id that the node brings along.
+    /// Another host is registered under the node's existing system-id.
     ForeignSystemID,
     /// Another chassis has the node's tunnel address.
     TunnelAddressTaken,
+    /// The agent has not applied the latest settings yet.
     SettingsChanged,
-    /// The node waits for its certificate, which others have to sign.
+    /// The issuer has not signed the node's certificate yet.
     CertificateNotSigned,
+    /// The node matches its spec.
     AsDesired,
-    /// Other chassis take the gateway ports over.
+    /// Gateway ports are moving to other chassis.
     MovingTraffic,
-    /// The pods of a gateway are being replaced, and its traffic is elsewhere meanwhile.
+    /// The gateway's traffic has been moved away while its pods are replaced.
     RollingGateway,
-    /// A person cordoned or parked the gateway: its traffic is elsewhere meanwhile.
+    /// The gateway's traffic has been moved away because it is cordoned or parked.
     Parked,
     /// The gateway is parked, but no other chassis can take some of its ports.
     PortsStay,
+    /// The agent has yet to update `enable-chassis-as-gw`.
     GatewayFlag,
-    /// Rows are being removed from the Northbound.
+    /// The node's gateway rows are being removed from the Northbound database.
     MovingGateways,
-    /// Both databases confirmed that no gateway duty is left.
+    /// Both databases confirmed that the node has no gateway assignments left.
     NorthboundConfirmed,
-    /// Somebody puts the removed rows back, again and again.
+    /// Another client keeps recreating the removed gateway rows.
     RowsComeBack,
     /// Ports would be left without any gateway.
     LastGateway,
-    /// The only ones that could take its ports over are drained or rolled themselves.
+    /// Every possible successor is itself being drained or updated.
     SuccessorBusy,
+    /// More nodes are leaving than the disruption budget allows.
     TooManyLeave,
+    /// The controller has no current view of an OVN database.
     DatabaseNotSynced,
-    /// Somebody else's Job has the name.
+    /// A Job with the required name exists and has a different owner.
     JobNameTaken,
+    /// The node's pods are terminating.
     PodsEnding,
-    /// Rows are being deleted from the Southbound.
+    /// The chassis is being deleted from the Southbound database.
     DeletingRows,
+    /// The node's maintenance Job failed.
     JobFailed,
-    /// The API server does not let the controller do what it has to.
+    /// The API server denied a request of the controller.
     NotAllowed,
 }
 
@@ -53,7 +62,7 @@ impl Reason {
         self.into()
     }
 
-    /// The reason of `MaintenanceReady` that it leads to. The condition shows the worst of all nodes.
+    /// The corresponding reason of `MaintenanceReady`, which reports the most severe of all nodes.
     pub fn maintenance(self) -> &'static str {
         use Reason::*;
         match self {

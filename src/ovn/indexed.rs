@@ -1,58 +1,70 @@
-//! An index over a database that is followed: what it holds, and whom each change concerns.
+//! In-memory indexes that an OVSDB monitor keeps up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::model::ids::SystemId;
 use crate::ovsdb::{Change, Client, ClientError, Fault, Followed, Row, Status, Uuid, ValueError};
 
-/// Whom changes concern.
+/// The chassis and ports affected by a database update.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[deprecated(note = "Affected")]
 pub struct Concerned {
     pub chassis: BTreeSet<SystemId>,
-    /// Gateway ports, by their names in the Northbound.
+    /// Gateway ports, by Northbound name.
     pub ports: BTreeSet<String>,
 }
 
-/// What an index is made of.
+/// An index cannot be read because it is not in sync with its database.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NotSynced {
+    /// The connection is down. Holds the database, the endpoint and the cause.
+    #[error("{0}")]
+    Disconnected(String),
+    /// The initial contents of the named database have not arrived.
+    #[error("the {0} database has not been read yet")]
+    Pending(&'static str),
+}
+
+/// A data structure that is maintained incrementally from row updates.
 pub trait Index: Default + Send + Sync + 'static {
-    /// The database, for people.
+    /// The name of the database in messages.
     const DATABASE: &str;
 
+    /// The tables, columns and rows to monitor.
     fn tables() -> BTreeMap<String, Followed>;
 
-    /// Adds the row, or removes it if `is_there` is false. Returns the chassis and ports that this concerns.
+    /// Adds the row, or removes it if `present` is false. Returns the affected chassis and ports.
     fn set(
         &mut self,
         table: &str,
         uuid: Uuid,
         row: &Row,
-        is_there: bool,
+        present: bool,
     ) -> Result<Concerned, ValueError>;
 
-    fn apply(&mut self, change: &Change, concerned: &mut Concerned) {
-        let Change {
-            table,
-            uuid,
-            old,
-            new,
-        } = change;
-        for (row, is_there) in [(old, false), (new, true)] {
-            match row
-                .as_ref()
-                .map(|row| self.set(table, *uuid, row, is_there))
-            {
-                Some(Ok(more)) => {
-                    concerned.chassis.extend(more.chassis);
-                    concerned.ports.extend(more.ports);
+    /// Replaces the old version of a row with the new one and extends `affected`. Rows that cannot
+    /// be parsed are logged and skipped.
+    fn apply(&mut self, change: &Change, affected: &mut Concerned) {
+        for (row, present) in [(&change.old, false), (&change.new, true)] {
+            let Some(row) = row else {
+                continue;
+            };
+
+            match self.set(&change.table, change.uuid, row, present) {
+                Ok(by_row) => {
+                    affected.chassis.extend(by_row.chassis);
+                    affected.ports.extend(by_row.ports);
                 }
-                Some(Err(error)) => {
-                    tracing::warn!(%table, %uuid, %error, "a {} row is not understood", Self::DATABASE);
-                }
-                None => {}
+                Err(error) => tracing::warn!(
+                    table = %change.table,
+                    uuid = %change.uuid,
+                    %error,
+                    "failed to parse a {} row",
+                    Self::DATABASE
+                ),
             }
         }
     }
@@ -60,35 +72,38 @@ pub trait Index: Default + Send + Sync + 'static {
 
 struct State<I> {
     index: I,
-    is_current: bool,
+    is_synced: bool,
 }
 
-/// A database, and an index that a monitor keeps current.
+/// A database client together with an index of the monitored rows.
 pub struct Indexed<I> {
     pub client: Client,
     state: watch::Receiver<State<I>>,
 }
 
 impl<I: Index> Indexed<I> {
-    /// Follows the tables. `tell` runs after each change and must not block.
+    /// Starts monitoring the index's tables. `on_change` runs after each update and must not block.
+    #[deprecated(note = "monitor")]
     pub fn follow(
         client: &Client,
-        tell: impl Fn(Concerned) + Send + 'static,
+        on_change: impl Fn(Concerned) + Send + 'static,
     ) -> Result<Self, ClientError> {
         let (sender, state) = watch::channel(State {
             index: I::default(),
-            is_current: false,
+            is_synced: false,
         });
-        let observer = move |news: Option<(&_, Vec<Change>)>| {
-            let mut concerned = Concerned::default();
+
+        let observer = move |update: Option<(&_, Vec<Change>)>| {
+            let mut affected = Concerned::default();
             sender.send_modify(|state| {
-                state.is_current = news.is_some();
-                for change in news.into_iter().flat_map(|(_, changes)| changes) {
-                    state.index.apply(&change, &mut concerned);
+                state.is_synced = update.is_some();
+                for change in update.into_iter().flat_map(|(_, changes)| changes) {
+                    state.index.apply(&change, &mut affected);
                 }
             });
-            tell(concerned);
+            on_change(affected);
         };
+
         client.observe(I::tables(), Box::new(observer))?;
         Ok(Self {
             client: client.clone(),
@@ -96,45 +111,54 @@ impl<I: Index> Indexed<I> {
         })
     }
 
-    /// Reads the index; `None` while what the database holds is not known: never an old state.
+    /// Reads the index. Returns `None` while it is out of sync, so callers never see stale data.
     pub fn read<T>(&self, read: impl FnOnce(&I) -> T) -> Option<T> {
         let state = self.state.borrow();
-        state.is_current.then(|| read(&state.index))
+        state.is_synced.then(|| read(&state.index))
     }
 
-    /// Reads the index, or tells people why it cannot be read.
-    pub fn try_read<T>(&self, read: impl FnOnce(&I) -> T) -> Result<T, String> {
-        let why = || {
-            self.fault()
-                .unwrap_or_else(|| format!("the {} database has not been read yet", I::DATABASE))
-        };
-        self.read(read).ok_or_else(why)
+    /// Like [`Self::read`], but reports why the index is out of sync.
+    pub fn try_read<T>(&self, read: impl FnOnce(&I) -> T) -> Result<T, NotSynced> {
+        self.read(read).ok_or_else(|| match self.fault() {
+            Some(error) => NotSynced::Disconnected(error),
+            None => NotSynced::Pending(I::DATABASE),
+        })
     }
 
-    /// Whether the index shows what the database holds.
+    /// Whether the index is in sync with the database.
     pub fn is_synced(&self) -> bool {
-        self.state.borrow().is_current
+        self.state.borrow().is_synced
     }
 
-    /// Whether a server answers but cannot be used: its cluster has no leader, or it lags.
+    /// Whether the server is reachable but has no Raft leader or lags behind its cluster.
+    #[deprecated(note = "is_server_unusable")]
     pub fn is_unfit(&self) -> bool {
-        matches!(&*self.client.status().borrow(), Status::Away { fault, .. } if matches!(**fault, Fault::Unfit(_)))
+        match &*self.client.status().borrow() {
+            Status::Away { fault, .. } => matches!(**fault, Fault::Unfit(_)),
+            _ => false,
+        }
     }
 
-    /// What is wrong with the connection, for people. None also before the first attempt has ended.
+    /// Describes why the connection is down. Returns `None` while connected and before the first
+    /// attempt has finished.
+    #[deprecated(note = "connection_error")]
     pub fn fault(&self) -> Option<String> {
         let Status::Away { endpoint, fault } = self.client.status().borrow().clone() else {
             return None;
         };
-        (!matches!(*fault, Fault::NotYet))
-            .then(|| format!("{} database: {endpoint}: {fault}", I::DATABASE))
+        if matches!(*fault, Fault::NotYet) {
+            return None;
+        }
+
+        Some(format!("{} database: {endpoint}: {fault}", I::DATABASE))
     }
 
-    /// Waits until the index is known and `wanted` holds. Says whether it does.
-    pub async fn until(&self, deadline: Duration, wanted: impl Fn(&I) -> bool) -> bool {
+    /// Waits until the index is in sync and satisfies `predicate`. Returns false on timeout.
+    #[deprecated(note = "wait_for")]
+    pub async fn until(&self, timeout: Duration, predicate: impl Fn(&I) -> bool) -> bool {
         let mut state = self.state.clone();
-        let holds = state.wait_for(|state| state.is_current && wanted(&state.index));
-        matches!(timeout(deadline, holds).await, Ok(Ok(_)))
+        let satisfied = state.wait_for(|state| state.is_synced && predicate(&state.index));
+        matches!(tokio::time::timeout(timeout, satisfied).await, Ok(Ok(_)))
     }
 }
 
@@ -143,7 +167,7 @@ pub(super) mod tests {
     use super::*;
     use std::sync::Arc;
 
-    /// The rows of a database, and the index over them.
+    /// A fake database that feeds row changes into an index.
     #[derive(Default)]
     pub struct Database<I> {
         rows: BTreeMap<Uuid, Arc<Row>>,
@@ -151,22 +175,22 @@ pub(super) mod tests {
     }
 
     impl<I: Index> Database<I> {
-        /// Changes a row, and says whom that concerns.
+        /// Inserts, replaces or (with `None`) deletes a row.
         pub fn put(&mut self, table: &str, number: u128, row: Option<Row>) -> Concerned {
-            let (uuid, new) = (Uuid::from_u128(number), row.map(Arc::new));
+            let uuid = Uuid::from_u128(number);
+            let new = row.map(Arc::new);
             let old = self.rows.remove(&uuid);
             self.rows.extend(new.clone().map(|new| (uuid, new)));
-            let mut concerned = Concerned::default();
-            self.index.apply(
-                &Change {
-                    table: table.into(),
-                    uuid,
-                    old,
-                    new,
-                },
-                &mut concerned,
-            );
-            concerned
+
+            let change = Change {
+                table: table.into(),
+                uuid,
+                old,
+                new,
+            };
+            let mut affected = Concerned::default();
+            self.index.apply(&change, &mut affected);
+            affected
         }
     }
 }

@@ -1,7 +1,7 @@
-//! What OVN's central databases mean to us: indexes of what is followed, and transactions as data.
+//! Indexes over, and transactions on, the OVN Northbound and Southbound databases.
 //!
-//! What is named `plan_…` is pure. A `fetch_…` or `commit_…` puts a plan through an OVSDB client; each has a deadline and may be
-//! called again.
+//! `plan_*` functions are pure. `fetch_*` and `commit_*` functions perform I/O through an OVSDB
+//! client; they take a timeout and are safe to retry.
 
 pub mod indexed;
 pub mod northbound;
@@ -11,65 +11,87 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use self::indexed::NotSynced;
 use crate::ovsdb::{Client, ClientError, Operation, Outcome, ValueError};
 
-/// Why a question or a transaction did not succeed.
+/// A failed query or transaction.
 #[derive(Debug, Error)]
 pub enum OvnError {
-    /// What the database holds is not known now.
+    /// The contents of the database are currently unknown.
+    #[error(transparent)]
+    NotSynced(#[from] NotSynced),
+    /// No connection to the database is configured.
     #[error("{0}")]
+    #[deprecated(note = "NotConfigured")]
     Unread(String),
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The schema is not the one that we know. No later try can succeed.
-    #[error("a row of the database is not understood: {0}")]
+    /// The database has an unexpected schema. Retrying does not help.
+    #[error("failed to parse a database row: {0}")]
     Row(#[from] ValueError),
-    /// Another writer changed what the transaction relied on, and nothing was done: look again.
+    /// Another client changed rows that the transaction depends on, so it was aborted. Plan it
+    /// again from the current state.
     #[error("{what}: {source}")]
+    #[deprecated(note = "Conflict")]
     Changed { what: String, source: ClientError },
 }
 
-/// Carries out a transaction that holds only for what was seen, and says how many rows it deleted. `changed` says what it means
-/// that something is not as it was seen.
+/// Commits a guarded transaction and returns the number of deleted rows.
+///
+/// `describe_conflict` provides the message if a concurrent change aborts the transaction.
 async fn commit(
     client: &Client,
     plan: &[Operation],
-    deadline: Duration,
-    changed: impl FnOnce() -> String,
+    timeout: Duration,
+    describe_conflict: impl FnOnce() -> String,
 ) -> Result<u64, OvnError> {
-    let outcomes =
-        client
-            .transact(plan, deadline)
-            .await
-            .map_err(|source| match refusal(&source) {
-                // A `wait` that does not hold, or a row that somebody still refers to.
-                Some("timed out" | "referential integrity violation") => OvnError::Changed {
-                    what: changed(),
-                    source,
-                },
-                _ => source.into(),
-            })?;
-    let deletions = plan
+    let outcomes = match client.transact(plan, timeout).await {
+        Ok(outcomes) => outcomes,
+        Err(source) if is_conflict(&source) => {
+            return Err(OvnError::Changed {
+                what: describe_conflict(),
+                source,
+            });
+        }
+        Err(source) => return Err(source.into()),
+    };
+
+    let deleted = plan
         .iter()
         .zip(&outcomes)
-        .filter(|(operation, _)| operation.name() == "delete");
-    Ok(deletions.map(|(_, outcome)| outcome.count()).sum())
+        .filter(|(operation, _)| operation.name() == "delete")
+        .map(|(_, outcome)| outcome.count())
+        .sum();
+    Ok(deleted)
 }
 
-fn refusal(error: &ClientError) -> Option<&str> {
-    error.server_error().map(|refusal| refusal.name.as_str())
-}
-
-/// Asks for what older releases of OVN do not have: a table or column that the database does not know holds nothing.
-async fn fetch_if_known(
+/// Runs a query on tables or columns that older OVN releases lack. Returns no results if the server
+/// does not know them.
+async fn fetch_if_supported(
     client: &Client,
     plan: &[Operation],
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<Vec<Outcome>, ClientError> {
-    match client.transact(plan, deadline).await {
-        Err(error) if matches!(refusal(&error), Some("unknown column" | "syntax error")) => {
-            Ok(Vec::new())
-        }
-        answer => answer,
+    match client.transact(plan, timeout).await {
+        Err(error) if is_unsupported(&error) => Ok(Vec::new()),
+        result => result,
     }
+}
+
+/// Whether a `wait` operation failed or a deleted row is still referenced.
+fn is_conflict(error: &ClientError) -> bool {
+    matches!(
+        error_code(error),
+        Some("timed out" | "referential integrity violation")
+    )
+}
+
+/// Whether the request names a column or table that is not in the server's schema.
+fn is_unsupported(error: &ClientError) -> bool {
+    matches!(error_code(error), Some("unknown column" | "syntax error"))
+}
+
+/// The `error` member of the server's error object (RFC 7047, section 3.1).
+fn error_code(error: &ClientError) -> Option<&str> {
+    error.server_error().map(|error| error.name.as_str())
 }

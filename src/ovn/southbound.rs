@@ -1,42 +1,44 @@
-//! Southbound: who is registered and reaches which physical network, where gateway ports sit, and how a registration is deleted.
+//! Chassis registrations and gateway port bindings in the Southbound database.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::indexed::{Concerned, Index};
-use super::{OvnError, commit, fetch_if_known};
+use super::{OvnError, commit, fetch_if_supported};
 use crate::model::ids::SystemId;
 use crate::model::links::{Links, set_entry, set_link};
 use crate::model::lists::cut;
 use crate::ovsdb::{Client, Condition, Followed, Operation, Outcome, Row, Uuid, ValueError};
 
-/// A chassis that is registered.
+/// A row of the `Chassis` table.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated(note = "Registration")]
 pub struct Registered {
     pub uuid: Uuid,
-    /// What OVN calls the host: often an FQDN, not the Kubernetes node's name.
+    /// Often an FQDN, and not necessarily the name of the Kubernetes Node.
     pub hostname: String,
-    /// Physical networks that it has a bridge for.
+    /// The physical networks in the chassis' bridge mappings.
     pub networks: BTreeSet<String>,
 }
 
+/// Indexes chassis by name and tunnel address, and gateway ports by chassis.
 #[derive(Debug, Default)]
 pub struct ChassisIndex {
     registered: BTreeMap<SystemId, Registered>,
     names: BTreeMap<Uuid, SystemId>,
-    /// `Chassis_Private` and `Encap` rows; they may be what others left of a registration.
-    belongings: Links<SystemId, Uuid>,
-    /// Which chassis has a tunnel address.
+    /// `Chassis_Private` and `Encap` rows, which can outlive their `Chassis` row.
+    dependent_rows: Links<SystemId, Uuid>,
+    /// Chassis by tunnel IP address.
     addresses: BTreeMap<String, SystemId>,
-    /// Gateway ports by their names in the Northbound, and the row of the chassis that has each.
+    /// The `Chassis` row that each gateway port is bound to, by the port's Northbound name.
     ports: BTreeMap<String, Option<Uuid>>,
     ports_on: Links<Uuid, String>,
     /// `options:northd_internal_version` by `SB_Global` row. There is at most one.
     northd_versions: BTreeMap<Uuid, String>,
 }
 
-/// From `other_config`, where ovn-controller writes it, or from `external_ids`, where older ones did.
-fn bridge_mappings(row: &Row) -> Result<BTreeSet<String>, ValueError> {
+/// Parses the physical networks from `other_config`, or from `external_ids` for older releases.
+fn parse_physical_networks(row: &Row) -> Result<BTreeSet<String>, ValueError> {
     const KEY: &str = "ovn-bridge-mappings";
     let text = row
         .map_entry("other_config", KEY)?
@@ -52,7 +54,7 @@ fn bridge_mappings(row: &Row) -> Result<BTreeSet<String>, ValueError> {
 impl Index for ChassisIndex {
     const DATABASE: &str = "Southbound";
 
-    /// Only the gateway ports among all bindings, and nothing that changes by itself.
+    /// Excludes bindings other than gateway ports, and columns that change constantly.
     fn tables() -> BTreeMap<String, Followed> {
         let gateway_ports = Followed {
             any_of: ["chassisredirect", "external"]
@@ -80,80 +82,105 @@ impl Index for ChassisIndex {
         table: &str,
         uuid: Uuid,
         row: &Row,
-        is_there: bool,
+        present: bool,
     ) -> Result<Concerned, ValueError> {
-        if table == "SB_Global" {
-            if let Some(version) = row.map_entry("options", "northd_internal_version")? {
-                set_entry(
-                    &mut self.northd_versions,
-                    uuid,
-                    version.to_owned(),
-                    is_there,
-                );
-            }
-            return Ok(Concerned::default());
+        match table {
+            "SB_Global" => self.set_global(uuid, row, present),
+            "Port_Binding" => self.set_binding(row, present),
+            "Chassis" => self.set_chassis(uuid, row, present),
+            "Encap" => self.set_encap(uuid, row, present),
+            _ => self.set_chassis_private(uuid, row, present),
         }
-        if table == "Port_Binding" {
-            let binding = row.text("logical_port")?;
-            // `cr-lrp0` is the binding of the router port `lrp0`.
-            let port = binding.strip_prefix("cr-").unwrap_or(binding).to_owned();
-            let chassis = row.optional_uuid("chassis")?;
-            set_entry(&mut self.ports, port.clone(), chassis, is_there);
-            if let Some(chassis) = chassis {
-                set_link(&mut self.ports_on, chassis, port.clone(), is_there);
-            }
-            let carrier = chassis.and_then(|chassis| self.names.get(&chassis).cloned());
-            return Ok(Concerned {
-                chassis: carrier.into_iter().collect(),
-                ports: [port].into(),
-            });
-        }
-        let name = SystemId::new(row.text(if table == "Encap" {
-            "chassis_name"
-        } else {
-            "name"
-        })?);
-        if table == "Chassis" {
-            set_entry(&mut self.names, uuid, name.clone(), is_there);
-            // Another row may have the name by now.
-            if is_there
-                || self
-                    .registered
-                    .get(&name)
-                    .is_some_and(|known| known.uuid == uuid)
-            {
-                let (hostname, networks) =
-                    (row.text("hostname")?.to_owned(), bridge_mappings(row)?);
-                set_entry(
-                    &mut self.registered,
-                    name.clone(),
-                    Registered {
-                        uuid,
-                        hostname,
-                        networks,
-                    },
-                    is_there,
-                );
-            }
-        } else {
-            set_link(&mut self.belongings, name.clone(), uuid, is_there);
-        }
-        if table == "Encap" {
-            let ip = row.text("ip")?;
-            if is_there {
-                self.addresses.insert(ip.to_owned(), name.clone());
-            } else if self.addresses.get(ip) == Some(&name) {
-                self.addresses.remove(ip);
-            }
-        }
-        Ok(Concerned {
-            chassis: [name].into(),
-            ..Concerned::default()
-        })
+    }
+}
+
+fn affects_chassis(name: SystemId) -> Concerned {
+    Concerned {
+        chassis: [name].into(),
+        ..Concerned::default()
     }
 }
 
 impl ChassisIndex {
+    fn set_global(
+        &mut self,
+        uuid: Uuid,
+        row: &Row,
+        present: bool,
+    ) -> Result<Concerned, ValueError> {
+        if let Some(version) = row.map_entry("options", "northd_internal_version")? {
+            set_entry(&mut self.northd_versions, uuid, version.to_owned(), present);
+        }
+        Ok(Concerned::default())
+    }
+
+    fn set_binding(&mut self, row: &Row, present: bool) -> Result<Concerned, ValueError> {
+        let binding = row.text("logical_port")?;
+        // `cr-lrp0` is the chassisredirect binding of the router port `lrp0`.
+        let port = binding.strip_prefix("cr-").unwrap_or(binding).to_owned();
+        let chassis = row.optional_uuid("chassis")?;
+
+        set_entry(&mut self.ports, port.clone(), chassis, present);
+        if let Some(chassis) = chassis {
+            set_link(&mut self.ports_on, chassis, port.clone(), present);
+        }
+
+        let name = chassis.and_then(|chassis| self.names.get(&chassis).cloned());
+        Ok(Concerned {
+            chassis: name.into_iter().collect(),
+            ports: [port].into(),
+        })
+    }
+
+    fn set_chassis(
+        &mut self,
+        uuid: Uuid,
+        row: &Row,
+        present: bool,
+    ) -> Result<Concerned, ValueError> {
+        let name = SystemId::new(row.text("name")?);
+        set_entry(&mut self.names, uuid, name.clone(), present);
+
+        // A deletion must not remove a newer row with the same name.
+        let is_current_row = self
+            .registered
+            .get(&name)
+            .is_some_and(|known| known.uuid == uuid);
+        if present || is_current_row {
+            let registration = Registered {
+                uuid,
+                hostname: row.text("hostname")?.to_owned(),
+                networks: parse_physical_networks(row)?,
+            };
+            set_entry(&mut self.registered, name.clone(), registration, present);
+        }
+        Ok(affects_chassis(name))
+    }
+
+    fn set_chassis_private(
+        &mut self,
+        uuid: Uuid,
+        row: &Row,
+        present: bool,
+    ) -> Result<Concerned, ValueError> {
+        let name = SystemId::new(row.text("name")?);
+        set_link(&mut self.dependent_rows, name.clone(), uuid, present);
+        Ok(affects_chassis(name))
+    }
+
+    fn set_encap(&mut self, uuid: Uuid, row: &Row, present: bool) -> Result<Concerned, ValueError> {
+        let name = SystemId::new(row.text("chassis_name")?);
+        set_link(&mut self.dependent_rows, name.clone(), uuid, present);
+
+        let ip = row.text("ip")?;
+        if present {
+            self.addresses.insert(ip.to_owned(), name.clone());
+        } else if self.addresses.get(ip) == Some(&name) {
+            self.addresses.remove(ip);
+        }
+        Ok(affects_chassis(name))
+    }
+
     /// The OVN version of northd, such as `25.03.1`. None if northd has never run.
     pub fn northd_version(&self) -> Option<String> {
         const MAX_LENGTH: usize = 64;
@@ -162,22 +189,24 @@ impl ChassisIndex {
         Some(cut(version, MAX_LENGTH))
     }
 
+    /// The chassis' row, if it is registered.
     pub fn registered(&self, chassis: &SystemId) -> Option<&Registered> {
         self.registered.get(chassis)
     }
 
-    /// Rows of the chassis in `Chassis`, `Chassis_Private` and `Encap`.
+    /// The number of rows of the chassis in `Chassis`, `Chassis_Private` and `Encap`.
     pub fn count(&self, chassis: &SystemId) -> usize {
         usize::from(self.registered.contains_key(chassis))
-            + self.belongings.get(chassis).map_or(0, BTreeSet::len)
+            + self.dependent_rows.get(chassis).map_or(0, BTreeSet::len)
     }
 
     /// The chassis that has this tunnel address.
+    #[deprecated(note = "chassis_by_encap_ip")]
     pub fn with_address(&self, ip: &str) -> Option<&SystemId> {
         self.addresses.get(ip)
     }
 
-    /// Gateway ports on the chassis.
+    /// The gateway ports bound to the chassis.
     pub fn ports_on(&self, chassis: &SystemId) -> BTreeSet<String> {
         self.registered
             .get(chassis)
@@ -186,68 +215,81 @@ impl ChassisIndex {
             .unwrap_or_default()
     }
 
-    /// The chassis that carries a gateway port.
+    /// The chassis that a gateway port is bound to.
+    #[deprecated(note = "bound_chassis")]
     pub fn carrier(&self, port: &str) -> Option<&SystemId> {
         self.names.get(self.ports.get(port)?.as_ref()?)
     }
 
-    /// Whether a port is known and on no chassis.
+    /// Whether the port has a binding without a chassis.
+    #[deprecated(note = "is_unbound")]
     pub fn is_nowhere(&self, port: &str) -> bool {
         self.ports.get(port) == Some(&None)
     }
 }
 
-/// Takes a registration away, and says how many rows went: those of `Chassis`, `Chassis_Private` and `Encap`, which belong together
-/// by the chassis' name, also where others left only some of them. Nothing to do is success.
+/// Deletes the `Chassis`, `Chassis_Private` and `Encap` rows of a chassis, and returns the number
+/// of deleted rows. Succeeds if some or all of them are already gone.
 ///
-/// `seen` is the row of `Chassis` that the decision was made for; none if only the others are left. A chassis that has registered
-/// again since is another row, and alive.
+/// `observed` is the `Chassis` row that the caller saw, if any. A chassis that has registered again
+/// since has a different row and is alive, so the transaction fails with a conflict.
 pub async fn commit_chassis_del(
     client: &Client,
     name: &SystemId,
-    seen: Option<Uuid>,
-    deadline: Duration,
+    observed: Option<Uuid>,
+    timeout: Duration,
 ) -> Result<u64, OvnError> {
-    let named = |column: &str| vec![Condition::equals(column, name.as_str())];
-    let rows = seen
+    let rows = observed
         .iter()
         .map(|chassis| Row::new().with("_uuid", *chassis))
         .collect();
-    let mut plan = vec![Operation::guard("Chassis", named("name"), &["_uuid"], rows)];
-    if let Some(chassis) = seen {
-        // Without their chassis, two rows of one multicast group are the same to the table's index. The server would refuse the
-        // deletion for ever.
+    let mut plan = vec![Operation::guard(
+        "Chassis",
+        has_name("name", name),
+        &["_uuid"],
+        rows,
+    )];
+
+    if let Some(chassis) = observed {
+        // Once the chassis reference is cleared, two rows of the same multicast group collide in
+        // the table's index, and the server would reject the deletion forever.
         plan.push(Operation::delete(
             "IGMP_Group",
             vec![Condition::equals("chassis", chassis)],
         ));
     }
     plan.extend([
-        // The chassis first: it holds the encapsulations by reference.
-        Operation::delete("Chassis", named("name")),
-        Operation::delete("Chassis_Private", named("name")),
-        Operation::delete("Encap", named("chassis_name")),
+        // Delete the chassis first, because it references its Encap rows.
+        Operation::delete("Chassis", has_name("name", name)),
+        Operation::delete("Chassis_Private", has_name("name", name)),
+        Operation::delete("Encap", has_name("chassis_name", name)),
         Operation::comment(format!("ovn-chassis: delete chassis {name}")),
     ]);
-    let changed = || {
+
+    commit(client, &plan, timeout, || {
         format!(
-            "chassis {name} registered again while it was being deleted; is its ovn-controller still running?"
+            "chassis {name} registered again while it was being deleted; \
+                     is its ovn-controller still running?"
         )
-    };
-    commit(client, &plan, deadline, changed).await
+    })
+    .await
+}
+
+fn has_name(column: &str, chassis: &SystemId) -> Vec<Condition> {
+    vec![Condition::equals(column, chassis.as_str())]
 }
 
 /// Sets the hostname of a chassis. Changes nothing if the row was renamed or replaced since it was
 /// read. Returns the number of updated rows.
 pub async fn commit_hostname(
     client: &Client,
-    seen: &Registered,
+    observed: &Registered,
     hostname: &str,
     timeout: Duration,
 ) -> Result<u64, OvnError> {
     let unchanged = vec![
-        Condition::equals("_uuid", seen.uuid),
-        Condition::equals("hostname", seen.hostname.as_str()),
+        Condition::equals("_uuid", observed.uuid),
+        Condition::equals("hostname", observed.hostname.as_str()),
     ];
     let plan = [
         Operation::update("Chassis", unchanged, Row::new().with("hostname", hostname)),
@@ -256,11 +298,12 @@ pub async fn commit_hostname(
     commit(client, &plan, timeout, || "the chassis changed".to_owned()).await
 }
 
-/// Ports that are requested on a chassis, alone or among others, by name; none if the Southbound is of an OVN that does not tell.
+/// Fetches the names of the ports that request the chassis as their main or an additional chassis.
+/// The result is empty on OVN releases without these columns.
 pub async fn fetch_requested(
     client: &Client,
     chassis: Uuid,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<BTreeSet<String>, OvnError> {
     let plan = ["requested_chassis", "requested_additional_chassis"].map(|column| {
         Operation::select(
@@ -269,7 +312,7 @@ pub async fn fetch_requested(
             &["logical_port"],
         )
     });
-    let outcomes = fetch_if_known(client, &plan, deadline).await?;
+    let outcomes = fetch_if_supported(client, &plan, timeout).await?;
     let ports = outcomes
         .iter()
         .flat_map(Outcome::rows)
@@ -283,49 +326,49 @@ mod tests {
     use crate::ovn::indexed::tests::Database;
     use crate::ovsdb::Datum;
 
-    /// With these bridge mappings where newer releases write them, and where older ones did.
-    fn chassis(name: &str, newer: &str, older: &str) -> Option<Row> {
-        let mappings =
-            |text: &str| Datum::map((!text.is_empty()).then_some(("ovn-bridge-mappings", text)));
-        let row = Row::new().with("name", name).with("hostname", name);
+    /// A `Chassis` row with the given bridge mappings in `other_config` and `external_ids`.
+    fn chassis(name: &str, other_config: &str, external_ids: &str) -> Option<Row> {
+        let row = Row::new()
+            .with("name", name)
+            .with("hostname", name)
+            .with("other_config", mappings(other_config))
+            .with("external_ids", mappings(external_ids));
+        Some(row)
+    }
+
+    fn mappings(value: &str) -> Datum {
+        Datum::map((!value.is_empty()).then_some(("ovn-bridge-mappings", value)))
+    }
+
+    fn binding(chassis: u128) -> Option<Row> {
         Some(
-            row.with("other_config", mappings(newer))
-                .with("external_ids", mappings(older)),
+            Row::new()
+                .with("logical_port", "cr-lrp0")
+                .with("chassis", Uuid::from_u128(chassis)),
         )
     }
 
     #[test]
-    fn ports_are_found_on_their_chassis_and_a_move_concerns_both() {
+    fn port_move_affects_both_chassis() {
         let mut southbound = Database::<ChassisIndex>::default();
         southbound.put("Chassis", 1, chassis("gw1", "", ""));
         southbound.put("Chassis", 2, chassis("gw2", "", ""));
-        let on = |number| {
-            Some(
-                Row::new()
-                    .with("logical_port", "cr-lrp0")
-                    .with("chassis", Uuid::from_u128(number)),
-            )
-        };
-        southbound.put("Port_Binding", 10, on(1));
+        southbound.put("Port_Binding", 10, binding(1));
         assert_eq!(
             southbound.index.ports_on(&"gw1".into()),
             BTreeSet::from(["lrp0".to_owned()])
         );
-        let moved = southbound.put("Port_Binding", 10, on(2));
+
+        let moved = southbound.put("Port_Binding", 10, binding(2));
         assert_eq!(moved.chassis, BTreeSet::from(["gw1".into(), "gw2".into()]));
         let index = southbound.index;
-        assert_eq!(
-            (
-                index.ports_on(&"gw1".into()).len(),
-                index.ports_on(&"gw2".into()).len()
-            ),
-            (0, 1)
-        );
+        assert_eq!(index.ports_on(&"gw1".into()).len(), 0);
+        assert_eq!(index.ports_on(&"gw2".into()).len(), 1);
         assert!(!index.is_nowhere("lrp0") && !index.is_nowhere("unknown"));
     }
 
     #[test]
-    fn networks_are_read_from_where_either_version_writes_them() {
+    fn reads_mappings_from_both_columns() {
         let mappings = "physnet1:br-ex, physnet2:br-two";
         for row in [chassis("gw1", mappings, ""), chassis("gw1", "", mappings)] {
             let mut southbound = Database::<ChassisIndex>::default();
@@ -339,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_registration_counts() {
+    fn counts_leftover_rows() {
         let mut southbound = Database::<ChassisIndex>::default();
         southbound.put("Chassis", 1, chassis("gw1", "", ""));
         southbound.put("Chassis_Private", 2, Some(Row::new().with("name", "gw1")));
@@ -352,15 +395,15 @@ mod tests {
                     .with("ip", "192.0.2.1"),
             ),
         );
-        let seen = |index: &ChassisIndex| {
-            (
-                index.count(&"gw1".into()),
-                index.with_address("192.0.2.1").cloned(),
-            )
-        };
-        assert_eq!(seen(&southbound.index), (3, Some("gw1".into())));
+        assert_eq!(southbound.index.count(&"gw1".into()), 3);
+        assert_eq!(
+            southbound.index.with_address("192.0.2.1"),
+            Some(&"gw1".into())
+        );
+
         southbound.put("Chassis", 1, None);
         southbound.put("Encap", 3, None);
-        assert_eq!(seen(&southbound.index), (1, None));
+        assert_eq!(southbound.index.count(&"gw1".into()), 1);
+        assert_eq!(southbound.index.with_address("192.0.2.1"), None);
     }
 }

@@ -535,13 +535,14 @@ pub fn ports_around(
     let named = here.iter().flatten().chain(moving).cloned().collect();
     let view = link
         .northbound
-        .try_read(|index| index.view(chassis, &named))?;
+        .try_read(|index| index.view(chassis, &named))
+        .map_err(|error| error.to_string())?;
     // Without another candidate nothing can move, so a rollout goes on without the Southbound.
     let is_alone = !view.own.is_empty() && view.other_chassis().is_empty() && moving.is_empty();
     let here = if is_alone {
         here.unwrap_or_default()
     } else {
-        here?
+        here.map_err(|error| error.to_string())?
     };
     let networks_of = |id| {
         link.southbound

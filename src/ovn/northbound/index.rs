@@ -1,6 +1,6 @@
-//! The gateway rows of a followed Northbound, found by the chassis that they name.
+//! An index of the Northbound gateway rows by chassis.
 //!
-//! The database tells each change row by row, so the work for one is the same however many ports there are.
+//! It is updated row by row, so the cost of a change does not depend on the number of ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,26 +9,30 @@ use crate::model::links::{Links, set_entry, set_link};
 use crate::ovn::indexed::{Concerned, Index};
 use crate::ovsdb::{Condition, Datum, Followed, Row, Uuid, ValueError};
 
-use super::priority::{ORIGINAL, Originals, RAISED, RAISED_FOR, parse_original, parse_raised};
-use super::view::{CANDIDATES, Candidate, GatewayPort, GatewayView};
+use super::priority::{
+    ORIGINAL, Originals, RAISED_FOR_KEY, RAISED_KEY, parse_original, parse_raised,
+};
+use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView};
 
-/// A candidate's row, with the notes that a move of priorities left on it.
+/// A `Gateway_Chassis` or `HA_Chassis` row with the markers left by a priority change.
 #[derive(Debug, Clone)]
-struct Noted {
+struct CandidateRow {
     candidate: Candidate,
-    /// The priority that it had before it was lowered.
+    /// The priority before the row was lowered.
     original: Option<i64>,
+    /// The chassis on whose behalf the row was raised.
     raised_for: Option<SystemId>,
-    /// From where to where.
+    /// The priority before and after the row was raised.
     raised: Option<(i64, i64)>,
 }
 
-/// A port or a group, with the rows that it refers to: a port to `Gateway_Chassis` rows and a group, a group to `HA_Chassis` rows.
+/// A port, which references `Gateway_Chassis` rows and a group, or a group, which references
+/// `HA_Chassis` rows.
 #[derive(Debug, Clone)]
-struct Holder {
-    /// The name of a port; none for a group.
+struct Parent {
+    /// The port's name; `None` for a group.
     port: Option<String>,
-    holds: Vec<Uuid>,
+    children: Vec<Uuid>,
 }
 
 fn linked<'a, K: Ord>(
@@ -38,31 +42,37 @@ fn linked<'a, K: Ord>(
     links.get(from).into_iter().flatten().copied()
 }
 
+/// Maps chassis to their gateway rows, and those rows to groups and ports.
 #[derive(Debug, Default)]
 pub struct GatewayIndex {
-    rows: BTreeMap<Uuid, Noted>,
-    rows_of: Links<SystemId, Uuid>,
+    rows: BTreeMap<Uuid, CandidateRow>,
+    rows_by_chassis: Links<SystemId, Uuid>,
     raised_for: Links<SystemId, Uuid>,
-    holders: BTreeMap<Uuid, Holder>,
-    /// By what is held: a row or a group.
-    held_by: Links<Uuid, Uuid>,
-    ports_named: Links<String, Uuid>,
+    parents: BTreeMap<Uuid, Parent>,
+    /// Maps a candidate row or group to the ports and groups that reference it.
+    referenced_by: Links<Uuid, Uuid>,
+    ports_by_name: Links<String, Uuid>,
+}
+
+/// Monitors `columns` of the rows in which at least one of `non_empty` is set.
+fn where_any_set(columns: &[&str], non_empty: &[&str]) -> Followed {
+    Followed {
+        any_of: non_empty
+            .iter()
+            .map(|column| Condition::differs(column, Datum::empty()))
+            .collect(),
+        ..Followed::columns(columns)
+    }
 }
 
 impl Index for GatewayIndex {
     const DATABASE: &str = "Northbound";
 
-    /// Candidates, and only the ports and groups that have some.
+    /// All candidates and groups, but only the ports that have gateway chassis.
     fn tables() -> BTreeMap<String, Followed> {
         let candidates = Followed::columns(&["chassis_name", "priority", "external_ids"]);
-        let filled = |columns: &[&str], by: &[&str]| Followed {
-            any_of: by
-                .iter()
-                .map(|column| Condition::differs(column, Datum::empty()))
-                .collect(),
-            ..Followed::columns(columns)
-        };
         let both = ["gateway_chassis", "ha_chassis_group"];
+
         BTreeMap::from([
             ("Gateway_Chassis".to_owned(), candidates.clone()),
             ("HA_Chassis".to_owned(), candidates),
@@ -72,47 +82,50 @@ impl Index for GatewayIndex {
             ),
             (
                 "Logical_Router_Port".to_owned(),
-                filled(&["name", "gateway_chassis", "ha_chassis_group"], &both),
+                where_any_set(&["name", "gateway_chassis", "ha_chassis_group"], &both),
             ),
             (
                 "Logical_Switch_Port".to_owned(),
-                filled(&["name", "ha_chassis_group"], &["ha_chassis_group"]),
+                where_any_set(&["name", "ha_chassis_group"], &["ha_chassis_group"]),
             ),
         ])
     }
 
-    /// Concerned are the chassis that a row names, and the other candidates of the same ports.
+    /// A change affects the chassis that the row names and the other candidates of the same ports.
     fn set(
         &mut self,
         table: &str,
         uuid: Uuid,
         row: &Row,
-        is_there: bool,
+        present: bool,
     ) -> Result<Concerned, ValueError> {
-        let before = (!is_there).then(|| self.around(uuid));
-        if CANDIDATES.contains(&table) {
+        // A removed row's relations must be collected while it is still indexed.
+        let before_removal = (!present).then(|| self.related_chassis(uuid));
+
+        if CANDIDATE_TABLES.contains(&table) {
             let row = parse_candidate(table, uuid, row)?;
             set_link(
-                &mut self.rows_of,
+                &mut self.rows_by_chassis,
                 row.candidate.chassis.clone(),
                 uuid,
-                is_there,
+                present,
             );
             if let Some(other) = &row.raised_for {
-                set_link(&mut self.raised_for, other.clone(), uuid, is_there);
+                set_link(&mut self.raised_for, other.clone(), uuid, present);
             }
-            set_entry(&mut self.rows, uuid, row, is_there);
+            set_entry(&mut self.rows, uuid, row, present);
         } else {
-            let holder = parse_holder(table, row)?;
-            for held in &holder.holds {
-                set_link(&mut self.held_by, *held, uuid, is_there);
+            let parent = parse_parent(table, row)?;
+            for child in &parent.children {
+                set_link(&mut self.referenced_by, *child, uuid, present);
             }
-            if let Some(name) = &holder.port {
-                set_link(&mut self.ports_named, name.clone(), uuid, is_there);
+            if let Some(name) = &parent.port {
+                set_link(&mut self.ports_by_name, name.clone(), uuid, present);
             }
-            set_entry(&mut self.holders, uuid, holder, is_there);
+            set_entry(&mut self.parents, uuid, parent, present);
         }
-        let chassis = before.unwrap_or_else(|| self.around(uuid));
+
+        let chassis = before_removal.unwrap_or_else(|| self.related_chassis(uuid));
         Ok(Concerned {
             chassis,
             ..Concerned::default()
@@ -121,97 +134,104 @@ impl Index for GatewayIndex {
 }
 
 impl GatewayIndex {
-    /// The chassis of a row and those beside it; of a port or group, its candidates.
-    fn around(&self, uuid: Uuid) -> BTreeSet<SystemId> {
+    /// The chassis of a candidate row and its siblings, or the candidates of a port or group.
+    fn related_chassis(&self, uuid: Uuid) -> BTreeSet<SystemId> {
         let mut found = BTreeSet::new();
         if let Some(row) = self.rows.get(&uuid) {
             found.insert(row.candidate.chassis.clone());
             found.extend(row.raised_for.clone());
         }
-        let holders = linked(&self.held_by, &uuid).chain([uuid]);
+
+        let parents = linked(&self.referenced_by, &uuid).chain([uuid]);
         found.extend(
-            holders
-                .flat_map(|holder| self.candidates(holder))
+            parents
+                .flat_map(|parent| self.candidates(parent))
                 .map(|c| c.chassis),
         );
         found
     }
 
-    /// All rows that a port or group holds, through its group as well.
-    fn candidates(&self, holder: Uuid) -> Vec<Candidate> {
-        let Some(holder) = self.holders.get(&holder) else {
+    /// The candidates of a port or group, including those of the port's group.
+    fn candidates(&self, parent: Uuid) -> Vec<Candidate> {
+        let Some(parent) = self.parents.get(&parent) else {
             return Vec::new();
         };
-        let of_groups = holder
-            .holds
+
+        let group_members = parent
+            .children
             .iter()
-            .filter_map(|held| self.holders.get(held))
-            .flat_map(|group| &group.holds);
-        let rows = holder
-            .holds
+            .filter_map(|child| self.parents.get(child))
+            .flat_map(|group| &group.children);
+        let rows = parent
+            .children
             .iter()
-            .chain(of_groups)
+            .chain(group_members)
             .filter_map(|row| self.rows.get(row));
         rows.map(|row| row.candidate.clone()).collect()
     }
 
-    /// The chassis that are candidates for the gateway port with this name.
+    /// The candidate chassis of the named gateway port.
     pub fn candidates_of(&self, port: &str) -> BTreeSet<SystemId> {
-        let ports = linked(&self.ports_named, &port.to_owned());
+        let ports = linked(&self.ports_by_name, &port.to_owned());
         ports
             .flat_map(|port| self.candidates(port))
             .map(|candidate| candidate.chassis)
             .collect()
     }
 
-    /// How many rows name the chassis, or carry a note that they were raised for it.
+    /// The number of rows that name the chassis or were raised on its behalf.
     pub fn count(&self, chassis: &SystemId) -> usize {
-        linked(&self.rows_of, chassis).count() + linked(&self.raised_for, chassis).count()
+        linked(&self.rows_by_chassis, chassis).count() + linked(&self.raised_for, chassis).count()
     }
 
-    /// Whether its priority was lowered and not given back yet.
+    /// Whether the chassis' priority was lowered and has not been restored.
     pub fn is_lowered(&self, chassis: &SystemId) -> bool {
         self.raised_for.contains_key(chassis) || !self.originals(chassis).lowered.is_empty()
     }
 
-    /// What it takes to give its priority back.
+    /// The priorities to restore for the chassis.
     pub fn originals(&self, chassis: &SystemId) -> Originals {
-        let rows = |links| linked(links, chassis).filter_map(|row| self.rows.get(&row));
-        let lowered =
-            rows(&self.rows_of).filter_map(|row| Some((row.candidate.table(), row.original?)));
-        let raised = rows(&self.raised_for).filter_map(|row| {
-            let (from, to) = row.raised?;
-            Some((row.candidate.table(), from, to))
-        });
-        Originals {
-            lowered: lowered.collect(),
-            raised: raised.collect(),
+        let mut originals = Originals::default();
+        for row in self.linked_rows(&self.rows_by_chassis, chassis) {
+            if let Some(priority) = row.original {
+                originals.lowered.insert((row.candidate.table(), priority));
+            }
         }
+        for row in self.linked_rows(&self.raised_for, chassis) {
+            if let Some((from, to)) = row.raised {
+                originals.raised.insert((row.candidate.table(), from, to));
+            }
+        }
+        originals
     }
 
-    /// The ports around a chassis, and those with these names whether or not a row of theirs names it.
-    pub fn view(&self, chassis: &SystemId, named: &BTreeSet<String>) -> GatewayView {
-        let rows = linked(&self.rows_of, chassis).filter_map(|row| self.rows.get(&row));
-        let own: Vec<Candidate> = rows.map(|row| row.candidate.clone()).collect();
-        let to = |row: Candidate| {
-            linked(&self.held_by, &row.row).map(move |holder| (holder, row.clone()))
-        };
-        let references: Vec<_> = own.iter().cloned().flat_map(to).collect();
-        let mut holders: BTreeSet<Uuid> = references
-            .iter()
-            .flat_map(|(holder, _)| linked(&self.held_by, holder).chain([*holder]))
+    /// Takes a snapshot of the ports that list the chassis as a candidate, plus `extra_ports`.
+    pub fn view(&self, chassis: &SystemId, extra_ports: &BTreeSet<String>) -> GatewayView {
+        let own: Vec<Candidate> = self
+            .linked_rows(&self.rows_by_chassis, chassis)
+            .map(|row| row.candidate.clone())
             .collect();
-        holders.extend(
-            named
-                .iter()
-                .flat_map(|name| linked(&self.ports_named, name)),
-        );
-        let port = |uuid| {
-            let name = self.holders.get(&uuid)?.port.clone()?;
-            Some(GatewayPort::new(uuid, name, self.candidates(uuid)))
-        };
-        let mut ports: Vec<GatewayPort> = holders.into_iter().filter_map(port).collect();
+
+        let mut references = Vec::new();
+        let mut parents = BTreeSet::new();
+        for candidate in &own {
+            for parent in linked(&self.referenced_by, &candidate.row) {
+                references.push((parent, candidate.clone()));
+                parents.insert(parent);
+                // If the parent is a group, add the ports that use it.
+                parents.extend(linked(&self.referenced_by, &parent));
+            }
+        }
+        for name in extra_ports {
+            parents.extend(linked(&self.ports_by_name, name));
+        }
+
+        let mut ports: Vec<GatewayPort> = parents
+            .into_iter()
+            .filter_map(|uuid| self.port(uuid))
+            .collect();
         ports.sort_by(|a, b| a.name.cmp(&b.name).then(a.uuid.cmp(&b.uuid)));
+
         GatewayView {
             chassis: chassis.clone(),
             own,
@@ -219,44 +239,58 @@ impl GatewayIndex {
             ports,
         }
     }
+
+    fn linked_rows(
+        &self,
+        links: &Links<SystemId, Uuid>,
+        chassis: &SystemId,
+    ) -> impl Iterator<Item = &CandidateRow> {
+        linked(links, chassis).filter_map(|uuid| self.rows.get(&uuid))
+    }
+
+    /// Returns `None` if `uuid` is a group or unknown.
+    fn port(&self, uuid: Uuid) -> Option<GatewayPort> {
+        let name = self.parents.get(&uuid)?.port.clone()?;
+        Some(GatewayPort::new(uuid, name, self.candidates(uuid)))
+    }
 }
 
-fn parse_candidate(table: &str, uuid: Uuid, row: &Row) -> Result<Noted, ValueError> {
+fn parse_candidate(table: &str, uuid: Uuid, row: &Row) -> Result<CandidateRow, ValueError> {
     let candidate = Candidate {
         priority: row.integer("priority")?,
         chassis: SystemId::new(row.text("chassis_name")?),
         row: uuid,
         in_group: table == "HA_Chassis",
     };
-    let note = |key| row.map_entry("external_ids", key);
-    let (original, raised) = (
-        note(ORIGINAL)?.and_then(parse_original),
-        note(RAISED)?.and_then(parse_raised),
-    );
-    Ok(Noted {
+    let original = row.map_entry("external_ids", ORIGINAL)?;
+    let raised = row.map_entry("external_ids", RAISED_KEY)?;
+    let raised_for = row.map_entry("external_ids", RAISED_FOR_KEY)?;
+
+    Ok(CandidateRow {
         candidate,
-        original,
-        raised_for: note(RAISED_FOR)?.map(SystemId::new),
-        raised,
+        original: original.and_then(parse_original),
+        raised_for: raised_for.map(SystemId::new),
+        raised: raised.and_then(parse_raised),
     })
 }
 
-fn parse_holder(table: &str, row: &Row) -> Result<Holder, ValueError> {
+fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
     if table == "HA_Chassis_Group" {
-        return Ok(Holder {
+        return Ok(Parent {
             port: None,
-            holds: row.uuids("ha_chassis")?,
+            children: row.uuids("ha_chassis")?,
         });
     }
-    let mut holds = if table == "Logical_Router_Port" {
+
+    let mut children = if table == "Logical_Router_Port" {
         row.uuids("gateway_chassis")?
     } else {
         Vec::new()
     };
-    holds.extend(row.optional_uuid("ha_chassis_group")?);
-    Ok(Holder {
+    children.extend(row.optional_uuid("ha_chassis_group")?);
+    Ok(Parent {
         port: Some(row.text("name")?.to_owned()),
-        holds,
+        children,
     })
 }
 
@@ -265,27 +299,30 @@ mod tests {
     use super::*;
     use crate::ovn::indexed::tests::Database;
 
-    fn candidate(chassis: &str, priority: i64, notes: &[(&str, &str)]) -> Option<Row> {
-        let notes = Datum::map(notes.iter().copied());
+    fn candidate(chassis: &str, priority: i64, markers: &[(&str, &str)]) -> Option<Row> {
+        let markers = Datum::map(markers.iter().copied());
         Some(
             Row::new()
                 .with("chassis_name", chassis)
                 .with("priority", priority)
-                .with("external_ids", notes),
+                .with("external_ids", markers),
         )
+    }
+
+    fn uuid_set(numbers: &[u128]) -> Datum {
+        Datum::set(numbers.iter().copied().map(Uuid::from_u128))
     }
 
     fn port(name: &str, rows: &[u128], group: &[u128]) -> Option<Row> {
-        let set = |all: &[u128]| Datum::set(all.iter().map(|number| Uuid::from_u128(*number)));
         Some(
             Row::new()
                 .with("name", name)
-                .with("gateway_chassis", set(rows))
-                .with("ha_chassis_group", set(group)),
+                .with("gateway_chassis", uuid_set(rows))
+                .with("ha_chassis_group", uuid_set(group)),
         )
     }
 
-    /// Port `own` with rows of gw1 and gw2; port `grouped` behind a group of gw1 and gw3.
+    /// Port `own` lists gw1 and gw2 directly; port `grouped` uses a group of gw1 and gw3.
     fn seeded() -> Database<GatewayIndex> {
         let mut northbound = Database::default();
         northbound.put("Gateway_Chassis", 1, candidate("gw1", 5, &[]));
@@ -304,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_has_the_ports_around_a_chassis_and_those_that_are_asked_for_by_name() {
+    fn view_includes_extra_ports() {
         for (chassis, named, ports) in [
             ("gw1", None, ["grouped", "own"].as_slice()),
             ("gw3", Some("own"), &["grouped", "own"]),
@@ -326,9 +363,9 @@ mod tests {
     }
 
     #[test]
-    fn a_change_concerns_the_other_candidates_of_the_same_port_and_nobody_else() {
+    fn change_affects_only_siblings() {
         let mut northbound = seeded();
-        for (table, number, row, concerned) in [
+        for (table, number, row, affected) in [
             (
                 "Gateway_Chassis",
                 2,
@@ -345,7 +382,7 @@ mod tests {
         ] {
             assert_eq!(
                 northbound.put(table, number, row).chassis,
-                concerned.map(SystemId::from).into()
+                affected.map(SystemId::from).into()
             );
         }
         assert_eq!(
@@ -355,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_tell_whose_priority_is_lowered_until_they_are_gone() {
+    fn markers_track_lowered_priority() {
         let mut northbound = seeded();
         let gw2 = SystemId::from("gw2");
         northbound.put(
@@ -368,45 +405,41 @@ mod tests {
             northbound.index.originals(&gw2).lowered,
             BTreeSet::from([("Gateway_Chassis", 9)])
         );
+
         northbound.put("Gateway_Chassis", 2, None);
         northbound.put(
             "Gateway_Chassis",
             1,
-            candidate("gw1", 5, &[(RAISED_FOR, "gw2"), (RAISED, "1 to 5")]),
+            candidate("gw1", 5, &[(RAISED_FOR_KEY, "gw2"), (RAISED_KEY, "1 to 5")]),
         );
         assert!(northbound.index.is_lowered(&gw2) && northbound.index.count(&gw2) == 1);
         assert_eq!(
             northbound.index.originals(&gw2).raised,
             BTreeSet::from([("Gateway_Chassis", 1, 5)])
         );
+
         northbound.put("Gateway_Chassis", 1, candidate("gw1", 5, &[]));
         assert!(!northbound.index.is_lowered(&gw2) && northbound.index.count(&gw2) == 0);
     }
 
     #[test]
-    fn nothing_is_left_of_what_is_gone() {
+    fn deletion_leaves_no_links() {
         let mut northbound = seeded();
         for (table, number) in [
             ("Logical_Router_Port", 10),
             ("Logical_Router_Port", 11),
             ("HA_Chassis_Group", 20),
+            ("Gateway_Chassis", 1),
+            ("Gateway_Chassis", 2),
+            ("HA_Chassis", 3),
+            ("HA_Chassis", 4),
         ] {
             northbound.put(table, number, None);
         }
-        for number in 1..=4 {
-            northbound.put(
-                if number < 3 {
-                    "Gateway_Chassis"
-                } else {
-                    "HA_Chassis"
-                },
-                number,
-                None,
-            );
-        }
+
         let index = northbound.index;
-        assert!(
-            index.held_by.is_empty() && index.rows_of.is_empty() && index.ports_named.is_empty()
-        );
+        assert!(index.referenced_by.is_empty());
+        assert!(index.rows_by_chassis.is_empty());
+        assert!(index.ports_by_name.is_empty());
     }
 }

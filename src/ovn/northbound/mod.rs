@@ -1,43 +1,46 @@
-//! Northbound: which rows give a chassis gateway duties, which ports hang on them, and how they are taken away.
+//! Gateway assignments in the Northbound database: indexing, priority changes and evacuation.
 
 pub mod index;
 pub mod priority;
-mod questions;
+mod queries;
 pub mod view;
 
 pub use index::GatewayIndex;
 pub use priority::{Lowering, commit_lowering, commit_restoration, plan_lowering};
-pub use questions::{PhysicalNetworks, fetch_networks, fetch_pins};
+pub use queries::{PhysicalNetworks, fetch_networks, fetch_pins};
 pub use view::{Candidate, GatewayPort, GatewayView};
 
 use std::time::Duration;
 
-use priority::{changed, plan_forgetting};
-use view::CANDIDATES;
+use priority::{conflict_message, plan_marker_removal};
+use view::CANDIDATE_TABLES;
 
 use super::{OvnError, commit};
 use crate::ovsdb::{Client, Condition, Mutation, Operation};
 
-/// Removes a chassis from every port and group that names it, in one transaction. Returns the number of deleted rows. Call it even if
-/// the view shows no rows: the database then confirms that there are none.
+/// Removes a chassis from every port and HA chassis group in one transaction, and returns the
+/// number of deleted rows.
 ///
-/// The transaction removes the references from ports and groups, and deletes the rows by the chassis' id. What protects it from a
-/// second writer:
-/// - Somebody adds a row after we looked. It is deleted by the id and still referenced. So the server refuses the commit
-///   ("referential integrity violation"), and the caller tries again.
-/// - Somebody removes a row after we looked. There is nothing left to delete.
-/// - Rows of other chassis match neither the references nor the id.
+/// Call this even if the view has no rows: the commit then confirms that there are none.
 ///
-/// `guards` are `wait` operations on what else the decision relied on; if one does not hold, nothing is done.
+/// References are removed by UUID and rows are deleted by chassis name, which is safe against
+/// concurrent writers:
+///
+/// - A row added after the view was taken is deleted while still referenced. The server aborts with
+///   a referential integrity violation, and the caller retries.
+/// - A row removed after the view was taken leaves nothing to delete.
+/// - Rows of other chassis match neither the references nor the name.
+///
+/// `guards` are additional `wait` operations. If one fails, nothing is conflict_message.
 pub async fn commit_evacuation(
     client: &Client,
     view: &GatewayView,
     guards: &[Operation],
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<u64, OvnError> {
     let mut plan = guards.to_vec();
-    // One operation for each reference. A single one over all ports makes the server copy each of them.
-    for (holder, row) in &view.references {
+    // One operation per reference: a single mutation of all ports makes the server copy each row.
+    for (parent, row) in &view.references {
         let (table, column) = if row.in_group {
             ("HA_Chassis_Group", "ha_chassis")
         } else {
@@ -46,21 +49,24 @@ pub async fn commit_evacuation(
         let removal = vec![Mutation::delete(column, row.row)];
         plan.push(Operation::mutate(
             table,
-            vec![Condition::equals("_uuid", *holder)],
+            vec![Condition::equals("_uuid", *parent)],
             removal,
         ));
     }
-    // Both tables even if we saw rows in one only: rows that appeared meanwhile must refuse the commit, not outlive it.
-    for table in CANDIDATES {
+
+    // Cover both tables regardless of the view, so that a concurrently added row aborts the commit
+    // instead of surviving it.
+    for table in CANDIDATE_TABLES {
         plan.push(Operation::delete(
             table,
             vec![Condition::equals("chassis_name", view.chassis.as_str())],
         ));
     }
-    plan.extend(plan_forgetting(&view.chassis));
+    plan.extend(plan_marker_removal(&view.chassis));
     plan.push(Operation::comment(format!(
         "ovn-chassis: evacuate {}",
         view.chassis
     )));
-    commit(client, &plan, deadline, || changed(&view.chassis)).await
+
+    commit(client, &plan, timeout, || conflict_message(&view.chassis)).await
 }

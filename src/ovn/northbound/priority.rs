@@ -1,147 +1,174 @@
-//! Moving gateway duties by priority: the chassis goes below the others, its rows stay where they are.
+//! Moves gateway ports off a chassis by lowering its priority, remove_markers deleting its rows.
 //!
-//! Deleting the active row makes the new active one start from nothing; lowering it first lets the new one take over
-//! while the old one still works. What the priority was stands in the row's `external_ids`, put there by the same
-//! transaction, so that whoever comes next can give it back. A chassis goes to the lowest priority there is. The one that
-//! is to take over has to stand above it and above those that must not have the port (they do not reach its physical
-//! network, or are on their way down themselves): where it does not, it goes up.
+//! Deleting the active row makes the successor start from scratch. Lowering the priority first lets
+//! the successor take over while the old chassis still forwards. The same transaction records the
+//! original priority as a marker in the row's `external_ids`, so any controller instance can
+//! restore it.
+//!
+//! The chassis gets the minimum priority. The successor is raised if necessary, so that it outranks
+//! both the chassis and any ineligible candidate (one that lacks the port's physical network or is
+//! about to go down itself).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::view::{CANDIDATES, Candidate, GatewayPort, GatewayView};
+use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView};
 use crate::model::ids::SystemId;
 use crate::ovn::{OvnError, commit};
 use crate::ovsdb::{Client, Condition, Datum, Mutation, Operation, Row, Uuid};
 
-/// Key of `external_ids` under which a lowered row carries the priority it had.
+/// The `external_ids` key that holds the original priority of a lowered row.
+#[deprecated(note = "ORIGINAL_PRIORITY_KEY")]
 pub const ORIGINAL: &str = "ovn-chassis-priority";
-/// On the row of another chassis that was raised: for which chassis, and from where to where, as `1 to 4`.
-pub const RAISED_FOR: &str = "ovn-chassis-raised-for";
-pub const RAISED: &str = "ovn-chassis-raised";
-const LOWEST: i64 = 0;
-/// The schema allows no more.
-const HIGHEST: i64 = 32767;
+/// The `external_ids` key that names the chassis on whose behalf a row was raised.
+pub const RAISED_FOR_KEY: &str = "ovn-chassis-raised-for";
+/// The `external_ids` key that holds the old and new priority of a raised row, such as `1 to 4`.
+pub const RAISED_KEY: &str = "ovn-chassis-raised";
 
-/// Which rows get which priority.
+// The range of `priority` in the Northbound schema.
+const MIN_PRIORITY: i64 = 0;
+const MAX_PRIORITY: i64 = 32767;
+
+/// The priority changes that move gateway ports off a chassis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lowering {
     pub chassis: SystemId,
-    /// The rows of the chassis as they were seen, those that are low already too.
+    /// All observed rows of the chassis, including those that already have the minimum priority.
     pub own: Vec<Candidate>,
-    /// Rows of the chassis that stay as they are: a port that nobody can take is better off here.
+    /// Rows that keep their priority because only ineligible candidates could take the port.
     pub kept: BTreeSet<Uuid>,
-    /// Rows of others that take over, each with its next priority: the one it has where it stands high enough.
+    /// The successors' rows with their target priority, which may equal the current one.
     pub others: Vec<(Candidate, i64)>,
 }
 
-/// Plans how gateway ports move from a chassis to others by priority. None if the order is right as it is.
+/// Plans the priority changes that move gateway ports off a chassis. Returns `None` if no change is
+/// needed or possible.
 ///
-/// `may_take`: Some(true) if the candidate may get the port, Some(false) if it must not, None if it is not registered, which OVN
-/// ignores. `is_here`: whether the chassis carries the port now.
+/// `is_eligible` returns whether a candidate may host a port, or `None` if the candidate is not
+/// registered, in which case OVN ignores it. `is_bound_here` returns whether the chassis currently
+/// hosts a port.
 pub fn plan_lowering(
     view: &GatewayView,
-    may_take: impl Fn(&GatewayPort, &Candidate) -> Option<bool>,
-    is_here: impl Fn(&GatewayPort) -> bool,
+    is_eligible: impl Fn(&GatewayPort, &Candidate) -> Option<bool>,
+    is_bound_here: impl Fn(&GatewayPort) -> bool,
 ) -> Option<Lowering> {
     let chassis = &view.chassis;
     let mut kept = BTreeSet::new();
-    let mut next_ones: BTreeMap<Uuid, (Candidate, i64)> = BTreeMap::new();
-    for (port, list) in view
-        .ports
-        .iter()
-        .flat_map(|port| port.lists().map(|list| (port, list)))
-    {
-        let (own, others): (Vec<_>, Vec<_>) = list
-            .into_iter()
-            .partition(|candidate| candidate.chassis == *chassis);
-        if own.is_empty() {
-            continue;
-        }
-        let (able, unable): (Vec<_>, Vec<_>) = others
-            .into_iter()
-            .filter_map(|c| Some((c, may_take(port, c)?)))
-            .partition(|(_, may)| *may);
-        // The first able candidate takes over, so it must stand above every candidate that must not get the port. Exception: another
-        // chassis carries the port. A candidate above ours may be the one that does, and keeps it.
-        let (is_ours, own_priority) = (
-            is_here(port),
-            own.iter().map(|candidate| candidate.priority).max(),
-        );
-        let in_the_way = unable
-            .iter()
-            .map(|(c, _)| c.priority)
-            .find(|other| is_ours || Some(*other) <= own_priority);
-        match able.first() {
-            Some((next, _)) => {
-                let above = in_the_way.unwrap_or(LOWEST).saturating_add(1).min(HIGHEST);
-                // A row can stand for several ports.
-                let (_, to) = next_ones
-                    .entry(next.row)
-                    .or_insert_with(|| ((*next).clone(), next.priority));
-                *to = above.max(*to);
+    let mut successors: BTreeMap<Uuid, (Candidate, i64)> = BTreeMap::new();
+
+    for port in &view.ports {
+        for list in port.candidate_lists() {
+            let (own, others): (Vec<_>, Vec<_>) = list
+                .into_iter()
+                .partition(|candidate| candidate.chassis == *chassis);
+            if own.is_empty() {
+                continue;
             }
-            None if !unable.is_empty() => kept.extend(own.iter().map(|candidate| candidate.row)),
-            None => {}
+
+            let mut eligible = Vec::new();
+            let mut ineligible = Vec::new();
+            for candidate in others {
+                match is_eligible(port, candidate) {
+                    Some(true) => eligible.push(candidate),
+                    Some(false) => ineligible.push(candidate),
+                    None => {}
+                }
+            }
+
+            let required = required_priority(&own, &ineligible, is_bound_here(port));
+            if let Some(&successor) = eligible.first() {
+                // Several ports can share a row, so the highest requirement wins.
+                let (_, target) = successors
+                    .entry(successor.row)
+                    .or_insert_with(|| (successor.clone(), successor.priority));
+                *target = required.max(*target);
+            } else if !ineligible.is_empty() {
+                kept.extend(own.iter().map(|candidate| candidate.row));
+            }
         }
     }
-    let others = next_ones.into_values().collect();
+
     let lowering = Lowering {
         chassis: chassis.clone(),
         own: view.own.clone(),
         kept,
-        others,
+        others: successors.into_values().collect(),
     };
-    let is_change = lowering.lowered().next().is_some() || lowering.raised().next().is_some();
-    (is_change && !lowering.others.is_empty()).then_some(lowering)
+    let has_changes = lowering.lowered().next().is_some() || lowering.raised().next().is_some();
+    (has_changes && !lowering.others.is_empty()).then_some(lowering)
 }
 
-/// What it means that a transaction was refused.
-pub(super) fn changed(chassis: &SystemId) -> String {
-    format!("gateway rows of chassis {chassis} or of those that stand in for it changed meanwhile")
+/// The priority that a successor needs to outrank the lowered chassis and the `ineligible`
+/// candidates, which are sorted by descending priority.
+///
+/// If the port is bound elsewhere, candidates above the chassis are ignored: one of them may be
+/// hosting the port and should keep it.
+fn required_priority(own: &[&Candidate], ineligible: &[&Candidate], is_bound_here: bool) -> i64 {
+    let own_priority = own.iter().map(|candidate| candidate.priority).max();
+    let to_outrank = ineligible
+        .iter()
+        .map(|candidate| candidate.priority)
+        .find(|priority| is_bound_here || Some(*priority) <= own_priority)
+        .unwrap_or(MIN_PRIORITY);
+
+    to_outrank.saturating_add(1).min(MAX_PRIORITY)
 }
 
-fn of_chassis(chassis: &SystemId) -> Condition {
+/// The error message for a transaction that a concurrent change aborted.
+pub(super) fn conflict_message(chassis: &SystemId) -> String {
+    format!("gateway rows of chassis {chassis} or its successors changed concurrently")
+}
+
+fn names_chassis(chassis: &SystemId) -> Condition {
     Condition::equals("chassis_name", chassis.as_str())
 }
 
-fn carries(key: &str, value: &str) -> Condition {
+fn has_marker(key: &str, value: &str) -> Condition {
     Condition::includes("external_ids", Datum::map([(key, value)]))
 }
 
-fn without(keys: &[&str]) -> Mutation {
+fn remove_markers(keys: &[&str]) -> Mutation {
     Mutation::delete("external_ids", Datum::set(keys.iter().copied()))
 }
 
-/// Writes notes in place of older ones.
-fn note(notes: &[(&str, &str)]) -> Vec<Mutation> {
-    let keys: Vec<&str> = notes.iter().map(|(key, _)| *key).collect();
-    // An insert leaves an older value of the same key alone, so that one goes first.
+/// Sets markers in `external_ids`, replacing existing values.
+fn set_markers(markers: &[(&str, &str)]) -> Vec<Mutation> {
+    let keys: Vec<&str> = markers.iter().map(|(key, _)| *key).collect();
+    // An `insert` mutation does not overwrite an existing key, so delete it first.
     vec![
-        without(&keys),
-        Mutation::insert("external_ids", Datum::map(notes.iter().copied())),
+        remove_markers(&keys),
+        Mutation::insert("external_ids", Datum::map(markers.iter().copied())),
     ]
 }
 
+/// Changes a row's priority and sets markers on it.
+///
+/// The row is selected by UUID, because the server scans the table for any other condition.
+fn set_priority(row: &Candidate, priority: i64, markers: &[(&str, &str)]) -> Operation {
+    let mut mutations = set_markers(markers);
+    mutations.push(Mutation::add("priority", priority - row.priority));
+    Operation::mutate(row.table(), row.as_condition(), mutations)
+}
+
 impl Lowering {
-    /// Those of the chassis that go down.
+    /// The rows of the chassis whose priority is lowered.
     fn lowered(&self) -> impl Iterator<Item = &Candidate> {
         self.own
             .iter()
-            .filter(|row| row.priority != LOWEST && !self.kept.contains(&row.row))
+            .filter(|row| row.priority != MIN_PRIORITY && !self.kept.contains(&row.row))
     }
 
-    /// Those of the others that go up.
+    /// The successors' rows whose priority is raised, with the new priority.
     pub fn raised(&self) -> impl Iterator<Item = &(Candidate, i64)> {
         self.others.iter().filter(|(row, to)| row.priority != *to)
     }
 
-    /// The transaction. It holds only for what was seen: another writer's change in between refuses it.
-    pub fn operations(&self) -> Vec<Operation> {
+    /// Builds `wait` operations that fail if the rows have changed since they were observed.
+    fn guards(&self) -> Vec<Operation> {
         let mut plan = Vec::new();
-        for table in CANDIDATES {
+        for table in CANDIDATE_TABLES {
             let own = self.own.iter().filter(|row| row.table() == table);
-            let seen = own
+            let expected = own
                 .map(|row| {
                     Row::new()
                         .with("_uuid", row.row)
@@ -150,150 +177,169 @@ impl Lowering {
                 .collect();
             plan.push(Operation::guard(
                 table,
-                vec![of_chassis(&self.chassis)],
+                vec![names_chassis(&self.chassis)],
                 &["_uuid", "priority"],
-                seen,
+                expected,
             ));
         }
         for (other, _) in &self.others {
-            let seen = Row::new()
+            let expected = Row::new()
                 .with("chassis_name", other.chassis.as_str())
                 .with("priority", other.priority);
             plan.push(Operation::guard(
                 other.table(),
                 other.as_condition(),
                 &["chassis_name", "priority"],
-                vec![seen],
+                vec![expected],
             ));
         }
-        // Row by row: the server finds a row by its UUID at once, and scans the table for any other condition.
-        let mut set = |row: &Candidate, to: i64, notes: &[(&str, &str)]| {
-            let changes = [
-                note(notes),
-                vec![Mutation::add("priority", to - row.priority)],
-            ]
-            .concat();
-            plan.push(Operation::mutate(row.table(), row.as_condition(), changes));
-        };
-        self.lowered()
-            .for_each(|row| set(row, LOWEST, &[(ORIGINAL, &row.priority.to_string())]));
-        for (other, to) in self.raised() {
-            set(
-                other,
-                *to,
-                &[
-                    (RAISED, &format!("{} to {to}", other.priority)),
-                    (RAISED_FOR, self.chassis.as_str()),
-                ],
-            );
+        plan
+    }
+
+    /// Builds the transaction. A concurrent change to any of the rows aborts it.
+    pub fn operations(&self) -> Vec<Operation> {
+        let mut plan = self.guards();
+
+        for row in self.lowered() {
+            let original = row.priority.to_string();
+            plan.push(set_priority(row, MIN_PRIORITY, &[(ORIGINAL, &original)]));
         }
+        for (row, target) in self.raised() {
+            let change = format!("{} to {target}", row.priority);
+            let markers = [
+                (RAISED_KEY, change.as_str()),
+                (RAISED_FOR_KEY, self.chassis.as_str()),
+            ];
+            plan.push(set_priority(row, *target, &markers));
+        }
+
         plan.push(Operation::comment(format!(
-            "ovn-chassis: priority of {} goes below the others'",
+            "ovn-chassis: lower priority of {}",
             self.chassis
         )));
         plan
     }
 }
 
-/// Puts a chassis below the others.
+/// Commits the planned priority changes.
 pub async fn commit_lowering(
     client: &Client,
     lowering: &Lowering,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<(), OvnError> {
-    commit(client, &lowering.operations(), deadline, || {
-        changed(&lowering.chassis)
+    let plan = lowering.operations();
+    commit(client, &plan, timeout, || {
+        conflict_message(&lowering.chassis)
     })
-    .await
-    .map(|_| ())
+    .await?;
+    Ok(())
 }
 
-/// The priority in a note of [`ORIGINAL`]. A value that is no priority as we write it is none of ours.
+/// Parses an [`ORIGINAL_PRIORITY_KEY`] marker. Rejects values that this module would not write.
 pub(super) fn parse_original(text: &str) -> Option<i64> {
     text.parse()
         .ok()
-        .filter(|number: &i64| *number > LOWEST && number.to_string() == text)
+        .filter(|number: &i64| *number > MIN_PRIORITY && number.to_string() == text)
 }
 
-/// From where to where a row was raised, in a note of [`RAISED`].
+/// Parses a [`RAISED_KEY`] marker into the old and new priority.
 pub(super) fn parse_raised(text: &str) -> Option<(i64, i64)> {
     let (from, to) = text.split_once(" to ")?;
     Some((from.parse().ok()?, to.parse().ok()?))
 }
 
-/// What a restoration has to give back.
+/// The priorities to restore after a [`Lowering`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Originals {
-    /// By table: the priorities that rows of the chassis had.
+    /// The table and original priority of the chassis' lowered rows.
     pub lowered: BTreeSet<(&'static str, i64)>,
-    /// By table: from where to where rows of others were raised.
+    /// The table, original priority and new priority of the successors' raised rows.
     pub raised: BTreeSet<(&'static str, i64, i64)>,
 }
 
-/// Gives the priorities back that [`Lowering`] changed, where a row still has the one that was set; somebody's later choice
-/// stands. The notes go in either case.
+/// Plans the reversal of a [`Lowering`]. A priority that another client has changed since is
+/// preserved. The markers are removed in either case.
 fn plan_restoration(chassis: &SystemId, originals: &Originals) -> Vec<Operation> {
     let mut plan = Vec::new();
     for (table, original) in &originals.lowered {
         let text = original.to_string();
-        let rows = vec![of_chassis(chassis), carries(ORIGINAL, &text)];
-        let untouched = [rows.clone(), vec![Condition::equals("priority", LOWEST)]].concat();
+        let rows = vec![names_chassis(chassis), has_marker(ORIGINAL, &text)];
+        let untouched = [
+            rows.clone(),
+            vec![Condition::equals("priority", MIN_PRIORITY)],
+        ]
+        .concat();
         plan.push(Operation::update(
             table,
             untouched,
             Row::new().with("priority", *original),
         ));
-        plan.push(Operation::mutate(table, rows, vec![without(&[ORIGINAL])]));
+        plan.push(Operation::mutate(
+            table,
+            rows,
+            vec![remove_markers(&[ORIGINAL])],
+        ));
     }
+
     for (table, from, to) in &originals.raised {
         let change = format!("{from} to {to}");
-        let rows = |more| {
-            vec![
-                carries(RAISED_FOR, chassis.as_str()),
-                carries(RAISED, &change),
-                more,
-            ]
-        };
+        let raised_rows = vec![
+            has_marker(RAISED_FOR_KEY, chassis.as_str()),
+            has_marker(RAISED_KEY, &change),
+        ];
+        let untouched = [
+            raised_rows.clone(),
+            vec![Condition::equals("priority", *to)],
+        ]
+        .concat();
         plan.push(Operation::update(
             table,
-            rows(Condition::equals("priority", *to)),
+            untouched,
             Row::new().with("priority", *from),
         ));
-        if *from > LOWEST {
-            // Lowered itself since then, it would come back to where it was raised to.
-            let is_lowered = carries(ORIGINAL, &to.to_string());
+        if *from > MIN_PRIORITY {
+            // If the row has since been lowered itself, its marker holds the raised priority.
+            // Correct it, or that priority would be restored later.
+            let lowered_since = [raised_rows, vec![has_marker(ORIGINAL, &to.to_string())]].concat();
             plan.push(Operation::mutate(
                 table,
-                rows(is_lowered),
-                note(&[(ORIGINAL, &from.to_string())]),
+                lowered_since,
+                set_markers(&[(ORIGINAL, &from.to_string())]),
             ));
         }
     }
-    plan.extend(plan_forgetting(chassis));
+
+    plan.extend(plan_marker_removal(chassis));
     plan.push(Operation::comment(format!(
-        "ovn-chassis: priority of {chassis} is what it was"
+        "ovn-chassis: restore priority of {chassis}"
     )));
     plan
 }
 
-/// Gives back what a lowering took. Nothing to do is success.
+/// Restores the priorities that a [`Lowering`] changed. Idempotent.
 pub async fn commit_restoration(
     client: &Client,
     chassis: &SystemId,
     originals: &Originals,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<(), OvnError> {
     client
-        .transact(&plan_restoration(chassis, originals), deadline)
+        .transact(&plan_restoration(chassis, originals), timeout)
         .await?;
     Ok(())
 }
 
-/// Takes the notes off the rows of others that were raised for a chassis which is out for good: the one that took over
-/// keeps what it has, so that nothing moves twice.
-pub(super) fn plan_forgetting(chassis: &SystemId) -> [Operation; 2] {
-    let raised = || vec![carries(RAISED_FOR, chassis.as_str())];
-    CANDIDATES.map(|table| Operation::mutate(table, raised(), vec![without(&[RAISED, RAISED_FOR])]))
+/// Removes the markers from rows that were raised on behalf of a chassis. The priorities are left
+/// as they are, so that ports do not move a second time after an evacuation.
+pub(super) fn plan_marker_removal(chassis: &SystemId) -> [Operation; 2] {
+    CANDIDATE_TABLES.map(|table| {
+        let raised_rows = vec![has_marker(RAISED_FOR_KEY, chassis.as_str())];
+        Operation::mutate(
+            table,
+            raised_rows,
+            vec![remove_markers(&[RAISED_KEY, RAISED_FOR_KEY])],
+        )
+    })
 }
 
 #[cfg(test)]
@@ -303,77 +349,76 @@ mod tests {
     use rstest::rstest;
     use serde_json::json;
 
-    /// `gw1` to `gw3` are registered, and so is `poor`, which must not have a port.
-    fn may_take(_: &GatewayPort, candidate: &Candidate) -> Option<bool> {
+    /// `gw1` to `gw3` are eligible, `unfit` is ineligible, and any other chassis is unregistered.
+    fn is_eligible(_: &GatewayPort, candidate: &Candidate) -> Option<bool> {
         match candidate.chassis.as_str() {
             "gw1" | "gw2" | "gw3" => Some(true),
-            "poor" => Some(false),
+            "unfit" => Some(false),
             _ => None,
         }
     }
 
-    /// Which priorities change.
-    fn plan(ports: &[&str], is_here: impl Fn(&GatewayPort) -> bool) -> String {
-        let Some(lowering) = plan_lowering(&view(ports), may_take, is_here) else {
+    /// Formats the planned priority changes.
+    fn plan(ports: &[&str], is_bound_here: impl Fn(&GatewayPort) -> bool) -> String {
+        let Some(lowering) = plan_lowering(&view(ports), is_eligible, is_bound_here) else {
             return "nothing".to_owned();
         };
         let changes = lowering
             .lowered()
-            .map(|row| (row, LOWEST))
+            .map(|row| (row, MIN_PRIORITY))
             .chain(lowering.raised().map(|(row, to)| (row, *to)));
-        let say =
-            |(row, to): (&Candidate, i64)| format!("{} {} to {to}", row.chassis, row.priority);
-        changes.map(say).collect::<Vec<_>>().join(", ")
+        changes
+            .map(|(row, to)| format!("{} {} to {to}", row.chassis, row.priority))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     #[rstest]
-    #[case::below_the_others_whatever_they_have(&["gw1 9, gw2 3", "gw1 2, gw2 7, gw3 1"], "gw1 2 to 0, gw1 9 to 0")]
-    #[case::one_of_the_lowest_goes_up(&["group gw1 1, gw2 0, gw3 0"], "gw1 1 to 0, gw2 0 to 1")]
-    #[case::a_tie_is_broken(&["gw1 0, gw2 0"], "gw2 0 to 1")]
-    #[case::a_dead_one_above_does_not_count(&["gw1 5, dead 9, gw3 0"], "gw1 5 to 0, gw3 0 to 1")]
-    #[case::only_a_dead_one_is_left(&["gw1 5, dead 9"], "nothing")]
-    #[case::field21_above_those_that_must_not(&["gw1 3, poor 2, gw3 1"], "gw1 3 to 0, gw3 1 to 3")]
-    #[case::field21_done_once(&["gw1 0, poor 2, gw3 3"], "nothing")]
-    #[case::field21_who_was_raised_went_away(&["gw1 0, poor 2, gw3 1"], "gw3 1 to 3")]
-    #[case::field21_only_the_unable_could_have_it(&["gw1 3, poor 2"], "nothing")]
-    #[case::field21_while_others_go(&["gw1 3, poor 2", "gw1 3, gw2 2"], "gw1 3 to 0")]
-    #[case::field21_while_others_went(&["gw1 3, poor 2", "gw1 0, gw2 2"], "nothing")]
-    #[case::one_group_behind_many_ports_and_both_tables_on_one(
+    #[case::lowers_every_row(&["gw1 9, gw2 3", "gw1 2, gw2 7, gw3 1"], "gw1 2 to 0, gw1 9 to 0")]
+    #[case::raises_one_successor(&["group gw1 1, gw2 0, gw3 0"], "gw1 1 to 0, gw2 0 to 1")]
+    #[case::breaks_tie(&["gw1 0, gw2 0"], "gw2 0 to 1")]
+    #[case::ignores_unregistered(&["gw1 5, dead 9, gw3 0"], "gw1 5 to 0, gw3 0 to 1")]
+    #[case::only_unregistered(&["gw1 5, dead 9"], "nothing")]
+    #[case::outranks_ineligible(&["gw1 3, unfit 2, gw3 1"], "gw1 3 to 0, gw3 1 to 3")]
+    #[case::idempotent(&["gw1 0, unfit 2, gw3 3"], "nothing")]
+    #[case::successor_removed(&["gw1 0, unfit 2, gw3 1"], "gw3 1 to 3")]
+    #[case::only_ineligible(&["gw1 3, unfit 2"], "nothing")]
+    #[case::partly_movable(&["gw1 3, unfit 2", "gw1 3, gw2 2"], "gw1 3 to 0")]
+    #[case::partly_moved(&["gw1 3, unfit 2", "gw1 0, gw2 2"], "nothing")]
+    #[case::shared_group_and_both_tables(
         &["group gw1 4, gw2 0", "group gw1 4, gw2 0", "group gw1 4, gw2 0; gw1 4, gw3 6"],
         "gw1 4 to 0, gw1 4 to 0, gw2 0 to 1",
     )]
-    #[case::right_as_it_is(&["gw1 0, gw2 3, gw3 0"], "nothing")]
-    #[case::nobody_else(&["gw1 3"], "nothing")]
+    #[case::already_lowest(&["gw1 0, gw2 3, gw3 0"], "nothing")]
+    #[case::no_other_candidate(&["gw1 3"], "nothing")]
     #[case::no_ports(&[], "nothing")]
-    fn a_chassis_goes_below_those_that_can_take_over(
-        #[case] ports: &[&str],
-        #[case] written: &str,
-    ) {
-        assert_eq!(plan(ports, |_| true), written);
+    fn plans_priority_changes(#[case] ports: &[&str], #[case] expected: &str) {
+        assert_eq!(plan(ports, |_| true), expected);
     }
 
     #[test]
-    fn who_has_a_port_keeps_it_when_another_candidate_goes() {
-        // The pods of `poor` are being replaced, so it must not get a port; the first one it has.
-        let plan = |ports: [&str; 2]| plan(&ports, |port| port.name == "lrp-1");
+    fn active_chassis_keeps_its_port() {
+        // `unfit` is ineligible because its pods are being replaced, but it hosts the first port.
+        fn is_bound_here(port: &GatewayPort) -> bool {
+            port.name == "lrp-1"
+        }
+
         assert_eq!(
-            plan(["poor 3, gw1 2, gw3 1", "gw1 9, gw2 3"]),
+            plan(&["unfit 3, gw1 2, gw3 1", "gw1 9, gw2 3"], is_bound_here),
             "gw1 2 to 0, gw1 9 to 0"
         );
         assert_eq!(
-            plan(["poor 3, gw1 0, gw3 1", "gw1 0, gw2 3"]),
+            plan(&["unfit 3, gw1 0, gw3 1", "gw1 0, gw2 3"], is_bound_here),
             "nothing",
-            "done once"
+            "idempotent"
         );
     }
 
     #[test]
-    fn the_transaction_holds_only_for_what_was_seen_and_leaves_a_row_alone_that_nobody_can_take_over()
-     {
-        let lowering = plan_lowering(&view(&["gw1 3, poor 2", "gw1 3, gw2 0"]), may_take, |_| {
-            true
-        })
-        .unwrap();
+    fn guards_rows_and_skips_unmovable() {
+        let view = view(&["gw1 3, unfit 2", "gw1 3, gw2 0"]);
+        let lowering = plan_lowering(&view, is_eligible, |_| true).unwrap();
+
         let operations = lowering.operations();
         let names: Vec<&str> = operations.iter().map(Operation::name).collect();
         assert_eq!(
@@ -387,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_that_is_no_priority_of_ours_is_none() {
+    fn rejects_foreign_markers() {
         assert_eq!(parse_original("9"), Some(9));
         for text in ["high", "", "0", "-3", "09"] {
             assert_eq!(parse_original(text), None, "{text:?}");
@@ -397,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restoration_gives_back_only_what_still_has_the_priority_that_was_set() {
+    fn restores_only_untouched_rows() {
         let table = "HA_Chassis";
         let originals = Originals {
             lowered: [(table, 5), (table, 7)].into(),

@@ -1,27 +1,30 @@
-//! Ports with gateway duties around one chassis: who else could take them, and which would be left with nobody.
+//! A snapshot of one chassis' gateway ports and their failover candidates.
 //!
-//! A router port names its candidates itself (`gateway_chassis`) or through a group (`ha_chassis_group`), during a CMS
-//! upgrade both; an external switch port through a group only. A group can stand behind any number of ports.
+//! A router port lists its candidates directly (`gateway_chassis`), through a group
+//! (`ha_chassis_group`), or both during a CMS upgrade. An external switch port always uses a group.
+//! Any number of ports can share a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ids::SystemId;
 use crate::ovsdb::{Condition, Operation, Row, Uuid};
 
-/// Tables whose rows name a chassis as a candidate.
-pub(super) const CANDIDATES: [&str; 2] = ["Gateway_Chassis", "HA_Chassis"];
+/// The tables that assign gateway chassis to ports.
+pub(super) const CANDIDATE_TABLES: [&str; 2] = ["Gateway_Chassis", "HA_Chassis"];
 
-/// A chassis that may carry a port's gateway duties; the highest priority that lives does.
+/// A chassis that can host a gateway port. The live candidate with the highest priority is active.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Candidate {
     pub priority: i64,
     pub chassis: SystemId,
     /// Its row in `Gateway_Chassis` or `HA_Chassis`.
     pub row: Uuid,
+    /// Whether the row is in `HA_Chassis`.
     pub in_group: bool,
 }
 
 impl Candidate {
+    /// The table that contains the row.
     pub fn table(&self) -> &'static str {
         if self.in_group {
             "HA_Chassis"
@@ -30,12 +33,13 @@ impl Candidate {
         }
     }
 
-    /// Picks its row.
+    /// A `where` clause that selects the row.
     pub(super) fn as_condition(&self) -> Vec<Condition> {
         vec![Condition::equals("_uuid", self.row)]
     }
 }
 
+/// A logical router port or external switch port with its gateway candidates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayPort {
     pub uuid: Uuid,
@@ -45,8 +49,9 @@ pub struct GatewayPort {
 }
 
 impl GatewayPort {
+    /// Creates a port and sorts its candidates.
     pub fn new(uuid: Uuid, name: String, mut candidates: Vec<Candidate>) -> Self {
-        // Among equals by name, so that two looks at the same rows give the same view.
+        // Break ties by name to keep the order deterministic.
         candidates.sort_by(|a, b| {
             b.priority
                 .cmp(&a.priority)
@@ -66,24 +71,22 @@ impl GatewayPort {
             .filter(move |candidate| candidate.chassis != *chassis)
     }
 
-    /// The rows of its own and those of its group, each list with its own order, highest priority first.
-    pub fn lists(&self) -> [Vec<&Candidate>; 2] {
-        let of = |in_group: bool| {
-            self.candidates
-                .iter()
-                .filter(|c| c.in_group == in_group)
-                .collect()
-        };
-        [of(false), of(true)]
+    /// The port's direct candidates and those of its group, each sorted by descending priority.
+    pub fn candidate_lists(&self) -> [Vec<&Candidate>; 2] {
+        let (group, direct) = self
+            .candidates
+            .iter()
+            .partition(|candidate| candidate.in_group);
+        [direct, group]
     }
 
-    /// The candidates that northd goes by: the group's where there is one, else the port's own.
+    /// The candidates that northd uses: the group takes precedence over the direct ones.
     pub fn effective(&self) -> Vec<&Candidate> {
-        let [own, group] = self.lists();
-        if group.is_empty() { own } else { group }
+        let [direct, group] = self.candidate_lists();
+        if group.is_empty() { direct } else { group }
     }
 
-    /// Those of them that could take over from `chassis`.
+    /// The effective candidates that could take over from `chassis`.
     pub fn successors(&self, chassis: &SystemId) -> Vec<&Candidate> {
         let mut successors = self.effective();
         successors.retain(|candidate| candidate.chassis != *chassis);
@@ -91,7 +94,7 @@ impl GatewayPort {
     }
 }
 
-/// All ports that have `chassis` among their candidates, or are asked for by name, sorted by name.
+/// The gateway configuration that involves one chassis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayView {
     pub chassis: SystemId,
@@ -99,6 +102,7 @@ pub struct GatewayView {
     pub own: Vec<Candidate>,
     /// The ports and groups that refer to these rows.
     pub references: Vec<(Uuid, Candidate)>,
+    /// The ports that list the chassis as a candidate or were requested by name, sorted by name.
     pub ports: Vec<GatewayPort>,
 }
 
@@ -112,25 +116,28 @@ impl GatewayView {
             .collect()
     }
 
-    /// `wait` guards that hold the evacuation to what was seen: every candidate that was to take over is still one. For
-    /// `lastGateway: Hold`, where that is what the decision relied on. One guard for each row that stands in for a port.
+    /// Builds `wait` operations that abort an evacuation if a port's successor is no longer a
+    /// candidate. `lastGateway: Hold` depends on this. A row shared by ports is guarded once.
     pub fn candidate_guards(&self) -> Vec<Operation> {
-        let first = self
+        let successors: BTreeMap<Uuid, &Candidate> = self
             .ports
             .iter()
-            .filter_map(|port| port.others(&self.chassis).next());
-        let stand_ins: BTreeMap<Uuid, &Candidate> =
-            first.map(|candidate| (candidate.row, candidate)).collect();
-        let guard = |candidate: &Candidate| {
-            let seen = vec![Row::new().with("chassis_name", candidate.chassis.as_str())];
-            Operation::guard(
-                candidate.table(),
-                candidate.as_condition(),
-                &["chassis_name"],
-                seen,
-            )
-        };
-        stand_ins.into_values().map(guard).collect()
+            .filter_map(|port| port.others(&self.chassis).next())
+            .map(|candidate| (candidate.row, candidate))
+            .collect();
+
+        successors
+            .into_values()
+            .map(|candidate| {
+                let expected = Row::new().with("chassis_name", candidate.chassis.as_str());
+                Operation::guard(
+                    candidate.table(),
+                    candidate.as_condition(),
+                    &["chassis_name"],
+                    vec![expected],
+                )
+            })
+            .collect()
     }
 }
 
@@ -138,40 +145,42 @@ impl GatewayView {
 pub(crate) mod tests {
     use super::*;
 
-    /// The ports around `gw1`. `gw1 4, gw2 0; group gw1 2` is a port with two rows of its own and a group with one member. All
-    /// ports have the same group.
-    pub fn view(ports: &[&str]) -> GatewayView {
-        let mut own = BTreeSet::new();
-        let port = |(number, lists): (usize, &&str)| {
-            let mut candidates = Vec::new();
-            for list in lists.split("; ") {
-                let in_group = list.starts_with("group ");
-                for (at, candidate) in list.trim_start_matches("group ").split(", ").enumerate() {
-                    let (chassis, priority) = candidate.split_once(' ').unwrap();
-                    let row =
-                        Uuid::from_u128(if in_group { at } else { 10 * (number + 1) + at } as u128);
-                    let priority = priority.parse().unwrap();
-                    candidates.push(Candidate {
-                        priority,
-                        chassis: chassis.into(),
-                        row,
-                        in_group,
-                    });
-                }
+    fn parse_port(number: usize, spec: &str) -> GatewayPort {
+        let mut candidates = Vec::new();
+        for list in spec.split("; ") {
+            let in_group = list.starts_with("group ");
+            let first_row = if in_group { 0 } else { 10 * (number + 1) };
+
+            for (offset, entry) in list.trim_start_matches("group ").split(", ").enumerate() {
+                let (chassis, priority) = entry.split_once(' ').unwrap();
+                candidates.push(Candidate {
+                    priority: priority.parse().unwrap(),
+                    chassis: chassis.into(),
+                    row: Uuid::from_u128((first_row + offset) as u128),
+                    in_group,
+                });
             }
-            own.extend(
-                candidates
-                    .iter()
-                    .filter(|candidate| candidate.chassis == "gw1".into())
-                    .cloned(),
-            );
-            GatewayPort::new(
-                Uuid::from_u128(1000 + number as u128),
-                format!("lrp-{number}"),
-                candidates,
-            )
-        };
-        let ports = ports.iter().enumerate().map(port).collect();
+        }
+
+        let uuid = Uuid::from_u128(1000 + number as u128);
+        GatewayPort::new(uuid, format!("lrp-{number}"), candidates)
+    }
+
+    /// Builds the view of `gw1`. The spec `gw1 4, gw2 0; group gw1 2` describes a port with two
+    /// direct candidates and a group with one member. All ports share the same group.
+    pub fn view(specs: &[&str]) -> GatewayView {
+        let ports: Vec<_> = specs
+            .iter()
+            .enumerate()
+            .map(|(number, spec)| parse_port(number, spec))
+            .collect();
+        let own: BTreeSet<_> = ports
+            .iter()
+            .flat_map(|port| &port.candidates)
+            .filter(|candidate| candidate.chassis == "gw1".into())
+            .cloned()
+            .collect();
+
         GatewayView {
             chassis: "gw1".into(),
             own: own.into_iter().collect(),
@@ -181,7 +190,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn guards_name_each_stand_in_once() {
+    fn guards_each_successor_once() {
         let guards = view(&[
             "gw1 1, gw2 1",
             "gw1 1; group gw3 1",
