@@ -1,4 +1,5 @@
-//! The requests of a leader. They are limited and counted, and the lease is checked before each write.
+//! The controller's API client. It limits concurrency, counts requests, and checks leadership
+//! before every write.
 
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
@@ -9,21 +10,22 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::cache::{Cache, Kept};
+use super::cache::{Cache, CachedResource};
 use super::call::{ClusterError, Result, call};
 use super::lease::Claim;
 use crate::model::names::{CONTROLLER_FIELD_MANAGER, ObjectKey};
 
-/// Most requests at the same time. More would only wait in the API server, and delay its other clients.
-const MOST_REQUESTS: usize = 16;
+/// More concurrent requests would only queue in the API server and delay its other clients.
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 
-/// A kind whose objects are in a namespace.
-pub trait Namespaced: Kept<Scope = NamespaceResourceScope> + Serialize {}
-impl<K: Kept<Scope = NamespaceResourceScope> + Serialize> Namespaced for K {}
+/// A namespace-scoped resource that can be cached and written.
+pub trait Namespaced: CachedResource<Scope = NamespaceResourceScope> + Serialize {}
+impl<K: CachedResource<Scope = NamespaceResourceScope> + Serialize> Namespaced for K {}
 
-/// Counts requests by their result.
+/// Request counters, labelled by result.
 pub type Requests = Family<[(&'static str, &'static str); 1], Counter>;
 
+/// A client whose writes fail with [`KubeError::NotLeader`] unless this process holds the Lease.
 pub struct ApiServer {
     client: Client,
     pub claim: Claim,
@@ -36,7 +38,7 @@ impl ApiServer {
         Self {
             client,
             claim,
-            permits: Semaphore::new(MOST_REQUESTS),
+            permits: Semaphore::new(MAX_CONCURRENT_REQUESTS),
             requests,
         }
     }
@@ -45,7 +47,7 @@ impl ApiServer {
         Api::namespaced(self.client.clone(), &key.namespace)
     }
 
-    async fn send<K: Kept, T>(
+    async fn send<K: CachedResource, T>(
         &self,
         verb: &str,
         key: &ObjectKey,
@@ -57,139 +59,137 @@ impl ApiServer {
         if !matches!(verb, "get" | "list") {
             self.claim.check(&what)?;
         }
-        let answer = call(what, request).await;
-        let result = match &answer {
-            Ok(_) => "ok",
-            Err(ClusterError::Conflict { .. } | ClusterError::AlreadyExists { .. }) => "conflict",
-            Err(ClusterError::NotFound { .. }) => "not found",
-            Err(error) if error.is_refusal() => "refused",
-            Err(ClusterError::Timeout { .. } | ClusterError::Unreachable { .. }) => "no answer",
-            Err(_) => "error",
-        };
+
+        let response = call(what, request).await;
+        let result = result_label(&response);
         self.requests.get_or_create(&[("result", result)]).inc();
-        answer
+        response
     }
 
-    /// Returns None if the object does not exist.
+    /// Gets an object, or `None` if it does not exist.
     pub async fn get<K: Namespaced>(&self, key: &ObjectKey) -> Result<Option<K>> {
         self.send::<K, _>("get", key, self.api(key).get_opt(&key.name))
             .await
     }
 
-    /// Lists the objects that match a field selector, in the namespace of `about`.
-    pub async fn list<K: Namespaced>(&self, about: &ObjectKey, fields: &str) -> Result<Vec<K>> {
-        Ok(self
-            .send::<K, _>(
-                "list",
-                about,
-                self.api(about).list(&ListParams::default().fields(fields)),
-            )
-            .await?
-            .items)
+    /// Lists the objects that match a field selector, in the namespace of `key`.
+    pub async fn list<K: Namespaced>(&self, key: &ObjectKey, fields: &str) -> Result<Vec<K>> {
+        let api = self.api(key);
+        let params = ListParams::default().fields(fields);
+        let list = self.send::<K, _>("list", key, api.list(&params)).await?;
+        Ok(list.items)
     }
 
+    /// Creates an object and returns it as stored.
     pub async fn create<K: Namespaced>(&self, object: &K) -> Result<K> {
         let key = ObjectKey::of(object);
-        self.send::<K, _>(
-            "create",
-            &key,
-            self.api(&key).create(&PostParams::default(), object),
-        )
-        .await
+        let api = self.api(&key);
+        let params = PostParams::default();
+        self.send::<K, _>("create", &key, api.create(&params, object))
+            .await
     }
 
-    /// Server-side apply. It takes the fields over from other managers.
+    /// Applies an object with server-side apply, forcing conflicts with other field managers.
     pub async fn apply<K: Namespaced>(&self, object: &K) -> Result<K> {
-        let (key, params) = (
-            ObjectKey::of(object),
-            PatchParams::apply(CONTROLLER_FIELD_MANAGER).force(),
-        );
-        self.send::<K, _>(
-            "apply",
-            &key,
-            self.api(&key)
-                .patch(&key.name, &params, &Patch::Apply(object)),
-        )
-        .await
+        let key = ObjectKey::of(object);
+        let api = self.api(&key);
+        let params = PatchParams::apply(CONTROLLER_FIELD_MANAGER).force();
+        let patch = Patch::Apply(object);
+        self.send::<K, _>("apply", &key, api.patch(&key.name, &params, &patch))
+            .await
     }
 
-    /// Sends a merge patch, on condition that the object has not changed since it was read. A patch of `status` goes to that
-    /// subresource. Afterwards the cache holds the newest state, also after a conflict.
+    /// Sends a merge patch with the object's resource version as a precondition.
+    ///
+    /// A patch that contains `status` goes to the status subresource. Afterwards the cache holds
+    /// the latest version of the object, even after a conflict.
     pub async fn patch<K: Namespaced>(
         &self,
         cache: &Cache<K>,
         object: &K,
         mut patch: Value,
     ) -> Result<()> {
-        let (key, is_status) = (ObjectKey::of(object), patch.get("status").is_some());
+        let is_status = patch.get("status").is_some();
         if let Some(body) = patch.as_object_mut() {
             body.entry("metadata").or_insert_with(|| json!({}))["resourceVersion"] =
                 json!(object.resource_version());
         }
+
+        let key = ObjectKey::of(object);
+        let api = self.api(&key);
         let params = PatchParams {
             field_manager: Some(CONTROLLER_FIELD_MANAGER.into()),
             ..PatchParams::default()
         };
-        let (api, patch) = (self.api(&key), Patch::Merge(patch));
-        let written = match is_status {
-            true => {
-                self.send::<K, _>("change", &key, api.patch_status(&key.name, &params, &patch))
-                    .await
-            }
-            false => {
-                self.send::<K, _>("change", &key, api.patch(&key.name, &params, &patch))
-                    .await
-            }
+        let patch = Patch::Merge(patch);
+        let response = if is_status {
+            self.send::<K, _>("patch", &key, api.patch_status(&key.name, &params, &patch))
+                .await
+        } else {
+            self.send::<K, _>("patch", &key, api.patch(&key.name, &params, &patch))
+                .await
         };
-        let (newest, result) = match written {
-            Ok(newest) => (Some(newest), Ok(())),
-            // The watch may lag, or be dead for a minute.
+
+        let (latest, result) = match response {
+            Ok(latest) => (Some(latest), Ok(())),
+            // Do not wait for the watch: it may lag, or be broken for up to a minute.
             Err(error @ ClusterError::Conflict { .. }) => (self.get(&key).await?, Err(error)),
             Err(error @ ClusterError::NotFound { .. }) => (None, Err(error)),
             Err(error) => return Err(error),
         };
-        newest.map_or_else(|| cache.remove_deleted(object), |newest| cache.put(newest));
+        match latest {
+            Some(latest) => cache.put(latest),
+            None => cache.remove_deleted(object),
+        }
         result
     }
 
-    /// Changes labels and annotations of a Node. It sets no condition, because kubelet changes a Node all the time.
+    /// Patches a Node's labels and annotations. There is no precondition, because the kubelet
+    /// updates its Node constantly.
     pub async fn patch_node(
         &self,
         cache: &Cache<Node>,
         node: &Node,
         metadata: Value,
     ) -> Result<()> {
-        let (api, key) = (Api::all(self.client.clone()), ObjectKey::of(node));
-        let (params, patch) = (
-            PatchParams::default(),
-            Patch::Merge(json!({ "metadata": metadata })),
-        );
-        self.send::<Node, _>("change", &key, api.patch(&key.name, &params, &patch))
-            .await
-            .map(|node| cache.put(node))
+        let key = ObjectKey::of(node);
+        let api = Api::all(self.client.clone());
+        let params = PatchParams::default();
+        let patch = Patch::Merge(json!({ "metadata": metadata }));
+
+        let request = api.patch(&key.name, &params, &patch);
+        cache.put(self.send::<Node, _>("patch", &key, request).await?);
+        Ok(())
     }
 
-    /// Deletes the object with this uid. It is no error if the object is gone already.
+    /// Deletes an object with its UID as a precondition. Succeeds if it is already gone.
     pub async fn delete<K: Namespaced>(&self, cache: &Cache<K>, object: &K) -> Result<()> {
-        let same = Preconditions {
+        let key = ObjectKey::of(object);
+        let api = self.api::<K>(&key);
+        let params = DeleteParams::background().preconditions(Preconditions {
             uid: Some(object.uid().unwrap_or_default()),
             resource_version: None,
-        };
-        let (key, params) = (
-            ObjectKey::of(object),
-            DeleteParams::background().preconditions(same),
-        );
-        match self
-            .send::<K, _>(
-                "delete",
-                &key,
-                self.api::<K>(&key).delete(&key.name, &params),
-            )
-            .await
+        });
+
+        let request = api.delete(&key.name, &params);
+        if let Err(error) = self.send::<K, _>("delete", &key, request).await
+            && !error.is_outdated()
         {
-            Err(error) if !error.is_outdated() => return Err(error),
-            _ => cache.remove_deleted(object),
+            return Err(error);
         }
+        cache.remove_deleted(object);
         Ok(())
+    }
+}
+
+/// Returns the `result` label of the request counter.
+fn result_label<T>(response: &Result<T>) -> &'static str {
+    match response {
+        Ok(_) => "ok",
+        Err(ClusterError::Conflict { .. } | ClusterError::AlreadyExists { .. }) => "conflict",
+        Err(ClusterError::NotFound { .. }) => "not_found",
+        Err(error) if error.is_refusal() => "rejected",
+        Err(ClusterError::Timeout { .. } | ClusterError::Unreachable { .. }) => "unreachable",
+        Err(_) => "error",
     }
 }

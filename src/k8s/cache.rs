@@ -1,7 +1,7 @@
-//! A cache of watched objects that is never older than our own writes.
+//! A cache of watched objects with read-your-writes consistency.
 //!
-//! A watch lags. The API server's answer to a read or a write goes into the cache at once, and older events are dropped. An
-//! object that was deleted does not come back with an event or an answer from before.
+//! Watches lag behind the API server, so responses to reads and writes are stored immediately and
+//! older watch events are dropped. A stale event or response never resurrects a deleted object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -18,53 +18,57 @@ use tokio::sync::watch;
 use crate::model::links::{Links, set_link};
 use crate::model::names::ObjectKey;
 
-/// A kind that can be kept.
-pub trait Kept:
+/// A statically typed resource that can be stored in a [`Cache`].
+pub trait CachedResource:
     Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
 {
 }
-impl<K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static> Kept
-    for K
+impl<K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static>
+    CachedResource for K
 {
 }
 
-/// Called after each change with what was and what is.
+/// A callback that receives the old and the new version of a changed object.
 type OnChange<K> = Box<dyn Fn(Option<&K>, Option<&K>) + Send + Sync>;
 
-/// A key of a cache's index.
+/// A key in a cache's secondary index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[deprecated(note = "IndexKey")]
 pub enum By {
-    /// The name of the Node that an object is about, or runs on.
+    /// The name of the Node that the object describes or runs on.
     Node(String),
-    /// The OVNChassis that an object belongs to.
+    /// The OVNChassis that owns the object.
     Owner(ObjectKey),
-    /// The system-id. `None` finds the objects that wait for one.
-    Id(Option<String>),
+    /// The system-id. `None` matches objects that have not been assigned one.
+    SystemId(Option<String>),
+    /// A Node's system UUID.
     Machine(String),
+    /// A Node's internal IP address.
     Address(String),
 }
 
-/// Objects of one kind.
-pub struct Cache<K: Kept> {
+/// An indexed store of the objects of one kind.
+pub struct Cache<K: CachedResource> {
     store: Store<K>,
     state: Mutex<State<K>>,
     synced: watch::Sender<bool>,
-    /// Takes away what nobody reads: most of a Node or a pod.
+    /// Drops unused fields to save memory.
     trim: fn(&mut K),
     index_by: fn(&K) -> Vec<By>,
     on_change: OnChange<K>,
 }
 
-struct State<K: Kept> {
+struct State<K: CachedResource> {
     writer: Writer<K>,
     index: Links<By, ObjectKey>,
-    gone: Tombstones,
-    /// Keys that a list under way has shown so far, or that we wrote since it began.
+    tombstones: Tombstones,
+    /// During a relist, the keys that were listed or written since it started.
     listed: Option<BTreeSet<ObjectKey>>,
-    refusal: Option<String>,
+    access_error: Option<String>,
 }
 
-/// Resource versions are numbers that grow in every API server there is; one that is not counts as new.
+/// Parses the resource version. API servers use increasing integers; anything else is treated as
+/// the newest version.
 fn version<K: Resource>(object: &K) -> u64 {
     object
         .resource_version()
@@ -72,104 +76,98 @@ fn version<K: Resource>(object: &K) -> u64 {
         .unwrap_or(u64::MAX)
 }
 
-/// What is gone, by uid, and the version up to which it stays so: an object that only left the watch's selector comes back
-/// under the same uid with a newer one.
+/// The UIDs of removed objects, each with the last resource version that is known to be stale.
+///
+/// An object that merely stopped matching the watch's selector can return with the same UID and a
+/// newer version.
 #[derive(Default)]
 struct Tombstones {
     recent: BTreeMap<String, u64>,
-    /// Those before them. They are forgotten when `recent` is full again.
+    /// The previous generation, which is dropped when `recent` fills up again.
     older: BTreeMap<String, u64>,
 }
 
 impl Tombstones {
-    /// Most entries in each half: more objects than are deleted while an event or an answer is on its way.
-    const MOST: usize = 4096;
+    /// Entries per generation. This exceeds the number of deletions that can happen while an event
+    /// or a response is in flight.
+    const MAX_ENTRIES: usize = 4096;
 
     fn add(&mut self, uid: Option<&String>, version: u64) {
         let Some(uid) = uid else { return };
-        if self.recent.len() >= Self::MOST {
+        if self.recent.len() >= Self::MAX_ENTRIES {
             self.older = std::mem::take(&mut self.recent);
         }
         let known = self.recent.entry(uid.clone()).or_default();
         *known = version.max(*known);
     }
 
-    fn cover<K: Resource>(&self, object: &K) -> bool {
+    fn covers<K: Resource>(&self, object: &K) -> bool {
         let Some(uid) = &object.meta().uid else {
             return false;
         };
         [&self.recent, &self.older]
             .iter()
-            .any(|gone| gone.get(uid).is_some_and(|last| version(object) <= *last))
+            .filter_map(|generation| generation.get(uid))
+            .any(|last| version(object) <= *last)
     }
 }
 
-impl<K: Kept> Cache<K> {
-    /// An empty cache; `on_change` runs after each change, outside the lock, and must not block.
+impl<K: CachedResource> Cache<K> {
+    /// Creates an empty cache. `on_change` runs after each change, outside the lock, and must not
+    /// block.
     pub fn new(on_change: impl Fn(Option<&K>, Option<&K>) + Send + Sync + 'static) -> Self {
         let mut writer = Writer::default();
-        // Readers do not wait for the store: whether the first list is complete is told by `synced`.
+        // Mark the store as ready, so that readers never block. `synced` tracks the initial list.
         writer.apply_watcher_event(&Event::InitDone);
         let store = writer.as_reader();
         let state = State {
             writer,
             index: Links::new(),
-            gone: Tombstones::default(),
+            tombstones: Tombstones::default(),
             listed: None,
-            refusal: None,
+            access_error: None,
         };
-        let (synced, on_change) = (watch::Sender::new(false), Box::new(on_change));
+
         Self {
             store,
             state: Mutex::new(state),
-            synced,
+            synced: watch::Sender::new(false),
             trim: |_| {},
             index_by: |_| Vec::new(),
-            on_change,
+            on_change: Box::new(on_change),
         }
     }
 
-    /// Keeps only what `trim` leaves of each object.
-    pub fn trimmed(self, trim: fn(&mut K)) -> Self {
+    /// Applies `trim` to each object before it is stored.
+    pub fn with_trim(self, trim: fn(&mut K)) -> Self {
         Self { trim, ..self }
     }
 
-    /// Lets [`Self::find`] find each object by the keys that `index_by` returns.
-    pub fn indexed(self, index_by: fn(&K) -> Vec<By>) -> Self {
+    /// Indexes each object under the keys that `index_by` returns. See [`Self::find`].
+    pub fn with_index(self, index_by: fn(&K) -> Vec<By>) -> Self {
         Self { index_by, ..self }
     }
 
-    fn set_index(&self, state: &mut State<K>, object: &K, is_there: bool) {
+    fn set_index(&self, state: &mut State<K>, object: &K, is_present: bool) {
         for by in (self.index_by)(object) {
-            set_link(&mut state.index, by, ObjectKey::of(object), is_there);
+            set_link(&mut state.index, by, ObjectKey::of(object), is_present);
         }
     }
 
-    /// The names of the objects that the index finds, sorted.
+    /// Returns the sorted keys of the objects under an index key.
     pub fn keys(&self, by: &By) -> Vec<ObjectKey> {
-        self.state
-            .lock()
-            .index
-            .get(by)
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect()
+        let state = self.state.lock();
+        state.index.get(by).into_iter().flatten().cloned().collect()
     }
 
-    /// The objects that the index finds, sorted by name.
+    /// Returns the objects under an index key, sorted by namespace and name.
     pub fn find(&self, by: &By) -> Vec<Arc<K>> {
-        self.state
-            .lock()
-            .index
-            .get(by)
-            .into_iter()
-            .flatten()
-            .filter_map(|key| self.get(key))
-            .collect()
+        let state = self.state.lock();
+        let keys = state.index.get(by).into_iter().flatten();
+        keys.filter_map(|key| self.get(key)).collect()
     }
 
-    /// What a `kube::runtime::Controller` reads.
+    /// Returns the underlying store, for a `kube::runtime::Controller`.
     pub fn store(&self) -> Store<K> {
         self.store.clone()
     }
@@ -178,50 +176,54 @@ impl<K: Kept> Cache<K> {
         self.store.get(&key.reference())
     }
 
-    /// All objects, in no order.
+    /// Returns all objects in arbitrary order.
     pub fn all(&self) -> Vec<Arc<K>> {
         self.store.state()
     }
 
-    /// Why the API server refuses to list or watch this kind. While it does, the cache is out of date.
+    /// Returns the error if the API server denies listing or watching this kind. The cache is stale
+    /// for as long as it does.
+    #[deprecated(note = "access_error")]
     pub fn refusal(&self) -> Option<String> {
-        self.state.lock().refusal.clone()
+        self.state.lock().access_error.clone()
     }
 
-    pub fn set_refusal(&self, refusal: Option<String>) {
-        self.state.lock().refusal = refusal;
+    pub fn set_access_error(&self, error: Option<String>) {
+        self.state.lock().access_error = error;
     }
 
-    /// Whether the first list is complete.
+    /// Whether the initial list is complete.
     pub fn is_synced(&self) -> bool {
         *self.synced.borrow()
     }
 
-    /// Returns once the first list is complete.
-    pub async fn synced(&self) {
+    /// Waits until the initial list is complete.
+    pub async fn wait_for_sync(&self) {
         // The sender lives as long as self.
         let _ = self.synced.subscribe().wait_for(|done| *done).await;
     }
 
-    /// Takes the answer to our own write, or an event of the watch. Older states are dropped.
+    /// Stores an object from an API response or a watch event, unless it is stale.
     pub fn put(&self, mut object: K) {
         object.meta_mut().managed_fields = None;
         (self.trim)(&mut object);
         let key = ObjectKey::of(&object);
+
         let mut state = self.state.lock();
         if let Some(listed) = &mut state.listed {
             listed.insert(key.clone());
         }
         let old = self.get(&key);
-        if state.gone.cover(&object)
-            || old
-                .as_ref()
-                .is_some_and(|old| version(&**old) >= version(&object))
-        {
+        let is_stale = old
+            .as_deref()
+            .is_some_and(|old| version(old) >= version(&object));
+        if is_stale || state.tombstones.covers(&object) {
             return;
         }
-        old.iter()
-            .for_each(|old| self.set_index(&mut state, old, false));
+
+        if let Some(old) = &old {
+            self.set_index(&mut state, old, false);
+        }
         self.set_index(&mut state, &object, true);
         state.writer.apply_watcher_event(&Event::Apply(object));
         let new = self.get(&key);
@@ -229,55 +231,60 @@ impl<K: Kept> Cache<K> {
         (self.on_change)(old.as_deref(), new.as_deref());
     }
 
-    /// The watch says that the object is gone.
+    /// Handles a `DELETED` watch event.
     pub fn remove(&self, object: &K) {
         let mut state = self.state.lock();
-        state.gone.add(object.meta().uid.as_ref(), version(object));
-        // Already there again, and we know the newer one.
+        state
+            .tombstones
+            .add(object.meta().uid.as_ref(), version(object));
+        // Keep the cached object if it has been recreated since.
         let old = self
             .get(&ObjectKey::of(object))
             .filter(|old| version(&**old) <= version(object));
-        self.forget(state, old.into_iter().collect());
+        self.evict(state, old.into_iter().collect());
     }
 
-    /// We deleted the object: it is gone now, whatever late events say.
+    /// Removes an object that is known to be deleted, and ignores all later events for its UID.
     pub fn remove_deleted(&self, object: &K) {
         let mut state = self.state.lock();
         let uid = object.meta().uid.as_ref();
-        state.gone.add(uid, u64::MAX);
+        state.tombstones.add(uid, u64::MAX);
         let old = self
             .get(&ObjectKey::of(object))
             .filter(|old| old.meta().uid.as_ref() == uid);
-        self.forget(state, old.into_iter().collect());
+        self.evict(state, old.into_iter().collect());
     }
 
-    fn forget(&self, mut state: MutexGuard<'_, State<K>>, gone: Vec<Arc<K>>) {
-        for old in &gone {
+    fn evict(&self, mut state: MutexGuard<'_, State<K>>, removed: Vec<Arc<K>>) {
+        for old in &removed {
             self.set_index(&mut state, old, false);
             state
                 .writer
                 .apply_watcher_event(&Event::Delete((**old).clone()));
         }
         drop(state);
-        for old in &gone {
+        for old in &removed {
             (self.on_change)(Some(old), None);
         }
     }
 
-    /// A new list begins.
-    pub fn list_begins(&self) {
+    /// Marks the start of a (re)list.
+    pub fn start_list(&self) {
         self.state.lock().listed = Some(BTreeSet::new());
     }
 
-    /// The list is complete: what it did not show is gone.
-    pub fn list_ends(&self) {
+    /// Marks the end of a (re)list and removes the objects that it did not include.
+    pub fn finish_list(&self) {
         let mut state = self.state.lock();
         let listed = state.listed.take().unwrap_or_default();
-        let mut gone = self.all();
-        gone.retain(|object| !listed.contains(&ObjectKey::of(&**object)));
-        gone.iter()
-            .for_each(|old| state.gone.add(old.meta().uid.as_ref(), version(&**old)));
-        self.forget(state, gone);
+        let mut removed = self.all();
+        removed.retain(|object| !listed.contains(&ObjectKey::of(&**object)));
+        for old in &removed {
+            state
+                .tombstones
+                .add(old.meta().uid.as_ref(), version(&**old));
+        }
+        self.evict(state, removed);
         self.synced.send_replace(true);
     }
 }
@@ -296,7 +303,7 @@ mod tests {
         object
     }
 
-    fn seen(cache: &Cache<ConfigMap>) -> Vec<(String, u64)> {
+    fn contents(cache: &Cache<ConfigMap>) -> Vec<(String, u64)> {
         cache
             .all()
             .iter()
@@ -305,87 +312,97 @@ mod tests {
     }
 
     #[test]
-    fn an_event_older_than_our_own_write_is_dropped() {
+    fn drops_stale_events() {
         let cache = Cache::new(|_, _| {});
         cache.put(object("a", "1", 7));
         cache.put(object("a", "1", 5));
-        assert_eq!(seen(&cache), [("a".into(), 7)]);
+        assert_eq!(contents(&cache), [("a".into(), 7)]);
     }
 
     #[test]
-    fn the_index_follows_changes_and_deletions() {
-        let cache =
-            Cache::new(|_, _| {}).indexed(|map: &ConfigMap| vec![By::Id(map.resource_version())]);
-        let found = || ["7", "8"].map(|version| cache.keys(&By::Id(Some(version.into()))).len());
-        [7, 8, 7]
-            .into_iter()
-            .for_each(|version| cache.put(object("a", "1", version)));
-        assert_eq!(found(), [0, 1]);
+    fn index_tracks_changes() {
+        fn count(cache: &Cache<ConfigMap>, version: &str) -> usize {
+            cache.keys(&By::SystemId(Some(version.into()))).len()
+        }
+        let cache = Cache::new(|_, _| {})
+            .with_index(|map: &ConfigMap| vec![By::SystemId(map.resource_version())]);
+
+        for version in [7, 8, 7] {
+            cache.put(object("a", "1", version));
+        }
+        assert_eq!(count(&cache, "7"), 0);
+        assert_eq!(count(&cache, "8"), 1);
+
         cache.remove(&object("a", "1", 9));
-        assert_eq!(found(), [0, 0]);
+        assert_eq!(count(&cache, "7"), 0);
+        assert_eq!(count(&cache, "8"), 0);
     }
 
     #[test]
-    fn what_we_deleted_does_not_come_back_with_a_late_event() {
+    fn ignores_events_after_delete() {
         let cache = Cache::new(|_, _| {});
         cache.put(object("a", "1", 7));
         cache.remove_deleted(&object("a", "1", 7));
         cache.put(object("a", "1", 8));
-        assert!(seen(&cache).is_empty());
-        // Created again: another uid.
+        assert!(contents(&cache).is_empty());
+
+        // The object is recreated with a new UID.
         cache.put(object("a", "2", 9));
         cache.remove(&object("a", "1", 8));
-        assert_eq!(seen(&cache), [("a".into(), 9)]);
+        assert_eq!(contents(&cache), [("a".into(), 9)]);
     }
 
     #[test]
-    fn what_others_deleted_does_not_come_back_with_an_answer_from_before() {
+    fn ignores_responses_after_delete() {
         let cache = Cache::new(|_, _| {});
         cache.put(object("a", "1", 7));
         cache.remove(&object("a", "1", 9));
-        // Asked for before it was deleted, answered after the watch said so.
+        // The response to an earlier request arrives after the DELETED event.
         cache.put(object("a", "1", 7));
-        assert!(seen(&cache).is_empty());
-        cache.list_begins();
+        assert!(contents(&cache).is_empty());
+        cache.start_list();
         cache.put(object("b", "2", 10));
-        cache.list_ends();
-        cache.list_begins();
-        cache.list_ends();
+        cache.finish_list();
+        cache.start_list();
+        cache.finish_list();
         cache.put(object("b", "2", 10));
-        assert!(seen(&cache).is_empty());
+        assert!(contents(&cache).is_empty());
     }
 
     #[test]
-    fn what_only_left_the_selector_comes_back_when_it_changes() {
+    fn object_can_reenter_selector() {
         let cache = Cache::new(|_, _| {});
         cache.put(object("a", "1", 7));
         cache.remove(&object("a", "1", 8));
         cache.put(object("a", "1", 9));
-        assert_eq!(seen(&cache), [("a".into(), 9)]);
-        // The event comes after our own write that brought it back.
+        assert_eq!(contents(&cache), [("a".into(), 9)]);
+
+        // The DELETED event arrives after the write that made the object match again.
         cache.remove(&object("a", "1", 8));
-        assert_eq!(seen(&cache), [("a".into(), 9)]);
+        assert_eq!(contents(&cache), [("a".into(), 9)]);
     }
 
     #[test]
-    fn only_so_many_of_those_that_are_gone_are_remembered() {
-        let mut gone = Tombstones::default();
-        let most = 2 * Tombstones::MOST;
-        (0..=most).for_each(|uid| gone.add(Some(&uid.to_string()), 1));
-        assert!(gone.recent.len() + gone.older.len() <= most);
-        assert!(
-            !gone.cover(&object("a", "0", 1)) && gone.cover(&object("a", &most.to_string(), 1))
-        );
+    fn tombstones_are_bounded() {
+        let mut tombstones = Tombstones::default();
+        let capacity = 2 * Tombstones::MAX_ENTRIES;
+        for uid in 0..=capacity {
+            tombstones.add(Some(&uid.to_string()), 1);
+        }
+
+        assert!(tombstones.recent.len() + tombstones.older.len() <= capacity);
+        assert!(!tombstones.covers(&object("a", "0", 1)));
+        assert!(tombstones.covers(&object("a", &capacity.to_string(), 1)));
     }
 
     #[test]
-    fn a_new_list_drops_what_it_does_not_show_but_not_what_we_wrote_meanwhile() {
+    fn relist_drops_unseen_objects() {
         let cache = Cache::new(|_, _| {});
         cache.put(object("a", "1", 1));
-        cache.list_begins();
+        cache.start_list();
         cache.put(object("b", "2", 2));
-        cache.list_ends();
-        assert_eq!(seen(&cache), [("b".into(), 2)]);
+        cache.finish_list();
+        assert_eq!(contents(&cache), [("b".into(), 2)]);
         assert!(cache.is_synced());
     }
 }

@@ -1,57 +1,63 @@
-//! One call to the API server, with a deadline and an error that names the object.
+//! Timeouts, retries and error classification for API requests.
 
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
 use k8s_openapi::jiff::Timestamp;
 
-/// Longest time one call may take. kube itself waits for ever.
-pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
+/// Default timeout of a request. kube has none.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pauses between attempts: they double up to [`LONGEST_PAUSE`].
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The longest delay between two attempts.
+#[deprecated(note = "MAX_BACKOFF")]
+pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// Exponential backoff up to [`MAX_BACKOFF`], with unlimited attempts.
 pub const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
-    .with_min_delay(FIRST_PAUSE)
+    .with_min_delay(MIN_BACKOFF)
     .with_max_delay(LONGEST_PAUSE)
     .without_max_times();
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 pub type Result<T, E = ClusterError> = std::result::Result<T, E>;
 
-/// Why a call failed. `what` is the verb and the object.
+/// A failed API request. `what` is the verb and the object, such as `get Pod default/a`.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    #[error("cannot find out how to reach the API server (KUBECONFIG or a pod's service account)")]
+    #[error("cannot load the client configuration from KUBECONFIG or the pod's ServiceAccount")]
     Config(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("{what}: no answer from the API server within {} s", after.as_secs())]
+    #[error("{what}: the API server did not respond within {} s", after.as_secs())]
     Timeout { what: String, after: Duration },
-    #[error("{what}: it does not exist")]
+    #[error("{what}: not found")]
     NotFound { what: String },
-    #[error("{what}: it exists already")]
+    #[error("{what}: already exists")]
     AlreadyExists { what: String },
-    #[error("{what}: it changed meanwhile")]
+    #[error("{what}: the object has been modified")]
     Conflict { what: String },
+    /// Status 401 or 403, or an admission webhook that cannot be called.
     #[error("{what}: not allowed: {message}")]
     Forbidden { what: String, message: String },
-    #[error("{what}: refused: {message}")]
+    /// Status 400, 413 or 422.
+    #[error("{what}: rejected: {message}")]
     Invalid { what: String, message: String },
-    #[error("{what}: the API server answered {code}: {message}")]
+    /// Any other error status.
+    #[error("{what}: the API server returned {code}: {message}")]
     Status {
         what: String,
         code: u16,
         message: String,
     },
-    #[error("{what}: cannot talk to the API server")]
+    #[error("{what}: cannot reach the API server")]
     Unreachable {
         what: String,
         source: Box<kube::Error>,
     },
-    #[error("{what}: not sent, because this process does not lead (any more)")]
-    NotLeading { what: String },
+    #[error("{what}: not sent because this process is not the leader")]
+    NotLeader { what: String },
 }
 
 impl ClusterError {
-    /// Whether the same call may succeed later without anybody changing anything.
+    /// Whether the error is transient, so that the same request may succeed later.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Timeout { .. } | Self::Conflict { .. } | Self::Unreachable { .. } => true,
@@ -60,17 +66,19 @@ impl ClusterError {
         }
     }
 
-    /// Whether the API server does not take it, and somebody has to change something.
+    /// Whether authorization, admission or validation rejected the request.
+    #[deprecated(note = "is_rejection")]
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Forbidden { .. } | Self::Invalid { .. })
     }
 
-    /// Whether another attempt is useless until an administrator changes something.
+    /// Whether retries will keep failing until an administrator intervenes.
     pub fn needs_administrator(&self) -> bool {
         self.is_refusal() || matches!(self, Self::AlreadyExists { .. })
     }
 
-    /// Whether the object was changed or deleted since it was read.
+    /// Whether the object was modified or deleted since it was read.
+    #[deprecated(note = "is_stale")]
     pub fn is_outdated(&self) -> bool {
         matches!(self, Self::Conflict { .. } | Self::NotFound { .. })
     }
@@ -79,30 +87,26 @@ impl ClusterError {
         matches!(self, Self::NotFound { .. })
     }
 
-    /// Wraps kube's error.
     fn from_kube(what: String, error: kube::Error) -> Self {
-        let status = match error {
-            kube::Error::Api(status) => status,
-            other => {
-                return Self::Unreachable {
-                    what,
-                    source: Box::new(other),
-                };
-            }
+        let kube::Error::Api(status) = error else {
+            let source = Box::new(error);
+            return Self::Unreachable { what, source };
         };
-        // What expired is said with the time of the request: the same refusal must read the same.
-        let message = status
-            .message
-            .split(": current time ")
-            .next()
-            .unwrap_or_default()
-            .to_owned();
+
+        // Certificate expiry errors include the time of the request. Strip it, so that repeating
+        // the request yields the same message.
+        let message = match status.message.split_once(": current time ") {
+            Some((message, _)) => message.to_owned(),
+            None => status.message.clone(),
+        };
+
         match (status.code, status.reason.as_str()) {
             (404, _) => Self::NotFound { what },
             (409, "AlreadyExists") => Self::AlreadyExists { what },
             (409, _) => Self::Conflict { what },
             (401 | 403, _) => Self::Forbidden { what, message },
-            // A webhook that is down answers nobody: somebody has to mend or remove it.
+            // An administrator has to fix or remove an unavailable webhook. The API server reports
+            // it as a generic internal error, so only the message identifies it.
             (500, _) if message.contains("failed calling webhook") => {
                 Self::Forbidden { what, message }
             }
@@ -116,42 +120,49 @@ impl ClusterError {
     }
 }
 
-/// Waits for one call, at most [`CALL_DEADLINE`].
+/// Awaits a request for at most [`REQUEST_TIMEOUT`]. `what` describes it in errors.
 pub async fn call<T>(
     what: impl Into<String>,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<T> {
-    call_within(CALL_DEADLINE, what, request).await
+    call_within(REQUEST_TIMEOUT, what, request).await
 }
 
-/// Waits for one call, at most `deadline`.
+/// Like [`call`], with a custom timeout.
+#[deprecated(note = "call_with_timeout")]
 pub async fn call_within<T>(
-    deadline: Duration,
+    timeout: Duration,
     what: impl Into<String>,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<T> {
-    match tokio::time::timeout(deadline, request).await {
+    match tokio::time::timeout(timeout, request).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(ClusterError::from_kube(what.into(), error)),
         Err(_) => Err(ClusterError::Timeout {
             what: what.into(),
-            after: deadline,
+            after: timeout,
         }),
     }
 }
 
-/// Repeats a call for as long as that may help.
-pub async fn retried<T, F: Future<Output = Result<T>>>(call: impl FnMut() -> F) -> Result<T> {
-    let warn = |error: &ClusterError, _| {
-        tracing::warn!(error = error as &dyn std::error::Error, "trying again")
-    };
-    call.retry(BACKOFF)
+/// Retries a request with [`BACKOFF`] until it succeeds or fails permanently.
+pub async fn with_retries<T, F>(request: impl FnMut() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    request
+        .retry(BACKOFF)
         .when(ClusterError::is_retryable)
-        .notify(warn)
+        .notify(|error, _| {
+            tracing::warn!(
+                error = error as &dyn std::error::Error,
+                "request failed; retrying"
+            );
+        })
         .await
 }
 
-/// The wall clock, for timestamps in objects.
+/// Returns the wall-clock time, for timestamps in objects.
 pub fn now() -> Timestamp {
     Timestamp::now()
 }

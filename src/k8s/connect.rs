@@ -1,4 +1,4 @@
-//! A client from KUBECONFIG, `~/.kube/config` or a pod's service account.
+//! Builds a client from KUBECONFIG, `~/.kube/config` or the pod's ServiceAccount.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,46 +7,50 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
 use super::call::ClusterError;
-use super::watch::WATCH_SECONDS;
+use super::watch::WATCH_TIMEOUT_SECONDS;
 
-/// How long a watch lasts for which kube chooses the time.
-const KUBES_WATCH_SECONDS: u32 = 290;
+/// The `timeoutSeconds` that kube sets on a watch by default.
+const DEFAULT_WATCH_TIMEOUT_SECONDS: u32 = 290;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connects the controller or an agent. Nothing is sent yet.
+/// Builds a client for the controller or an agent. No request is sent yet.
 pub async fn connect() -> Result<Client, ClusterError> {
-    client(Config::infer().await.map_err(unusable)?, WATCH_SECONDS)
+    let config = Config::infer().await.map_err(config_error)?;
+    build_client(config, WATCH_TIMEOUT_SECONDS)
 }
 
-/// Connects as a person asks for it: by another kubeconfig, or by another context than the current one.
+/// Builds a client for the CLI, optionally from another kubeconfig file or context.
 pub async fn connect_to(
     kubeconfig: Option<&Path>,
     context: Option<String>,
 ) -> Result<Client, ClusterError> {
     let config = if kubeconfig.is_none() && context.is_none() {
-        Config::infer().await.map_err(unusable)?
+        Config::infer().await.map_err(config_error)?
     } else {
-        let file = kubeconfig
-            .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
-            .map_err(unusable)?;
+        let file = match kubeconfig {
+            Some(path) => Kubeconfig::read_from(path),
+            None => Kubeconfig::read(),
+        };
         let options = KubeConfigOptions {
             context,
             ..KubeConfigOptions::default()
         };
-        Config::from_custom_kubeconfig(file, &options)
+        Config::from_custom_kubeconfig(file.map_err(config_error)?, &options)
             .await
-            .map_err(unusable)?
+            .map_err(config_error)?
     };
-    client(config, KUBES_WATCH_SECONDS)
+    build_client(config, DEFAULT_WATCH_TIMEOUT_SECONDS)
 }
 
-fn client(mut config: Config, watch_seconds: u32) -> Result<Client, ClusterError> {
-    config.connect_timeout = Some(Duration::from_secs(5));
-    config.write_timeout = Some(Duration::from_secs(10));
-    // A watch may be quiet until its end; single calls have their own, much shorter deadline.
-    config.read_timeout = Some(Duration::from_secs(u64::from(watch_seconds) + 5));
-    Client::try_from(config).map_err(unusable)
+fn build_client(mut config: Config, watch_timeout_seconds: u32) -> Result<Client, ClusterError> {
+    config.connect_timeout = Some(CONNECT_TIMEOUT);
+    config.write_timeout = Some(WRITE_TIMEOUT);
+    // A watch may be idle until it times out. Other requests have their own, shorter timeout.
+    config.read_timeout = Some(Duration::from_secs(u64::from(watch_timeout_seconds) + 5));
+    Client::try_from(config).map_err(config_error)
 }
 
-fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> ClusterError {
+fn config_error(error: impl std::error::Error + Send + Sync + 'static) -> ClusterError {
     ClusterError::Config(Box::new(error))
 }

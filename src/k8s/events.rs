@@ -1,4 +1,4 @@
-//! Events that people find with `kubectl get events` and `kubectl describe`.
+//! Publishes Kubernetes Events.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,8 +13,16 @@ use tokio::sync::mpsc;
 use super::call::call;
 use crate::model::lists::cut;
 
+/// Maximum number of queued events. Further events are logged and dropped.
+const MAX_QUEUED_EVENTS: usize = 256;
+/// Maximum number of distinct notes that are tracked for deduplication.
+const MAX_RECORDERS: usize = 256;
+/// Notes are truncated to this length, which the API server accepts.
+const MAX_NOTE_LEN: usize = 1000;
+
+/// Builds an event of type `Normal`.
 pub fn normal(reason: &str, note: &str) -> Event {
-    let note = Some(cut(note, MAX_NOTE));
+    let note = Some(cut(note, MAX_NOTE_LEN));
     Event {
         type_: EventType::Normal,
         reason: reason.into(),
@@ -24,6 +32,7 @@ pub fn normal(reason: &str, note: &str) -> Event {
     }
 }
 
+/// Builds an event of type `Warning`.
 pub fn warning(reason: &str, note: &str) -> Event {
     Event {
         type_: EventType::Warning,
@@ -31,40 +40,35 @@ pub fn warning(reason: &str, note: &str) -> Event {
     }
 }
 
-/// Publishes events; equal ones within a few minutes become one with a counter.
+/// Publishes events. Identical events within a few minutes are merged into a series.
 #[derive(Clone)]
 pub struct Events {
     client: Client,
     reporter: Reporter,
-    /// One for each note: a recorder takes all events of a reason about the same state of an object for one, and keeps the
-    /// words of the first. Those may be about another node.
+    /// One recorder per note. A recorder merges all events with the same reason and object version
+    /// and keeps the first note, which may be about a different node.
     recorders: Arc<Mutex<BTreeMap<String, Recorder>>>,
-    later: mpsc::Sender<(ObjectReference, Event)>,
+    queue: mpsc::Sender<(ObjectReference, Event)>,
 }
 
-/// Most events that wait, and most notes that are remembered. An event more is logged and dropped.
-const MOST: usize = 256;
-
-/// Longest note that the API accepts.
-const MAX_NOTE: usize = 1000;
-
 impl Events {
-    /// The returned future publishes what [`Events::publish_later`] takes. The caller has to run it.
+    /// Returns the publisher and a future that drains its queue. The caller must poll the future.
     pub fn new(client: Client, instance: &str) -> (Self, impl Future<Output = Infallible> + use<>) {
         let reporter = Reporter {
             controller: "ovn-chassis-controller".into(),
             instance: Some(instance.to_owned()),
         };
-        let (later, mut queue) = mpsc::channel(MOST);
+        let (queue, mut receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let events = Self {
             client,
             reporter,
             recorders: Arc::default(),
-            later,
+            queue,
         };
+
         let publisher = events.clone();
         let publish_all = async move {
-            while let Some((about, event)) = queue.recv().await {
+            while let Some((about, event)) = receiver.recv().await {
                 publisher.publish(&about, &event).await;
             }
             // Not reached: `publisher` holds a sender.
@@ -75,35 +79,33 @@ impl Events {
 
     fn recorder(&self, note: &str) -> Recorder {
         let mut recorders = self.recorders.lock();
-        if recorders.len() >= MOST && !recorders.contains_key(note) {
+        if recorders.len() >= MAX_RECORDERS && !recorders.contains_key(note) {
             recorders.clear();
         }
-        let new = || Recorder::new(self.client.clone(), self.reporter.clone());
-        recorders.entry(note.to_owned()).or_insert_with(new).clone()
+        recorders
+            .entry(note.to_owned())
+            .or_insert_with(|| Recorder::new(self.client.clone(), self.reporter.clone()))
+            .clone()
     }
 
-    /// Publishes an event in the background, so that it delays no drain.
+    /// Queues an event for publishing in the background, so that it cannot delay a drain.
     pub fn publish_later(&self, about: ObjectReference, event: Event) {
-        if let Err(error) = self.later.try_send((about, event)) {
+        if let Err(error) = self.queue.try_send((about, event)) {
             tracing::warn!(%error, "event dropped");
         }
     }
 
-    /// Publishes one event about an object. A failure is logged: no work may depend on an event.
+    /// Publishes an event about an object. Events are best effort, so a failure is only logged.
     pub async fn publish(&self, about: &ObjectReference, event: &Event) {
         let recorder = self.recorder(event.note.as_deref().unwrap_or_default());
-        if let Err(error) = call(
-            format!("publish event {}", event.reason),
-            recorder.publish(event, about),
-        )
-        .await
-        {
-            tracing::warn!(?error, "event not published");
+        let what = format!("publish event {}", event.reason);
+        if let Err(error) = call(what, recorder.publish(event, about)).await {
+            tracing::warn!(?error, "failed to publish event");
         }
     }
 }
 
-/// Refers to an object in its present state.
+/// Returns a reference to the object that includes its resource version.
 pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
     ObjectReference {
         resource_version: object.resource_version(),
@@ -115,19 +117,19 @@ pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
 mod tests {
     use super::*;
 
-    /// An API server that keeps the notes of what it is sent, and by which method.
+    /// A fake API server that records the method and the note of each request.
     fn api_server(seen: Arc<Mutex<Vec<String>>>) -> Client {
-        let answer = async move |method: axum::http::Method, body: String| {
+        let handler = async move |method: axum::http::Method, body: String| {
             let event: serde_json::Value = serde_json::from_str(&body).unwrap();
             seen.lock()
                 .push(format!("{method} {}", event["note"].as_str().unwrap()));
             body
         };
-        Client::new(axum::Router::new().fallback(answer), "ns")
+        Client::new(axum::Router::new().fallback(handler), "ns")
     }
 
     #[tokio::test]
-    async fn of_two_events_with_one_reason_each_keeps_its_words() {
+    async fn different_notes_are_not_merged() {
         let seen = Arc::default();
         let (events, _later) = Events::new(api_server(Arc::clone(&seen)), "test");
         let about = ObjectReference {

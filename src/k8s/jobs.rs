@@ -1,7 +1,9 @@
-//! The status of our Jobs. Their `spec.managedBy` is ours, so the controller writes it, by the Job API's rules: `startTime`
-//! first; `SuccessCriteriaMet` with `Complete`, `FailureTarget` with `Failed`; a finished Job stays finished.
+//! Reads and builds the status of the Jobs that the controller manages through `spec.managedBy`.
+//!
+//! The API server validates status updates: `startTime` must be set first, `Complete` requires
+//! `SuccessCriteriaMet`, `Failed` requires `FailureTarget`, and a finished Job stays finished.
 
-use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec};
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -9,78 +11,84 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
-use super::call::{ClusterError, call, retried};
+use super::call::{ClusterError, call, with_retries};
 use crate::model::lists::cut;
 use crate::model::names::JOB_MANAGED_BY;
 
 /// The feature gate `JobManagedBy` is on by default since Kubernetes 1.32.
 const MANAGED_BY_MINOR_VERSION: u32 = 32;
 
-/// How far a Job is.
+/// Maximum length of a condition message.
+const MAX_MESSAGE_LEN: usize = 4096;
+
+/// The lifecycle phase of a Job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobPhase {
-    /// Its work has not begun; no deadline runs.
+    /// Not started yet, so `activeDeadlineSeconds` does not apply.
     Waiting,
     Started,
     Complete(Timestamp),
     Failed,
 }
 
-/// Reads a Job's status.
+/// Derives the phase from a Job's status.
 pub fn phase(job: &Job) -> JobPhase {
-    let condition = |type_: &str| {
-        let mut all = job
-            .status
-            .iter()
-            .flat_map(|status| status.conditions.iter().flatten());
-        all.find(|condition| condition.type_ == type_ && condition.status == "True")
-    };
-    if condition("Failed").is_some() {
-        JobPhase::Failed
-    } else if let Some(complete) = condition("Complete") {
-        JobPhase::Complete(
-            complete
-                .last_transition_time
-                .as_ref()
-                .map_or(Timestamp::UNIX_EPOCH, |time| time.0),
-        )
-    } else if job
-        .status
-        .as_ref()
-        .is_some_and(|status| status.start_time.is_some())
-    {
-        JobPhase::Started
-    } else {
-        JobPhase::Waiting
+    if true_condition(job, "Failed").is_some() {
+        return JobPhase::Failed;
+    }
+    if let Some(complete) = true_condition(job, "Complete") {
+        let time = complete.last_transition_time.as_ref();
+        return JobPhase::Complete(time.map_or(Timestamp::UNIX_EPOCH, |time| time.0));
+    }
+    match start_time(job) {
+        Some(_) => JobPhase::Started,
+        None => JobPhase::Waiting,
     }
 }
 
-/// The patch that says that the work begins.
+/// Returns the status patch that marks a Job as started.
+#[deprecated(note = "started_patch")]
 pub fn started(now: Timestamp) -> Value {
     json!({ "status": { "startTime": Time(now) } })
 }
 
-/// The patch that says that the work is done.
+/// Returns the status patch that marks a Job as complete.
+#[deprecated(note = "completed_patch")]
 pub fn completed(job: &Job, now: Timestamp, message: &str) -> Value {
     let conditions = ["SuccessCriteriaMet", "Complete"]
         .map(|type_| condition(type_, "CompletionsReached", message, now));
-    // The clock may have stepped back. The API server refuses an end before the start.
-    let (start, end) = (start_time(job, now), start_time(job, now).max(Time(now)));
-    json!({ "status": { "startTime": start, "completionTime": end, "succeeded": 1, "conditions": conditions } })
+    let start = start_time(job).unwrap_or(now);
+    // The clock may have stepped back, and the API server rejects a completion before the start.
+    let end = start.max(now);
+
+    json!({
+        "status": {
+            "startTime": Time(start),
+            "completionTime": Time(end),
+            "succeeded": 1,
+            "conditions": conditions,
+        },
+    })
 }
 
-/// The patch that says that the work failed, and why.
+/// Returns the status patch that marks a Job as failed.
+#[deprecated(note = "failed_patch")]
 pub fn failed(job: &Job, now: Timestamp, reason: &str, message: &str) -> Value {
     let conditions =
         ["FailureTarget", "Failed"].map(|type_| condition(type_, reason, message, now));
-    json!({ "status": { "startTime": start_time(job, now), "failed": 1, "conditions": conditions } })
+    let start = start_time(job).unwrap_or(now);
+    json!({ "status": { "startTime": Time(start), "failed": 1, "conditions": conditions } })
 }
 
-fn start_time(job: &Job, now: Timestamp) -> Time {
-    job.status
-        .as_ref()
-        .and_then(|s| s.start_time.clone())
-        .unwrap_or(Time(now))
+fn start_time(job: &Job) -> Option<Timestamp> {
+    Some(job.status.as_ref()?.start_time.as_ref()?.0)
+}
+
+fn true_condition<'a>(job: &'a Job, type_: &str) -> Option<&'a JobCondition> {
+    let conditions = job.status.as_ref()?.conditions.as_ref()?;
+    conditions
+        .iter()
+        .find(|condition| condition.type_ == type_ && condition.status == "True")
 }
 
 fn condition(type_: &str, reason: &str, message: &str, now: Timestamp) -> Value {
@@ -88,24 +96,25 @@ fn condition(type_: &str, reason: &str, message: &str, now: Timestamp) -> Value 
         "type": type_,
         "status": "True",
         "reason": reason,
-        "message": cut(message, 4096),
+        "message": cut(message, MAX_MESSAGE_LEN),
         "lastProbeTime": Time(now),
         "lastTransitionTime": Time(now),
     })
 }
 
-/// Whether the API server keeps `spec.managedBy`. If not, Kubernetes starts pods for our Jobs.
+/// Whether the API server supports `spec.managedBy`. If not, Kubernetes starts pods for our Jobs.
 ///
 /// Only a dry run reveals a disabled feature gate. If a quota or an admission policy rejects the
 /// dry run, the server's version decides. Retries while the API server is unreachable.
-pub async fn keeps_managed_by(
+pub async fn supports_managed_by(
     client: &Client,
     namespace: &str,
     image: &str,
 ) -> Result<bool, ClusterError> {
-    let version = retried(|| call("get the server version", client.apiserver_version())).await?;
+    let version =
+        with_retries(|| call("get the server version", client.apiserver_version())).await?;
     match dry_run_job(client, namespace, image).await {
-        Ok(is_kept) => Ok(is_kept),
+        Ok(is_supported) => Ok(is_supported),
         Err(error) => {
             tracing::info!(%error, "cannot probe the Job API; relying on the server version");
             // Managed distributions report minor versions like "32+".
@@ -150,10 +159,9 @@ async fn dry_run_job(client: &Client, namespace: &str, image: &str) -> Result<bo
         spec: Some(spec),
         status: None,
     };
-    let answer = call(
-        format!("create Job (dry run) in {namespace}"),
-        api.create(&params, &job),
-    )
-    .await?;
-    Ok(answer.spec.and_then(|s| s.managed_by).as_deref() == Some(JOB_MANAGED_BY))
+
+    let what = format!("create Job (dry run) in {namespace}");
+    let created = call(what, api.create(&params, &job)).await?;
+    let managed_by = created.spec.and_then(|spec| spec.managed_by);
+    Ok(managed_by.as_deref() == Some(JOB_MANAGED_BY))
 }

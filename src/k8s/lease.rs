@@ -1,8 +1,10 @@
-//! Leader election by a Lease.
+//! Lease-based leader election.
 //!
-//! A candidate takes a lease over when it has not changed for its whole duration by the candidate's own clock, so clocks
-//! need not agree. The holder trusts its claim for two thirds of the duration, counted from *before* the renewal was sent:
-//! without an API server it stops all work at least a third of the duration before another process may start. [`Claim::check`] stands before each write.
+//! A candidate takes over a Lease once it has seen no change for the full lease duration on its own
+//! clock, so clocks need not be synchronized. The leader considers itself leader for two thirds of
+//! the duration, counted from *before* it sent the renewal. If it loses the API server, it therefore
+//! stops at least a third of the duration before another process can start. [`Claim::check`] guards
+//! every write.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +18,14 @@ use tokio::sync::watch;
 
 use super::call::{ClusterError, Result, call_within, now};
 
-/// Which lease, and who asks.
+const MIN_RETRY_PERIOD: Duration = Duration::from_millis(100);
+const MAX_RETRY_PERIOD: Duration = Duration::from_secs(2);
+/// Timeout of each request that releases the Lease on shutdown.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Assumed for a Lease without a valid `leaseDurationSeconds`.
+const DEFAULT_LEASE_DURATION: Duration = Duration::from_secs(15);
+
+/// The Lease to compete for, and the identity of this candidate.
 #[derive(Clone, Debug)]
 pub struct LeaseSettings {
     pub namespace: String,
@@ -26,13 +35,14 @@ pub struct LeaseSettings {
 }
 
 impl LeaseSettings {
-    /// How long a renewal counts for the holder itself.
-    fn own_trust(&self) -> Duration {
+    /// How long the leader may act after a renewal.
+    fn renew_deadline(&self) -> Duration {
         self.duration * 2 / 3
     }
 
-    fn retry(&self) -> Duration {
-        (self.duration / 8).clamp(Duration::from_millis(100), Duration::from_secs(2))
+    /// The delay between attempts to acquire or renew the Lease.
+    fn retry_period(&self) -> Duration {
+        (self.duration / 8).clamp(MIN_RETRY_PERIOD, MAX_RETRY_PERIOD)
     }
 
     /// Whether the lease names this process as its holder.
@@ -48,7 +58,7 @@ impl LeaseSettings {
     }
 }
 
-/// Proof of leadership, with an end. Cheap to clone.
+/// This process's claim to leadership, which expires unless it is renewed. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Claim {
     until: Arc<watch::Sender<Option<Instant>>>,
@@ -59,193 +69,189 @@ impl Claim {
         self.until.send_replace(until);
     }
 
-    /// Whether the claim still stands.
+    /// Whether this process is currently the leader.
     pub fn is_held(&self) -> bool {
         self.until
             .borrow()
             .is_some_and(|until| Instant::now() < until)
     }
 
-    /// Refuses a write without a claim.
+    /// Fails with [`KubeError::NotLeader`] unless this process is the leader.
     pub fn check(&self, what: &str) -> Result<(), ClusterError> {
         if self.is_held() {
             Ok(())
         } else {
-            Err(ClusterError::NotLeading {
+            Err(ClusterError::NotLeader {
                 what: what.to_owned(),
             })
         }
     }
 
-    /// Returns once the claim is won.
-    pub async fn won(&self) {
+    /// Waits until this process becomes the leader.
+    pub async fn wait_until_held(&self) {
         // The sender lives as long as self.
         let _ = self.until.subscribe().wait_for(Option::is_some).await;
     }
 }
 
-/// Waits for the lease, holds it, and returns only when it is lost.
-pub async fn lead(client: Client, settings: LeaseSettings, claim: Claim) -> anyhow::Error {
+/// Acquires the Lease and keeps renewing it. Returns only when leadership is lost.
+pub async fn run_election(client: Client, settings: LeaseSettings, claim: Claim) -> anyhow::Error {
     let api: Api<Lease> = Api::namespaced(client, &settings.namespace);
-    let mut seen = Seen {
+    let name = &settings.name;
+    let mut observed = Observed {
         version: None,
         since: Instant::now(),
     };
-    let mut written = None;
-    let mut trusted_until = None;
-    let mut reported = String::new();
+    let mut last_written = None;
+    let mut leader_until = None;
+    let mut logged_holder = String::new();
+
     loop {
-        let asked = Instant::now();
-        // The lease as we wrote it last is not read again, unless somebody else has written it since.
-        let known = written.take();
-        let is_known = known.is_some();
-        match try_claim(&api, &settings, known, &mut seen).await {
+        let sent_at = Instant::now();
+        // Reuse the last written Lease to save a read. A conflict reveals that it is stale.
+        let cached = last_written.take();
+        let is_cached = cached.is_some();
+
+        match try_acquire_or_renew(&api, &settings, cached, &mut observed).await {
             Ok(lease) if settings.is_held(&lease) => {
-                if trusted_until.is_none() {
-                    tracing::info!(lease = %settings.name, identity = %settings.identity, "this process leads");
+                if leader_until.is_none() {
+                    tracing::info!(lease = %name, identity = %settings.identity, "became leader");
                 }
-                written = Some(lease);
-                trusted_until = Some(asked + settings.own_trust());
-                claim.set(trusted_until);
+                last_written = Some(lease);
+                leader_until = Some(sent_at + settings.renew_deadline());
+                claim.set(leader_until);
             }
             Ok(lease) => {
                 let holder = lease
                     .spec
                     .and_then(|spec| spec.holder_identity)
                     .unwrap_or_default();
-                if trusted_until.is_some() {
+                if leader_until.is_some() {
                     claim.set(None);
-                    return anyhow!("the lease {} is held by {holder:?} now", settings.name);
+                    return anyhow!("lost the lease {name} to {holder:?}");
                 }
-                if reported != holder {
-                    tracing::info!(lease = %settings.name, %holder, "another process leads; standing by");
-                    reported = holder;
+                if logged_holder != holder {
+                    tracing::info!(lease = %name, %holder, "not the leader; standing by");
+                    logged_holder = holder;
                 }
             }
-            Err(ClusterError::Conflict { .. } | ClusterError::NotFound { .. }) if is_known => {
-                continue;
+            Err(error) if is_cached && error.is_outdated() => continue,
+            Err(error) => {
+                let next_attempt = Instant::now() + settings.retry_period();
+                if leader_until.is_some_and(|until| next_attempt >= until) {
+                    claim.set(None);
+                    return anyhow::Error::new(error)
+                        .context(format!("failed to renew the lease {name} in time"));
+                }
+                tracing::warn!(%error, "failed to acquire or renew the lease; retrying");
             }
-            Err(error)
-                if trusted_until
-                    .is_some_and(|until| Instant::now() + settings.retry() >= until) =>
-            {
-                claim.set(None);
-                let lost = format!(
-                    "the lease {} could not be renewed in time and is given up",
-                    settings.name
-                );
-                return anyhow::Error::new(error).context(lost);
-            }
-            Err(error) => tracing::warn!(%error, "cannot claim or renew the lease; trying again"),
         }
-        tokio::time::sleep(settings.retry()).await;
+        tokio::time::sleep(settings.retry_period()).await;
     }
 }
 
-/// Lets go of the lease, so that a standby need not wait for it to lapse. Call it when all work has stopped.
+/// Releases the Lease so that a standby need not wait for it to expire.
+///
+/// Call this only after all work has stopped.
 pub async fn release(client: Client, settings: &LeaseSettings, claim: &Claim) {
     if !claim.is_held() {
         return;
     }
     claim.set(None);
+
     let api: Api<Lease> = Api::namespaced(client, &settings.namespace);
-    let (deadline, params) = (Duration::from_secs(2), PostParams::default());
-    let released = async {
-        let mut lease =
-            call_within(deadline, settings.what("get"), api.get(&settings.name)).await?;
-        if settings.is_held(&lease) {
-            lease.spec.get_or_insert_default().holder_identity = None;
-            let write = api.replace(&settings.name, &params, &lease);
-            call_within(deadline, settings.what("release"), write).await?;
-        }
-        Ok(())
-    };
-    if let Err::<(), ClusterError>(error) = released.await {
-        tracing::warn!(%error, "cannot release the lease; it expires by itself");
+    if let Err(error) = clear_holder(&api, settings).await {
+        tracing::warn!(%error, "failed to release the lease; leaving it to expire");
     }
 }
 
-/// Which version of the lease was seen last, and since when it is there.
-struct Seen {
+async fn clear_holder(api: &Api<Lease>, settings: &LeaseSettings) -> Result<()> {
+    let request = api.get(&settings.name);
+    let mut lease = call_within(RELEASE_TIMEOUT, settings.what("get"), request).await?;
+    if settings.is_held(&lease) {
+        lease.spec.get_or_insert_default().holder_identity = None;
+        let params = PostParams::default();
+        let request = api.replace(&settings.name, &params, &lease);
+        call_within(RELEASE_TIMEOUT, settings.what("release"), request).await?;
+    }
+    Ok(())
+}
+
+/// The last observed resource version of the Lease, and when it was first observed.
+struct Observed {
     version: Option<String>,
     since: Instant,
 }
 
-/// Claims or renews the lease, unless another process holds it. Returns it as it is now. `known` is the lease as we wrote it
-/// last: it saves a read.
-async fn try_claim(
+/// Acquires or renews the Lease unless another process holds it. Returns its current state.
+async fn try_acquire_or_renew(
     api: &Api<Lease>,
     settings: &LeaseSettings,
-    known: Option<Lease>,
-    seen: &mut Seen,
+    cached: Option<Lease>,
+    observed: &mut Observed,
 ) -> Result<Lease> {
-    let (deadline, params) = (settings.own_trust() / 3, PostParams::default());
-    let found = match known {
+    let timeout = settings.renew_deadline() / 3;
+    let params = PostParams::default();
+
+    let existing = match cached {
         Some(lease) => Some(lease),
-        None => call_within(deadline, settings.what("get"), api.get_opt(&settings.name)).await?,
+        None => call_within(timeout, settings.what("get"), api.get_opt(&settings.name)).await?,
     };
-    let Some(mut lease) = found else {
-        let metadata = ObjectMeta {
-            name: Some(settings.name.clone()),
-            ..ObjectMeta::default()
-        };
+    let Some(mut lease) = existing else {
         let lease = Lease {
-            metadata,
-            spec: Some(claimed(settings, LeaseSpec::default())),
+            metadata: ObjectMeta {
+                name: Some(settings.name.clone()),
+                ..ObjectMeta::default()
+            },
+            spec: Some(leader_spec(settings, LeaseSpec::default())),
         };
         return call_within(
-            deadline,
+            timeout,
             settings.what("create"),
             api.create(&params, &lease),
         )
         .await;
     };
-    if seen.version != lease.metadata.resource_version {
-        *seen = Seen {
+
+    if observed.version != lease.metadata.resource_version {
+        *observed = Observed {
             version: lease.metadata.resource_version.clone(),
             since: Instant::now(),
         };
     }
+
     let spec = lease.spec.clone().unwrap_or_default();
-    let is_free = spec
-        .holder_identity
-        .as_deref()
-        .unwrap_or_default()
-        .is_empty();
-    let lasts = spec
+    let is_free = spec.holder_identity.as_deref().is_none_or(str::is_empty);
+    let duration = spec
         .lease_duration_seconds
         .and_then(|seconds| u64::try_from(seconds).ok())
-        .unwrap_or(15);
-    if !is_free && !settings.is_held(&lease) && seen.since.elapsed() < Duration::from_secs(lasts) {
+        .map_or(DEFAULT_LEASE_DURATION, Duration::from_secs);
+    let is_expired = observed.since.elapsed() >= duration;
+    if !is_free && !is_expired && !settings.is_held(&lease) {
         return Ok(lease);
     }
-    lease.spec = Some(claimed(settings, spec));
-    call_within(
-        deadline,
-        settings.what("claim"),
-        api.replace(&settings.name, &params, &lease),
-    )
-    .await
+
+    lease.spec = Some(leader_spec(settings, spec));
+    let request = api.replace(&settings.name, &params, &lease);
+    call_within(timeout, settings.what("update"), request).await
 }
 
-/// What the lease says once it is ours.
-fn claimed(settings: &LeaseSettings, before: LeaseSpec) -> LeaseSpec {
+/// Returns the spec that names this process as the holder.
+fn leader_spec(settings: &LeaseSettings, previous: LeaseSpec) -> LeaseSpec {
     let time = MicroTime(now());
-    let was_ours = before.holder_identity.as_ref() == Some(&settings.identity);
+    let is_renewal = previous.holder_identity.as_ref() == Some(&settings.identity);
+    let acquire_time = match previous.acquire_time {
+        Some(acquired) if is_renewal => acquired,
+        _ => time.clone(),
+    };
+    let transitions = previous.lease_transitions.unwrap_or(0);
+
     LeaseSpec {
         holder_identity: Some(settings.identity.clone()),
         lease_duration_seconds: i32::try_from(settings.duration.as_secs()).ok(),
-        acquire_time: before
-            .acquire_time
-            .filter(|_| was_ours)
-            .or_else(|| Some(time.clone())),
+        acquire_time: Some(acquire_time),
         renew_time: Some(time),
-        lease_transitions: Some(
-            before
-                .lease_transitions
-                .unwrap_or(0)
-                .saturating_add(i32::from(!was_ours)),
-        ),
+        lease_transitions: Some(transitions.saturating_add(i32::from(!is_renewal))),
         ..LeaseSpec::default()
     }
 }
@@ -255,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_ends_by_itself_and_refuses_writes_after_that() {
+    fn expired_claim_rejects_writes() {
         let claim = Claim::default();
         assert!(claim.check("patch Node a").is_err());
         claim.set(Some(Instant::now() + Duration::from_secs(60)));
@@ -264,18 +270,18 @@ mod tests {
         let error = claim.check("patch Node a").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "patch Node a: not sent, because this process does not lead (any more)"
+            "patch Node a: not sent because this process is not the leader"
         );
     }
 
     #[test]
-    fn the_holder_trusts_its_claim_for_less_than_others_wait() {
+    fn leader_stops_before_expiry() {
         let settings = LeaseSettings {
             namespace: "ns".into(),
             name: "l".into(),
             identity: "a".into(),
             duration: Duration::from_secs(15),
         };
-        assert!(settings.own_trust() + settings.retry() < settings.duration);
+        assert!(settings.renew_deadline() + settings.retry_period() < settings.duration);
     }
 }

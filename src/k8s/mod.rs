@@ -1,5 +1,7 @@
-//! Access to the Kubernetes API. Every call has a deadline, and every error names its object. Watches fill caches that never
-//! fall behind our own writes.
+//! Kubernetes API adapters.
+//!
+//! Every request has a timeout, and every error names the object it is about. Watches feed caches
+//! that never fall behind this process's own writes.
 
 pub mod api_server;
 pub mod cache;

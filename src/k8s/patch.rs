@@ -1,36 +1,44 @@
-//! The difference between two states of an object, as a merge patch (RFC 7386): what others write is left alone.
+//! JSON merge patches (RFC 7386) that contain only changed fields, so that concurrent writes to
+//! other fields are preserved.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// What makes `new` of `old`; None if they are the same.
+/// Returns the merge patch that turns `old` into `new`, or `None` if they are equal.
+#[deprecated(note = "merge_patch")]
 pub fn difference<T: Serialize + PartialEq>(old: &T, new: &T) -> Option<Value> {
     if old == new {
         return None;
     }
-    // Our kinds hold nothing that JSON cannot.
-    let [old, new] = [old, new].map(|state| serde_json::to_value(state).unwrap_or_default());
-    between(&old, &new)
+
+    // Serializing our API types cannot fail.
+    let old = serde_json::to_value(old).unwrap_or_default();
+    let new = serde_json::to_value(new).unwrap_or_default();
+    diff(&old, &new)
 }
 
-fn between(old: &Value, new: &Value) -> Option<Value> {
+fn diff(old: &Value, new: &Value) -> Option<Value> {
     if old == new {
         return None;
     }
     let (Value::Object(before), Value::Object(after)) = (old, new) else {
         return Some(new.clone());
     };
-    let gone = before
-        .keys()
-        .filter(|key| !after.contains_key(*key))
-        .map(|key| (key.clone(), Value::Null));
-    let changed = after.iter().filter_map(|(key, value)| {
-        let change = before
-            .get(key)
-            .map_or_else(|| Some(value.clone()), |before| between(before, value));
-        Some((key.clone(), change?))
-    });
-    Some(Value::Object(gone.chain(changed).collect::<Map<_, _>>()))
+
+    let mut patch = Map::new();
+    for key in before.keys().filter(|key| !after.contains_key(*key)) {
+        patch.insert(key.clone(), Value::Null);
+    }
+    for (key, value) in after {
+        let change = match before.get(key) {
+            Some(previous) => diff(previous, value),
+            None => Some(value.clone()),
+        };
+        if let Some(change) = change {
+            patch.insert(key.clone(), change);
+        }
+    }
+    Some(Value::Object(patch))
 }
 
 #[cfg(test)]
@@ -39,7 +47,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_differs_is_written() {
+    fn contains_only_changed_fields() {
         let old = json!({"same": [1], "gone": 1, "deep": {"a": 1, "b": 2}});
         let new = json!({"same": [1], "deep": {"a": 1, "b": 3}, "new": {"c": 1}});
         assert_eq!(

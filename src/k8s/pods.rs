@@ -1,4 +1,4 @@
-//! Reads the pods of the two DaemonSets. Pure.
+//! Pure functions that interpret the pods of the two DaemonSets.
 
 use std::collections::BTreeMap;
 
@@ -10,56 +10,52 @@ use kube::ResourceExt;
 
 use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS, DEFAULT_CONTAINER_ANNOTATION};
 
-/// How long a pod may be without readiness: its daemons restart, and what the agent says of that is better.
-const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
-/// The same for one whose daemons run: a kubelet that was restarted calls them not ready until their next probe, which may take a
-/// minute.
-const UNTIL_PROBED: SignedDuration = SignedDuration::from_secs(75);
-/// A container that ended sooner after its start than this is taken for one that will end again.
-const SHORT_SECONDS: i64 = 60;
+/// How long a pod may be unready before its agent counts as unreachable. Daemon restarts fit into
+/// this period, and the agent reports those in more detail.
+const UNREADY_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(30);
+/// The grace period if an unready container is running. A restarted kubelet reports containers as
+/// unready until their next probe, which can take a minute.
+const PROBE_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(75);
+/// A container that fails within this many seconds of starting is expected to fail again.
+const CRASH_LOOP_THRESHOLD_SECONDS: i64 = 60;
 
-/// A pod of one of the two DaemonSets.
+/// The fields of a DaemonSet pod that matter for a rollout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodView {
     pub uid: String,
     pub component: String,
-    /// All of its containers run: the image is there, and who has to wait stands by.
+    /// All containers are running, so the image has been pulled. A standby counts as running.
     pub running: bool,
     pub ready: bool,
+    /// The pod has a deletion timestamp.
+    #[deprecated(note = "terminating")]
     pub ending: bool,
     pub created: Option<Timestamp>,
-    /// Which version of the DaemonSet's template it was made from.
+    /// The `controller-revision-hash` of the pod template.
     pub revision: String,
 }
 
 impl PodView {
+    #[deprecated(note = "from_pod")]
     pub fn of(pod: &Pod) -> Self {
         Self {
             uid: pod.uid().unwrap_or_default(),
-            component: pod
-                .labels()
-                .get(COMPONENT_LABEL)
-                .cloned()
-                .unwrap_or_default(),
-            running: all_containers_run(pod),
+            component: label(pod, COMPONENT_LABEL).to_owned(),
+            running: all_containers_running(pod),
             ready: is_ready(pod),
-            ending: pod.metadata.deletion_timestamp.is_some(),
-            created: pod.metadata.creation_timestamp.as_ref().map(|t| t.0),
-            revision: pod
-                .labels()
-                .get("controller-revision-hash")
-                .cloned()
-                .unwrap_or_default(),
+            ending: is_terminating(pod),
+            created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            revision: label(pod, "controller-revision-hash").to_owned(),
         }
     }
 
-    /// It belongs to the DaemonSet of the datapath.
+    /// Whether the pod belongs to the OVS DaemonSet.
     pub fn is_ovs(&self) -> bool {
         self.component == COMPONENT_OVS
     }
 }
 
-/// Drops the specification, except for the node and the images.
+/// Drops everything from the spec except the target node and the container images.
 pub fn trim(pod: &mut Pod) {
     let PodSpec {
         affinity,
@@ -83,24 +79,21 @@ pub fn trim(pod: &mut Pod) {
     });
 }
 
+/// Returns the node that the pod is bound to.
 pub fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
 }
 
-/// The node that a pod runs on, or that its DaemonSet created it for.
+/// Returns the node that the pod is bound to, or that its DaemonSet created it for.
 pub fn target_node(pod: &Pod) -> Option<&str> {
     if let Some(name) = node_name(pod) {
         return Some(name);
     }
     // The DaemonSet controller adds a node affinity for the field `metadata.name`.
-    let affinity = pod
-        .spec
-        .as_ref()?
-        .affinity
-        .as_ref()?
-        .node_affinity
-        .as_ref()?;
+    let affinity = pod.spec.as_ref()?.affinity.as_ref()?;
     let required = affinity
+        .node_affinity
+        .as_ref()?
         .required_during_scheduling_ignored_during_execution
         .as_ref()?;
     let fields = required
@@ -111,9 +104,9 @@ pub fn target_node(pod: &Pod) -> Option<&str> {
     fields.first()?.values.as_ref()?.first().map(String::as_str)
 }
 
-/// The image that all ready pods run, if it is the same one.
+/// Returns the image of the ready pods if they all run the same one.
 pub fn common_image<'a>(pods: impl Iterator<Item = &'a Pod>) -> Option<String> {
-    let ready = pods.filter(|pod| is_ready(pod) && pod.metadata.deletion_timestamp.is_none());
+    let ready = pods.filter(|pod| is_ready(pod) && !is_terminating(pod));
     let mut images = ready.filter_map(|pod| main_container(pod)?.image.as_ref());
     let first = images.next()?;
     images.all(|image| image == first).then(|| first.clone())
@@ -138,28 +131,41 @@ fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
         .find(|condition| condition.type_ == type_)
 }
 
+/// Whether the pod's `Ready` condition is true.
 pub fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
 }
 
-fn all_containers_run(pod: &Pod) -> bool {
-    let containers = pod
-        .spec
-        .as_ref()
-        .map(|s| s.containers.len())
-        .unwrap_or_default();
-    let said = pod
-        .status
-        .as_ref()
-        .and_then(|s| s.container_statuses.as_deref())
-        .unwrap_or_default();
-    let run = said
-        .iter()
-        .filter(|c| c.state.as_ref().is_some_and(|s| s.running.is_some()));
-    containers > 0 && run.count() == containers
+/// Returns the value of a label, or an empty string.
+fn label<'a>(pod: &'a Pod, key: &str) -> &'a str {
+    pod.labels().get(key).map_or("", String::as_str)
 }
 
-/// Whether a pod has ended for good: its processes are gone, only the object is left.
+fn is_terminating(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_some()
+}
+
+fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status
+        .iter()
+        .flat_map(|status| status.container_statuses.iter().flatten())
+}
+
+fn is_running(container: &ContainerStatus) -> bool {
+    container
+        .state
+        .as_ref()
+        .is_some_and(|state| state.running.is_some())
+}
+
+fn all_containers_running(pod: &Pod) -> bool {
+    let total = pod.spec.as_ref().map_or(0, |spec| spec.containers.len());
+    let running = container_statuses(pod).filter(|c| is_running(c)).count();
+    total > 0 && running == total
+}
+
+/// Whether the pod is in a terminal phase: its processes have exited and only the object remains.
+#[deprecated(note = "is_terminated")]
 pub fn is_over(pod: &Pod) -> bool {
     matches!(
         pod.status.as_ref().and_then(|s| s.phase.as_deref()),
@@ -167,48 +173,61 @@ pub fn is_over(pod: &Pod) -> bool {
     )
 }
 
-/// Pods of the same set that were there before this one.
+/// Returns the pods of the same DaemonSet that were created before `pod`. The UID breaks ties.
 pub fn older_than<'a>(pods: &'a [PodView], pod: &'a PodView) -> impl Iterator<Item = &'a PodView> {
-    pods.iter().filter(move |o| {
-        o.component == pod.component && (o.created, &o.uid) < (pod.created, &pod.uid)
+    pods.iter().filter(move |other| {
+        other.component == pod.component && (other.created, &other.uid) < (pod.created, &pod.uid)
     })
 }
 
-/// Pods that wait behind an older one.
+/// Returns the pods that are waiting to take over from an older pod.
 pub fn standbys(pods: &[PodView]) -> impl Iterator<Item = &PodView> {
     pods.iter()
         .filter(|pod| !pod.ending && !pod.ready && older_than(pods, pod).next().is_some())
 }
 
-/// Nodes on which no pod with an agent has been ready for a while, and what to say of them. Agents report changes only, so the
-/// last report of a node that is switched off would count for ever.
+/// When an agent pod became unready. Ordered by the end of the grace period.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Unready<'a> {
+    grace_until: Timestamp,
+    since: Timestamp,
+    pod: &'a str,
+}
+
+/// Returns a message, by node name, for each node whose agent pods are all unready for longer than
+/// their grace period.
+///
+/// Agents only report changes, so the last report of a powered-off node would otherwise be trusted
+/// forever.
+#[deprecated(note = "unreachable_agents")]
 pub fn silent<'a>(
     pods: impl IntoIterator<Item = &'a Pod>,
     now: Timestamp,
 ) -> BTreeMap<String, String> {
-    let has_agent = |pod: &&Pod| {
-        pod.labels()
-            .get(COMPONENT_LABEL)
-            .is_some_and(|component| component == COMPONENT_OVS)
-    };
-    let mut last: BTreeMap<&str, (Timestamp, Timestamp, &str)> = BTreeMap::new();
-    for pod in pods.into_iter().filter(has_agent) {
+    let mut latest_by_node: BTreeMap<&str, Unready> = BTreeMap::new();
+    for pod in pods {
+        // Only the OVS pod runs an agent.
+        if label(pod, COMPONENT_LABEL) != COMPONENT_OVS {
+            continue;
+        }
         let Some(node) = node_name(pod) else { continue };
-        let since = not_ready_since(pod);
-        let silent_from = since.checked_add(patience(pod)).unwrap_or(Timestamp::MAX);
-        // The last one of each node counts.
-        let of_node = last.entry(node).or_default();
-        *of_node = (
-            silent_from,
+
+        let since = not_ready_since(pod).unwrap_or(Timestamp::MAX);
+        let unready = Unready {
+            grace_until: since
+                .checked_add(grace_period(pod))
+                .unwrap_or(Timestamp::MAX),
             since,
-            pod.metadata.name.as_deref().unwrap_or_default(),
-        )
-            .max(*of_node);
+            pod: pod.metadata.name.as_deref().unwrap_or_default(),
+        };
+        let latest = latest_by_node.entry(node).or_default();
+        *latest = unready.max(*latest);
     }
-    last.retain(|_, (silent_from, ..)| *silent_from <= now);
-    let silent = last.into_iter();
-    silent
-        .map(|(node, (_, since, pod))| {
+
+    latest_by_node
+        .into_iter()
+        .filter(|(_, unready)| unready.grace_until <= now)
+        .map(|(node, Unready { pod, since, .. })| {
             (
                 node.to_owned(),
                 format!("pod {pod} has not been ready since {since}"),
@@ -217,49 +236,38 @@ pub fn silent<'a>(
         .collect()
 }
 
-fn patience(pod: &Pod) -> SignedDuration {
-    let mut containers = pod
-        .status
-        .iter()
-        .filter_map(|s| s.container_statuses.as_ref())
-        .flatten();
-    let awaits_probe = |c: &ContainerStatus| {
-        !c.ready
-            && c.state
-                .as_ref()
-                .is_some_and(|state| state.running.is_some())
-    };
-    if containers.any(awaits_probe) {
-        UNTIL_PROBED
+fn grace_period(pod: &Pod) -> SignedDuration {
+    if container_statuses(pod).any(|container| !container.ready && is_running(container)) {
+        PROBE_GRACE_PERIOD
     } else {
-        PATIENCE
+        UNREADY_GRACE_PERIOD
     }
 }
 
-/// Since when a pod is not Ready. `Timestamp::MAX`: it is Ready.
-fn not_ready_since(pod: &Pod) -> Timestamp {
-    let ready = condition(pod, "Ready");
-    let since = ready
-        .and_then(|c| c.last_transition_time.as_ref())
-        .or(pod.metadata.creation_timestamp.as_ref());
-    since
-        .filter(|_| ready.is_none_or(|c| c.status != "True"))
-        .map_or(Timestamp::MAX, |time| time.0)
+/// Returns when the pod became unready, or `None` if it is ready.
+fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
+    if is_ready(pod) {
+        return None;
+    }
+    condition(pod, "Ready")
+        .and_then(|ready| ready.last_transition_time.as_ref())
+        .or(pod.metadata.creation_timestamp.as_ref())
+        .map(|time| time.0)
 }
 
-/// Whether kubelet still has to start a container of this pod.
+/// Whether the kubelet has yet to start one of the pod's containers.
 pub fn is_starting(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_none() && !is_over(pod) && !all_containers_run(pod)
+    !is_terminating(pod) && !is_over(pod) && !all_containers_running(pod)
 }
 
-/// Why a pod cannot start, if its status says so.
+/// Describes why the pod cannot start, if its status reports a cause.
 pub fn start_failure(pod: &Pod) -> Option<String> {
-    if pod.metadata.deletion_timestamp.is_some() {
+    if is_terminating(pod) {
         return None;
     }
     let status = pod.status.as_ref()?;
     if is_over(pod) {
-        // Kubelet's admission rejected it. That is expected while the node shuts down.
+        // Report rejections by kubelet admission, except those expected during a node shutdown.
         let reason = status.reason.as_ref()?;
         let message = status.message.as_ref()?;
         let is_rejected = message.starts_with("Pod was rejected") && reason != "NodeShutdown";
@@ -274,10 +282,10 @@ pub fn start_failure(pod: &Pod) -> Option<String> {
         .iter()
         .chain(&status.container_statuses)
         .flatten()
-        .find_map(why)
+        .find_map(container_failure)
 }
 
-fn why(container: &ContainerStatus) -> Option<String> {
+fn container_failure(container: &ContainerStatus) -> Option<String> {
     let state = container.state.as_ref()?;
     let last = state
         .terminated
@@ -285,20 +293,23 @@ fn why(container: &ContainerStatus) -> Option<String> {
         .or_else(|| container.last_state.as_ref()?.terminated.as_ref());
     let reason = match &state.waiting {
         Some(waiting) => waiting.reason.as_deref()?,
-        // Between two back-offs it runs for a moment: that is still a crash loop. One restart is no loop yet, and a standby that
-        // waits is not ready either.
-        None if !container.ready && container.restart_count > 1 && last.is_some_and(ended_soon) => {
+        // A crash-looping container runs briefly between back-offs. Being unready is not enough,
+        // because a standby is unready too, and neither is a single restart.
+        None if !container.ready
+            && container.restart_count > 1
+            && last.is_some_and(failed_early) =>
+        {
             "CrashLoopBackOff"
         }
         None => return None,
     };
-    let details = state
-        .waiting
-        .as_ref()
-        .and_then(|waiting| waiting.message.as_ref())
-        .map_or_else(String::new, |message| format!(": {message}"));
+    let details = match state.waiting.as_ref().and_then(|w| w.message.as_ref()) {
+        Some(message) => format!(": {message}"),
+        None => String::new(),
+    };
+
     let mut text = match reason {
-        // Kubelet's own words for what needs nobody's help.
+        // These states resolve by themselves.
         "ContainerCreating" | "PodInitializing" => return None,
         "ErrImagePull" | "ImagePullBackOff" => {
             return Some(format!(
@@ -306,184 +317,31 @@ fn why(container: &ContainerStatus) -> Option<String> {
                 container.image
             ));
         }
-        // Its message only gives the current back-off. The last exit says more.
+        // The message only states the current back-off. The last termination is more useful.
         "CrashLoopBackOff" => format!("container {} is in {reason}", container.name),
         _ => format!("container {} is in {reason}{details}", container.name),
     };
+
     if let Some(last) = last {
-        text.push_str(&format!(", ended last with exit code {}", last.exit_code));
-        let said = last
-            .message
-            .as_deref()
-            .map(str::trim)
-            .filter(|said| !said.is_empty());
-        text.extend(said.map(|said| format!(": {said}")));
+        text.push_str(&format!(
+            ", last terminated with exit code {}",
+            last.exit_code
+        ));
+        let message = last.message.as_deref().unwrap_or_default().trim();
+        if !message.is_empty() {
+            text.push_str(&format!(": {message}"));
+        }
     }
     Some(text)
 }
 
-fn ended_soon(last: &ContainerStateTerminated) -> bool {
-    let times = last.started_at.as_ref().zip(last.finished_at.as_ref());
-    last.exit_code != 0
-        && times.is_some_and(|(from, to)| to.0.as_second() - from.0.as_second() < SHORT_SECONDS)
+fn failed_early(last: &ContainerStateTerminated) -> bool {
+    let (Some(started), Some(finished)) = (&last.started_at, &last.finished_at) else {
+        return false;
+    };
+    let uptime = finished.0.as_second() - started.0.as_second();
+    last.exit_code != 0 && uptime < CRASH_LOOP_THRESHOLD_SECONDS
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::{Value, json};
-
-    fn pod(name: &str, status: Value) -> Pod {
-        let metadata = json!({"name": name, "labels": {COMPONENT_LABEL: COMPONENT_OVS}});
-        let spec = json!({"nodeName": "node-c", "containers": []});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status}))
-            .unwrap()
-    }
-
-    fn agent(name: &str, ready: &str, second: i64) -> Pod {
-        let since = Timestamp::from_second(second).unwrap();
-        pod(
-            name,
-            json!({"conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]}),
-        )
-    }
-
-    fn said(pods: &[Pod]) -> Vec<String> {
-        silent(pods, Timestamp::from_second(100).unwrap())
-            .into_values()
-            .collect()
-    }
-
-    #[test]
-    fn common_image_ignores_sidecars() {
-        let mut pod = agent("a", "True", 0);
-        pod.annotations_mut()
-            .insert(DEFAULT_CONTAINER_ANNOTATION.into(), "ovs-vswitchd".into());
-        let containers = json!([
-            {"name": "istio-proxy", "image": "proxy:1"},
-            {"name": "ovs-vswitchd", "image": "ovn:1"},
-        ]);
-        pod.spec.as_mut().unwrap().containers = serde_json::from_value(containers).unwrap();
-        trim(&mut pod);
-        assert_eq!(common_image([&pod].into_iter()).as_deref(), Some("ovn:1"));
-    }
-
-    #[test]
-    fn a_node_is_silent_once_none_of_its_pods_has_been_ready_for_a_while() {
-        let lines = said(&[agent("a", "False", 10), agent("b", "False", 60)]);
-        assert_eq!(
-            lines,
-            ["pod b has not been ready since 1970-01-01T00:01:00Z"]
-        );
-        let mut probed = agent("a", "False", 30);
-        let container = json!({"name": "d", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"running": {}}});
-        probed.status.as_mut().unwrap().container_statuses =
-            Some(vec![serde_json::from_value(container).unwrap()]);
-        assert!(
-            said(&[probed]).is_empty(),
-            "kubelet was restarted a minute ago"
-        );
-        let mut controller = agent("c", "False", 10);
-        controller
-            .labels_mut()
-            .insert(COMPONENT_LABEL.into(), "ovn-controller".into());
-        for (pods, why) in [
-            (
-                vec![agent("a", "False", 10), agent("b", "False", 80)],
-                "b had its last chance a moment ago",
-            ),
-            (
-                vec![agent("a", "False", 10), agent("b", "True", 10)],
-                "b is ready",
-            ),
-            (
-                vec![agent("b", "True", 10), agent("a", "False", 10)],
-                "b is ready, and comes first",
-            ),
-            (vec![controller], "the agent speaks for it"),
-        ] {
-            assert!(said(&pods).is_empty(), "{why}");
-        }
-    }
-
-    fn container(state: &Value, last: &Value) -> Value {
-        json!([{"name": "ovs-vswitchd", "image": "example/none:1", "imageID": "", "ready": false, "restartCount": 2, "state": state, "lastState": last}])
-    }
-
-    fn cannot_start(pods: &[Pod]) -> Vec<String> {
-        pods.iter().filter_map(start_failure).collect()
-    }
-
-    fn waiting(reason: &str) -> Value {
-        json!({"waiting": {"reason": reason}})
-    }
-
-    #[test]
-    fn a_pod_that_cannot_start_is_named_with_what_is_wrong() {
-        let last = json!({"terminated": {"exitCode": 1, "message": "the image cannot run ovs-vswitchd\n"}});
-        let with = |state: &Value| json!({"containerStatuses": container(state, &Value::Null)});
-        let mut pulls = with(&waiting("PodInitializing"));
-        pulls["initContainerStatuses"] = container(&waiting("ImagePullBackOff"), &Value::Null);
-        let no_room =
-            json!({"type": "PodScheduled", "status": "False", "message": "Too many pods."});
-        let pods = [
-            pod(
-                "b",
-                json!({"containerStatuses": container(&waiting("CrashLoopBackOff"), &last)}),
-            ),
-            pod("a", pulls),
-            pod("a2", with(&waiting("ErrImagePull"))),
-            pod("starts", with(&waiting("ContainerCreating"))),
-            pod("runs", with(&json!({"running": {}}))),
-            pod("new", json!({})),
-            pod("waits", json!({"conditions": [no_room]})),
-            pod(
-                "config",
-                with(&json!({"waiting": {"reason": "CreateContainerConfigError", "message": "x"}})),
-            ),
-            pod(
-                "rejected",
-                json!({"phase": "Failed", "reason": "OutOfcpu", "message": "Pod was rejected"}),
-            ),
-            pod(
-                "rebooted",
-                json!({"phase": "Failed", "reason": "NodeShutdown", "message": "Pod was rejected"}),
-            ),
-        ];
-        assert_eq!(
-            cannot_start(&pods),
-            [
-                "container ovs-vswitchd is in CrashLoopBackOff, ended last with exit code 1: the image cannot run ovs-vswitchd",
-                "the image example/none:1 cannot be pulled (see spec.image): ImagePullBackOff",
-                "the image example/none:1 cannot be pulled (see spec.image): ErrImagePull",
-                "Unschedulable: Too many pods.",
-                "container ovs-vswitchd is in CreateContainerConfigError: x",
-                "OutOfcpu: Pod was rejected",
-            ]
-        );
-    }
-
-    #[test]
-    fn a_daemon_that_ends_again_and_again_is_named_while_it_runs_too() {
-        let ended = |at: &str, code| json!({"terminated": {"exitCode": code, "startedAt": "2026-01-01T00:00:00Z", "finishedAt": at}});
-        let say =
-            |containers: Value| cannot_start(&[pod("a", json!({"containerStatuses": containers}))]);
-        let running = json!({"running": {"startedAt": "2026-01-02T00:00:00Z"}});
-        let soon = ended("2026-01-01T00:00:03Z", 1);
-        let rests = say(container(&waiting("CrashLoopBackOff"), &soon));
-        assert_eq!(rests.len(), 1);
-        assert_eq!(say(container(&running, &soon)), rests);
-        assert_eq!(say(container(&soon, &Value::Null)), rests);
-        let mut once = container(&running, &soon);
-        once[0]["restartCount"] = json!(1);
-        // Killed after a day, or told to end: it has only been started again.
-        let killed = container(&running, &ended("2026-01-02T00:00:00Z", 137));
-        for well in [
-            once,
-            killed,
-            container(&running, &ended("2026-01-01T00:00:03Z", 0)),
-        ] {
-            assert!(say(well.clone()).is_empty(), "{well}");
-        }
-    }
-}
+mod tests;

@@ -1,4 +1,4 @@
-//! Runs a reconcile function in a `kube::runtime::Controller`, with a memory and a backoff for each object.
+//! Runs a reconcile function in a `kube::runtime::Controller`, with per-object state and backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -12,90 +12,93 @@ use kube::runtime::controller::{Action, Config, Controller, Error};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::cache::{Cache, Kept};
+use super::cache::{Cache, CachedResource};
 use super::call::{BACKOFF, ClusterError, LONGEST_PAUSE, Result};
 use crate::model::names::ObjectKey;
 
-/// As the time of the next pass: at once. A pass that wrote something returns it, because the write does not wake the object.
+/// Requeue immediately. Return this after a write, which does not enqueue the object by itself.
 pub const NOW: Duration = Duration::ZERO;
-/// As the time of the next pass: only when a change wakes the object.
+/// Do not requeue until something changes.
 pub const NEVER: Duration = Duration::MAX;
-/// Longest pause while the API server refuses a change. An administrator has to act, and thousands of objects may be affected.
-const LONGEST_REFUSAL: Duration = Duration::from_secs(30);
+/// Maximum backoff while the API server rejects a write. It is longer than usual because an
+/// administrator has to intervene, and thousands of objects may be affected.
+const MAX_REJECTION_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Reconciles an object `K`, with a context `C` and the object's memory `M`. Returns the time until the next pass.
+/// Reconciles an object `K`, given a context `C` and per-object state `M`. Returns the requeue
+/// delay.
 pub type Reconcile<C, K, M> =
     for<'a> fn(&'a C, Arc<K>, &'a mut M) -> BoxFuture<'a, Result<Duration>>;
 
 tokio::task_local! {
-    /// The reconciler and the object of the pass that runs.
+    /// The reconciler and the object that the current task is reconciling.
     static CURRENT: (Arc<Reconciler>, ObjectKey);
 }
 
-/// Collects the objects to reconcile, each once, and hands them to kube's work queue.
+/// Deduplicates reconcile requests and feeds them to kube's work queue.
 #[derive(Default)]
 pub struct Reconciler {
-    woken: Mutex<BTreeSet<ObjectKey>>,
+    pending: Mutex<BTreeSet<ObjectKey>>,
     changed: Notify,
 }
 
 impl Reconciler {
-    /// Asks for a pass over these objects. It never blocks. The writes of a pass do not wake its own object.
+    /// Enqueues objects without blocking. A reconcile never enqueues its own object.
+    #[deprecated(note = "enqueue")]
     pub fn wake(&self, keys: impl IntoIterator<Item = ObjectKey>) {
         let own = CURRENT
             .try_with(|(reconciler, key)| std::ptr::eq(&**reconciler, self).then(|| key.clone()));
         let own = own.unwrap_or_default();
-        self.woken
+        self.pending
             .lock()
             .extend(keys.into_iter().filter(|key| Some(key) != own.as_ref()));
         self.changed.notify_one();
     }
 
-    /// Reconciles the objects that are woken, `concurrency` at a time. It does not return.
+    /// Reconciles enqueued objects forever, at most `concurrency` at a time.
     pub async fn run<C, K, M>(
         self: &Arc<Self>,
         ctx: Arc<C>,
         cache: &Cache<K>,
         concurrency: u16,
-        pass: Reconcile<C, K, M>,
+        reconcile_fn: Reconcile<C, K, M>,
     ) where
         C: Send + Sync + 'static,
-        K: Kept,
+        K: CachedResource,
         M: Default + Send + 'static,
     {
-        let woken = stream::unfold(self.clone(), async |this| {
+        let pending = stream::unfold(self.clone(), async |this| {
             this.changed.notified().await;
-            let keys = std::mem::take(&mut *this.woken.lock());
+            let keys = std::mem::take(&mut *this.pending.lock());
             Some((stream::iter(keys), this))
         });
-        let memories = Arc::new(Mutex::new(BTreeMap::<
+        let states = Arc::new(Mutex::new(BTreeMap::<
             ObjectKey,
             (M, Option<ExponentialBackoff>),
         >::new()));
         let reconcile = |object: Arc<K>, ctx: Arc<C>| {
-            let (key, memories, store) = (ObjectKey::of(&*object), memories.clone(), cache.store());
+            let (key, states, store) = (ObjectKey::of(&*object), states.clone(), cache.store());
             CURRENT.scope((self.clone(), key.clone()), async move {
-                // kube never runs two passes over one object at the same time.
-                let (mut memory, mut backoff) = memories.lock().remove(&key).unwrap_or_default();
-                let result = pass(&ctx, object, &mut memory).await;
-                let again = requeue_after(&key, result, &mut backoff);
+                // kube never reconciles the same object concurrently.
+                let (mut state, mut backoff) = states.lock().remove(&key).unwrap_or_default();
+                let result = reconcile_fn(&ctx, object, &mut state).await;
+                let delay = requeue_after(&key, result, &mut backoff);
                 if store.get(&key.reference()).is_some() {
-                    memories.lock().insert(key, (memory, backoff));
+                    states.lock().insert(key, (state, backoff));
                 }
-                Ok(if again == NEVER {
+                Ok(if delay == NEVER {
                     Action::await_change()
                 } else {
-                    Action::requeue(again)
+                    Action::requeue(delay)
                 })
             })
         };
         let results = Controller::for_stream(stream::pending(), cache.store())
             .with_config(Config::default().concurrency(concurrency))
-            .reconcile_on(woken.flatten().map(|key| key.reference()))
+            .reconcile_on(pending.flatten().map(|key| key.reference()))
             .run(reconcile, |_, never: &Infallible, _| match *never {}, ctx);
         let forget_deleted = |result| {
             if let Err(Error::ObjectNotFound(deleted)) = result {
-                memories.lock().remove(&ObjectKey::new(
+                states.lock().remove(&ObjectKey::new(
                     deleted.namespace.unwrap_or_default(),
                     deleted.name,
                 ));
@@ -112,16 +115,20 @@ fn requeue_after(
     backoff: &mut Option<ExponentialBackoff>,
 ) -> Duration {
     match result.inspect(|_| *backoff = None) {
-        Ok(again) => again,
-        // Somebody else wrote. The cache holds the new state.
+        Ok(delay) => delay,
+        // Another client modified the object. The cache already holds the new version.
         Err(ClusterError::Conflict { .. }) => NOW,
         Err(error) => {
-            tracing::warn!(object = %key, error = &error as &dyn std::error::Error, "trying again");
-            let pause = backoff
-                .get_or_insert_with(|| BACKOFF.with_max_delay(LONGEST_REFUSAL).build())
+            tracing::warn!(
+                object = %key,
+                error = &error as &dyn std::error::Error,
+                "reconcile failed; retrying"
+            );
+            let delay = backoff
+                .get_or_insert_with(|| BACKOFF.with_max_delay(MAX_REJECTION_BACKOFF).build())
                 .next();
-            pause
-                .filter(|pause| *pause < LONGEST_PAUSE || error.needs_administrator())
+            delay
+                .filter(|delay| *delay < LONGEST_PAUSE || error.needs_administrator())
                 .unwrap_or(LONGEST_PAUSE)
         }
     }

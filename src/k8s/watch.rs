@@ -1,4 +1,4 @@
-//! Feeds a cache from a watch, for ever.
+//! Keeps caches up to date from watches.
 
 use std::convert::Infallible;
 
@@ -8,32 +8,41 @@ use futures::{Stream, StreamExt};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client};
 
-use super::cache::{Cache, Kept};
+use super::cache::{Cache, CachedResource};
 use super::call::BACKOFF;
 
-/// What it means that a kind is not installed.
+/// What a watch does if its kind is not installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated(note = "OnMissingKind")]
 pub enum Absent {
-    /// The cache is not synced before the kind is there.
+    /// Leave the cache unsynced until the kind is installed.
     Wait,
-    /// There are no objects: the cache counts as synced, and the watch goes on asking. The same if they may not be read.
-    IsEmpty,
+    /// Mark the cache as synced and empty, and keep retrying. This also applies if the initial list
+    /// is forbidden.
+    AssumeEmpty,
 }
 
-/// How long one request of a watch lasts. If the API server's host loses power, only the end of that time shows it.
-pub const WATCH_SECONDS: u32 = 60;
+/// The timeout of each watch request. If the API server's host loses power, the dead connection is
+/// only detected when this expires.
+pub const WATCH_TIMEOUT_SECONDS: u32 = 60;
 
-/// Follows full objects of one kind.
-pub async fn follow<K: Kept>(
+/// Watches one kind and keeps `cache` up to date. Errors are retried forever.
+#[deprecated(note = "watch_into_cache")]
+pub async fn follow<K: CachedResource>(
     api: Api<K>,
     config: watcher::Config,
     cache: &Cache<K>,
-    absent: Absent,
+    on_missing: Absent,
 ) -> Infallible {
-    feed(watcher(api, config.timeout(WATCH_SECONDS)), cache, absent).await
+    feed(
+        watcher(api, config.timeout(WATCH_TIMEOUT_SECONDS)),
+        cache,
+        on_missing,
+    )
+    .await
 }
 
-/// Several watches over all namespaces.
+/// A set of cluster-wide watches.
 pub struct Watches<'a> {
     client: Client,
     watches: Vec<BoxFuture<'a, Infallible>>,
@@ -50,33 +59,40 @@ impl<'a> Watches<'a> {
     }
 
     /// Adds a watch of the objects that match a label selector.
-    pub fn with<K: Kept>(self, cache: &'a Cache<K>, labels: &str, absent: Absent) -> Self {
-        self.with_config(cache, watcher::Config::default().labels(labels), absent)
+    pub fn with<K: CachedResource>(
+        self,
+        cache: &'a Cache<K>,
+        labels: &str,
+        on_missing: Absent,
+    ) -> Self {
+        self.with_config(cache, watcher::Config::default().labels(labels), on_missing)
     }
 
     /// Adds a watch of a single object, which RBAC can grant through `resourceNames`.
-    pub fn with_name<K: Kept>(self, cache: &'a Cache<K>, name: &str, absent: Absent) -> Self {
+    pub fn with_name<K: CachedResource>(
+        self,
+        cache: &'a Cache<K>,
+        name: &str,
+        on_missing: Absent,
+    ) -> Self {
         let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
-        self.with_config(cache, config, absent)
+        self.with_config(cache, config, on_missing)
     }
 
-    fn with_config<K: Kept>(
+    fn with_config<K: CachedResource>(
         mut self,
         cache: &'a Cache<K>,
         config: watcher::Config,
-        absent: Absent,
+        on_missing: Absent,
     ) -> Self {
-        self.watches.push(Box::pin(follow(
-            Api::all(self.client.clone()),
-            config,
-            cache,
-            absent,
-        )));
-        self.synced.push(Box::pin(cache.synced()));
+        let api = Api::all(self.client.clone());
+        self.watches
+            .push(Box::pin(follow(api, config, cache, on_missing)));
+        self.synced.push(Box::pin(cache.wait_for_sync()));
         self
     }
 
-    /// Runs the watches, and starts `work` once all caches are filled. Returns when the work ends.
+    /// Runs the watches and starts `work` once all caches are synced. Returns when `work` does.
     pub async fn when_synced(self, work: impl Future<Output = ()>) {
         tokio::select! {
             _ = select_all(self.watches) => {}
@@ -86,52 +102,56 @@ impl<'a> Watches<'a> {
 }
 
 /// Feeds a cache from any stream of watch events.
-async fn feed<K: Kept>(
+async fn feed<K: CachedResource>(
     events: impl Stream<Item = watcher::Result<Event<K>>>,
     cache: &Cache<K>,
-    absent: Absent,
+    on_missing: Absent,
 ) -> Infallible {
-    let (mut events, kind) = (std::pin::pin!(events), K::kind(&()));
-    let mut pauses = BACKOFF.build();
+    let kind = K::kind(&());
+    let mut events = std::pin::pin!(events);
+    let mut backoff = BACKOFF.build();
     loop {
         match events.next().await {
             Some(Ok(event)) => {
-                // Only a complete list or a change counts: kube sends `Init` before each attempt, and a later page may fail.
+                // Only a complete list or a change proves that the watch works: kube emits `Init`
+                // before each attempt, and a later page of the list may still fail.
                 if !matches!(event, Event::Init | Event::InitApply(_)) {
-                    pauses = BACKOFF.build();
-                    cache.set_refusal(None);
+                    backoff = BACKOFF.build();
+                    cache.set_access_error(None);
                 }
                 match event {
-                    Event::Init => cache.list_begins(),
+                    Event::Init => cache.start_list(),
                     Event::InitApply(object) | Event::Apply(object) => cache.put(object),
-                    Event::InitDone => cache.list_ends(),
+                    Event::InitDone => cache.finish_list(),
                     Event::Delete(object) => cache.remove(&object),
                 }
             }
             Some(Err(error)) => {
-                let (code, pause) = (code(&error), pauses.next().unwrap_or_default());
-                let refusal = matches!(code, Some(401 | 403)).then(|| error.to_string());
-                let is_absent = absent == Absent::IsEmpty && code == Some(404);
-                if is_absent || absent == Absent::IsEmpty && refusal.is_some() && !cache.is_synced()
-                {
-                    cache.list_begins();
-                    cache.list_ends();
+                let code = status_code(&error);
+                let is_optional = on_missing == Absent::AssumeEmpty;
+                let is_missing = code == Some(404);
+                let is_denied = matches!(code, Some(401 | 403));
+                if is_optional && (is_missing || (is_denied && !cache.is_synced())) {
+                    cache.start_list();
+                    cache.finish_list();
                 }
-                cache.set_refusal(refusal);
+                cache.set_access_error(is_denied.then(|| error.to_string()));
+
+                let delay = backoff.next().unwrap_or_default();
                 match code {
-                    Some(404) if is_absent => tracing::debug!(%kind, "this kind is not installed"),
-                    Some(410) => tracing::debug!(%kind, "the watch is too old and starts over"),
-                    _ => tracing::warn!(%kind, %error, "watch failed; trying again in {pause:?}"),
+                    Some(404) if is_optional => tracing::debug!(%kind, "kind is not installed"),
+                    Some(410) => tracing::debug!(%kind, "resource version expired; relisting"),
+                    _ => tracing::warn!(%kind, %error, "watch failed; retrying in {delay:?}"),
                 }
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
             }
-            // kube's watcher never ends.
+            // kube's watcher stream never ends.
             None => std::future::pending::<()>().await,
         }
     }
 }
 
-fn code(error: &watcher::Error) -> Option<u16> {
+fn status_code(error: &watcher::Error) -> Option<u16> {
     match error {
         watcher::Error::InitialListFailed(kube::Error::Api(status))
         | watcher::Error::WatchStartFailed(kube::Error::Api(status)) => Some(status.code),
@@ -149,66 +169,65 @@ mod tests {
     use k8s_openapi::api::core::v1::ConfigMap;
     use kube::core::Status;
 
-    fn refused() -> watcher::Result<Event<ConfigMap>> {
-        let status = Status::failure("configmaps is forbidden", "Forbidden").with_code(403);
-        Err(watcher::Error::InitialListFailed(kube::Error::Api(
-            status.boxed(),
-        )))
+    fn list_error(code: u16, reason: &str, message: &str) -> watcher::Result<Event<ConfigMap>> {
+        let status = Status::failure(message, reason).with_code(code);
+        let error = kube::Error::Api(status.boxed());
+        Err(watcher::Error::InitialListFailed(error))
     }
 
-    /// As far as it comes without waiting.
+    /// Feeds events until `feed` would have to wait.
     fn feed_now(
         events: Vec<watcher::Result<Event<ConfigMap>>>,
         cache: &Cache<ConfigMap>,
-        absent: Absent,
+        on_missing: Absent,
     ) {
         let events = futures::stream::iter(events).chain(futures::stream::pending());
-        let _ = feed(events, cache, absent).now_or_never();
+        let _ = feed(events, cache, on_missing).now_or_never();
     }
 
     #[tokio::test]
-    async fn objects_that_may_not_be_read_hold_nobody_up_who_can_do_without_and_the_reason_is_known()
-     {
-        for (absent, goes_on) in [(Absent::IsEmpty, true), (Absent::Wait, false)] {
+    async fn records_forbidden_list() {
+        for (on_missing, is_synced) in [(Absent::AssumeEmpty, true), (Absent::Wait, false)] {
             let cache = Cache::new(|_, _| {});
-            feed_now(vec![refused()], &cache, absent);
-            assert_eq!(cache.is_synced(), goes_on);
+            let forbidden = list_error(403, "Forbidden", "configmaps is forbidden");
+            feed_now(vec![forbidden], &cache, on_missing);
+            assert_eq!(cache.is_synced(), is_synced);
             assert!(
                 cache
                     .refusal()
                     .is_some_and(|why| why.contains("configmaps is forbidden"))
             );
-            feed_now(vec![Ok(Event::Init), Ok(Event::InitDone)], &cache, absent);
+            feed_now(
+                vec![Ok(Event::Init), Ok(Event::InitDone)],
+                &cache,
+                on_missing,
+            );
             assert_eq!(cache.refusal(), None);
         }
     }
 
-    /// kube's watcher begins each attempt with `Init`.
     #[tokio::test]
-    async fn a_kind_that_is_not_installed_is_asked_for_less_and_less_often() {
+    async fn backs_off_on_missing_kind() {
         let requests = Cell::new(0);
-        let missing = || {
+        let attempts = std::iter::repeat_with(|| {
             requests.set(requests.get() + 1);
-            let status = Status::failure(
-                "the server could not find the requested resource",
-                "NotFound",
-            )
-            .with_code(404);
+            // kube's watcher starts each attempt with `Init`.
             [
                 Ok(Event::Init),
-                Err(watcher::Error::InitialListFailed(kube::Error::Api(
-                    status.boxed(),
-                ))),
+                list_error(404, "NotFound", "no such resource"),
             ]
-        };
-        let events = futures::stream::iter(std::iter::repeat_with(missing).flatten());
+        });
+        let events = futures::stream::iter(attempts.flatten());
         let cache = Cache::<ConfigMap>::new(|_, _| {});
-        let second = tokio::time::timeout(
-            Duration::from_secs(1),
-            feed(events, &cache, Absent::IsEmpty),
+
+        let watch = feed(events, &cache, Absent::AssumeEmpty);
+        assert!(
+            tokio::time::timeout(Duration::from_secs(1), watch)
+                .await
+                .is_err()
         );
-        assert!(second.await.is_err());
-        // After 0, 0.1, 0.3 and 0.7 seconds.
+
+        // Attempts are made after 0, 0.1, 0.3 and 0.7 seconds.
         assert!(
             (1..=4).contains(&requests.get()),
             "{} requests within a second",
