@@ -1,12 +1,12 @@
-//! Finds the addresses of the databases and their client certificate, and connects to them.
+//! Determines the addresses and client certificates of the OVN databases, and connects to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Secret;
 
-use super::context::{CentralForNodes, Context, NodeRemote};
-use super::databases::{Access, Servers};
+use super::context::{CentralForNodes, Context, NodeRemote, SharedState};
+use super::databases::{DatabaseConfig, Servers};
 use super::dns::{Resolver, Unresolved};
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
 use crate::controller::chassis::status::Explanation as Problem;
@@ -17,17 +17,21 @@ use crate::ovn::southbound::ChassisIndex;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, TlsMaterial};
 
-/// How soon a broken Secret is read again, and a good one. The controller has no right to watch Secrets.
-const SECRET_BROKEN: Duration = Duration::from_secs(1);
-const SECRET_GOOD: Duration = Duration::from_secs(10);
-/// How long a connection may be down before `CentralReady` says so.
+/// How often valid Secrets are read again. The controller has no RBAC permission to watch Secrets.
+const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a missing or invalid Secret is read again.
+const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a connection may be down before `CentralReady` reports it.
+#[deprecated(note = "OUTAGE_REPORT_THRESHOLD")]
 pub const CONNECT_TIME: Duration = Duration::from_secs(2);
 const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
+/// The validated connection settings of a central, for the controller and for the nodes.
 #[derive(Clone, Debug)]
 pub struct Central {
-    pub access: Access,
-    /// The Southbound as the nodes reach it.
+    #[deprecated(note = "databases")]
+    pub access: DatabaseConfig,
+    /// The Southbound address that the nodes connect to.
     pub ovn_remote: Endpoints,
     /// `ovn_remote` as configured, if it has DNS names.
     pub unresolved_remote: Option<String>,
@@ -55,95 +59,121 @@ impl Central {
     }
 }
 
-/// Reads the addresses from the OVNChassis itself, or from its OVNCentral. `refusal`: why no OVNCentral can be read.
+/// An unparsed address list, with the field that it came from for error messages.
+struct Address {
+    field: String,
+    value: String,
+}
+
+impl Address {
+    fn parse(&self) -> Result<Endpoints, Problem> {
+        let Self { field, value } = self;
+        value
+            .parse()
+            .map_err(|error| ("AddressInvalid", format!("{field} is {value:?}: {error}")))
+    }
+}
+
+/// Reads the addresses from the OVNChassis or from the OVNCentral that it refers to.
+///
+/// `access_error` is set if the controller is not allowed to read OVNCentrals.
 fn resolve(
     chassis: &OVNChassis,
     central: Option<&OVNCentral>,
-    refusal: Option<String>,
+    access_error: Option<String>,
 ) -> Result<Central, Problem> {
-    let (found, [of_northbound, of_southbound, of_remote]) = match &chassis.spec.central {
+    let central_ref = chassis.spec.central_ref.as_ref();
+    let (found, fields) = match &chassis.spec.central {
         Some(inline) => {
-            let fields = ["northbound", "southbound", "southboundForNodes"];
-            (
-                inline.clone(),
-                fields.map(|field| format!("spec.central.{field}")),
-            )
+            let fields = ["northbound", "southbound", "southboundForNodes"]
+                .map(|field| format!("spec.central.{field}"));
+            (inline.clone(), fields)
         }
         None => {
-            // The CRD asks for exactly one of the two.
-            let name = chassis
-                .spec
-                .central_ref
-                .as_ref()
-                .map(|r| r.name.as_str())
-                .unwrap_or_default();
+            // The CRD requires exactly one of `central` and `centralRef`.
+            let name = central_ref.map_or("", |central| central.name.as_str());
             let fields = [
                 "northbound.internalDbAddress",
                 "southbound.internalDbAddress",
                 "relayAddress",
-            ];
-            (
-                published(name, central, refusal)?,
-                fields.map(|field| format!("status.{field} of OVNCentral {name}")),
-            )
+            ]
+            .map(|field| format!("status.{field} of OVNCentral {name}"));
+            (published_endpoints(name, central, access_error)?, fields)
         }
     };
-    let endpoints = |field: String, text: &str| -> Result<Endpoints, Problem> {
-        text.parse()
-            .map_err(|error| ("AddressInvalid", format!("{field} is {text:?}: {error}")))
+    let [northbound_field, southbound_field, remote_field] = fields;
+
+    let northbound = Address {
+        field: northbound_field,
+        value: found.northbound,
     };
-    let northbound = endpoints(of_northbound, &found.northbound)?;
-    let southbound = endpoints(of_southbound, &found.southbound)?;
-    let listener = chassis
-        .spec
-        .central_ref
-        .as_ref()
-        .and_then(|central| central.southbound_for_nodes.clone());
-    let (of_remote, ovn_remote) = match listener {
-        Some(listener) => ("spec.centralRef.southboundForNodes".to_owned(), listener),
-        None => (
-            of_remote,
-            found.southbound_for_nodes.unwrap_or(found.southbound),
-        ),
+    let southbound = Address {
+        field: southbound_field,
+        value: found.southbound,
     };
-    let remote = endpoints(of_remote.clone(), &ovn_remote)?;
-    let (uses_tls, client_secret) = (ovn_remote.contains("ssl:"), found.client_secret_name);
-    let has_own = chassis.spec.node_certificates.is_some();
-    if has_own && !uses_tls {
-        let message = format!(
-            "spec.nodeCertificates needs an ssl: address of the Southbound for the nodes, not {ovn_remote}"
-        );
-        return Err(("AddressInvalid", message));
-    }
-    let shared = chassis
-        .spec
-        .node_client_secret_name
-        .as_ref()
-        .or(client_secret.as_ref());
-    let node_secret = shared.filter(|_| uses_tls && !has_own).cloned();
-    if uses_tls && !has_own && node_secret.is_none() {
-        let message = format!(
-            "{of_remote} is an ssl: address, but the nodes have no client certificate: set \
-             spec.nodeClientSecretName"
-        );
-        return Err(("AddressInvalid", message));
-    }
-    let access = Access {
-        northbound: servers(chassis, northbound, "nb"),
-        southbound: servers(chassis, southbound, "sb"),
-        client_secret,
+    let remote = match central_ref.and_then(|central| central.southbound_for_nodes.clone()) {
+        Some(value) => Address {
+            field: "spec.centralRef.southboundForNodes".to_owned(),
+            value,
+        },
+        None => Address {
+            field: remote_field,
+            value: found
+                .southbound_for_nodes
+                .unwrap_or_else(|| southbound.value.clone()),
+        },
+    };
+
+    let config = DatabaseConfig {
+        northbound: servers(chassis, northbound.parse()?, "nb"),
+        southbound: servers(chassis, southbound.parse()?, "sb"),
+        client_secret: found.client_secret_name,
         namespace: ObjectKey::of(chassis).namespace,
     };
-    let has_names = remote.dns_names().next().is_some();
+    let ovn_remote = remote.parse()?;
+    let node_secret = node_secret(chassis, &remote, config.client_secret.as_ref())?;
+    let has_names = ovn_remote.dns_names().next().is_some();
     Ok(Central {
-        access,
-        unresolved_remote: has_names.then_some(ovn_remote),
-        ovn_remote: remote,
+        access: config,
+        unresolved_remote: has_names.then_some(remote.value),
+        ovn_remote,
         node_secret,
     })
 }
 
-/// Adds the names that identify the servers of a database (`nb` or `sb`).
+/// Returns the name of the Secret with the nodes' shared client certificate, if they need one.
+fn node_secret(
+    chassis: &OVNChassis,
+    remote: &Address,
+    controller_secret: Option<&String>,
+) -> Result<Option<String>, Problem> {
+    let uses_tls = remote.value.contains("ssl:");
+    let has_node_certificates = chassis.spec.node_certificates.is_some();
+    if has_node_certificates && !uses_tls {
+        let message = format!(
+            "spec.nodeCertificates needs an ssl: address of the Southbound database for the \
+             nodes, not {}",
+            remote.value
+        );
+        return Err(("AddressInvalid", message));
+    }
+    if has_node_certificates || !uses_tls {
+        return Ok(None);
+    }
+
+    let secret = chassis.spec.node_client_secret_name.as_ref();
+    let Some(secret) = secret.or(controller_secret) else {
+        let message = format!(
+            "{} is an ssl: address, but the nodes have no client certificate: set \
+             spec.nodeClientSecretName",
+            remote.field
+        );
+        return Err(("AddressInvalid", message));
+    };
+    Ok(Some(secret.clone()))
+}
+
+/// Adds the names to accept in the server certificates of a database (`nb` or `sb`).
 ///
 /// CobaltCore publishes cluster IPs, but issues its certificates for the database's Service, always
 /// in the domain `cluster.local`.
@@ -170,82 +200,89 @@ fn servers(chassis: &OVNChassis, endpoints: Endpoints, database: &str) -> Server
     }
 }
 
-/// The addresses that an OVNCentral publishes, or what is missing.
-fn published(
+/// Describes why a referenced OVNCentral is not in the cache.
+fn missing_central(name: &str, access_error: Option<String>) -> Problem {
+    if let Some(error) = access_error {
+        let message = format!(
+            "OVNCentral {name} cannot be read: {error}; grant the controller this permission"
+        );
+        return ("CentralReadError", message);
+    }
+    let message = format!(
+        "OVNCentral {name} does not exist in the namespace of this OVNChassis: create it (or \
+         install its CustomResourceDefinition), or set the addresses in spec.central"
+    );
+    ("CentralNotFound", message)
+}
+
+fn not_ready(name: &str, detail: &str) -> Problem {
+    ("CentralNotReady", format!("OVNCentral {name} {detail}"))
+}
+
+fn check_ready(name: &str, status: &OVNCentralStatus) -> Result<(), Problem> {
+    let Some(ready) = status.conditions.iter().find(|c| c.type_ == "Ready") else {
+        return Err(not_ready(
+            name,
+            "has no Ready condition yet: its operator has not reported",
+        ));
+    };
+    if ready.status == "True" || has_usable_addresses(status) {
+        return Ok(());
+    }
+    let detail = format!(
+        "is not Ready ({}: {}): check its conditions",
+        ready.reason, ready.message
+    );
+    Err(not_ready(name, &detail))
+}
+
+fn non_empty(value: Option<String>) -> Option<String> {
+    value.filter(|value| !value.is_empty())
+}
+
+fn require_address(name: &str, database: &str, value: Option<String>) -> Result<String, Problem> {
+    non_empty(value).ok_or_else(|| {
+        let detail =
+            format!("has no status.{database}.internalDbAddress: its operator must publish it");
+        not_ready(name, &detail)
+    })
+}
+
+/// Returns the addresses in the status of an OVNCentral, or the reason why they cannot be used.
+fn published_endpoints(
     name: &str,
     central: Option<&OVNCentral>,
-    refusal: Option<String>,
+    access_error: Option<String>,
 ) -> Result<CentralEndpoints, Problem> {
-    let central = central.ok_or_else(|| match refusal {
-        Some(refusal) => {
-            let message = format!("OVNCentral {name} cannot be read: {refusal}; grant it to the controller");
-            ("CentralReadError", message)
-        }
-        None => {
-            let message = format!(
-                "OVNCentral {name} does not exist in the namespace of this OVNChassis: create it (or install its \
-                 CustomResourceDefinition), or use spec.central with addresses"
-            );
-            ("CentralNotFound", message)
-        }
-    })?;
+    let central = central.ok_or_else(|| missing_central(name, access_error))?;
     let status = central.status.clone().unwrap_or_default();
-    // In both of OVN's upgrade procedures, the central and the nodes change one after the other.
-    if let (Some(wanted), Some(installed)) = (wanted_image(central), &status.installed_image)
-        && wanted != *installed
+
+    // Both of OVN's upgrade procedures upgrade the central and the nodes one after the other.
+    if let (Some(desired), Some(installed)) = (desired_image(central), &status.installed_image)
+        && desired != *installed
     {
         let message = format!(
-            "OVNCentral {name} is on its way from {installed} to {wanted}: the nodes follow when it is there"
+            "OVNCentral {name} is upgrading from {installed} to {desired}: the nodes are updated \
+             once it has finished"
         );
         return Err(("CentralUpgrading", message));
     }
-    let not_ready = |why: String| ("CentralNotReady", format!("OVNCentral {name} {why}"));
-    match status.conditions.iter().find(|c| c.type_ == "Ready") {
-        Some(ready) if ready.status == "True" || has_usable_addresses(&status) => {}
-        Some(ready) => {
-            let why = format!(
-                "is not Ready ({}: {}): look at its own conditions",
-                ready.reason, ready.message
-            );
-            return Err(not_ready(why));
-        }
-        None => {
-            return Err(not_ready(
-                "has no condition Ready yet: its operator has not reported".to_owned(),
-            ));
-        }
-    }
-    let is_set = |value: &String| !value.is_empty();
-    let field = |path: &str, value: Option<String>| {
-        value
-            .filter(is_set)
-            .ok_or_else(|| not_ready(format!("has no {path}: its operator has to publish it")))
-    };
-    let (of_northbound, of_southbound) = (
-        status.northbound.unwrap_or_default(),
-        status.southbound.unwrap_or_default(),
-    );
-    let northbound = field(
-        "status.northbound.internalDbAddress",
-        of_northbound.internal_db_address,
-    )?;
-    let southbound = field(
-        "status.southbound.internalDbAddress",
-        of_southbound.internal_db_address,
-    )?;
-    let ovn_remote = status
-        .relay_address
-        .filter(is_set)
-        .unwrap_or_else(|| southbound.clone());
+    check_ready(name, &status)?;
+
+    let northbound = status.northbound.unwrap_or_default().internal_db_address;
+    let northbound = require_address(name, "northbound", northbound)?;
+    let southbound = status.southbound.unwrap_or_default().internal_db_address;
+    let southbound = require_address(name, "southbound", southbound)?;
+    let ovn_remote = non_empty(status.relay_address).unwrap_or_else(|| southbound.clone());
+
     let uses_tls = [&northbound, &southbound, &ovn_remote]
         .iter()
-        .any(|a| a.contains("ssl:"));
-    let client_secret_name = status
-        .client_secret_name
-        .filter(|name| uses_tls && is_set(name));
+        .any(|address| address.contains("ssl:"));
+    let client_secret_name = non_empty(status.client_secret_name).filter(|_| uses_tls);
     if uses_tls && client_secret_name.is_none() {
         return Err(not_ready(
-            "has ssl: addresses and no status.clientSecretName".to_owned(),
+            name,
+            "has ssl: addresses and no status.clientSecretName",
         ));
     }
     Ok(CentralEndpoints {
@@ -267,41 +304,46 @@ fn has_usable_addresses(status: &OVNCentralStatus) -> bool {
     })
 }
 
-/// The image that an OVNCentral asks for, if it names one.
-fn wanted_image(central: &OVNCentral) -> Option<String> {
-    let image = central
-        .spec
-        .image
-        .clone()
-        .filter(|image| image.tag.is_some() || image.digest.is_some())?;
-    Some(
-        ImageRef {
-            repository: image.repository,
-            tag: image.tag,
-            digest: image.digest,
-            pull_policy: None,
-        }
-        .reference(),
-    )
+/// Returns the image in the spec of an OVNCentral, if it has a tag or a digest.
+fn desired_image(central: &OVNCentral) -> Option<String> {
+    let image = central.spec.image.clone()?;
+    if image.tag.is_none() && image.digest.is_none() {
+        return None;
+    }
+    let image = ImageRef {
+        repository: image.repository,
+        tag: image.tag,
+        digest: image.digest,
+        pull_policy: None,
+    };
+    Some(image.reference())
 }
 
-/// The state of an OVNChassis' connection to its central.
+/// The names of the Secrets with client certificates.
+#[derive(Default, PartialEq)]
+struct SecretNames {
+    controller: Option<String>,
+    nodes: Option<String>,
+}
+
+/// The state of the connection between an OVNChassis and its central.
 #[derive(Default)]
 pub struct Connection {
     pub dns: Resolver,
-    /// The Secrets of the controller and of the nodes.
-    names: [Option<String>; 2],
-    read_at: Option<Instant>,
+    secrets: SecretNames,
+    secrets_read_at: Option<Instant>,
     secret_problem: Option<Problem>,
-    /// The Secrets were good once. A rotation that breaks them ends no connection.
-    were_good: bool,
-    /// The controller's last good certificate.
+    /// Whether the Secrets have ever been valid. If so, a broken rotation keeps the connections.
+    secrets_were_valid: bool,
+    /// The controller's last valid certificate.
     material: Option<TlsMaterial>,
     down_since: Option<Instant>,
 }
 
 impl Connection {
-    /// Connects to the databases and tells the node reconciler. Returns the central if it can be used, and what is wrong with it.
+    /// Connects to the databases and publishes the result to the node reconciler.
+    ///
+    /// Returns the central if it is usable, and any problem to report. Both can be set.
     pub async fn connect(
         &mut self,
         ctx: &Context,
@@ -309,53 +351,72 @@ impl Connection {
     ) -> (Option<Central>, Option<Problem>) {
         let key = ObjectKey::of(chassis);
         let result = self.try_connect(ctx, chassis, &key).await;
-        let (central, problem, shared) = (result.clone().ok(), result.err(), ctx.shared(&key));
-        let ovn_remote = central.as_ref().map(Central::node_remote);
-        let is_proven = central.is_some()
-            && shared
-                .link
-                .as_ref()
-                .is_some_and(|link| link.southbound.is_synced());
-        let material = self
-            .material
-            .as_ref()
-            .filter(|_| chassis.spec.node_certificates.is_some());
-        let northd_version = shared
-            .link
-            .as_ref()
-            .and_then(|link| link.southbound.read(ChassisIndex::northd_version)?);
-        let for_nodes = CentralForNodes {
-            northd_version: northd_version.or_else(|| shared.central.northd_version.clone()),
-            problem: problem.clone().map(|(_, message)| message),
-            proven_remote: if is_proven {
-                ovn_remote.clone()
-            } else {
-                shared.central.proven_remote.clone()
-            },
-            authority: material.map(|material| String::from_utf8_lossy(&material.ca).into_owned()),
-            ovn_remote,
-        };
+
+        let shared = ctx.shared(&key);
+        let for_nodes = self.central_for_nodes(chassis, &result, &shared);
         if for_nodes != shared.central {
             ctx.share(&key, |shared| shared.central = for_nodes);
-            ctx.wake_nodes(By::Owner(key));
+            ctx.enqueue_nodes(By::Owner(key));
         }
-        let fault = shared
-            .link
-            .as_ref()
-            .and_then(|link| link.northbound.fault().or_else(|| link.southbound.fault()));
-        self.down_since = fault
-            .as_ref()
-            .map(|_| self.down_since.unwrap_or_else(Instant::now));
-        let fault = fault.filter(|_| {
-            self.down_since
-                .is_some_and(|since| since.elapsed() >= CONNECT_TIME)
+
+        let outage = self.track_outage(&shared);
+        match result {
+            Ok(central) => (Some(central), self.secret_problem.clone().or(outage)),
+            Err(problem) => (None, Some(problem)),
+        }
+    }
+
+    fn central_for_nodes(
+        &self,
+        chassis: &OVNChassis,
+        result: &Result<Central, Problem>,
+        shared: &SharedState,
+    ) -> CentralForNodes {
+        let previous = &shared.central;
+        let southbound = shared.link.as_ref().map(|databases| &databases.southbound);
+
+        let ovn_remote = result.as_ref().ok().map(Central::node_remote);
+        let is_verified = result.is_ok() && southbound.is_some_and(|db| db.is_synced());
+        let verified = if is_verified {
+            &ovn_remote
+        } else {
+            &previous.proven_remote
+        };
+
+        let authority = match &self.material {
+            Some(material) if chassis.spec.node_certificates.is_some() => {
+                Some(String::from_utf8_lossy(&material.ca).into_owned())
+            }
+            _ => None,
+        };
+        let northd_version = southbound
+            .and_then(|db| db.read(ChassisIndex::northd_version)?)
+            .or_else(|| previous.northd_version.clone());
+
+        CentralForNodes {
+            problem: result.as_ref().err().map(|(_, message)| message.clone()),
+            proven_remote: verified.clone(),
+            ovn_remote,
+            authority,
+            northd_version,
+        }
+    }
+
+    /// Records whether a database is down, and returns a problem once it has been for long enough.
+    fn track_outage(&mut self, shared: &SharedState) -> Option<Problem> {
+        let error = shared.link.as_ref().and_then(|databases| {
+            databases
+                .northbound
+                .fault()
+                .or_else(|| databases.southbound.fault())
         });
-        (
-            central,
-            problem
-                .or(self.secret_problem.clone())
-                .or(fault.map(|fault| ("DatabaseNotReachable", fault))),
-        )
+        let Some(error) = error else {
+            self.down_since = None;
+            return None;
+        };
+
+        let since = self.down_since.get_or_insert_with(Instant::now);
+        (since.elapsed() >= CONNECT_TIME).then_some(("DatabaseNotReachable", error))
     }
 
     async fn try_connect(
@@ -364,134 +425,141 @@ impl Connection {
         chassis: &OVNChassis,
         key: &ObjectKey,
     ) -> Result<Central, Problem> {
-        let named = chassis
-            .spec
-            .central_ref
-            .as_ref()
-            .map(|central| ObjectKey::new(&key.namespace, &central.name));
-        let found = named.and_then(|name| ctx.centrals.get(&name));
-        let mut central = resolve(chassis, found.as_deref(), ctx.centrals.refusal())?;
+        let central_ref = chassis.spec.central_ref.as_ref();
+        let referenced = central_ref.and_then(|central| {
+            ctx.centrals
+                .get(&ObjectKey::new(&key.namespace, &central.name))
+        });
+        let mut central = resolve(chassis, referenced.as_deref(), ctx.centrals.refusal())?;
+
         let lists = [
             &central.ovn_remote,
             &central.access.southbound.endpoints,
             &central.access.northbound.endpoints,
         ];
-        self.dns.follow(&lists, chassis, &ctx.chassis_reconciler);
+        self.dns.track(&lists, chassis, &ctx.chassis_reconciler);
         central
             .resolve_names(&self.dns)
             .map_err(|error| ("AddressNotResolved", error.to_string()))?;
 
-        let names = [
-            central.access.client_secret.clone(),
-            central.node_secret.clone(),
-        ];
-        if names != self.names {
+        let secrets = SecretNames {
+            controller: central.access.client_secret.clone(),
+            nodes: central.node_secret.clone(),
+        };
+        if secrets != self.secrets {
             *self = Self {
-                names,
+                secrets,
                 dns: std::mem::take(&mut self.dns),
                 ..Self::default()
             };
             self.refresh(ctx, key).await;
         }
-        if let Some(problem) = self.secret_problem.clone().filter(|_| !self.were_good) {
-            return Err(problem);
+        if let Some(problem) = &self.secret_problem
+            && !self.secrets_were_valid
+        {
+            return Err(problem.clone());
         }
-        let connected = ctx.connect(key, &central.access, self.material.clone());
-        connected
-            .map(|()| central)
-            .map_err(|error| ("DatabaseNotReachable", error.to_string()))
+
+        ctx.connect(key, &central.access, self.material.clone())
+            .map_err(|error| ("DatabaseNotReachable", error.to_string()))?;
+        Ok(central)
     }
 
-    /// Reads the Secrets again if that is due. Returns the time until the next pass.
+    /// Reads the Secrets again if that is due. Returns the requeue delay.
     pub async fn refresh(&mut self, ctx: &Context, chassis: &ObjectKey) -> Duration {
-        let period = |this: &Self| {
-            if this.secret_problem.is_some() {
-                SECRET_BROKEN
-            } else {
-                SECRET_GOOD
-            }
+        let max_delay = match self.down_since {
+            Some(_) => CONNECT_TIME,
+            None => NEVER,
         };
-        let while_down = if self.down_since.is_some() {
-            CONNECT_TIME
-        } else {
-            NEVER
-        };
-        if let Some(left) = self
-            .read_at
-            .and_then(|at| period(self).checked_sub(at.elapsed()))
+        if let Some(read_at) = self.secrets_read_at
+            && let Some(remaining) = self.poll_interval().checked_sub(read_at.elapsed())
         {
-            return left.min(while_down);
+            return remaining.min(max_delay);
         }
-        let (before, mut expiries) = (
-            (self.secret_problem.take(), self.material.clone()),
-            BTreeMap::new(),
-        );
-        for name in self.names.iter().flatten().collect::<BTreeSet<_>>() {
-            let read = read_secret(ctx, &chassis.namespace, name)
-                .await
-                .and_then(|material| {
-                    // An expired certificate counts too, so that its alert keeps firing.
-                    expiries.extend(material.expires().map(|at| (name.clone(), at)));
-                    let broken =
-                        |error| ("ClientSecretIncomplete", format!("Secret {name}: {error}"));
-                    material.check().map(|()| material).map_err(broken)
-                });
-            match read {
-                Ok(material) if self.names[0].as_ref() == Some(name) => {
-                    self.material = Some(material)
+
+        let previous_problem = self.secret_problem.take();
+        let previous_material = self.material.clone();
+        self.read_secrets(ctx, chassis).await;
+
+        if self.secret_problem != previous_problem || self.material != previous_material {
+            return NOW;
+        }
+        self.poll_interval().min(max_delay)
+    }
+
+    fn poll_interval(&self) -> Duration {
+        match self.secret_problem {
+            Some(_) => SECRET_RETRY_INTERVAL,
+            None => SECRET_POLL_INTERVAL,
+        }
+    }
+
+    async fn read_secrets(&mut self, ctx: &Context, chassis: &ObjectKey) {
+        let SecretNames { controller, nodes } = &self.secrets;
+        let names: BTreeSet<&String> = controller.iter().chain(nodes).collect();
+        let mut expiries = BTreeMap::new();
+
+        for name in names {
+            let material = match read_secret(ctx, &chassis.namespace, name).await {
+                Ok(material) => material,
+                Err(problem) => {
+                    self.secret_problem = Some(problem);
+                    continue;
                 }
-                Ok(_) => {}
-                Err(problem) => self.secret_problem = Some(problem),
+            };
+            // Record expired certificates too, so that their alert keeps firing.
+            if let Some(expiry) = material.expires() {
+                expiries.insert(name.clone(), expiry);
+            }
+            if let Err(error) = material.check() {
+                let message = format!("Secret {name}: {error}");
+                self.secret_problem = Some(("ClientSecretIncomplete", message));
+            } else if controller.as_ref() == Some(name) {
+                self.material = Some(material);
             }
         }
-        ctx.share(chassis, |shared| shared.expiries = expiries);
-        self.were_good |= self.secret_problem.is_none();
-        self.read_at = Some(Instant::now());
-        if before == (self.secret_problem.clone(), self.material.clone()) {
-            period(self).min(while_down)
-        } else {
-            NOW
-        }
+
+        ctx.share(chassis, |shared| shared.certificate_expiries = expiries);
+        self.secrets_were_valid |= self.secret_problem.is_none();
+        self.secrets_read_at = Some(Instant::now());
     }
 }
 
 async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMaterial, Problem> {
-    let unreadable = |error| {
-        format!(
-            "Secret {name} cannot be read: {}; grant it to the controller",
-            chain(&error)
-        )
-    };
-    let secret = ctx
+    let secret = match ctx
         .api
         .get::<Secret>(&ObjectKey::new(namespace, name))
-        .await;
-    let secret = secret
-        .map_err(|error| ("ClientSecretReadError", unreadable(error)))?
-        .ok_or_else(|| {
-            (
-                "ClientSecretPending",
-                format!("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt"),
-            )
-        })?;
-    let data = secret.data.unwrap_or_default();
-    let value = |key: &str| {
-        data.get(key)
-            .map(|value| value.0.clone())
-            .unwrap_or_default()
+        .await
+    {
+        Ok(Some(secret)) => secret,
+        Ok(None) => {
+            let message =
+                format!("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt");
+            return Err(("ClientSecretPending", message));
+        }
+        Err(error) => {
+            let message = format!(
+                "Secret {name} cannot be read: {}; grant the controller this permission",
+                chain(&error)
+            );
+            return Err(("ClientSecretReadError", message));
+        }
     };
+
+    let mut data = secret.data.unwrap_or_default();
     let missing: Vec<&str> = SECRET_KEYS
         .into_iter()
-        .filter(|key| value(key).is_empty())
+        .filter(|key| data.get(*key).is_none_or(|value| value.0.is_empty()))
         .collect();
     if !missing.is_empty() {
         let message = format!(
-            "Secret {name} lacks {}: add what is missing",
+            "Secret {name} lacks {}: add the missing keys",
             missing.join(", ")
         );
         return Err(("ClientSecretIncomplete", message));
     }
-    let [certificate, key, ca] = SECRET_KEYS.map(value);
+
+    let [certificate, key, ca] = SECRET_KEYS.map(|key| data.remove(key).unwrap_or_default().0);
     Ok(TlsMaterial {
         ca,
         certificate,
@@ -500,59 +568,4 @@ async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMa
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::resources::tests::chassis;
-    use super::*;
-    use serde_json::{Value, json};
-
-    /// The reason of `CentralReady` for an OVNCentral that asks for this image, and whose status is another one in this field.
-    fn reason(image: Value, (field, value): (&str, Value)) -> &'static str {
-        let mut status = json!({
-            "conditions": [{"type": "Ready", "status": "True", "reason": "AllReady", "message": ""}],
-            "clientSecretName": "client",
-            "installedImage": "r.example/ovn:24.03",
-            "northbound": {"internalDbAddress": "ssl:192.0.2.1:6641"},
-            "southbound": {"internalDbAddress": "ssl:192.0.2.1:6642"},
-        });
-        status[field] = value;
-        let central =
-            json!({"metadata": {"name": "central"}, "spec": {"image": image}, "status": status});
-        let central: OVNCentral = serde_json::from_value(central).unwrap();
-        resolve(&chassis(json!({})), Some(&central), None)
-            .map_or_else(|problem| problem.0, |_| "CentralResolved")
-    }
-
-    #[test]
-    fn nodes_wait_while_the_central_is_missing_something_or_on_its_way_to_another_image() {
-        let image = |tag: &str| json!({"repository": "r.example/ovn", "tag": tag});
-        let as_it_is = || ("relayAddress", Value::Null);
-        for (image, change, wanted) in [
-            (image("24.03"), as_it_is(), "CentralResolved"),
-            (image("25.03"), as_it_is(), "CentralUpgrading"),
-            // Nobody names one.
-            (Value::Null, as_it_is(), "CentralResolved"),
-            (
-                Value::Null,
-                ("clientSecretName", Value::Null),
-                "CentralNotReady",
-            ),
-            (Value::Null, ("northbound", Value::Null), "CentralNotReady"),
-            (Value::Null, ("conditions", json!([])), "CentralNotReady"),
-        ] {
-            assert_eq!(reason(image, change.clone()), wanted, "{change:?}");
-        }
-    }
-
-    #[test]
-    fn a_central_that_may_not_be_read_is_no_missing_one() {
-        let without = |refusal: Option<&str>| {
-            resolve(&chassis(json!({})), None, refusal.map(str::to_owned))
-                .unwrap_err()
-                .0
-        };
-        assert_eq!(
-            (without(None), without(Some("forbidden"))),
-            ("CentralNotFound", "CentralReadError")
-        );
-    }
-}
+mod tests;

@@ -1,4 +1,4 @@
-//! What both reconcilers share: the caches, the API server, and what they tell each other in memory.
+//! The context shared by both reconcilers: caches, the API client and in-memory state.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use serde_json::{Value, json};
 
-use super::databases::{Access, Link, Listener};
+use super::databases::{DatabaseConfig, Link, Listener};
 use super::resources::OwnImage;
 use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
@@ -25,16 +25,19 @@ use crate::k8s::{ApiServer, By, Cache, ClusterError, Events, ObjectKey, Reconcil
 use crate::model::ids::SystemId;
 use crate::ovsdb::{ClientError, TlsMaterial};
 
+/// Passed to every reconcile.
 pub struct Context {
     pub settings: ControllerArgs,
     pub image: OwnImage,
     pub api: ApiServer,
     pub events: Events,
     pub counters: Counters,
-    /// When the reconcilers began to run.
+    /// When this process became the leader and started reconciling.
+    #[deprecated(note = "leader_since")]
     pub leads_since: OnceLock<Instant>,
     pub nodes: Cache<Node>,
     pub chassis: Cache<OVNChassis>,
+    #[deprecated(note = "chassis_nodes")]
     pub objects: Cache<OVNChassisNode>,
     pub jobs: Cache<Job>,
     pub pods: Cache<Pod>,
@@ -44,16 +47,16 @@ pub struct Context {
     pub role_bindings: Cache<RoleBinding>,
     /// The installed OVNChassis CRD.
     pub crd: Cache<CustomResourceDefinition>,
-    /// The paths of our fields that this CRD lacks.
+    /// The paths of the fields that are missing from the installed CRD.
     pub pruned_fields: Mutex<Vec<String>>,
     pub centrals: Cache<OVNCentral>,
     pub certificate_requests: Cache<CertificateRequest>,
     pub chassis_reconciler: Arc<Reconciler>,
     pub node_reconciler: Arc<Reconciler>,
     pub database_listener: Listener,
-    /// Held while a node gets its system-id, because two nodes may claim the same one.
+    /// Held while assigning a system-id, because two nodes may claim the same one.
     pub id_lock: tokio::sync::Mutex<()>,
-    pub shared: Mutex<BTreeMap<ObjectKey, Arc<Shared>>>,
+    pub shared_states: Mutex<BTreeMap<ObjectKey, Arc<SharedState>>>,
 }
 
 /// The metrics that the reconcilers update.
@@ -64,35 +67,40 @@ pub struct Counters {
     pub handovers: Counter,
 }
 
-/// What is known of one OVNChassis in memory only. A new leader finds it out again.
+/// The in-memory state of one OVNChassis that both reconcilers use. A new leader rebuilds it.
 #[derive(Clone, Default)]
-pub struct Shared {
-    /// The connections to its databases.
+pub struct SharedState {
+    /// The connections to its OVN databases.
+    #[deprecated(note = "databases")]
     pub link: Option<Arc<Link>>,
     pub central: CentralForNodes,
-    /// When the client certificates expire, in seconds of Unix time, by the names of their Secrets.
-    pub expiries: BTreeMap<String, i64>,
-    /// cert-manager is not installed. No node asks for a certificate before this time.
+    /// The expiry of each client certificate as a Unix timestamp, by Secret name.
+    pub certificate_expiries: BTreeMap<String, i64>,
+    /// Set if cert-manager is not installed. No certificate is requested before this time.
+    #[deprecated(note = "cert_manager_retry_at")]
     pub no_cert_manager_until: Option<Timestamp>,
-    /// Why nodes keep a role that their labels took away, by name. None until this leader has decided.
+    /// Why a node keeps a role although its label was removed, by node name. `None` until this
+    /// leader has evaluated the disruption budget.
     pub held: Option<BTreeMap<String, Hold>>,
     /// Why pods cannot start, by node name.
     pub pod_failures: BTreeMap<String, String>,
-    /// A change in the databases may change what [`crate::controller::chassis::budget`] allows.
+    /// Whether a database change may affect what the disruption budget allows.
     pub depends_on_databases: bool,
 }
 
-/// What the node reconciler needs to know of the central.
+/// What the node reconciler needs to know about the central.
 #[derive(Clone, Default, PartialEq)]
 pub struct CentralForNodes {
-    /// Why it cannot be used.
+    /// Why the central cannot be used.
     pub problem: Option<String>,
     pub ovn_remote: Option<NodeRemote>,
-    /// `ovn-remote` of the last central whose Southbound the controller has read.
+    /// The last `ovn-remote` of a central whose Southbound database the controller could read.
+    #[deprecated(note = "verified_remote")]
     pub proven_remote: Option<NodeRemote>,
-    /// The CA of the databases, for nodes with their own certificates. They must not read a Secret that holds a key.
+    /// The databases' CA certificate, for nodes with their own certificates. Those must not read a
+    /// Secret that contains a private key.
     pub authority: Option<String>,
-    /// The last version that northd published in the Southbound.
+    /// The last version that ovn-northd published in the Southbound database.
     pub northd_version: Option<String>,
 }
 
@@ -105,110 +113,127 @@ pub struct NodeRemote {
 }
 
 impl Context {
-    /// Why the reconcilers must not act on this state of an OVNChassis, if they must not.
+    /// Returns the reason if reconciliation of this OVNChassis is suspended.
     pub fn suspension(&self, chassis: &OVNChassis) -> Option<Suspension> {
         acceptance::suspension(chassis, &self.pruned_fields.lock())
     }
 
-    pub fn shared(&self, chassis: &ObjectKey) -> Arc<Shared> {
-        self.shared.lock().get(chassis).cloned().unwrap_or_default()
+    /// Returns a snapshot of the shared state of an OVNChassis.
+    #[deprecated(note = "shared_state")]
+    pub fn shared(&self, chassis: &ObjectKey) -> Arc<SharedState> {
+        self.shared_states
+            .lock()
+            .get(chassis)
+            .cloned()
+            .unwrap_or_default()
     }
 
-    /// Changes what is shared of an OVNChassis. `change` must not block.
-    pub fn share<T>(&self, chassis: &ObjectKey, change: impl FnOnce(&mut Shared) -> T) -> T {
-        change(Arc::make_mut(
-            self.shared.lock().entry(chassis.clone()).or_default(),
-        ))
+    /// Updates the shared state of an OVNChassis. `update` runs under a lock and must not block.
+    #[deprecated(note = "update_shared_state")]
+    pub fn share<T>(&self, chassis: &ObjectKey, update: impl FnOnce(&mut SharedState) -> T) -> T {
+        let mut states = self.shared_states.lock();
+        update(Arc::make_mut(states.entry(chassis.clone()).or_default()))
     }
 
-    /// Forgets each OVNChassis that is gone with all of its nodes. This closes its connections.
+    /// Drops the state of each deleted OVNChassis that has no nodes left, closing its connections.
     pub fn forget_deleted(&self) {
-        self.shared
+        self.shared_states
             .lock()
             .retain(|key, _| self.chassis.get(key).is_some() || !self.objects_of(key).is_empty());
     }
 
+    /// Returns the database connections of an OVNChassis.
+    #[deprecated(note = "databases")]
     pub fn link(&self, chassis: &ObjectKey) -> Option<Arc<Link>> {
         self.shared(chassis).link.clone()
     }
 
-    /// Connects an OVNChassis to its databases. All OVNChassis with the same access share one link.
+    /// Connects an OVNChassis to its databases. OVNChassis with equal configs share connections.
     pub fn connect(
         &self,
         chassis: &ObjectKey,
-        access: &Access,
+        config: &DatabaseConfig,
         tls: Option<TlsMaterial>,
     ) -> Result<(), ClientError> {
-        let mut all = self.shared.lock();
-        let link = match all
+        let mut states = self.shared_states.lock();
+        let existing = states
             .values()
-            .flat_map(|shared| &shared.link)
-            .find(|link| link.access == *access)
-        {
-            Some(link) => link.clone(),
+            .flat_map(|state| &state.link)
+            .find(|databases| databases.config == *config);
+        let databases = match existing {
+            Some(databases) => databases.clone(),
             None => Link::connect(
-                access,
+                config,
                 tls.clone(),
                 self.settings.ovsdb_verify,
                 self.database_listener.clone(),
             )?,
         };
-        link.use_certificate(tls);
-        Arc::make_mut(all.entry(chassis.clone()).or_default()).link = Some(link);
+
+        databases.set_certificate(tls);
+        Arc::make_mut(states.entry(chassis.clone()).or_default()).link = Some(databases);
         Ok(())
     }
 
-    /// Wakes the nodes whose objects the index finds.
-    pub fn wake_nodes(&self, by: By) {
+    /// Enqueues the OVNChassisNodes under an index key.
+    pub fn enqueue_nodes(&self, by: By) {
         self.node_reconciler.wake(self.objects.keys(&by));
     }
 
-    /// The objects of an OVNChassis' nodes, sorted by name.
+    /// Returns the OVNChassisNodes of an OVNChassis, sorted by name.
+    #[deprecated(note = "chassis_nodes_of")]
     pub fn objects_of(&self, chassis: &ObjectKey) -> Vec<Arc<OVNChassisNode>> {
         self.objects.find(&By::Owner(chassis.clone()))
     }
 
-    /// The objects with a system-id. There are two while a renamed machine takes its id over.
+    /// Returns the OVNChassisNodes with a system-id. There are two while a renamed machine takes
+    /// over its previous id.
+    #[deprecated(note = "chassis_nodes_with_id")]
     pub fn objects_with_id(&self, id: &SystemId) -> Vec<Arc<OVNChassisNode>> {
-        self.objects.find(&By::Id(Some(id.to_string())))
+        self.objects.find(&By::SystemId(Some(id.to_string())))
     }
 
-    /// The Node of an object. None once it is deleted.
-    pub fn node_of(&self, object: &OVNChassisNode) -> Option<Arc<Node>> {
-        self.nodes.get(&ObjectKey::new("", &object.spec.node_name))
+    /// Returns the Node of an OVNChassisNode, or `None` if it has been deleted.
+    pub fn node_of(&self, chassis_node: &OVNChassisNode) -> Option<Arc<Node>> {
+        self.nodes
+            .get(&ObjectKey::new("", &chassis_node.spec.node_name))
     }
 
-    /// The pods of the DaemonSets on a node, in the namespace of its object.
-    pub fn pods_on(&self, object: &OVNChassisNode) -> Vec<Arc<Pod>> {
-        let mut pods = self.pods.find(&By::Node(object.spec.node_name.clone()));
-        pods.retain(|pod| pod.metadata.namespace == object.metadata.namespace);
+    /// Returns the DaemonSet pods on a node that are in the namespace of its OVNChassisNode.
+    pub fn pods_on(&self, chassis_node: &OVNChassisNode) -> Vec<Arc<Pod>> {
+        let mut pods = self
+            .pods
+            .find(&By::Node(chassis_node.spec.node_name.clone()));
+        pods.retain(|pod| pod.metadata.namespace == chassis_node.metadata.namespace);
         pods
     }
 
-    /// The pods of an OVNChassis' DaemonSets that may run.
+    /// Returns the DaemonSet pods of an OVNChassis that have not terminated.
     pub fn pods_of(&self, chassis: &ObjectKey) -> Vec<Arc<Pod>> {
-        self.pods
-            .find(&By::Owner(chassis.clone()))
-            .into_iter()
-            .filter(|pod| !pods::is_over(pod))
-            .collect()
+        let mut pods = self.pods.find(&By::Owner(chassis.clone()));
+        pods.retain(|pod| !pods::is_over(pod));
+        pods
     }
 
-    /// Patches the specification of a node's object. It is an error if the API server drops the whole change.
-    pub async fn patch_spec(&self, object: &OVNChassisNode, patch: Value) -> Result<()> {
+    /// Patches the spec of an OVNChassisNode.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the API server prunes the entire patch because the CRD is outdated.
+    pub async fn patch_spec(&self, chassis_node: &OVNChassisNode, patch: Value) -> Result<()> {
         self.api
-            .patch(&self.objects, object, json!({ "spec": patch }))
+            .patch(&self.objects, chassis_node, json!({ "spec": patch }))
             .await?;
-        let key = ObjectKey::of(object);
-        if self
+
+        let key = ObjectKey::of(chassis_node);
+        let is_unchanged = self
             .objects
             .get(&key)
-            .is_some_and(|now| now.resource_version() == object.resource_version())
-        {
-            let message = "the installed CRD lacks a field: apply the CRDs of this version".into();
+            .is_some_and(|latest| latest.resource_version() == chassis_node.resource_version());
+        if is_unchanged {
             return Err(ClusterError::Invalid {
-                what: format!("change OVNChassisNode {key}"),
-                message,
+                what: format!("patch OVNChassisNode {key}"),
+                message: "the installed CRD lacks a field: apply the CRDs of this version".into(),
             });
         }
         Ok(())

@@ -1,6 +1,8 @@
-//! The connections to the two databases of a central, and the transactions of a drain.
+//! The connections to a central's Northbound and Southbound databases, and the transactions of a
+//! drain.
 //!
-//! Each transaction returns once the index shows its result, so the next pass does not repeat it.
+//! Each transaction waits until the local index reflects its result, so that the next reconcile
+//! does not repeat it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,12 +18,16 @@ use crate::ovn::northbound::{self, GatewayIndex, Lowering, PhysicalNetworks};
 use crate::ovn::southbound::{self, ChassisIndex};
 use crate::ovsdb::{Client, ClientError, Endpoints, ServerNames, Settings, TlsMaterial};
 
-/// How long a query may take, and how long its answer counts as fresh.
-const FRESH: Duration = Duration::from_secs(2);
-/// How long known physical networks are used while they are fetched again. They seldom change.
-const NETWORKS_VALID: Duration = Duration::from_secs(60);
-/// How long the query for pins may take. They are only reported, so a drain does not wait long for them.
-const PINS_DEADLINE: Duration = Duration::from_secs(1);
+/// Timeout of a background query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A background query is repeated once its result is this old.
+const QUERY_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a transaction waits for its result to appear in the index.
+const INDEX_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long cached physical networks are used while they are refreshed. They rarely change.
+const NETWORKS_STALE_THRESHOLD: Duration = Duration::from_secs(60);
+/// Timeout of the queries for pins. Pins are only reported, so they must not hold up a drain.
+const PINS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The servers of one database.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,235 +46,264 @@ impl Servers {
     }
 }
 
-/// How the databases are reached.
+/// How to connect to both databases.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Access {
+pub struct DatabaseConfig {
     pub northbound: Servers,
     pub southbound: Servers,
-    /// The Secret with the controller's certificate, and its namespace.
+    /// The name of the Secret with the controller's client certificate.
     pub client_secret: Option<String>,
+    /// The namespace of that Secret.
     pub namespace: String,
 }
 
+/// A change that the reconcilers may have to react to.
 pub enum Change {
     Northbound(Concerned),
     Southbound(Concerned),
-    /// A connection came up or was lost, or a query was answered.
+    /// A connection was established or lost, or a background query finished.
     Connection,
 }
 
-/// Called after each change. It must not block.
-pub type Listener = Arc<dyn Fn(&Access, Change) + Send + Sync>;
+/// Called after each change. Must not block.
+pub type Listener = Arc<dyn Fn(&DatabaseConfig, Change) + Send + Sync>;
 type Notify = Arc<dyn Fn(Change) + Send + Sync>;
 
-/// The connections to one central.
+/// The monitored connections to both databases of one central.
+#[deprecated(note = "DatabaseClients")]
 pub struct Link {
     pub northbound: Indexed<GatewayIndex>,
     pub southbound: Indexed<ChassisIndex>,
-    pub access: Access,
+    pub config: DatabaseConfig,
     tls: watch::Sender<Option<TlsMaterial>>,
-    networks: Arc<Mutex<Query<Arc<PhysicalNetworks>>>>,
-    probe: Arc<Mutex<Query<bool>>>,
+    networks: Arc<Mutex<CachedQuery<Arc<PhysicalNetworks>>>>,
+    probe: Arc<Mutex<CachedQuery<bool>>>,
     notify: Notify,
 }
 
-/// A query for something that no monitor follows. It runs in the background, and its answer wakes the reconcilers.
+/// The state of a background query for data that is not monitored.
 #[derive(Default)]
-struct Query<T> {
-    answered_at: Option<Instant>,
+struct CachedQuery<T> {
+    finished_at: Option<Instant>,
     is_running: bool,
-    answer: Option<T>,
+    result: Option<T>,
 }
 
-fn follow<I: Index>(
+/// Connects to a database and monitors it into an index.
+fn monitor<I: Index>(
     settings: Settings,
     notify: Notify,
     change: fn(Concerned) -> Change,
 ) -> Result<Indexed<I>, ClientError> {
     let client = Client::spawn(settings);
-    let (mut status, on_status) = (client.status(), notify.clone());
-    // The task ends with the client.
+
+    let mut status = client.status();
+    let on_status = notify.clone();
+    // The task exits when the client is dropped.
     tokio::spawn(async move {
         while status.changed().await.is_ok() {
             on_status(Change::Connection);
         }
     });
-    Indexed::follow(&client, move |concerned| notify(change(concerned)))
+
+    Indexed::follow(&client, move |rows| notify(change(rows)))
 }
 
 impl Link {
-    /// Returns at once. The connections come up in the background.
+    /// Returns immediately. The connections are established in the background.
     pub fn connect(
-        access: &Access,
+        config: &DatabaseConfig,
         tls: Option<TlsMaterial>,
         names: ServerNames,
         listener: Listener,
     ) -> Result<Arc<Self>, ClientError> {
-        let (tls, own) = (watch::Sender::new(tls), access.clone());
-        let notify: Notify = Arc::new(move |change| listener(&own, change));
-        let settings = |to: &Servers, name| to.settings(name).with_tls(tls.subscribe(), names);
-        let northbound = follow(
-            settings(&access.northbound, "OVN_Northbound"),
-            notify.clone(),
-            Change::Northbound,
-        )?;
-        let southbound = follow(
-            settings(&access.southbound, "OVN_Southbound"),
-            notify.clone(),
-            Change::Southbound,
-        )?;
-        let (networks, probe) = Default::default();
+        let tls = watch::Sender::new(tls);
+        let listener_config = config.clone();
+        let notify: Notify = Arc::new(move |change| listener(&listener_config, change));
+
+        let settings = config
+            .northbound
+            .settings("OVN_Northbound")
+            .with_tls(tls.subscribe(), names);
+        let northbound = monitor(settings, notify.clone(), Change::Northbound)?;
+
+        let settings = config
+            .southbound
+            .settings("OVN_Southbound")
+            .with_tls(tls.subscribe(), names);
+        let southbound = monitor(settings, notify.clone(), Change::Southbound)?;
+
         Ok(Arc::new(Self {
             northbound,
             southbound,
-            access: access.clone(),
+            config: config.clone(),
             tls,
-            networks,
-            probe,
+            networks: Arc::default(),
+            probe: Arc::default(),
             notify,
         }))
     }
 
-    /// Sets the certificate for the next connection. An open connection stays.
-    pub fn use_certificate(&self, tls: Option<TlsMaterial>) {
+    /// Sets the client certificate for future connections. Open connections are unaffected.
+    pub fn set_certificate(&self, tls: Option<TlsMaterial>) {
         self.tls
-            .send_if_modified(|now| std::mem::replace(now, tls) != *now);
+            .send_if_modified(|current| std::mem::replace(current, tls) != *current);
     }
 
-    /// Returns the last answer, unless it is older than `valid`. Starts the query unless the answer is fresh.
-    fn ask<T, F>(&self, query: &Arc<Mutex<Query<T>>>, valid: Duration, fetch: F) -> Option<T>
+    /// Returns the cached result unless it is older than `max_age`, and starts `fetch` in the
+    /// background if a refresh is due.
+    fn get_or_refresh<T, F>(
+        &self,
+        query: &Arc<Mutex<CachedQuery<T>>>,
+        max_age: Duration,
+        fetch: F,
+    ) -> Option<T>
     where
         T: Clone + Send + 'static,
         F: Future<Output = Option<T>> + Send + 'static,
     {
-        let mut last = query.lock();
-        let age = last.answered_at.map_or(Duration::MAX, |at| at.elapsed());
-        if !last.is_running && age >= FRESH {
-            last.is_running = true;
-            let (query, notify) = (query.clone(), self.notify.clone());
+        let mut cached = query.lock();
+        let age = cached.finished_at.map_or(Duration::MAX, |at| at.elapsed());
+
+        if !cached.is_running && age >= QUERY_REFRESH_INTERVAL {
+            cached.is_running = true;
+            let query = query.clone();
+            let notify = self.notify.clone();
             tokio::spawn(async move {
-                let answer = fetch.await;
-                *query.lock() = Query {
-                    answered_at: Some(Instant::now()),
+                let result = fetch.await;
+                *query.lock() = CachedQuery {
+                    finished_at: Some(Instant::now()),
                     is_running: false,
-                    answer,
+                    result,
                 };
                 notify(Change::Connection);
             });
         }
-        last.answer.clone().filter(|_| age < valid)
+
+        if age < max_age {
+            cached.result.clone()
+        } else {
+            None
+        }
     }
 
-    /// The physical network of each gateway port. None until they are known.
+    /// Returns the physical network of each gateway port, or `None` until they have been fetched.
     pub fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
         let client = self.northbound.client.clone();
-        self.ask(&self.networks, NETWORKS_VALID, async move {
-            let networks = northbound::fetch_networks(&client, FRESH).await;
-            networks
-                .inspect_err(|error| tracing::warn!(%error, "physical networks cannot be read"))
-                .ok()
-                .map(Arc::new)
+        self.get_or_refresh(&self.networks, NETWORKS_STALE_THRESHOLD, async move {
+            match northbound::fetch_networks(&client, QUERY_TIMEOUT).await {
+                Ok(networks) => Some(Arc::new(networks)),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to read the physical networks");
+                    None
+                }
+            }
         })
     }
 
-    /// Whether the Southbound answered a moment ago. None until that is known. A dead connection looks alive for ten seconds.
+    /// Whether the Southbound database responded to a recent probe, or `None` if that is unknown.
+    ///
+    /// The connection state is not enough: a dead connection takes ten seconds to detect.
+    #[deprecated(note = "is_southbound_responsive")]
     pub fn southbound_answers(&self) -> Option<bool> {
         if !self.southbound.is_synced() {
             return self.southbound.fault().map(|_| false);
         }
         let client = self.southbound.client.clone();
-        self.ask(&self.probe, FRESH, async move {
-            Some(client.transact(&[], FRESH).await.is_ok())
+        self.get_or_refresh(&self.probe, QUERY_REFRESH_INTERVAL, async move {
+            Some(client.transact(&[], QUERY_TIMEOUT).await.is_ok())
         })
     }
 
+    /// Lowers the gateway priorities of a chassis so that its ports fail over.
     pub async fn lower_priority(
         &self,
         lowering: &Lowering,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<(), OvnError> {
-        northbound::commit_lowering(&self.northbound.client, lowering, deadline).await?;
+        northbound::commit_lowering(&self.northbound.client, lowering, timeout).await?;
         self.northbound
-            .until(FRESH, |index| index.is_lowered(&lowering.chassis))
+            .until(INDEX_UPDATE_TIMEOUT, |index| {
+                index.is_lowered(&lowering.chassis)
+            })
             .await;
         Ok(())
     }
 
-    pub async fn restore_priority(
-        &self,
-        id: &SystemId,
-        deadline: Duration,
-    ) -> Result<(), OvnError> {
+    /// Restores the original gateway priorities of a chassis.
+    pub async fn restore_priority(&self, id: &SystemId, timeout: Duration) -> Result<(), OvnError> {
         let originals = self.northbound.try_read(|index| index.originals(id))?;
-        northbound::commit_restoration(&self.northbound.client, id, &originals, deadline).await?;
+        northbound::commit_restoration(&self.northbound.client, id, &originals, timeout).await?;
         self.northbound
-            .until(FRESH, |index| !index.is_lowered(id))
+            .until(INDEX_UPDATE_TIMEOUT, |index| !index.is_lowered(id))
             .await;
         Ok(())
     }
 
-    /// Returns the number of removed rows. With `hold`, the transaction fails if a port has lost its successor meanwhile.
+    /// Removes the gateway rows of a chassis and returns their number.
+    ///
+    /// With `require_successor`, the transaction fails if a port has lost its successor meanwhile.
     pub async fn remove_gateway_rows(
         &self,
         id: &SystemId,
-        hold: bool,
-        deadline: Duration,
+        require_successor: bool,
+        timeout: Duration,
     ) -> Result<u64, OvnError> {
         let view = self
             .northbound
             .try_read(|index| index.view(id, &BTreeSet::new()))?;
-        let guards = if hold {
+        let guards = if require_successor {
             view.candidate_guards()
         } else {
             Vec::new()
         };
-        let rows = northbound::commit_evacuation(&self.northbound.client, &view, &guards, deadline)
-            .await?;
+        let rows =
+            northbound::commit_evacuation(&self.northbound.client, &view, &guards, timeout).await?;
         self.northbound
-            .until(FRESH, |index| index.count(id) == 0)
+            .until(INDEX_UPDATE_TIMEOUT, |index| index.count(id) == 0)
             .await;
         Ok(rows)
     }
 
-    /// Returns the number of deleted rows.
+    /// Deletes a chassis from the Southbound database and returns the number of deleted rows.
     pub async fn delete_registration(
         &self,
         id: &SystemId,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<u64, OvnError> {
-        let seen = self
+        let uuid = self
             .southbound
             .try_read(|index| Some(index.registered(id)?.uuid))?;
         let rows =
-            southbound::commit_chassis_del(&self.southbound.client, id, seen, deadline).await?;
+            southbound::commit_chassis_del(&self.southbound.client, id, uuid, timeout).await?;
         self.southbound
-            .until(FRESH, |index| index.count(id) == 0)
+            .until(INDEX_UPDATE_TIMEOUT, |index| index.count(id) == 0)
             .await;
         Ok(rows)
     }
 
-    /// Describes the pins of a chassis: routers and ports that name it in their options. A drain does not move them.
+    /// Describes the routers and ports that are pinned to a chassis through their options. A drain
+    /// does not move them.
     pub async fn fetch_pins(
         &self,
         id: &SystemId,
         hostname: Option<&str>,
     ) -> Result<Vec<String>, OvnError> {
-        let names: Vec<&str> = [id.as_str()]
-            .into_iter()
-            .chain(hostname.filter(|name| *name != id.as_str()))
-            .collect();
+        let mut names = vec![id.as_str()];
+        names.extend(hostname.filter(|name| *name != id.as_str()));
         let mut pins =
-            northbound::fetch_pins(&self.northbound.client, &names, PINS_DEADLINE).await?;
-        // `requested-chassis` may list several chassis. northd splits such a list in the Southbound.
-        if let Some(chassis) = self
+            northbound::fetch_pins(&self.northbound.client, &names, PINS_TIMEOUT).await?;
+
+        // `requested-chassis` may list several chassis. ovn-northd expands such a list in the
+        // Southbound database.
+        let chassis = self
             .southbound
             .read(|index| Some(index.registered(id)?.uuid))
-            .flatten()
-        {
+            .flatten();
+        if let Some(chassis) = chassis {
             const OPTION: &str = "Logical_Switch_Port options:requested-chassis";
-            for port in
-                southbound::fetch_requested(&self.southbound.client, chassis, PINS_DEADLINE).await?
-            {
+            let client = &self.southbound.client;
+            for port in southbound::fetch_requested(client, chassis, PINS_TIMEOUT).await? {
                 if !pins.contains(&format!("{port} ({OPTION})")) {
                     pins.insert(format!("{port} (one of several in {OPTION})"));
                 }

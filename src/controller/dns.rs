@@ -38,15 +38,15 @@ struct Lookup {
     error: Option<String>,
 }
 
-/// Follows the DNS names of one OVNChassis in the background. No method blocks.
+/// Resolves the DNS names of one OVNChassis periodically in the background. No method blocks.
 #[derive(Default)]
 pub struct Resolver {
     lookups: BTreeMap<String, Arc<Mutex<Lookup>>>,
 }
 
 impl Resolver {
-    /// Follows exactly the names in `lists`, and wakes `chassis` whenever an answer changes.
-    pub fn follow(
+    /// Tracks exactly the names in `lists`, and enqueues `chassis` whenever an answer changes.
+    pub fn track(
         &mut self,
         lists: &[&Endpoints],
         chassis: &OVNChassis,
@@ -65,8 +65,8 @@ impl Resolver {
         }
     }
 
-    /// Replaces each name by its last known addresses. A name without any is left out, because the
-    /// other Raft members are enough.
+    /// Replaces each name with its last known addresses. A name without any is omitted, because the
+    /// other Raft members are sufficient.
     pub fn resolve(&self, endpoints: &Endpoints) -> Result<Endpoints, Unresolved> {
         let resolved = endpoints.replace_hosts(|host| match self.lookups.get(host) {
             Some(lookup) => lookup.lock().addresses.clone(),
@@ -148,7 +148,12 @@ fn poll(name: &str, chassis: &ObjectKey, lookup: &Weak<Mutex<Lookup>>, reconcile
             },
         };
         if current != previous {
-            tracing::info!(name, addresses = ?current.addresses, error = current.error, "DNS answer changed");
+            tracing::info!(
+                name,
+                addresses = ?current.addresses,
+                error = current.error,
+                "DNS answer changed"
+            );
             *lookup.lock() = current;
             reconciler.wake([chassis.clone()]);
         }

@@ -1,207 +1,217 @@
-//! What `/metrics` shows of the controller.
+//! The controller's Prometheus metrics.
 
 use prometheus_client::metrics::{
     counter::Counter, family::Family, gauge::Gauge, histogram::Histogram,
 };
 
 use super::context::{Context, Counters};
+use crate::api::{OVNChassis, OVNChassisNode};
 use crate::k8s::{ObjectKey, api_server::Requests};
 use crate::model::reason::Reason;
 use crate::ops::Metrics;
 
-/// Upper bounds in seconds: a gateway without ports is drained in less than one, a roll may take minutes for a node.
-const DURATIONS: [f64; 10] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3600.0];
+/// Histogram buckets in seconds. A gateway without ports drains in under a second, whereas a
+/// rollout can take minutes per node.
+const DURATION_BUCKETS: [f64; 10] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3600.0];
 
 type Gauges = Family<Vec<(&'static str, String)>, Gauge>;
 
-/// The gauge with these labels.
-fn at(gauges: &Gauges, labels: &[(&'static str, &str)]) -> Gauge {
-    gauges
-        .get_or_create(
-            &labels
-                .iter()
-                .map(|(name, value)| (*name, (*value).to_owned()))
-                .collect(),
-        )
-        .clone()
+fn with_labels(gauges: &Gauges, labels: &[(&'static str, &str)]) -> Gauge {
+    let labels = labels
+        .iter()
+        .map(|(name, value)| (*name, (*value).to_owned()))
+        .collect();
+    gauges.get_or_create(&labels).clone()
 }
 
-/// The gauges are set from the caches before each scrape. The rest is counted where it happens.
+fn duration_histogram() -> Histogram {
+    Histogram::new(DURATION_BUCKETS)
+}
+
+/// The controller's metrics. Gauges are computed from the caches on each scrape; counters and
+/// histograms are updated by the code that they measure.
 pub struct ControllerMetrics {
-    leading: Gauge,
+    is_leader: Gauge,
     conditions: Gauges,
     nodes: Gauges,
-    entered: Gauges,
-    failures: Gauges,
-    ports: Gauges,
-    under_way: Gauge,
-    returned: Gauge,
-    databases: Gauges,
-    certificates: Gauges,
+    phase_start: Gauges,
+    failed_drains: Gauges,
+    gateway_ports: Gauges,
+    handovers_in_progress: Gauge,
+    recreated_registrations: Gauge,
+    database_connected: Gauges,
+    certificate_expiry: Gauges,
     pub(super) requests: Requests,
     pub(super) counters: Counters,
 }
 
 impl ControllerMetrics {
+    /// Creates the metrics and adds them to the registry.
     pub fn register(metrics: &Metrics) -> Self {
-        let gauge = |name, help| metrics.add(name, help, Gauge::default());
-        let gauges = |name, help| metrics.add(name, help, Gauges::default());
-        let durations: fn() -> Histogram = || Histogram::new(DURATIONS);
-        let phases = Family::new_with_constructor(durations);
         let counters = Counters {
             phases: metrics.add(
                 "controller_phase_duration_seconds",
                 "Time that nodes spent in a phase",
-                phases,
+                Family::new_with_constructor(duration_histogram as fn() -> Histogram),
             ),
             drains: metrics.add(
                 "controller_drain_duration_seconds",
-                "Time from the start of a drain until the node had no gateway duty left",
-                durations(),
+                "Time from the start of a drain until the node no longer acted as a gateway",
+                duration_histogram(),
             ),
             handovers: metrics.add(
                 "controller_handovers",
-                "Nodes that went through a roll",
+                "Node handovers completed during rollouts",
                 Counter::default(),
             ),
         };
+
         Self {
             counters,
-            leading: gauge(
+            is_leader: metrics.add(
                 "controller_leading",
-                "1 while this process holds the lease and reconciles",
+                "1 while this process is the leader and is reconciling",
+                Gauge::default(),
             ),
-            conditions: gauges(
+            conditions: metrics.add(
                 "controller_condition",
                 "1 while the condition of the OVNChassis is true",
+                Gauges::default(),
             ),
-            nodes: gauges("controller_nodes", "Nodes by phase and reason"),
-            entered: gauges(
+            nodes: metrics.add(
+                "controller_nodes",
+                "Nodes by phase and reason",
+                Gauges::default(),
+            ),
+            phase_start: metrics.add(
                 "controller_phase_start_timestamp_seconds",
-                "Unix time at which the node that has been longest in the phase entered it",
+                "Earliest Unix time at which a node that is still in the phase entered it",
+                Gauges::default(),
             ),
-            failures: gauges("controller_failed_drains", "Nodes whose last Job failed"),
-            ports: gauges(
+            failed_drains: metrics.add(
+                "controller_failed_drains",
+                "Nodes whose last Job failed",
+                Gauges::default(),
+            ),
+            gateway_ports: metrics.add(
                 "controller_gateway_ports",
-                "Gateway ports that a node carries",
+                "Gateway ports that a node hosts",
+                Gauges::default(),
             ),
-            under_way: gauge(
+            handovers_in_progress: metrics.add(
                 "controller_handovers_in_progress",
-                "Nodes whose turn it is in a roll",
+                "Nodes that hold a rollout slot",
+                Gauge::default(),
             ),
-            returned: gauge(
+            recreated_registrations: metrics.add(
                 "controller_returned_registrations",
-                "Registrations that came back after their node left",
+                "Chassis registrations that were recreated after their node left",
+                Gauge::default(),
             ),
-            databases: gauges(
+            database_connected: metrics.add(
                 "controller_database_connected",
                 "1 while the database can be read and written",
+                Gauges::default(),
             ),
-            certificates: gauges(
+            certificate_expiry: metrics.add(
                 "controller_certificate_expiry_timestamp_seconds",
                 "Unix time at which the client certificate in a Secret expires",
+                Gauges::default(),
             ),
             requests: metrics.add(
                 "controller_api_requests",
-                "Requests to the API server by result, without watches",
+                "Requests to the API server by result, excluding watches",
                 Family::default(),
             ),
         }
     }
 
+    /// Recomputes all gauges from the caches.
     pub(super) fn set_gauges(&self, ctx: &Context) {
-        let Self {
-            conditions,
-            nodes,
-            entered,
-            failures,
-            ports,
-            databases,
-            certificates,
-            ..
-        } = self;
-        [
-            conditions,
-            nodes,
-            entered,
-            failures,
-            ports,
-            databases,
-            certificates,
-        ]
-        .into_iter()
-        .for_each(Gauges::clear);
-        self.leading
-            .set((ctx.api.claim.is_held() && ctx.leads_since.get().is_some()).into());
-        self.returned.set(0);
-        self.under_way.set(0);
+        self.conditions.clear();
+        self.nodes.clear();
+        self.phase_start.clear();
+        self.failed_drains.clear();
+        self.gateway_ports.clear();
+        self.database_connected.clear();
+        self.certificate_expiry.clear();
+        self.recreated_registrations.set(0);
+        self.handovers_in_progress.set(0);
+
+        let is_leader = ctx.api.claim.is_held() && ctx.leads_since.get().is_some();
+        self.is_leader.set(is_leader.into());
+
         for chassis in ctx.chassis.all() {
-            let key = ObjectKey::of(&*chassis);
-            let (namespace, name, shared) = (
-                ("namespace", &*key.namespace),
-                ("chassis", &*key.name),
-                ctx.shared(&key),
-            );
-            for condition in &chassis.shown().conditions {
-                let labels = [
-                    namespace,
-                    name,
-                    ("condition", &condition.type_),
-                    ("reason", &condition.reason),
-                ];
-                at(conditions, &labels).set((condition.status == "True").into());
+            self.record_chassis(ctx, &chassis);
+        }
+    }
+
+    fn record_chassis(&self, ctx: &Context, chassis: &OVNChassis) {
+        let key = ObjectKey::of(chassis);
+        let namespace = ("namespace", &*key.namespace);
+        let name = ("chassis", &*key.name);
+        let status = chassis.shown();
+        let shared = ctx.shared(&key);
+
+        for condition in &status.conditions {
+            let labels = [
+                namespace,
+                name,
+                ("condition", &condition.type_),
+                ("reason", &condition.reason),
+            ];
+            with_labels(&self.conditions, &labels).set((condition.status == "True").into());
+        }
+        for node in &status.departed {
+            self.recreated_registrations
+                .inc_by(i64::from(node.returned));
+        }
+
+        if let Some(databases) = &shared.link {
+            for (database, is_synced) in [
+                ("OVN_Northbound", databases.northbound.is_synced()),
+                ("OVN_Southbound", databases.southbound.is_synced()),
+            ] {
+                let labels = [namespace, name, ("database", database)];
+                with_labels(&self.database_connected, &labels).set(is_synced.into());
             }
-            self.returned.inc_by(
-                chassis
-                    .shown()
-                    .departed
-                    .iter()
-                    .map(|node| i64::from(node.returned))
-                    .sum(),
-            );
-            if let Some(link) = &shared.link {
-                let connected =
-                    |database| at(databases, &[namespace, name, ("database", database)]);
-                connected("OVN_Northbound").set(link.northbound.is_synced().into());
-                connected("OVN_Southbound").set(link.southbound.is_synced().into());
+        }
+        for (secret, expiry) in &shared.certificate_expiries {
+            with_labels(&self.certificate_expiry, &[namespace, ("secret", secret)]).set(*expiry);
+        }
+
+        let failed_drains = with_labels(&self.failed_drains, &[namespace, name]);
+        for node in ctx.objects_of(&key) {
+            failed_drains.inc_by(node.drain().failure.is_some().into());
+            self.record_node(&key.namespace, &node);
+        }
+    }
+
+    fn record_node(&self, namespace: &str, node: &OVNChassisNode) {
+        let phase = node.phase().to_string();
+        let reason = node.reason().map_or("", Reason::as_str);
+        let drain = node.drain();
+
+        with_labels(&self.nodes, &[("phase", &phase), ("reason", reason)]).inc();
+        self.handovers_in_progress
+            .inc_by(node.spec.handover.is_some().into());
+
+        if let Some(time) = &drain.last_transition_time {
+            let since = time.0.as_second();
+            let earliest = with_labels(&self.phase_start, &[("phase", &phase)]);
+            if earliest.get() == 0 || since < earliest.get() {
+                earliest.set(since);
             }
-            for (secret, expires) in &shared.expiries {
-                at(certificates, &[namespace, ("secret", secret)]).set(*expires);
-            }
-            let failed = at(failures, &[namespace, name]);
-            for object in ctx.objects_of(&key) {
-                let (phase, drain) = (object.phase().to_string(), object.drain());
-                failed.inc_by(drain.failure.is_some().into());
-                self.under_way.inc_by(object.spec.handover.is_some().into());
-                at(
-                    nodes,
-                    &[
-                        ("phase", &phase),
-                        ("reason", object.reason().map_or("", Reason::as_str)),
-                    ],
-                )
-                .inc();
-                if let Some(since) = drain
-                    .last_transition_time
-                    .as_ref()
-                    .map(|time| time.0.as_second())
-                {
-                    let first = at(entered, &[("phase", &phase)]);
-                    first.set(if first.get() == 0 {
-                        since
-                    } else {
-                        since.min(first.get())
-                    });
-                }
-                if object.spec.gateway {
-                    let carried = drain
-                        .gateway_ports
-                        .iter()
-                        .map(|group| i64::from(group.count))
-                        .sum();
-                    at(ports, &[namespace, ("node", &object.spec.node_name)]).set(carried);
-                }
-            }
+        }
+
+        if node.spec.gateway {
+            let ports = drain
+                .gateway_ports
+                .iter()
+                .map(|group| i64::from(group.count))
+                .sum();
+            let labels = [("namespace", namespace), ("node", &node.spec.node_name)];
+            with_labels(&self.gateway_ports, &labels).set(ports);
         }
     }
 }

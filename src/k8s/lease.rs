@@ -2,9 +2,9 @@
 //!
 //! A candidate takes over a Lease once it has seen no change for the full lease duration on its own
 //! clock, so clocks need not be synchronized. The leader considers itself leader for two thirds of
-//! the duration, counted from *before* it sent the renewal. If it loses the API server, it therefore
-//! stops at least a third of the duration before another process can start. [`Claim::check`] guards
-//! every write.
+//! the duration, counted from *before* it sent the renewal. If it loses the API server, it
+//! therefore stops at least a third of the duration before another process can start.
+//! [`Claim::check`] guards every write.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -131,6 +131,7 @@ impl Output<'_> {
                 self.chassis,
                 self.facts.nodes.iter().map(|node| &node.spec),
             )
+            .map_err(|error| error.to_string())
         };
         let is_map_due = || match self.memory.faults.config_map {
             Some(_) => self

@@ -1,4 +1,5 @@
-//! ConfigMap `{chassis}-nodes`: every node's settings, for people and scripts. Agents do not read it.
+//! The `{chassis}-nodes` ConfigMap, which lists every node's settings for users and scripts. Agents
+//! do not read it.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +9,27 @@ use super::metadata;
 use crate::api::{OVNChassis, OVNChassisNodeSpec, Role};
 use crate::model::names::ObjectKey;
 
-/// What the API accepts in one ConfigMap. Keys are counted too, so that the limit is met before the API's own.
-const LIMIT_BYTES: usize = 1024 * 1024;
+/// The API server's size limit for a ConfigMap. We count the keys as well, so that our check fails
+/// before the API server's does.
+const MAX_BYTES: usize = 1024 * 1024;
 
-/// The view of all nodes, or why there is none.
+/// The nodes do not fit into one ConfigMap.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "ConfigMap {name} would hold {bytes} bytes for {nodes} nodes, but the limit is {MAX_BYTES}. \
+     The nodes work without it; to restore it, spread them over several OVNChassis"
+)]
+pub struct ConfigMapTooLarge {
+    name: String,
+    bytes: usize,
+    nodes: usize,
+}
+
+/// Builds the ConfigMap with one entry per node.
 pub fn nodes_config_map<'a>(
     chassis: &OVNChassis,
     nodes: impl IntoIterator<Item = &'a OVNChassisNodeSpec>,
-) -> Result<ConfigMap, String> {
+) -> Result<ConfigMap, ConfigMapTooLarge> {
     let data: BTreeMap<String, String> = nodes
         .into_iter()
         .map(|node| (node.node_name.clone(), node_entry(node)))
@@ -25,14 +39,12 @@ pub fn nodes_config_map<'a>(
         .iter()
         .map(|(key, value)| key.len() + value.len())
         .sum();
-    if bytes > LIMIT_BYTES {
-        return Err(format!(
-            "ConfigMap {name} would hold {bytes} bytes for {} nodes and the limit is {LIMIT_BYTES}: the nodes work without it; \
-             spread them over several OVNChassis to have the view back",
-            data.len()
-        ));
+    if bytes > MAX_BYTES {
+        let nodes = data.len();
+        return Err(ConfigMapTooLarge { name, bytes, nodes });
     }
-    // Present even if empty: an apply then takes the last node's key away, and leaves the map to be read.
+
+    // Set `data` even if it is empty, so that server-side apply removes the last node's key.
     Ok(ConfigMap {
         metadata: metadata(chassis, name, "nodes"),
         data: Some(data),
@@ -69,9 +81,9 @@ fn has_system_id(entry: &str) -> bool {
         .is_some_and(|rest| !rest.starts_with('\n'))
 }
 
-/// One node's lines. `LEAVING=true` comes last, and only while the node leaves.
+/// Formats the entry of one node. A leaving node has an additional last line, `LEAVING=true`.
 fn node_entry(node: &OVNChassisNodeSpec) -> String {
-    // As `ovn-bridge-mappings` has them.
+    // The format of `ovn-bridge-mappings`.
     let mappings: Vec<_> = node
         .bridge_mappings
         .iter()
@@ -98,34 +110,45 @@ mod tests {
     use serde_json::json;
 
     fn node(name: &str) -> OVNChassisNodeSpec {
-        let mapping = |network, bridge| json!({"physicalNetwork": network, "bridge": bridge});
         serde_json::from_value(json!({
             "chassisName": "c",
             "nodeName": name,
             "systemID": "id-1",
             "gateway": true,
-            "bridgeMappings": [mapping("public", "br-ex"), mapping("storage", "br-st")],
+            "bridgeMappings": [
+                {"physicalNetwork": "public", "bridge": "br-ex"},
+                {"physicalNetwork": "storage", "bridge": "br-st"},
+            ],
         }))
         .unwrap()
     }
 
     #[test]
-    fn an_entry_has_its_lines_in_order_and_leaving_last_while_the_node_leaves() {
-        let lines = "SYSTEM_ID=id-1\nGATEWAY=true\nBRIDGE_MAPPINGS=public:br-ex,storage:br-st\nENCAP_TYPE=geneve\n";
-        let of = |role| node_entry(&OVNChassisNodeSpec { role, ..node("a") });
-        assert_eq!(
-            (of(Role::Gateway), of(Role::None)),
-            (lines.to_owned(), format!("{lines}LEAVING=true\n"))
-        );
+    fn formats_entry() {
+        let lines = "SYSTEM_ID=id-1\nGATEWAY=true\n\
+                     BRIDGE_MAPPINGS=public:br-ex,storage:br-st\nENCAP_TYPE=geneve\n";
+        let mut node = node("a");
+
+        node.role = Role::Gateway;
+        assert_eq!(node_entry(&node), lines);
+
+        node.role = Role::None;
+        assert_eq!(node_entry(&node), format!("{lines}LEAVING=true\n"));
     }
 
     #[test]
-    fn the_map_stays_when_it_is_empty_and_says_with_figures_when_it_is_too_large() {
-        let of = |nodes: &[_]| nodes_config_map(&chassis(json!({})), nodes);
-        assert_eq!(of(&[]).unwrap().data, Some(BTreeMap::new()));
+    fn empty_map_has_data() {
+        let map = nodes_config_map(&chassis(json!({})), &[]).unwrap();
+        assert_eq!(map.data, Some(BTreeMap::new()));
+    }
+
+    #[test]
+    fn rejects_oversized_map() {
+        let chassis = chassis(json!({}));
         let nodes: Vec<_> = (0..11_000).map(|i| node(&format!("node-{i:05}"))).collect();
-        assert!(of(&nodes[..10_000]).is_ok());
-        let error = of(&nodes).unwrap_err();
+        assert!(nodes_config_map(&chassis, &nodes[..10_000]).is_ok());
+
+        let error = nodes_config_map(&chassis, &nodes).unwrap_err().to_string();
         for word in ["controlplane-chassis-nodes", "11000 nodes", "1048576"] {
             assert!(error.contains(word), "{error}");
         }

@@ -1,12 +1,15 @@
-//! The two DaemonSets, written as manifests.
+//! The manifests of the two DaemonSets.
 //!
-//! Their pods roll by hand-over: the successor stands by (`maxUnavailable: 0`, `maxSurge` as many as may hand over together,
-//! and one more for each standby that is held up) and starts its daemons when the old ones end. No container declares a
-//! port: on the host's network that is a host port, and keeps the standby from being scheduled.
+//! Pods are replaced by handover: the new pod runs as a standby and starts its daemons when the old
+//! ones exit. The strategy is therefore `maxUnavailable: 0`, and `maxSurge` is the number of
+//! concurrent handovers plus one for each blocked standby.
+//!
+//! No container declares a port. On the host network it would be a host port, which would prevent
+//! the standby from being scheduled.
 
 #![expect(
     clippy::indexing_slicing,
-    reason = "a key that a JSON object lacks is added"
+    reason = "assigning to a missing key of a JSON object inserts it"
 )]
 
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -22,10 +25,10 @@ use crate::model::names::{
     COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_DATABASE_DIRECTORY, OWNER_LABEL, ObjectKey,
 };
 
-/// Where an init container puts our binary if the daemons have an image of their own (`spec.image`), which need not hold it.
-const BINARY_FOLDER: &str = "/opt/ovn-chassis";
-/// Volume names and host paths that every pod mounts. The default database directory is mounted even
-/// if another one is used, because Debian's /etc/openvswitch/conf.db is a link into it.
+/// Where an init container installs our binary if `spec.image` is set, as that image may lack it.
+const BINARY_DIRECTORY: &str = "/opt/ovn-chassis";
+/// Volume names and host paths that every pod mounts. The default database directory is mounted
+/// even if another one is used, because Debian's /etc/openvswitch/conf.db is a link into it.
 const HOST_DIRECTORIES: [(&str, &str); 4] = [
     ("run-openvswitch", "/run/openvswitch"),
     ("run-ovn", "/run/ovn"),
@@ -33,11 +36,12 @@ const HOST_DIRECTORIES: [(&str, &str); 4] = [
     ("run-ovn-chassis", "/run/ovn-chassis"),
 ];
 
-/// Where the agent keeps the node's own key and certificate.
-const CERTIFICATE_FOLDER: &str = "/run/ovn-chassis/tls";
+/// Where the agent stores the node's private key and certificate.
+const CERTIFICATE_DIRECTORY: &str = "/run/ovn-chassis/tls";
 
-/// What `ovs-vswitchd` keeps itself when it drops root, and DAC_OVERRIDE for databases and sockets that another user's
-/// daemons left behind. The kernel loads `openvswitch` and the tunnel modules on demand, so SYS_MODULE is not among them.
+/// The capabilities that `ovs-vswitchd` retains when it drops root, plus DAC_OVERRIDE for databases
+/// and sockets left behind by daemons that ran as another user. SYS_MODULE is not needed, because
+/// the kernel loads `openvswitch` and the tunnel modules on demand.
 const VSWITCHD_CAPABILITIES: &[&str] = &[
     "DAC_OVERRIDE",
     "IPC_LOCK",
@@ -46,15 +50,19 @@ const VSWITCHD_CAPABILITIES: &[&str] = &[
     "NET_RAW",
     "SYS_NICE",
 ];
-/// NET_ADMIN for the routes that it exchanges with the host from OVN 25.03 on.
+/// NET_ADMIN is for exchanging routes with the host, which OVN does since 25.03.
 const OVN_CONTROLLER_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN"];
-/// Files and unix sockets, whoever owns them.
+/// Access to files and Unix sockets regardless of their owner.
 const FILE_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 
-/// `{chassis}-ovs`: the agent as a native sidecar, so that it starts before the daemons and gets its SIGTERM after
-/// them, then ovsdb-server and ovs-vswitchd.
+/// The share of nodes that may be in a handover at once if `maxUnavailable` is unset.
+const DEFAULT_MAX_UNAVAILABLE_PERCENT: usize = 5;
+
+/// Builds `{chassis}-ovs`, which runs ovsdb-server, ovs-vswitchd and the agent.
+///
+/// The agent is a native sidecar, so it starts before the daemons and is terminated after them.
 pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSet {
-    let pods = Pods { chassis, context };
+    let pods = PodBuilder { chassis, context };
     let ovs = chassis.spec.ovs.clone().unwrap_or_default();
     let mut database = pods.daemon(
         "ovsdb-server",
@@ -68,8 +76,10 @@ pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSe
             json!(format!("--local-port={port}")),
         );
     }
-    // The probe of ovs-vswitchd asks for both: kubelet starts one process.
-    (database["startupProbe"], database["readinessProbe"]) = (Value::Null, Value::Null);
+    // The probe of ovs-vswitchd checks both daemons, which saves the kubelet one exec.
+    database["startupProbe"] = Value::Null;
+    database["readinessProbe"] = Value::Null;
+
     let mut switch = pods.daemon(
         "ovs-vswitchd",
         VSWITCHD_CAPABILITIES,
@@ -77,39 +87,45 @@ pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSe
         "100m",
     );
     if chassis.spec.datapath_type == DatapathType::Netdev {
-        // A userspace datapath opens devices (/dev/net/tun, /dev/vfio) that only a privileged container may open.
+        // The userspace datapath opens /dev/net/tun and /dev/vfio, which requires privileges.
         switch["securityContext"] = json!({ "runAsUser": 0, "privileged": true });
     }
     for daemon in [&mut database, &mut switch] {
-        // A socket belongs to the group of the process that makes it.
+        // A socket is owned by the group of the process that creates it.
         daemon["securityContext"]["runAsGroup"] =
             json!(ovs.socket_group.unwrap_or(DEFAULT_SOCKET_GROUP));
     }
     pods.daemon_set(COMPONENT_OVS, Some(pods.agent()), &[database, switch], None)
 }
 
-/// `{chassis}-ovn-controller`: it connects to the Southbound database, and has no rights in the Kubernetes API.
+/// Builds `{chassis}-ovn-controller`, which connects to the Southbound database and has no access
+/// to the Kubernetes API.
 pub fn ovn_controller_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSet {
-    let pods = Pods { chassis, context };
-    let named = chassis
+    let pods = PodBuilder { chassis, context };
+    let configured = chassis
         .spec
         .controller
         .as_ref()
         .and_then(|daemon| daemon.resources.as_ref());
-    let mut container = pods.daemon("ovn-controller", OVN_CONTROLLER_CAPABILITIES, named, "100m");
+    let mut container = pods.daemon(
+        "ovn-controller",
+        OVN_CONTROLLER_CAPABILITIES,
+        configured,
+        "100m",
+    );
     let mut certificate = None;
     if chassis.spec.node_certificates.is_some() {
         push(
             &mut container["env"],
-            variable("OVN_CHASSIS_CERTIFICATE_DIR", CERTIFICATE_FOLDER),
+            variable("OVN_CHASSIS_CERTIFICATE_DIR", CERTIFICATE_DIRECTORY),
         );
     } else if let Some(secret) = &context.node_client_secret {
         push(
             &mut container["volumeMounts"],
             read_only("node-client-tls", "/etc/ovn-chassis/tls"),
         );
-        // Keys are named, so that a Secret without one is an event of the pod ("references non-existent secret key") and a
-        // standby never gets Ready with half a certificate.
+        // List the keys, so that a missing one fails the mount with a pod event. Otherwise a
+        // standby could become ready with an incomplete certificate.
         let items = ["tls.crt", "tls.key", "ca.crt"].map(|key| json!({ "key": key, "path": key }));
         let secret = json!({ "secretName": secret, "defaultMode": 0o400, "items": items });
         certificate = Some(json!({ "name": "node-client-tls", "secret": secret }));
@@ -117,29 +133,33 @@ pub fn ovn_controller_daemon_set(chassis: &OVNChassis, context: &RenderContext) 
     pods.daemon_set(COMPONENT_OVN_CONTROLLER, None, &[container], certificate)
 }
 
-/// How many of so many nodes may be in a roll at the same time.
+/// Returns how many of `nodes` nodes may be in a handover at once. The result is at least one.
+#[deprecated(note = "max_handovers")]
 pub fn most_rolling(chassis: &OVNChassis, nodes: usize) -> usize {
-    let asked = chassis
+    let max_unavailable = chassis
         .spec
         .update_strategy
         .as_ref()
         .and_then(|strategy| strategy.max_unavailable.as_ref());
-    let percentage = match asked {
+    let percentage = match max_unavailable {
         Some(IntOrString::Int(number)) => return usize::try_from(*number).unwrap_or(1).max(1),
-        Some(IntOrString::String(text)) => text.trim_end_matches('%').parse().unwrap_or(5),
-        None => 5,
+        Some(IntOrString::String(text)) => text
+            .trim_end_matches('%')
+            .parse()
+            .unwrap_or(DEFAULT_MAX_UNAVAILABLE_PERCENT),
+        None => DEFAULT_MAX_UNAVAILABLE_PERCENT,
     };
     (nodes * percentage / 100).max(1)
 }
 
 /// Renders the pods of one OVNChassis.
-struct Pods<'a> {
+struct PodBuilder<'a> {
     chassis: &'a OVNChassis,
     context: &'a RenderContext,
 }
 
-impl Pods<'_> {
-    /// One of the two, with all that their pods have in common. `volume`: another one that these pods need.
+impl PodBuilder<'_> {
+    /// Builds a DaemonSet from its containers and an optional extra volume.
     fn daemon_set(
         &self,
         component: &str,
@@ -148,51 +168,67 @@ impl Pods<'_> {
         volume: Option<Value>,
     ) -> DaemonSet {
         let Self { chassis, context } = self;
-        let us = ObjectKey::of(*chassis);
-        let account = agent.is_some().then(|| us.named("agent"));
-        let access = agent.is_some().then(agent_access);
-        let folders = self.host_directories().map(|(name, path)| json!({ "name": name, "hostPath": { "path": path, "type": "DirectoryOrCreate" } }),
-        );
-        let (installer, binary) = chassis
-            .spec
-            .image
-            .is_some()
-            .then(|| self.installer())
-            .unzip();
+        let key = ObjectKey::of(*chassis);
+        let service_account = agent.is_some().then(|| key.named("agent"));
+
+        let mut init_containers = Vec::new();
+        let mut volumes = Vec::new();
+        if chassis.spec.image.is_some() {
+            init_containers.push(self.installer());
+            volumes.push(json!({ "name": "binary", "emptyDir": {} }));
+        }
+        for (name, path) in self.host_directories() {
+            let host_path = json!({ "path": path, "type": "DirectoryOrCreate" });
+            volumes.push(json!({ "name": name, "hostPath": host_path }));
+        }
+        if let Some(agent) = agent {
+            init_containers.push(agent);
+            volumes.push(service_account_volume());
+        }
+        volumes.extend(volume);
+
         let main = daemons.last().map(|daemon| &daemon["name"]);
         let annotations = json!({ "kubectl.kubernetes.io/default-container": main });
         let pod = json!({
             "hostNetwork": true,
-            // The node's resolver: cluster DNS may sit behind this very datapath, and a node that boots while the API server is
-            // away has no route to it.
+            // Use the node's resolver. Cluster DNS may depend on this datapath, and a node that
+            // boots while the API server is down has no route to it.
             "dnsPolicy": "Default",
             "priorityClassName": "system-node-critical",
-            "nodeSelector": { OWNER_LABEL: us.owner_label_value() },
-            // Every taint, as any network plugin: the way off a node is its label, which drains first. In a roll Kubernetes
-            // deletes the pods of a node whose taint they do not tolerate, and makes no new ones.
+            "nodeSelector": { OWNER_LABEL: key.owner_label_value() },
+            // Tolerate every taint, like other network plugins. A node is removed through its
+            // label, which drains it first. During a rollout, Kubernetes would delete the pods of a
+            // node with an untolerated taint without replacing them.
             "tolerations": [{ "operator": "Exists" }],
             "securityContext": { "seccompProfile": { "type": "RuntimeDefault" } },
-            // The preStop hooks are bounded well below it.
+            // The preStop hooks time out well before this.
             "terminationGracePeriodSeconds": 60,
-            "serviceAccountName": account,
+            "serviceAccountName": service_account,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "restartPolicy": "Always",
             "imagePullSecrets": context.image.pull_secrets(),
-            "initContainers": installer.into_iter().chain(agent).collect::<Vec<_>>(),
+            "initContainers": init_containers,
             "containers": daemons,
-            "volumes": binary.into_iter().chain(folders).chain(access).chain(volume).collect::<Vec<_>>(),
+            "volumes": volumes,
         });
+
         let mut set: DaemonSet = manifest(json!({
-            "metadata": metadata(chassis, us.named(component), component),
+            "metadata": metadata(chassis, key.named(component), component),
             "spec": {
                 "selector": { "matchLabels": selector_labels(chassis, component) },
                 "updateStrategy": self.update_strategy(component),
-                "template": { "metadata": { "labels": labels(chassis, component), "annotations": annotations }, "spec": pod },
+                "template": {
+                    "metadata": {
+                        "labels": labels(chassis, component),
+                        "annotations": annotations,
+                    },
+                    "spec": pod,
+                },
             },
         }));
         if let Some(spec) = &mut set.spec {
-            PodOptions::of(chassis, component).apply(&mut spec.template);
+            PodOptions::for_component(chassis, component).apply(&mut spec.template);
         }
         set
     }
@@ -216,28 +252,26 @@ impl Pods<'_> {
         if strategy.type_ == UpdateStrategyType::OnDelete {
             return json!({ "type": "OnDelete" });
         }
-        // Two netdev datapaths would need their huge pages and their cards twice.
-        let how = if self.chassis.spec.datapath_type == DatapathType::Netdev {
-            json!({ "maxSurge": 0, "maxUnavailable": strategy.max_unavailable.unwrap_or(IntOrString::Int(1)) })
+
+        let rolling_update = if self.chassis.spec.datapath_type == DatapathType::Netdev {
+            // No surge: two userspace datapaths cannot share huge pages and NICs.
+            let max_unavailable = strategy.max_unavailable.unwrap_or(IntOrString::Int(1));
+            json!({ "maxSurge": 0, "maxUnavailable": max_unavailable })
         } else {
-            let held_up = self
-                .context
-                .held_up
-                .get(component)
-                .copied()
-                .unwrap_or_default();
-            json!({ "maxSurge": self.context.most_rolling.max(1) + held_up, "maxUnavailable": 0 })
+            let blocked = self.context.held_up.get(component).copied().unwrap_or(0);
+            let max_surge = self.context.most_rolling.max(1) + blocked;
+            json!({ "maxSurge": max_surge, "maxUnavailable": 0 })
         };
-        json!({ "type": "RollingUpdate", "rollingUpdate": how })
+        json!({ "type": "RollingUpdate", "rollingUpdate": rolling_update })
     }
 
-    /// The container that brings our binary to daemons of another image, and the volume that it comes in.
-    fn installer(&self) -> (Value, Value) {
-        let command = ["ovn-chassis", "install", BINARY_FOLDER];
+    /// Builds the init container that copies our binary into a volume for a custom image.
+    fn installer(&self) -> Value {
+        let command = ["ovn-chassis", "install", BINARY_DIRECTORY];
         let mut container = self.container("binary", &self.context.image.reference, &command);
         container["securityContext"]["readOnlyRootFilesystem"] = json!(true);
-        container["volumeMounts"] = json!([{ "name": "binary", "mountPath": BINARY_FOLDER }]);
-        (container, json!({ "name": "binary", "emptyDir": {} }))
+        container["volumeMounts"] = json!([{ "name": "binary", "mountPath": BINARY_DIRECTORY }]);
+        container
     }
 
     fn container(&self, name: &str, image: &str, command: &[&str]) -> Value {
@@ -246,7 +280,8 @@ impl Pods<'_> {
             "image": image,
             "imagePullPolicy": self.context.image.pull_policy,
             "command": command,
-            // Root, because the run folders and sockets are root's, with the capabilities that a container adds and no others.
+            // Run as root, which owns the run directories and sockets. Each container adds only the
+            // capabilities that it needs.
             "securityContext": {
                 "runAsUser": 0,
                 "runAsGroup": 0,
@@ -258,7 +293,7 @@ impl Pods<'_> {
         })
     }
 
-    /// Our binary in the pods: in our own image it is there already.
+    /// Returns the path of our binary inside the containers.
     fn binary(&self) -> &'static str {
         if self.chassis.spec.image.is_some() {
             "/opt/ovn-chassis/ovn-chassis"
@@ -267,79 +302,78 @@ impl Pods<'_> {
         }
     }
 
-    /// A container that runs our binary beside the tools and daemons of OVS and OVN.
-    fn on_host(&self, name: &str, command: &[&str], capabilities: &[&str]) -> Value {
-        let theirs = self.chassis.spec.image.as_ref();
-        let image = theirs.map_or_else(
-            || self.context.image.reference.clone(),
-            |image| image.reference(),
-        );
+    /// Builds a container with the OVS and OVN tools, our binary and the host directories.
+    fn host_container(&self, name: &str, command: &[&str], capabilities: &[&str]) -> Value {
+        let custom_image = self.chassis.spec.image.as_ref();
+        let image = match custom_image {
+            Some(image) => image.reference(),
+            None => self.context.image.reference.clone(),
+        };
+
         let mut container = self.container(name, &image, command);
-        if let Some(policy) = theirs.and_then(|image| image.pull_policy) {
+        if let Some(policy) = custom_image.and_then(|image| image.pull_policy) {
             container["imagePullPolicy"] = json!(policy);
         }
         container["securityContext"]["capabilities"]["add"] = json!(capabilities);
-        let folders = self
+
+        let mounts = self
             .host_directories()
             .map(|(name, path)| json!({ "name": name, "mountPath": path }));
-        let binary = theirs.map(|_| read_only("binary", BINARY_FOLDER));
-        container["volumeMounts"] = binary.into_iter().chain(folders).collect();
-        let field = |(name, path): (&str, &str)| json!({ "name": name, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } } });
-        let who = [
-            ("NODE_NAME", "spec.nodeName"),
-            ("POD_NAME", "metadata.name"),
-            ("POD_NAMESPACE", "metadata.namespace"),
-            ("POD_UID", "metadata.uid"),
-            ("HOST_IP", "status.hostIP"),
-        ];
-        // Images built from source look below /usr/local by default.
-        let folders = [
-            ("OVS_RUNDIR", "/run/openvswitch"),
-            ("OVN_RUNDIR", "/run/ovn"),
-            ("OVS_DBDIR", self.chassis.spec.database_directory()),
-        ];
-        container["env"] = who
-            .map(field)
-            .into_iter()
-            .chain(folders.map(|(name, value)| variable(name, value)))
-            .collect();
+        let binary = custom_image.map(|_| read_only("binary", BINARY_DIRECTORY));
+        container["volumeMounts"] = binary.into_iter().chain(mounts).collect();
+
+        container["env"] = json!([
+            field_variable("NODE_NAME", "spec.nodeName"),
+            field_variable("POD_NAME", "metadata.name"),
+            field_variable("POD_NAMESPACE", "metadata.namespace"),
+            field_variable("POD_UID", "metadata.uid"),
+            field_variable("HOST_IP", "status.hostIP"),
+            // OVS and OVN default to paths under /usr/local if they are built from source.
+            variable("OVS_RUNDIR", "/run/openvswitch"),
+            variable("OVN_RUNDIR", "/run/ovn"),
+            variable("OVS_DBDIR", self.chassis.spec.database_directory()),
+        ]);
         container
     }
 
-    /// A daemon's container: our binary is process 1 and has the daemon as its child.
+    /// Builds a daemon's container. Our binary is PID 1 and runs the daemon as its child.
     fn daemon(
         &self,
         name: &str,
         capabilities: &[&str],
-        named: Option<&ResourceRequirements>,
+        configured: Option<&ResourceRequirements>,
         cpu: &str,
     ) -> Value {
         let hook = |verb| [self.binary(), "hook", verb, name];
-        let mut container = self.on_host(name, &hook("start"), capabilities);
+        let mut container = self.host_container(name, &hook("start"), capabilities);
         container["lifecycle"] = json!({ "preStop": { "exec": { "command": hook("pre-stop") } } });
-        // Each probe is a process that kubelet starts in the container: often while the pod waits for its turn, seldom afterwards.
+        // Each probe costs an exec, so probe often while the pod is a standby and rarely later.
         let probe = |period: i32, failures: i32| {
             json!({
                 "exec": { "command": hook("ready") }, "periodSeconds": period, "timeoutSeconds": 10,
                 "failureThreshold": failures, "successThreshold": 1,
             })
         };
-        // One that fails too often would end the container, and a standby may wait for days.
+        // A failed startup probe would kill the container, and a standby may wait for days.
         container["startupProbe"] = probe(10, i32::MAX);
-        // A DaemonSet with surge deletes an old pod that is not Ready at once, whatever was granted. A machine that is busy for a
-        // minute must not look like a daemon that is gone: what has to be known sooner the agent says.
+        // With surge, the DaemonSet controller immediately deletes an old pod that is not ready,
+        // regardless of grants. A node that is overloaded for a minute must not trigger that. The
+        // agent reports failures that need a faster reaction.
         container["readinessProbe"] = probe(60, 3);
-        container["resources"] = json!(resources(named, cpu));
+        container["resources"] = json!(resources(configured, cpu));
         container
     }
 
     fn agent(&self) -> Value {
-        let mut agent = self.on_host("agent", &[self.binary(), "agent"], FILE_CAPABILITIES);
+        let mut agent = self.host_container("agent", &[self.binary(), "agent"], FILE_CAPABILITIES);
         agent["restartPolicy"] = json!("Always");
         agent["securityContext"]["readOnlyRootFilesystem"] = json!(true);
-        // Ours, so we know what it takes.
-        agent["resources"] = json!({ "requests": { "cpu": "10m", "memory": "16Mi" }, "limits": { "memory": "128Mi" } });
-        // Where a client library looks for the credentials of its pod.
+        // Unlike the daemons, the agent has a known footprint.
+        agent["resources"] = json!({
+            "requests": { "cpu": "10m", "memory": "16Mi" },
+            "limits": { "memory": "128Mi" },
+        });
+        // The path at which client libraries expect in-cluster credentials.
         push(
             &mut agent["volumeMounts"],
             read_only(
@@ -358,38 +392,47 @@ impl Pods<'_> {
     }
 }
 
-/// The user's, and `cpu` where these name none: a container that requests nothing gets next to nothing of a busy node's
-/// processors, and a daemon that waits for seconds is taken for dead by the other gateways.
-fn resources(named: Option<&ResourceRequirements>, cpu: &str) -> ResourceRequirements {
-    let mut resources = named.cloned().unwrap_or_default();
-    if ![&resources.requests, &resources.limits]
+/// Returns the user's resources, with a request of `default_cpu` if they do not mention CPU.
+///
+/// A container without a CPU request is starved on a busy node, and the other gateways consider a
+/// daemon dead if it stalls for a few seconds.
+fn resources(configured: Option<&ResourceRequirements>, default_cpu: &str) -> ResourceRequirements {
+    let mut resources = configured.cloned().unwrap_or_default();
+    let has_cpu = [&resources.requests, &resources.limits]
         .into_iter()
         .flatten()
-        .any(|named| named.contains_key("cpu"))
-    {
-        resources
-            .requests
-            .get_or_insert_default()
-            .insert("cpu".to_owned(), Quantity(cpu.to_owned()));
+        .any(|quantities| quantities.contains_key("cpu"));
+    if !has_cpu {
+        let requests = resources.requests.get_or_insert_default();
+        requests.insert("cpu".to_owned(), Quantity(default_cpu.to_owned()));
     }
     resources
 }
 
-/// What the kubelet would mount into every container, for the agent alone: the daemons have no business with the API.
-fn agent_access() -> Value {
-    let namespace = json!({ "path": "namespace", "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.namespace" } });
+/// Builds the equivalent of the automounted ServiceAccount volume. Only the agent mounts it,
+/// because the daemons need no API access.
+fn service_account_volume() -> Value {
+    let ca = json!({ "key": "ca.crt", "path": "ca.crt" });
+    let namespace = json!({
+        "path": "namespace",
+        "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.namespace" },
+    });
     let sources = json!([
-        // The kubelet renews a token at 80 % of its life.
+        // The kubelet renews a token at 80% of its lifetime.
         { "serviceAccountToken": { "path": "token", "expirationSeconds": 3607 } },
-        { "configMap": { "name": "kube-root-ca.crt", "items": [{ "key": "ca.crt", "path": "ca.crt" }] } },
+        { "configMap": { "name": "kube-root-ca.crt", "items": [ca] } },
         { "downwardAPI": { "items": [namespace] } },
     ]);
     json!({ "name": "agent-access", "projected": { "defaultMode": 0o400, "sources": sources } })
 }
 
-fn push(list: &mut Value, more: Value) {
+fn field_variable(name: &str, path: &str) -> Value {
+    json!({ "name": name, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } } })
+}
+
+fn push(list: &mut Value, item: Value) {
     if let Value::Array(list) = list {
-        list.push(more);
+        list.push(item);
     }
 }
 
@@ -408,8 +451,8 @@ mod tests {
     use super::super::tests::{chassis, context};
     use super::*;
 
-    /// The specifications of both.
-    fn both(spec: Value, context: &RenderContext) -> [Value; 2] {
+    /// Renders the specs of both DaemonSets.
+    fn render_specs(spec: Value, context: &RenderContext) -> [Value; 2] {
         let chassis = chassis(spec);
         [
             ovs_daemon_set(&chassis, context),
@@ -418,9 +461,9 @@ mod tests {
         .map(|set| json!(set.spec))
     }
 
-    /// The containers of both by name.
+    /// Renders the containers of both DaemonSets, by name.
     fn containers(spec: Value, context: &RenderContext) -> BTreeMap<String, Value> {
-        let pods = both(spec, context).map(|mut set| set["template"]["spec"].take());
+        let pods = render_specs(spec, context).map(|mut set| set["template"]["spec"].take());
         let lists = pods
             .iter()
             .flat_map(|pod| [&pod["initContainers"], &pod["containers"]]);
@@ -434,16 +477,22 @@ mod tests {
         .collect()
     }
 
+    fn rolling_update(surge: u32, unavailable: u32) -> Value {
+        json!({
+            "type": "RollingUpdate",
+            "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable},
+        })
+    }
+
     #[test]
-    fn a_roll_is_a_hand_over_unless_something_forbids_it() {
-        let how = |surge, unavailable| json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
+    fn renders_update_strategy() {
         let held_up = [(COMPONENT_OVS, 2), (COMPONENT_OVN_CONTROLLER, 2)].into();
-        for (spec, context, wanted) in [
-            (json!({}), context(), how(1, 0)),
+        for (spec, context, expected) in [
+            (json!({}), context(), rolling_update(1, 0)),
             (
                 json!({"updateStrategy": {"type": "RollingUpdate"}}),
                 context(),
-                how(1, 0),
+                rolling_update(1, 0),
             ),
             (
                 json!({}),
@@ -451,55 +500,58 @@ mod tests {
                     most_rolling: 4,
                     ..context()
                 },
-                how(4, 0),
+                rolling_update(4, 0),
             ),
             (
                 json!({"updateStrategy": {"type": "OnDelete"}}),
                 context(),
                 json!({"type": "OnDelete"}),
             ),
-            (json!({"datapathType": "netdev"}), context(), how(0, 1)),
+            (
+                json!({"datapathType": "netdev"}),
+                context(),
+                rolling_update(0, 1),
+            ),
             (
                 json!({}),
                 RenderContext {
                     held_up,
                     ..context()
                 },
-                how(3, 0),
+                rolling_update(3, 0),
             ),
             (
                 json!({"datapathType": "netdev", "updateStrategy": {"maxUnavailable": 2}}),
                 context(),
-                how(0, 2),
+                rolling_update(0, 2),
             ),
         ] {
-            for set in both(spec, &context) {
-                assert_eq!(set["updateStrategy"], wanted);
+            for set in render_specs(spec, &context) {
+                assert_eq!(set["updateStrategy"], expected);
             }
         }
     }
 
     #[test]
-    fn five_percent_of_the_nodes_roll_together_and_at_least_one() {
-        let of =
-            |strategy, nodes| most_rolling(&chassis(json!({ "updateStrategy": strategy })), nodes);
-        assert_eq!(
-            [of(json!({}), 1), of(json!({}), 39), of(json!({}), 2500)],
-            [1, 1, 125]
-        );
-        assert_eq!(
-            (
-                of(json!({"maxUnavailable": 3}), 100),
-                of(json!({"maxUnavailable": "20%"}), 100)
-            ),
-            (3, 20)
-        );
+    fn limits_concurrent_handovers() {
+        for (strategy, nodes, expected) in [
+            (json!({}), 1, 1),
+            (json!({}), 39, 1),
+            (json!({}), 2500, 125),
+            (json!({"maxUnavailable": 3}), 100, 3),
+            (json!({"maxUnavailable": "20%"}), 100, 20),
+        ] {
+            let chassis = chassis(json!({ "updateStrategy": strategy }));
+            assert_eq!(most_rolling(&chassis, nodes), expected, "{strategy}");
+        }
     }
 
     #[test]
-    fn field50_no_taint_keeps_a_pod_away_whatever_the_specification_tolerates() {
-        let named = json!({"tolerations": [{"key": "dedicated", "operator": "Exists", "effect": "NoSchedule"}]});
-        for set in both(named, &context()) {
+    fn tolerates_every_taint() {
+        let configured = json!({
+            "tolerations": [{"key": "dedicated", "operator": "Exists", "effect": "NoSchedule"}],
+        });
+        for set in render_specs(configured, &context()) {
             assert_eq!(
                 set["template"]["spec"]["tolerations"],
                 json!([{"operator": "Exists"}])
@@ -508,9 +560,9 @@ mod tests {
     }
 
     #[test]
-    fn an_image_of_the_users_runs_everything_but_the_init_container_that_brings_our_binary() {
+    fn custom_image_gets_installer() {
         let image = json!({"image": {"repository": "registry.example/ovn", "tag": "24.03"}});
-        for set in both(image.clone(), &context()) {
+        for set in render_specs(image.clone(), &context()) {
             assert_eq!(
                 set["template"]["spec"]["initContainers"][0]["name"], "binary",
                 "the agent needs it, too"
@@ -519,59 +571,60 @@ mod tests {
         let all = containers(image, &context());
         assert_eq!(all.len(), 5);
         for (name, container) in all {
-            let wanted = match name.as_str() {
+            let expected = match name.as_str() {
                 "binary" => ["registry.example/ovn-chassis:1", "ovn-chassis"],
                 _ => ["registry.example/ovn:24.03", "/opt/ovn-chassis/ovn-chassis"],
             };
             assert_eq!(
                 [&container["image"], &container["command"][0]],
-                wanted,
+                expected,
                 "{name}"
             );
         }
     }
 
     #[test]
-    fn a_daemon_has_a_share_of_the_processor_unless_the_user_names_one() {
-        let of = |resources: Value| {
-            let all = containers(
-                json!({"ovs": {"resources": resources}, "controller": {"resources": resources}}),
-                &context(),
-            );
+    fn defaults_cpu_request() {
+        fn render(resources: Value) -> [Value; 3] {
+            let daemon = json!({"resources": resources});
+            let all = containers(json!({"ovs": daemon, "controller": daemon}), &context());
             ["ovsdb-server", "ovs-vswitchd", "ovn-controller"]
                 .map(|name| all[name]["resources"].clone())
-        };
+        }
+
         let memory = json!({"memory": "1Gi"});
-        let share = |cpu: &str| json!({"limits": memory, "requests": {"cpu": cpu}});
-        assert_eq!(
-            of(json!({"limits": memory})),
-            [share("10m"), share("100m"), share("100m")]
-        );
-        for named in [
+        let expected =
+            ["10m", "100m", "100m"].map(|cpu| json!({"limits": memory, "requests": {"cpu": cpu}}));
+        assert_eq!(render(json!({"limits": memory})), expected);
+
+        for configured in [
             json!({"requests": {"cpu": "0"}}),
             json!({"limits": {"cpu": "2"}}),
         ] {
-            assert_eq!(of(named.clone()), [named.clone(), named.clone(), named]);
+            assert_eq!(
+                render(configured.clone()),
+                [configured.clone(), configured.clone(), configured]
+            );
         }
     }
 
     #[test]
-    fn field54_the_sockets_belong_to_the_group_that_is_named() {
-        let named = json!({"ovs": {"socketGroup": 7}, "datapathType": "netdev"});
-        for (spec, group) in [(json!({}), 42424), (named, 7)] {
+    fn sets_socket_group() {
+        let configured = json!({"ovs": {"socketGroup": 7}, "datapathType": "netdev"});
+        for (spec, group) in [(json!({}), 42424), (configured, 7)] {
             let is_userspace = group == 7;
             let all = containers(spec, &context());
             let [database, switch] =
                 ["ovsdb-server", "ovs-vswitchd"].map(|name| &all[name]["securityContext"]);
             assert_eq!([&database["runAsGroup"], &switch["runAsGroup"]], [group; 2]);
-            // The API refuses a privileged container that must not gain privileges.
+            // The API server rejects `privileged` with `allowPrivilegeEscalation: false`.
             assert_eq!(switch["privileged"], is_userspace);
             assert_eq!(switch["allowPrivilegeEscalation"].is_null(), is_userspace);
         }
     }
 
     #[test]
-    fn an_own_api_server_address_reaches_the_agent_alone() {
+    fn api_server_override_is_agent_only() {
         let api_server = Some(("10.0.2.2".to_owned(), 6443));
         let mut all = containers(
             json!({}),

@@ -1,7 +1,7 @@
-//! The Jobs that people wait on, and the pod that prints why one failed.
+//! The Jobs that users can wait on, and the pod that logs why a Job failed.
 //!
-//! `spec.managedBy` names us, so Kubernetes starts no pod; the template is there because the API asks for one, and only
-//! prints a line should a pod of it ever run.
+//! The controller manages these Jobs through `spec.managedBy`, so Kubernetes starts no pods for
+//! them. The API still requires a pod template, which only prints an explanation.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -16,7 +16,7 @@ use crate::model::names::{
     DEFAULT_CONTAINER_ANNOTATION, JOB_MANAGED_BY, JobKind, NODE_ANNOTATION, ObjectKey,
 };
 
-/// The Job of one kind for one node.
+/// Builds the Job of the given kind for a node.
 pub fn job(
     chassis: &OVNChassis,
     image: &OwnImage,
@@ -31,8 +31,8 @@ pub fn job(
     );
     metadata.annotations = Some([(NODE_ANNOTATION.to_owned(), node.to_string())].into());
     let explanation = format!(
-        "The controller of {JOB_MANAGED_BY} does this Job's work itself ({kind} of node {node}). A pod of it should \
-         not exist: this API server drops spec.managedBy."
+        "The controller of {JOB_MANAGED_BY} does this Job's work itself ({kind} of node {node}). \
+         A pod of it should not exist: this API server drops spec.managedBy."
     );
     manifest(json!({
         "metadata": metadata,
@@ -45,17 +45,18 @@ pub fn job(
             "completions": 1,
             "template": {
                 "metadata": { "labels": labels(chassis, &kind.to_string()) },
-                "spec": speaking_pod_spec(image, &explanation),
+                "spec": print_pod_spec(image, &explanation),
             },
         },
     }))
 }
 
-/// The pod that prints why a Job failed, so that `kubectl logs job/…` tells it: it carries the labels that the Job
-/// selects on, belongs to the Job, and goes with it.
+/// Builds the pod that prints why a Job failed, for `kubectl logs job/…`. It matches the Job's
+/// selector and is owned by the Job.
 ///
-/// `job` is the live object: the API server adds its selector when it is created. The name follows from the Job's uid,
-/// so that a second pass finds the pod of the first.
+/// `job` must be the live object, because the API server generates the selector. The name is
+/// derived from the Job's UID, which makes creating the pod idempotent.
+#[deprecated(note = "failure_log_pod")]
 pub fn cause_pod(job: &Job, image: &OwnImage, cause: &str) -> Pod {
     let spec = job.spec.clone().unwrap_or_default();
     let mut labels = spec
@@ -75,16 +76,20 @@ pub fn cause_pod(job: &Job, image: &OwnImage, cause: &str) -> Pod {
             "name": format!("{}-{}", job.name_any(), hash8(&job.uid().unwrap_or_default())),
             "namespace": job.namespace(),
             "labels": labels,
-            "annotations": { DEFAULT_CONTAINER_ANNOTATION: "cause", "linkerd.io/inject": "disabled" },
+            "annotations": {
+                DEFAULT_CONTAINER_ANNOTATION: "cause",
+                "linkerd.io/inject": "disabled",
+            },
             "ownerReferences": job.controller_owner_ref(&()).into_iter().collect::<Vec<_>>(),
         },
-        "spec": speaking_pod_spec(image, cause),
+        "spec": print_pod_spec(image, cause),
     }))
 }
 
-/// A pod that prints one text and ends. It fits the `restricted` Pod Security Standard and holds no credential.
-fn speaking_pod_spec(image: &OwnImage, text: &str) -> Value {
-    // Kubernetes expands `$(NAME)` in arguments; a doubled dollar stands for itself.
+/// Builds the spec of a pod that prints `text` and exits. It meets the `restricted` Pod Security
+/// Standard and has no credentials.
+fn print_pod_spec(image: &OwnImage, text: &str) -> Value {
+    // Kubernetes expands `$(NAME)` in arguments. `$$` is an escaped dollar sign.
     let text = text.replace('$', "$$");
     json!({
         "restartPolicy": "Never",
@@ -92,8 +97,13 @@ fn speaking_pod_spec(image: &OwnImage, text: &str) -> Value {
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": 1,
         "imagePullSecrets": image.pull_secrets(),
-        // Clusters whose only schedulable nodes are the control plane's have a controller there, so the image is too.
-        "tolerations": [{ "key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule" }],
+        // Some clusters only have control plane nodes to run on. The controller then runs there
+        // too, so the image is available.
+        "tolerations": [{
+            "key": "node-role.kubernetes.io/control-plane",
+            "operator": "Exists",
+            "effect": "NoSchedule",
+        }],
         "containers": [{
             "name": "cause",
             "image": image.reference,
@@ -124,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cause_is_printed_as_it_is_by_one_pod_however_often_it_is_made() {
+    fn log_pod_is_escaped_and_stable() {
         let image = context().image;
         let job = job(
             &chassis(json!({})),

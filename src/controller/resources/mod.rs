@@ -1,12 +1,12 @@
-//! What the controller creates, as pure functions of an [`OVNChassis`] and a few facts: nothing here reads or writes.
+//! The objects that the controller creates, as pure functions of an [`OVNChassis`].
 //!
 //! | module | objects |
 //! | --- | --- |
 //! | [`daemon_sets`] | `{chassis}-ovs`, `{chassis}-ovn-controller` |
 //! | [`node`] | `OVNChassisNode` and its `configHash` |
 //! | [`config_map`] | ConfigMap `{chassis}-nodes` |
-//! | [`jobs`] | `{chassis}-{apply,evacuate,chassis-del}-{hash}` and the pod that prints why one failed |
-//! | [`access`] | ServiceAccount and RoleBinding of the agents |
+//! | [`jobs`] | `{chassis}-{apply,evacuate,chassis-del}-{hash}` and the pod that logs a failure |
+//! | [`rbac`] | the agents' ServiceAccount and RoleBinding |
 
 pub mod config_map;
 pub mod daemon_sets;
@@ -27,29 +27,32 @@ use crate::model::names::{
     APP_NAME, COMPONENT_LABEL, INSTANCE_LABEL, MANAGED_BY, MANAGED_BY_LABEL, NAME_LABEL,
 };
 
-/// What rendering needs to know besides the OVNChassis.
+/// The inputs for rendering other than the OVNChassis.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RenderContext {
-    /// Our own image: brings the binary along, prints causes of failure, and holds the daemons where `spec.image` is unset.
+    /// Provides the `ovn-chassis` binary, and also the daemons if `spec.image` is unset.
     pub image: OwnImage,
-    /// Secret with the nodes' client certificate; none where the Southbound database is reached by `tcp:`.
+    /// The Secret with the nodes' client certificate. `None` for a `tcp:` Southbound address.
     pub node_client_secret: Option<String>,
-    /// How many nodes may hand over at the same time.
+    /// The maximum number of concurrent handovers.
+    #[deprecated(note = "max_handovers")]
     pub most_rolling: usize,
-    /// How many standbys of each component wait for more than their turn: Kubernetes may make as many others.
+    /// By component, the number of standbys that are blocked by something other than the wait for a
+    /// rollout slot. `maxSurge` is raised by this number so that they do not stall the rollout.
+    #[deprecated(note = "blocked_standbys")]
     pub held_up: BTreeMap<&'static str, usize>,
-    /// Host and port of the API server for agents, if not those that the kubelet puts into every container: nodes without
-    /// kube-proxy, or with one that itself waits for the datapath.
+    /// Overrides the API server host and port that the kubelet injects into the agent. This is for
+    /// nodes without kube-proxy, or where kube-proxy itself depends on the datapath.
     pub api_server: Option<(String, u16)>,
 }
 
-/// The controller's own image and how it is pulled. The pods that the controller creates pull their images in the same way,
-/// so that a private registry is set up in one place.
+/// The controller's image and its pull settings. The pods that the controller creates inherit these
+/// settings, so that a private registry is configured in one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnImage {
     pub reference: String,
     pub pull_policy: String,
-    /// Names of Secrets in the namespace of the pod that pulls.
+    /// The names of Secrets in the namespace of the pulling pod.
     pub pull_secrets: BTreeSet<String>,
 }
 
@@ -66,7 +69,7 @@ impl Default for OwnImage {
 impl OwnImage {
     /// Reads the controller's own pod. A service mesh may inject containers at any position, so
     /// this returns `None` if there are several and none is named `controller`.
-    pub fn of_pod(pod: PodSpec) -> Option<Self> {
+    pub fn from_pod(pod: PodSpec) -> Option<Self> {
         let is_single = pod.containers.len() == 1;
         let container = pod
             .containers
@@ -85,7 +88,7 @@ impl OwnImage {
         })
     }
 
-    /// `imagePullSecrets` of a pod.
+    /// Returns the value for a pod's `imagePullSecrets`.
     fn pull_secrets(&self) -> Option<Vec<LocalObjectReference>> {
         let secrets = self
             .pull_secrets
@@ -95,14 +98,15 @@ impl OwnImage {
     }
 }
 
-/// Labels of everything that belongs to an OVNChassis.
+/// Returns the labels of an object that belongs to an OVNChassis.
 pub fn labels(chassis: &OVNChassis, component: &str) -> BTreeMap<String, String> {
     let mut labels = selector_labels(chassis, component);
     labels.insert(MANAGED_BY_LABEL.to_owned(), MANAGED_BY.to_owned());
     labels
 }
 
-/// The part of [`labels`] that a DaemonSet selects on. A selector cannot be changed, so it holds what never will.
+/// Returns the subset of [`labels`] for a DaemonSet's selector. Selectors are immutable, so these
+/// labels must never change.
 pub fn selector_labels(chassis: &OVNChassis, component: &str) -> BTreeMap<String, String> {
     BTreeMap::from([
         (NAME_LABEL.to_owned(), APP_NAME.to_owned()),
@@ -111,7 +115,7 @@ pub fn selector_labels(chassis: &OVNChassis, component: &str) -> BTreeMap<String
     ])
 }
 
-/// Name, namespace, labels and owner: deleting the OVNChassis takes the object along.
+/// Returns the metadata of an object that is garbage collected with its OVNChassis.
 pub fn metadata(chassis: &OVNChassis, name: String, component: &str) -> ObjectMeta {
     ObjectMeta {
         name: Some(name),
@@ -122,20 +126,20 @@ pub fn metadata(chassis: &OVNChassis, name: String, component: &str) -> ObjectMe
     }
 }
 
-/// Reads a manifest as its type. A field that the type does not know would be lost: `tests/golden` shows that none is.
+/// Deserializes a manifest. Unknown fields would be dropped silently, which `tests/golden` catches.
 #[expect(
     clippy::expect_used,
-    reason = "written here, around values that have types"
+    reason = "manifests are literals around typed values"
 )]
 fn manifest<K: DeserializeOwned>(manifest: serde_json::Value) -> K {
-    serde_json::from_value(manifest).expect("a manifest of ours")
+    serde_json::from_value(manifest).expect("built-in manifests are valid")
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    /// The OVNChassis of most tests, as an API server would hand it out.
+    /// Returns an OVNChassis as the API server would, with `spec` merged into a minimal spec.
     pub fn chassis(spec: serde_json::Value) -> OVNChassis {
         let mut whole = serde_json::json!({
             "centralRef": {"name": "controlplane-ovn"},
@@ -172,31 +176,33 @@ pub(crate) mod tests {
                 {"name": "istio-proxy", "image": "proxy:1"},
                 {"name": name, "image": "ours:1"},
             ]});
-            let image = OwnImage::of_pod(serde_json::from_value(spec).unwrap());
+            let image = OwnImage::from_pod(serde_json::from_value(spec).unwrap());
             assert_eq!(image.map(|image| image.reference).as_deref(), expected);
         }
     }
 
     #[test]
-    fn images_are_pulled_as_the_controllers_own() {
-        let pod = |spec: serde_json::Value| OwnImage::of_pod(serde_json::from_value(spec).unwrap());
-        let container = |policy: Option<&str>| serde_json::json!({"name": "c", "image": "a:1", "imagePullPolicy": policy});
-        let private = pod(
-            serde_json::json!({"containers": [container(Some("Never"))], "imagePullSecrets": [{"name": "b"}]}),
-        );
-        let [reference, policy, secret] = ["a:1", "Never", "b"].map(str::to_owned);
+    fn inherits_pull_settings() {
+        let spec = serde_json::json!({
+            "containers": [{"name": "c", "image": "a:1", "imagePullPolicy": "Never"}],
+            "imagePullSecrets": [{"name": "b"}],
+        });
+        let expected = OwnImage {
+            reference: "a:1".to_owned(),
+            pull_policy: "Never".to_owned(),
+            pull_secrets: ["b".to_owned()].into(),
+        };
         assert_eq!(
-            private,
-            Some(OwnImage {
-                reference,
-                pull_policy: policy,
-                pull_secrets: [secret].into()
-            })
+            OwnImage::from_pod(serde_json::from_value(spec).unwrap()),
+            Some(expected)
         );
-        let plain = pod(serde_json::json!({"containers": [container(None)]})).unwrap();
-        assert_eq!(
-            (plain.pull_policy.as_str(), plain.pull_secrets()),
-            ("IfNotPresent", None)
-        );
+    }
+
+    #[test]
+    fn defaults_pull_settings() {
+        let spec = serde_json::json!({"containers": [{"name": "c", "image": "a:1"}]});
+        let image = OwnImage::from_pod(serde_json::from_value(spec).unwrap()).unwrap();
+        assert_eq!(image.pull_policy, "IfNotPresent");
+        assert_eq!(image.pull_secrets(), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What one node is to be.
+//! Builds the OVNChassisNode of a node.
 
 use super::metadata;
 use crate::api::{NodeCertificate, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
@@ -7,9 +7,10 @@ use crate::model::ids::NodeName;
 use crate::model::names::FINALIZER;
 use kube::ResourceExt;
 
-/// A node's specification with the settings of its OVNChassis that its agent is to apply now.
+/// Returns `spec` updated with the current settings of the OVNChassis.
 ///
-/// Mappings and zones are sorted: their order means nothing to OVN, and must not look like a change.
+/// Bridge mappings and availability zones are sorted. OVN ignores their order, so reordering them
+/// must not count as a change.
 pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChassisNodeSpec {
     let mut settings = chassis.spec.clone();
     settings.bridge_mappings.sort();
@@ -18,19 +19,18 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
         settings.cms_options.extend(gateway.cms_options);
     }
     let ovs = settings.ovs.unwrap_or_default();
-    let certificate = settings.node_certificates.map(|asked| {
-        let (issuer, before) = (
-            asked.issuer_ref.to_string(),
-            spec.certificate.unwrap_or_default(),
-        );
-        // Another issuer signs another one.
-        let signed = before.signed.filter(|_| before.issuer == issuer);
+    let certificate = settings.node_certificates.map(|config| {
+        let issuer = config.issuer_ref.to_string();
+        let previous = spec.certificate.unwrap_or_default();
+        // A new issuer has to sign a new certificate.
+        let signed = previous.signed.filter(|_| previous.issuer == issuer);
         NodeCertificate {
             issuer,
-            authority: before.authority,
+            authority: previous.authority,
             signed,
         }
     });
+
     let mut spec = OVNChassisNodeSpec {
         bridge_mappings: settings.bridge_mappings,
         encap_type: settings.encap_type,
@@ -49,9 +49,11 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     spec
 }
 
-/// Sixteen hexadecimal digits over the settings that the agent applies. All other fields are left out: they
-/// must not make a node apply anything again. If this function gives other hashes than before, every node of every cluster applies
-/// its settings again on an upgrade: see `tests/golden/node.yaml`.
+/// Hashes the settings that the agent applies into 16 hexadecimal digits. All other fields are
+/// excluded, so that changing them does not make the agent apply its settings again.
+///
+/// The hash must be stable across releases, or an upgrade reconfigures every node. See
+/// `tests/golden/node.yaml`.
 fn config_hash(spec: &OVNChassisNodeSpec) -> String {
     let applied = OVNChassisNodeSpec {
         chassis_name: String::new(),
@@ -66,12 +68,12 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         config_hash: String::new(),
         ..spec.clone()
     };
-    // Strings, numbers, booleans and lists of them: JSON can hold them all, so this cannot fail.
+    // Serializing strings, numbers, booleans and lists cannot fail.
     let text = serde_json::to_string(&applied).unwrap_or_default();
     sha256_hex(&text, 16)
 }
 
-/// A node's object as it begins. Its agent applies the settings once they name its id.
+/// Builds a new OVNChassisNode. The agent applies its settings once it has a system-id.
 pub fn chassis_node(
     chassis: &OVNChassis,
     node: &NodeName,
@@ -106,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_agent_does_not_apply_leaves_the_hash_alone() {
+    fn hash_ignores_other_fields() {
         let new = OVNChassisNodeSpec::default();
         let base = hash(json!({}), &new);
         let handover = Some(Handover {
@@ -133,14 +135,15 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_mappings_is_no_change() {
-        let mapping = |name: &str| json!({"physicalNetwork": name, "bridge": name});
-        let zones = ("availabilityZones", json!("az-1"), json!("az-2"));
-        for (field, one, other) in [("bridgeMappings", mapping("a"), mapping("b")), zones] {
-            let of = |values: [&serde_json::Value; 2]| {
-                hash(json!({field: values}), &OVNChassisNodeSpec::default())
-            };
-            assert_eq!(of([&one, &other]), of([&other, &one]), "{field}");
+    fn hash_ignores_list_order() {
+        let mappings = ["a", "b"].map(|name| json!({"physicalNetwork": name, "bridge": name}));
+        let zones = [json!("az-1"), json!("az-2")];
+        let spec = OVNChassisNodeSpec::default();
+
+        for (field, [a, b]) in [("bridgeMappings", mappings), ("availabilityZones", zones)] {
+            let forward = hash(json!({field: [a, b]}), &spec);
+            let reversed = hash(json!({field: [b, a]}), &spec);
+            assert_eq!(forward, reversed, "{field}");
         }
     }
 }

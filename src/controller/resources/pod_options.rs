@@ -16,7 +16,7 @@ pub struct PodOptions {
 
 impl PodOptions {
     /// The options for the pods with this `app.kubernetes.io/component`.
-    pub fn of(chassis: &OVNChassis, component: &str) -> Self {
+    pub fn for_component(chassis: &OVNChassis, component: &str) -> Self {
         let se_linux_type = chassis.spec.se_linux_type.clone();
         if component == COMPONENT_OVS {
             let ovs = chassis.spec.ovs.clone().unwrap_or_default();

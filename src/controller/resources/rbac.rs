@@ -1,4 +1,4 @@
-//! What the agents of one OVNChassis may do: their ServiceAccount, bound to the agents' ClusterRole in one namespace.
+//! The ServiceAccount and RoleBinding for the agents of one OVNChassis.
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::RoleBinding;
@@ -8,22 +8,28 @@ use super::{manifest, metadata};
 use crate::api::OVNChassis;
 use crate::model::names::ObjectKey;
 
-/// ClusterRole of the agents; the chart brings it, and a policy that narrows it to the agent's own node.
+/// The agents' ClusterRole. The chart installs it, together with an admission policy that restricts
+/// each agent to its own node.
 pub const AGENT_CLUSTER_ROLE: &str = "ovn-chassis-agent";
 
 /// The agents' ServiceAccount.
 pub fn agent_service_account(chassis: &OVNChassis) -> ServiceAccount {
     let metadata = metadata(chassis, ObjectKey::of(chassis).named("agent"), "agent");
-    // The agent's container mounts its token by itself; nobody else gets one.
+    // Only the agent container gets a token, through an explicit projected volume.
     manifest(json!({ "metadata": metadata, "automountServiceAccountToken": false }))
 }
 
-/// Binds it.
+/// Grants [`AGENT_CLUSTER_ROLE`] to the agents' ServiceAccount in the namespace of the OVNChassis.
 pub fn agent_role_binding(chassis: &OVNChassis) -> RoleBinding {
-    let us = ObjectKey::of(chassis);
+    let key = ObjectKey::of(chassis);
+    let name = key.named("agent");
     manifest(json!({
-        "metadata": metadata(chassis, us.named("agent"), "agent"),
-        "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": AGENT_CLUSTER_ROLE },
-        "subjects": [{ "kind": "ServiceAccount", "name": us.named("agent"), "namespace": us.namespace }],
+        "metadata": metadata(chassis, name.clone(), "agent"),
+        "roleRef": {
+            "apiGroup": "rbac.authorization.k8s.io",
+            "kind": "ClusterRole",
+            "name": AGENT_CLUSTER_ROLE,
+        },
+        "subjects": [{ "kind": "ServiceAccount", "name": name, "namespace": key.namespace }],
     }))
 }

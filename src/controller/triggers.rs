@@ -1,0 +1,247 @@
+//! Maps changes in the caches and in the OVN databases to the objects that need a reconcile.
+
+use std::sync::{Arc, Weak};
+
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::ResourceExt;
+
+use super::context::{Context, SharedState};
+use super::databases::{Change, DatabaseConfig, Link, Listener};
+use super::{chassis, node};
+use crate::api::{CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, pruned_fields};
+use crate::k8s::cache::CachedResource;
+use crate::k8s::{By, Cache, ObjectKey, nodes, pods};
+use crate::model::names;
+
+/// The old and the new version of an object. One is `None` if it was created or deleted.
+type Versions<'a, K> = [Option<&'a K>; 2];
+
+/// Returns a cache that calls `on_change` with the last known version of a changed object, and with
+/// its old and new versions.
+pub fn cache<K: CachedResource>(
+    ctx: &Weak<Context>,
+    on_change: fn(&Context, &K, Versions<K>),
+) -> Cache<K> {
+    let ctx = ctx.clone();
+    Cache::new(move |old, new| {
+        if let (Some(ctx), Some(object)) = (ctx.upgrade(), new.or(old)) {
+            on_change(&ctx, object, [old, new]);
+        }
+    })
+}
+
+pub fn index_node(node: &Node) -> Vec<By> {
+    let machine = nodes::machine_of(node).map(By::Machine);
+    let address = nodes::internal_ip(node).map(By::Address);
+    machine.into_iter().chain(address).collect()
+}
+
+pub fn index_chassis_node(node: &OVNChassisNode) -> Vec<By> {
+    vec![
+        By::Node(node.name_any()),
+        By::Owner(node.owner()),
+        By::SystemId(node.spec.system_id.clone()),
+    ]
+}
+
+pub fn index_pod(pod: &Pod) -> Vec<By> {
+    let node = pods::node_name(pod).map(|name| By::Node(name.into()));
+    let owner = owning_chassis(pod).map(By::Owner);
+    node.into_iter().chain(owner).collect()
+}
+
+/// Returns the key for `name` in the namespace of `object`.
+fn sibling_key(object: &impl ResourceExt, name: Option<&str>) -> Option<ObjectKey> {
+    Some(ObjectKey::new(object.namespace()?, name?))
+}
+
+/// Returns the OVNChassis that the object's instance label refers to.
+fn owning_chassis(object: &impl ResourceExt) -> Option<ObjectKey> {
+    let name = object.labels().get(names::INSTANCE_LABEL)?;
+    sibling_key(object, Some(name))
+}
+
+pub fn enqueue_all_chassis(ctx: &Context) {
+    let all = ctx.chassis.all();
+    ctx.chassis_reconciler
+        .wake(all.iter().map(|chassis| ObjectKey::of(&**chassis)));
+}
+
+pub fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, versions: Versions<K>) {
+    let owners = versions.into_iter().flatten().filter_map(owning_chassis);
+    ctx.chassis_reconciler.wake(owners);
+}
+
+pub fn job_changed(ctx: &Context, job: &Job, _: Versions<Job>) {
+    ctx.node_reconciler
+        .wake(sibling_key(job, node::jobs::node_of(job)));
+}
+
+pub fn certificate_request_changed(
+    ctx: &Context,
+    request: &CertificateRequest,
+    _: Versions<CertificateRequest>,
+) {
+    ctx.node_reconciler
+        .wake(node::certificates::node_of(request));
+}
+
+pub fn crd_changed(
+    ctx: &Context,
+    crd: &CustomResourceDefinition,
+    _: Versions<CustomResourceDefinition>,
+) {
+    *ctx.pruned_fields.lock() = pruned_fields(crd);
+    enqueue_all_chassis(ctx);
+    for chassis in ctx.chassis.all() {
+        ctx.enqueue_nodes(By::Owner(ObjectKey::of(&*chassis)));
+    }
+}
+
+pub fn node_changed(ctx: &Context, node: &Node, versions: Versions<Node>) {
+    if !matches!(versions, [Some(old), Some(new)] if is_equivalent_node(old, new)) {
+        ctx.enqueue_nodes(By::Node(node.name_any()));
+        enqueue_all_chassis(ctx);
+    }
+    if let [_, None] = versions {
+        // The same machine may be waiting for this system-id under a new name.
+        ctx.enqueue_nodes(By::SystemId(None));
+    }
+}
+
+/// Whether two versions of a Node agree in all fields that the reconcilers read.
+fn is_equivalent_node(old: &Node, new: &Node) -> bool {
+    old.uid() == new.uid()
+        && old.labels() == new.labels()
+        && old.annotations() == new.annotations()
+        && nodes::is_unschedulable(old) == nodes::is_unschedulable(new)
+        && old.status == new.status
+}
+
+pub fn chassis_changed(ctx: &Context, chassis: &OVNChassis, versions: Versions<OVNChassis>) {
+    let key = ObjectKey::of(chassis);
+    match versions {
+        [Some(old), Some(new)] if has_same_desired_state(old, new) => {
+            // Phases and Jobs wait for their result to appear in the status.
+            for (one, other) in [(old, new), (new, old)] {
+                let changed = one
+                    .shown()
+                    .nodes
+                    .iter()
+                    .filter(|entry| other.entry(&entry.name) != Some(entry))
+                    .map(|entry| ObjectKey::new(&key.namespace, &entry.name));
+                ctx.node_reconciler.wake(changed);
+            }
+        }
+        _ => {
+            // The settings or the owner of its nodes may have changed.
+            ctx.enqueue_nodes(By::Owner(key.clone()));
+            enqueue_all_chassis(ctx);
+            ctx.forget_deleted();
+        }
+    }
+    ctx.chassis_reconciler.wake([key]);
+}
+
+fn has_same_desired_state(old: &OVNChassis, new: &OVNChassis) -> bool {
+    old.uid() == new.uid()
+        && old.metadata.generation == new.metadata.generation
+        && old.is_deleted() == new.is_deleted()
+        && chassis::acceptance::needs_confirmation(old)
+            == chassis::acceptance::needs_confirmation(new)
+}
+
+pub fn chassis_node_changed(
+    ctx: &Context,
+    node: &OVNChassisNode,
+    versions: Versions<OVNChassisNode>,
+) {
+    let [old_id, new_id] = versions.map(|node| node?.spec.system_id.as_ref());
+    if old_id.is_some() && old_id != new_id {
+        // Another node may be waiting for this system-id.
+        ctx.enqueue_nodes(By::SystemId(None));
+    }
+    if let [_, None] = versions {
+        // Another OVNChassis may be waiting for this node.
+        enqueue_all_chassis(ctx);
+        ctx.forget_deleted();
+    }
+    ctx.node_reconciler.wake([ObjectKey::of(node)]);
+    ctx.chassis_reconciler.wake([node.owner()]);
+}
+
+pub fn pod_changed(ctx: &Context, pod: &Pod, _: Versions<Pod>) {
+    ctx.node_reconciler
+        .wake(sibling_key(pod, pods::node_name(pod)));
+    ctx.chassis_reconciler.wake(owning_chassis(pod));
+}
+
+/// Returns a listener that forwards a database change to each OVNChassis that uses the database.
+pub fn database_listener(ctx: &Weak<Context>) -> Listener {
+    let ctx = ctx.clone();
+    Arc::new(move |config: &DatabaseConfig, change| {
+        let Some(ctx) = ctx.upgrade() else { return };
+        let states = ctx.shared_states.lock().clone();
+        for (key, shared) in states {
+            if let Some(databases) = &shared.link
+                && databases.config == *config
+            {
+                database_changed(&ctx, key, &shared, databases, &change);
+            }
+        }
+    })
+}
+
+/// Enqueues the nodes that the changed rows refer to, and the other candidates of a changed port.
+fn database_changed(
+    ctx: &Context,
+    key: ObjectKey,
+    shared: &SharedState,
+    databases: &Link,
+    change: &Change,
+) {
+    let (Change::Northbound(rows) | Change::Southbound(rows)) = change else {
+        connection_changed(ctx, key);
+        return;
+    };
+
+    let mut ids = rows.chassis.clone();
+    databases.northbound.read(|index| {
+        ids.extend(rows.ports.iter().flat_map(|port| index.candidates_of(port)));
+    });
+    let nodes: Vec<_> = ids.iter().map(|id| ctx.objects_with_id(id)).collect();
+
+    // A registration without a node may belong to a node that left, or be claimed by a new one.
+    let has_unknown_chassis =
+        matches!(change, Change::Southbound(_)) && nodes.iter().any(Vec::is_empty);
+    if has_unknown_chassis {
+        ctx.enqueue_nodes(By::SystemId(None));
+    }
+    ctx.node_reconciler
+        .wake(nodes.iter().flatten().map(|node| ObjectKey::of(&**node)));
+
+    let northd_version = databases
+        .southbound
+        .read(|index| index.northd_version())
+        .flatten();
+    let has_new_version =
+        northd_version.is_some() && northd_version != shared.central.northd_version;
+    let affects_budget =
+        shared.depends_on_databases && nodes.iter().flatten().any(|node| node.owner() == key);
+    if has_unknown_chassis || has_new_version || affects_budget {
+        ctx.chassis_reconciler.wake([key]);
+    }
+}
+
+fn connection_changed(ctx: &Context, key: ObjectKey) {
+    // Active nodes never wait for a database.
+    let waiting = ctx
+        .objects_of(&key)
+        .into_iter()
+        .filter(|node| node.phase() != NodePhase::Active)
+        .map(|node| ObjectKey::of(&*node));
+    ctx.node_reconciler.wake(waiting);
+    ctx.chassis_reconciler.wake([key]);
+}
