@@ -1,12 +1,13 @@
-//! The node's own key and certificate, in a folder in memory.
+//! Stores the node's private key and certificate on a tmpfs.
 //!
-//! | file | holds |
+//! | file | contents |
 //! | --- | --- |
-//! | `tls.key` | the issuer's name, the key and its certificate; `tls.crt` is a link to it |
-//! | `ca.crt` | the CA of the databases |
-//! | `next` | a key whose certificate is asked for, and the signing request |
+//! | `tls.key` | the issuer's name, the key and its certificate; `tls.crt` is a symlink to it |
+//! | `ca.crt` | the CA certificate of the databases |
+//! | `next` | the next key and its pending certificate signing request (CSR) |
 //!
-//! ovn-controller reloads key and certificate only once both files have changed. Here they are one file, so one rename is enough.
+//! ovn-controller reloads the key and the certificate only once both files have changed. They are
+//! one file here, so a single rename replaces both.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -17,148 +18,186 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
-use super::decide::certificate::{Held, Kept, judge_certificate};
+use super::decide::certificate::{CertificateStatus, InstalledCertificate, certificate_condition};
 use crate::api::{NodeCertificate, OVNChassisNodeSpec};
 use crate::model::certificates::{Certificate, parse_request};
 use crate::model::conditions::{ConditionSpec, node};
 
 /// How often the agent checks for a due renewal or a clock change.
-pub const LOOK_EVERY: Duration = Duration::from_secs(600);
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// A key that has no certificate yet.
-struct Next {
+struct PendingRequest {
+    /// The private key, in PEM format.
     key: String,
+    /// The CSR, in PEM format.
     request: String,
     public_key: Vec<u8>,
 }
 
+/// The directory with the node's TLS files.
 #[derive(Debug)]
-pub struct Folder(pub PathBuf);
+pub struct CertificateStore {
+    dir: PathBuf,
+}
 
-impl Folder {
-    /// Installs the certificate from the specification, and requests the next one when it is due. None: the specification asks for
-    /// none, or has no system-id yet.
-    pub fn keep(&self, spec: &OVNChassisNodeSpec, now: Timestamp) -> Option<Kept> {
-        let (wanted, id) = (spec.certificate.as_ref()?, spec.system_id.as_deref()?);
-        Some(self.bring_to(wanted, id, now).unwrap_or_else(|error| {
-            let message = format!(
-                "the node's certificate cannot be kept in {}: {error}",
-                self.0.display()
-            );
-            let (type_, reason) = (node::CERTIFICATE_READY, "CertificateNotWritten");
-            Kept {
-                condition: ConditionSpec {
-                    type_,
-                    status: false,
-                    reason,
-                    message,
-                },
-                request: None,
-            }
-        }))
+impl CertificateStore {
+    /// Opens the store. The directory is created on the first write.
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir }
     }
 
-    fn bring_to(&self, wanted: &NodeCertificate, id: &str, now: Timestamp) -> io::Result<Kept> {
-        if let Some(authority) = wanted
-            .authority
-            .as_ref()
-            .filter(|text| self.read("ca.crt").as_ref() != Some(*text))
+    /// Installs the signed certificate from the spec, and creates a CSR when a renewal is due.
+    ///
+    /// Returns `None` if the spec has no certificate or no system-id. I/O errors are reported in
+    /// the condition.
+    pub fn reconcile(
+        &self,
+        spec: &OVNChassisNodeSpec,
+        now: Timestamp,
+    ) -> Option<CertificateStatus> {
+        let desired = spec.certificate.as_ref()?;
+        let system_id = spec.system_id.as_deref()?;
+
+        match self.try_reconcile(desired, system_id, now) {
+            Ok(status) => Some(status),
+            Err(error) => Some(CertificateStatus {
+                condition: ConditionSpec {
+                    type_: node::CERTIFICATE_READY,
+                    status: false,
+                    reason: "CertificateNotWritten",
+                    message: format!(
+                        "cannot store the certificate in {}: {error}",
+                        self.dir.display()
+                    ),
+                },
+                request: None,
+            }),
+        }
+    }
+
+    fn try_reconcile(
+        &self,
+        desired: &NodeCertificate,
+        system_id: &str,
+        now: Timestamp,
+    ) -> io::Result<CertificateStatus> {
+        if let Some(authority) = &desired.authority
+            && self.read("ca.crt").as_ref() != Some(authority)
         {
             self.write("ca.crt", authority)?;
         }
-        let mut next = self.next(id);
-        let signed = wanted
-            .signed
-            .as_deref()
-            .and_then(|pem| Some((pem, Certificate::parse(pem)?)));
-        if let (Some(waiting), Some((pem, signed))) = (&next, signed)
-            && signed.public_key == waiting.public_key
-            && signed.name == id
+
+        let mut pending = self.read_pending(system_id);
+        if let Some(request) = &pending
+            && let Some(pem) = &desired.signed
+            && let Some(signed) = Certificate::parse(pem)
+            && signed.public_key == request.public_key
+            && signed.name == system_id
         {
-            self.write(
-                "tls.key",
-                &format!("{}\n{}{pem}", wanted.issuer, waiting.key),
-            )?;
-            fs::remove_file(self.0.join("next"))?;
-            tracing::info!("the certificate of {id} is valid until {}", signed.until);
-            next = None;
+            let bundle = format!("{}\n{}{pem}", desired.issuer, request.key);
+            self.write("tls.key", &bundle)?;
+            fs::remove_file(self.dir.join("next"))?;
+            tracing::info!(
+                "the certificate of {system_id} is valid until {}",
+                signed.until
+            );
+            pending = None;
         }
-        let held = self.held(id)?;
-        if next.is_none() && held.as_ref().is_none_or(|held| held.is_due(wanted, now)) {
-            next = Some(self.ask(id)?);
-            tracing::info!("asking {} for a certificate of {id}", wanted.issuer);
+
+        let installed = self.load_installed(system_id)?;
+        let is_due = installed
+            .as_ref()
+            .is_none_or(|installed| installed.is_renewal_due(desired, now));
+        if pending.is_none() && is_due {
+            pending = Some(self.create_request(system_id)?);
+            tracing::info!(
+                "requesting a certificate for {system_id} from {}",
+                desired.issuer
+            );
         }
-        let condition = judge_certificate(held.as_ref(), wanted, next.is_some(), now);
-        Ok(Kept {
-            condition,
-            request: next.map(|next| next.request),
+
+        Ok(CertificateStatus {
+            condition: certificate_condition(installed.as_ref(), desired, pending.is_some(), now),
+            request: pending.map(|pending| pending.request),
         })
     }
 
-    /// The certificate in use. One for another system-id is removed: ovn-controller would register under it in vain.
-    fn held(&self, id: &str) -> io::Result<Option<Held>> {
+    /// Returns the certificate in use. Removes one that was issued for another system-id, because
+    /// ovn-controller cannot register with it.
+    fn load_installed(&self, system_id: &str) -> io::Result<Option<InstalledCertificate>> {
         let Some(text) = self.read("tls.key") else {
             return Ok(None);
         };
-        let path = self.0.join("tls.key");
-        let since = Timestamp::try_from(fs::metadata(&path)?.modified()?).unwrap_or_default();
-        let issuer = text.lines().next().unwrap_or_default().to_owned();
-        match Certificate::parse(&text).filter(|certificate| certificate.name == id) {
-            Some(certificate) => Ok(Some(Held {
+        let path = self.dir.join("tls.key");
+        let modified = fs::metadata(&path)?.modified()?;
+
+        match Certificate::parse(&text) {
+            Some(certificate) if certificate.name == system_id => Ok(Some(InstalledCertificate {
                 certificate,
-                issuer,
-                since,
+                issuer: text.lines().next().unwrap_or_default().to_owned(),
+                installed_at: Timestamp::try_from(modified).unwrap_or_default(),
             })),
-            None => fs::remove_file(path).map(|()| None),
+            _ => {
+                fs::remove_file(path)?;
+                Ok(None)
+            }
         }
     }
 
-    fn next(&self, id: &str) -> Option<Next> {
+    fn read_pending(&self, system_id: &str) -> Option<PendingRequest> {
         let text = self.read("next")?;
         let (key, request) = text.split_at_checked(text.find("-----BEGIN CERTIFICATE REQUEST")?)?;
-        let public_key = parse_request(request, id).ok()?;
-        Some(Next {
+        Some(PendingRequest {
             key: key.to_owned(),
             request: request.to_owned(),
-            public_key,
+            public_key: parse_request(request, system_id).ok()?,
         })
     }
 
-    /// Makes a key, and a request for its certificate.
-    fn ask(&self, id: &str) -> io::Result<Next> {
-        let made = KeyPair::generate().and_then(|key| {
-            let mut params = CertificateParams::default();
-            params.distinguished_name = DistinguishedName::new();
-            params.distinguished_name.push(DnType::CommonName, id);
-            Ok((key.serialize_pem(), params.serialize_request(&key)?.pem()?))
-        });
-        let (key, request) = made.map_err(io::Error::other)?;
-        self.write("next", &format!("{key}{request}"))?;
-        self.next(id)
-            .ok_or_else(|| io::Error::other("the request that was made cannot be read"))
+    fn create_request(&self, system_id: &str) -> io::Result<PendingRequest> {
+        let pem = generate_key_and_csr(system_id).map_err(io::Error::other)?;
+        self.write("next", &pem)?;
+        self.read_pending(system_id)
+            .ok_or_else(|| io::Error::other("cannot read the new signing request"))
     }
 
     fn read(&self, name: &str) -> Option<String> {
-        fs::read_to_string(self.0.join(name)).ok()
+        fs::read_to_string(self.dir.join(name)).ok()
     }
 
-    /// Replaces a file as a whole. Only root reads it.
+    /// Replaces a file atomically, with mode 0600.
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
-        fs::create_dir_all(&self.0)?;
-        match symlink("tls.key", self.0.join("tls.crt")) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
+        fs::create_dir_all(&self.dir)?;
+        if let Err(error) = symlink("tls.key", self.dir.join("tls.crt"))
+            && error.kind() != ErrorKind::AlreadyExists
+        {
+            return Err(error);
         }
-        let fresh = self.0.join(format!(".{name}"));
-        let _ = fs::remove_file(&fresh);
+
+        let temp_path = self.dir.join(format!(".{name}"));
+        let _ = fs::remove_file(&temp_path);
         OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(0o600)
-            .open(&fresh)?
+            .open(&temp_path)?
             .write_all(text.as_bytes())?;
-        fs::rename(&fresh, self.0.join(name))
+        fs::rename(&temp_path, self.dir.join(name))
     }
+}
+
+/// Returns a new private key followed by its CSR, in PEM format.
+fn generate_key_and_csr(common_name: &str) -> Result<String, rcgen::Error> {
+    let key = KeyPair::generate()?;
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
+
+    let request = params.serialize_request(&key)?.pem()?;
+    Ok(format!("{}{request}", key.serialize_pem()))
 }
 
 #[cfg(test)]
@@ -179,14 +218,15 @@ mod tests {
         }
     }
 
-    /// What an issuer makes of the request that waits in the folder.
-    fn sign(folder: &Folder, id: &str) -> String {
-        let (mut authority, mut params) =
-            (CertificateParams::default(), CertificateParams::default());
+    /// Signs the pending request, as an issuer would.
+    fn sign(store: &CertificateStore, id: &str) -> String {
+        let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
+        let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, id);
-        let key = KeyPair::from_pem(&folder.next(id).unwrap().key).unwrap();
+        let key = KeyPair::from_pem(&store.read_pending(id).unwrap().key).unwrap();
         params
             .signed_by(&key, &Issuer::new(authority, KeyPair::generate().unwrap()))
             .unwrap()
@@ -194,41 +234,49 @@ mod tests {
     }
 
     #[test]
-    fn a_key_waits_for_its_certificate_and_both_are_put_in_place_at_once() {
-        let home = tempfile::tempdir().unwrap();
-        let (folder, now) = (Folder(home.path().join("tls")), Timestamp::now());
-        assert!(folder.keep(&OVNChassisNodeSpec::default(), now).is_none());
-        let first = folder.keep(&spec("id-a", None), now).unwrap();
+    fn installs_key_with_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = CertificateStore::new(dir.path().join("tls"));
+        let now = Timestamp::now();
+        assert!(
+            store
+                .reconcile(&OVNChassisNodeSpec::default(), now)
+                .is_none()
+        );
+        let first = store.reconcile(&spec("id-a", None), now).unwrap();
         assert!(
             !first.condition.status
                 && parse_request(first.request.as_ref().unwrap(), "id-a").is_ok()
         );
-        // Another agent goes on with the same request; a certificate for another key changes nothing.
-        let other = Folder(home.path().join("other"));
-        other.keep(&spec("id-a", None), now);
+        // A restarted agent keeps the request and ignores a certificate for another key.
+        let other = CertificateStore::new(dir.path().join("other"));
+        other.reconcile(&spec("id-a", None), now);
         for signed in [None, Some(sign(&other, "id-a")), Some("nonsense".into())] {
             assert_eq!(
-                folder.keep(&spec("id-a", signed), now).unwrap().request,
+                store.reconcile(&spec("id-a", signed), now).unwrap().request,
                 first.request
             );
         }
 
-        let signed = spec("id-a", Some(sign(&folder, "id-a")));
+        let signed = spec("id-a", Some(sign(&store, "id-a")));
         for _ in 0..2 {
-            let kept = folder.keep(&signed, now).unwrap();
-            assert!(kept.condition.status && kept.request.is_none(), "{kept:?}");
+            let status = store.reconcile(&signed, now).unwrap();
+            assert!(
+                status.condition.status && status.request.is_none(),
+                "{status:?}"
+            );
         }
-        let text = folder.read("tls.crt").unwrap();
+        let text = store.read("tls.crt").unwrap();
         assert!(text.contains("PRIVATE KEY") && text.contains("BEGIN CERTIFICATE"));
-        assert_eq!(
-            (folder.read("tls.key"), folder.read("next")),
-            (Some(text), None)
-        );
-        assert_eq!(folder.read("ca.crt").as_deref(), Some("the databases' CA"));
+        assert_eq!(store.read("tls.key"), Some(text));
+        assert_eq!(store.read("next"), None);
+        assert_eq!(store.read("ca.crt").as_deref(), Some("the databases' CA"));
 
         // A certificate for an earlier system-id is not used.
-        let kept = folder.keep(&spec("id-b", None), now).unwrap();
-        assert!(!kept.condition.status && parse_request(&kept.request.unwrap(), "id-b").is_ok());
-        assert_eq!(folder.read("tls.key"), None);
+        let status = store.reconcile(&spec("id-b", None), now).unwrap();
+        assert!(
+            !status.condition.status && parse_request(&status.request.unwrap(), "id-b").is_ok()
+        );
+        assert_eq!(store.read("tls.key"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What the host has besides Open vSwitch: addresses with their devices, and kernel modules.
+//! Reads the host's IP addresses, hostname and kernel modules.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -6,60 +6,68 @@ use std::path::Path;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 
-/// Modules that forward packets and build tunnels. A kernel with `openvswitch` built in does not show that one.
+/// Datapath and tunnel modules. A built-in module may be missing from `/sys/module`.
 const MODULES: [&str; 3] = ["openvswitch", "geneve", "vxlan"];
 
 /// An address of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     pub ip: IpAddr,
-    /// The network device that has it.
+    /// The name of the network device.
     pub device: String,
-    /// Largest packet that the device sends, in bytes.
+    /// The MTU of the device, in bytes.
     pub mtu: Option<i64>,
-    /// Its prefix is /32 or /128.
-    pub is_alone: bool,
+    /// The prefix length is /32 or /128.
+    pub has_host_prefix: bool,
 }
 
-/// The addresses of this node. Those with a host prefix come last: they may be virtual, and move to another node.
+/// Reads the node's addresses in kernel order, except that those with a host prefix come last: they
+/// may be virtual IPs that move to another node.
 pub fn read_addresses() -> Vec<Address> {
-    let ip = |address: SockaddrStorage| {
-        let v4 = address
-            .as_sockaddr_in()
-            .map(|address| IpAddr::V4(address.ip()));
-        v4.or_else(|| {
-            address
-                .as_sockaddr_in6()
-                .map(|address| IpAddr::V6(address.ip()))
-        })
-    };
-    let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| {
-        let is_alone = interface.netmask.and_then(ip).is_some_and(is_of_one_host);
-        Some(Address {
-            ip: ip(interface.address?)?,
-            device: interface.interface_name,
+    let mut addresses = Vec::new();
+    for interface in getifaddrs().into_iter().flatten() {
+        let Some(ip) = interface.address.and_then(to_ip) else {
+            continue;
+        };
+        addresses.push(Address {
+            ip,
             mtu: None,
-            is_alone,
-        })
-    });
-    let mut addresses = in_order(addresses.collect());
+            has_host_prefix: interface.netmask.and_then(to_ip).is_some_and(is_host_mask),
+            device: interface.interface_name,
+        });
+    }
+
+    // Filter first: every workload device has a link-local address.
+    let mut addresses = sort_by_preference(addresses);
     for address in &mut addresses {
-        let mtu = std::fs::read_to_string(format!("/sys/class/net/{}/mtu", address.device));
-        address.mtu = mtu.ok().and_then(|text| text.trim().parse().ok());
+        address.mtu = read_mtu(&address.device);
     }
     addresses
 }
 
-/// Drops IPv6 link-local addresses, which reach no other chassis, and puts those with a host prefix last.
-fn in_order(mut addresses: Vec<Address>) -> Vec<Address> {
+fn to_ip(address: SockaddrStorage) -> Option<IpAddr> {
+    if let Some(v4) = address.as_sockaddr_in() {
+        return Some(v4.ip().into());
+    }
+    Some(address.as_sockaddr_in6()?.ip().into())
+}
+
+fn read_mtu(device: &str) -> Option<i64> {
+    let text = std::fs::read_to_string(format!("/sys/class/net/{device}/mtu")).ok()?;
+    text.trim().parse().ok()
+}
+
+/// Drops IPv6 link-local addresses, which cannot reach another chassis, and moves addresses with a
+/// host prefix to the end.
+fn sort_by_preference(mut addresses: Vec<Address>) -> Vec<Address> {
     addresses.retain(|address| !matches!(address.ip, IpAddr::V6(ip) if ip.is_unicast_link_local()));
-    addresses.sort_by_key(|address| address.is_alone);
+    addresses.sort_by_key(|address| address.has_host_prefix);
     addresses
 }
 
-/// The mask of an address without a network: keepalived, kube-vip and kube-proxy give such ones to virtual addresses, which belong
-/// to another node tomorrow, or to all nodes. On hosts that route by BGP the node's own has it too.
-fn is_of_one_host(mask: IpAddr) -> bool {
+/// Whether the netmask is /32 or /128. keepalived, kube-vip and kube-proxy use it for virtual IPs.
+/// Hosts that route with BGP also use it for their own address.
+fn is_host_mask(mask: IpAddr) -> bool {
     match mask {
         IpAddr::V4(mask) => mask.is_broadcast(),
         IpAddr::V6(mask) => u128::from(mask) == u128::MAX,
@@ -72,7 +80,7 @@ pub fn read_hostname() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// Those of [`MODULES`] that the kernel has not loaded.
+/// Returns the [`MODULES`] that are not loaded.
 pub fn read_missing_modules() -> Vec<&'static str> {
     MODULES
         .into_iter()
@@ -84,19 +92,19 @@ pub fn read_missing_modules() -> Vec<&'static str> {
 pub mod tests {
     use super::*;
 
-    /// An address on `eth1`; `/32` makes it one without a network.
+    /// An address on `eth1`, with a host prefix if `text` ends in `/32`.
     pub fn address(text: &str) -> Address {
         let ip = text.trim_end_matches("/32").parse().unwrap();
         Address {
             ip,
             device: "eth1".into(),
             mtu: None,
-            is_alone: text.ends_with("/32"),
+            has_host_prefix: text.ends_with("/32"),
         }
     }
 
     #[test]
-    fn field34_a_virtual_address_comes_after_the_nodes_own() {
+    fn virtual_ips_come_last() {
         let given = [
             ("10.20.0.100", "255.255.255.255"),
             ("fe80::1", "ffff:ffff:ffff:ffff::"),
@@ -105,10 +113,10 @@ pub mod tests {
             ("2001:db8::11", "ffff:ffff:ffff:ffff::"),
         ];
         let given = given.map(|(ip, mask)| Address {
-            is_alone: is_of_one_host(mask.parse().unwrap()),
+            has_host_prefix: is_host_mask(mask.parse().unwrap()),
             ..address(ip)
         });
-        let found = in_order(given.to_vec());
+        let found = sort_by_preference(given.to_vec());
         let found: Vec<String> = found.iter().map(|address| address.ip.to_string()).collect();
         assert_eq!(
             found,
@@ -117,7 +125,7 @@ pub mod tests {
     }
 
     #[test]
-    fn the_loopback_device_is_read_with_its_mtu() {
+    fn reads_loopback_mtu() {
         let loopback = read_addresses()
             .into_iter()
             .find(|address| address.ip.is_loopback())

@@ -1,4 +1,4 @@
-//! What the agent counts.
+//! Prometheus metrics of the agent.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -19,22 +19,22 @@ pub struct AgentMetrics {
 }
 
 impl AgentMetrics {
-    /// Adds them to what the process shows.
+    /// Creates the metrics and adds them to the registry.
     pub fn register(metrics: &Metrics) -> Self {
         Self {
             writes: metrics.add(
                 "agent_database_writes",
-                "Changes of the local database",
+                "Writes to the local database",
                 Family::default(),
             ),
             reports: metrics.add(
                 "agent_status_reports",
-                "Writes of the OVNChassisNode's status",
+                "Updates of the OVNChassisNode status",
                 Family::default(),
             ),
             repairs: metrics.add(
                 "agent_repairs",
-                "Settings set back after a change on the node",
+                "Repairs of settings that drifted on the node",
                 Counter::default(),
             ),
             conditions: metrics.add(
@@ -45,8 +45,8 @@ impl AgentMetrics {
         }
     }
 
-    /// Shows the conditions of a report.
-    pub(super) fn show(&self, report: &Report) {
+    /// Exports the conditions of a report.
+    pub(super) fn set_conditions(&self, report: &Report) {
         for condition in &report.conditions {
             self.conditions
                 .get_or_create(&[("condition", condition.type_)])
@@ -55,9 +55,8 @@ impl AgentMetrics {
     }
 }
 
-/// Counts one try.
-pub(super) fn count(tries: &Family<Label, Counter>, is_done: bool) {
-    tries
-        .get_or_create(&[("outcome", if is_done { "Done" } else { "Failed" })])
-        .inc();
+/// Counts one attempt by its outcome.
+pub(super) fn count_outcome(attempts: &Family<Label, Counter>, succeeded: bool) {
+    let outcome = if succeeded { "Done" } else { "Failed" };
+    attempts.get_or_create(&[("outcome", outcome)]).inc();
 }

@@ -1,4 +1,4 @@
-//! The node's status: written by server-side apply, under the agent's own name, and only when it says something new.
+//! Updates the OVNChassisNode status with server-side apply whenever it changes.
 
 use std::convert::Infallible;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::decide::Report;
-use super::metrics::{AgentMetrics, count};
+use super::metrics::{AgentMetrics, count_outcome};
 use crate::api::{MOST_CHARACTERS, OVNChassisNode, OVNChassisNodeStatus};
 use crate::hook::lock::PodUid;
 use crate::k8s::call::{BACKOFF, now};
@@ -22,36 +22,37 @@ use crate::model::names::AGENT_FIELD_MANAGER;
 use crate::ops::chain;
 use crate::ops::one_thread::sleep_until;
 
-/// The status that the object should have, as far as it is the agent's: `None` when it has it already.
+/// Returns the agent's part of the status, or `None` if it is up to date.
 ///
-/// Times are not compared: a condition keeps its time unless its status flips.
+/// A condition keeps its `lastTransitionTime` unless its status changes.
 pub fn plan_status(
     report: &Report,
     pod: &PodUid,
-    found: Option<&OVNChassisNodeStatus>,
+    current: Option<&OVNChassisNodeStatus>,
     now: &Time,
 ) -> Option<OVNChassisNodeStatus> {
-    let found = found.cloned().unwrap_or_default();
-    let mut conditions = found.conditions.clone();
+    let current = current.cloned().unwrap_or_default();
+    let mut conditions = current.conditions.clone();
     conditions.retain(|old| report.conditions.iter().any(|new| new.type_ == old.type_));
     for condition in &report.conditions {
         set_condition(&mut conditions, condition, Some(report.generation), now);
     }
+
     let reported_by = Some(pod.to_string());
-    let status = within_limits(OVNChassisNodeStatus {
+    let status = truncate_status(OVNChassisNodeStatus {
         conditions,
         reported_by,
         ..report.status.clone()
     });
-    let agents_part = OVNChassisNodeStatus {
+    let current_without_drain = OVNChassisNodeStatus {
         drain: None,
-        ..found
+        ..current
     };
-    (agents_part != status).then_some(status)
+    (current_without_drain != status).then_some(status)
 }
 
-/// Keeps the object's status as the last report says, for ever.
-pub async fn keep_status(
+/// Keeps the status in sync with the latest report, retrying failed updates with backoff.
+pub async fn sync_status(
     api: Api<OVNChassisNode>,
     key: ObjectKey,
     pod: &PodUid,
@@ -60,42 +61,46 @@ pub async fn keep_status(
     mut reports: watch::Receiver<Option<Report>>,
     metrics: &AgentMetrics,
 ) -> Infallible {
-    let mut pauses = BACKOFF.build();
+    let mut delays = BACKOFF.build();
     loop {
         let report = reports.borrow_and_update().clone();
         changed.mark_unchanged();
-        let plan = report.zip(cache.get(&key)).and_then(|(report, object)| {
-            // A report about an older specification than the one that is there now is about to be replaced.
-            let is_current = object.metadata.generation.unwrap_or_default() <= report.generation;
-            is_current.then(|| plan_status(&report, pod, object.status.as_ref(), &Time(now())))?
-        });
-        let mut retry = None;
-        if let Some(status) = plan {
+
+        let mut retry_at = None;
+        if let Some(report) = report
+            && let Some(object) = cache.get(&key)
+            && !is_stale(&report, &object)
+            && let Some(status) = plan_status(&report, pod, object.status.as_ref(), &Time(now()))
+        {
             match write_status(&api, &key, &status).await {
-                Ok(answer) => {
-                    count(&metrics.reports, true);
-                    pauses = BACKOFF.build();
-                    cache.put(answer);
+                Ok(updated) => {
+                    count_outcome(&metrics.reports, true);
+                    delays = BACKOFF.build();
+                    cache.put(updated);
                 }
                 Err(error) if error.is_not_found() => tracing::debug!("{error}"),
                 Err(error) => {
-                    count(&metrics.reports, false);
-                    let pause = pauses.next().unwrap_or_default();
-                    tracing::warn!(
-                        "cannot report: {}; trying again in {pause:?}",
-                        chain(&error)
-                    );
-                    retry = Some(Instant::now() + pause);
+                    count_outcome(&metrics.reports, false);
+                    let delay = delays.next().unwrap_or_default();
+                    let error = chain(&error);
+                    tracing::warn!("cannot update the status: {error}; retrying in {delay:?}");
+                    retry_at = Some(Instant::now() + delay);
                 }
             }
         }
-        // The senders of these channels live as long as this loop: there are no errors.
+
+        // The senders outlive this loop, so `changed` cannot fail.
         tokio::select! {
             _ = reports.changed() => {}
             _ = changed.changed() => {}
-            () = sleep_until(retry) => {}
+            () = sleep_until(retry_at) => {}
         }
     }
+}
+
+/// Whether the report is for an older generation. The reconcile loop is about to replace it.
+fn is_stale(report: &Report, object: &OVNChassisNode) -> bool {
+    report.generation < object.metadata.generation.unwrap_or_default()
 }
 
 async fn write_status(
@@ -109,27 +114,27 @@ async fn write_status(
         "metadata": {"name": key.name},
         "status": status,
     });
-    let parameters = PatchParams::apply(AGENT_FIELD_MANAGER).force();
-    let what = format!("status of OVNChassisNode {key}");
+    let params = PatchParams::apply(AGENT_FIELD_MANAGER).force();
+    let description = format!("status of OVNChassisNode {key}");
     call(
-        what,
-        api.patch_status(&key.name, &parameters, &Patch::Apply(&body)),
+        description,
+        api.patch_status(&key.name, &params, &Patch::Apply(&body)),
     )
     .await
 }
 
-/// The API server refuses a report with a longer text, and with it everything else that it says.
-fn within_limits(status: OVNChassisNodeStatus) -> OVNChassisNodeStatus {
+/// Truncates all strings to the CRD's limit. One long string would fail the whole update.
+fn truncate_status(status: OVNChassisNodeStatus) -> OVNChassisNodeStatus {
     let mut value = json!(status);
-    cut_texts(&mut value);
+    truncate_strings(&mut value);
     serde_json::from_value(value).unwrap_or(status)
 }
 
-fn cut_texts(value: &mut Value) {
+fn truncate_strings(value: &mut Value) {
     match value {
         Value::String(text) => *text = cut(text, MOST_CHARACTERS),
-        Value::Array(values) => values.iter_mut().for_each(cut_texts),
-        Value::Object(fields) => fields.values_mut().for_each(cut_texts),
+        Value::Array(values) => values.iter_mut().for_each(truncate_strings),
+        Value::Object(fields) => fields.values_mut().for_each(truncate_strings),
         _ => {}
     }
 }
@@ -163,23 +168,23 @@ mod tests {
         }
     }
 
-    /// What the pod `uid` has to write at this second.
+    /// Returns description the pod `uid` writes at the given time.
     fn plan(
         report: Report,
         uid: &str,
-        found: Option<&OVNChassisNodeStatus>,
+        current: Option<&OVNChassisNodeStatus>,
         second: i64,
     ) -> Option<OVNChassisNodeStatus> {
-        plan_status(&report, &uid.parse().unwrap(), found, &at(second))
+        plan_status(&report, &uid.parse().unwrap(), current, &at(second))
     }
 
     #[test]
-    fn only_what_is_new_is_written() {
+    fn writes_only_changes() {
         let first = plan(report(true, "m"), "a", None, 10).unwrap();
         assert_eq!(plan(report(true, "m"), "a", Some(&first), 20), None);
         let by_another_pod = plan(report(true, "m"), "b", Some(&first), 20).unwrap();
         assert_eq!(by_another_pod.reported_by.as_deref(), Some("b"));
-        // Somebody else wrote into our part.
+        // Another client modified the agent's fields.
         let forged = OVNChassisNodeStatus {
             applied_hash: Some("forged".into()),
             ..first.clone()
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_keeps_its_time_until_its_status_flips() {
+    fn keeps_transition_time() {
         let first = plan(report(true, "m"), "a", None, 10).unwrap();
         let second = plan(report(true, "other"), "a", Some(&first), 20).unwrap();
         assert_eq!(second.conditions[0].last_transition_time, at(10));
@@ -213,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn field42_a_long_text_is_cut_once_and_is_no_news_afterwards() {
+    fn truncation_is_idempotent() {
         let long = "x".repeat(400_000);
         let first = plan(report(false, &long), "a", None, 10).unwrap();
         assert_eq!(first.conditions[0].message.len(), MOST_CHARACTERS);

@@ -1,15 +1,15 @@
-//! Ends each warm restart as soon as its flows are installed. Between restarts this task does not poll: it waits for a change in
-//! the run folder or the database.
+//! Completes each warm restart as soon as its flows are installed. Between restarts this task does
+//! not poll: it waits for a change in the run directory or the database.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::database::{LocalDatabase, next_change};
 use super::decide::warm_restart::{
-    Facts, Memory, Why, is_only_late, is_time_for_flows, is_worth_a_look, judge_arrival, judge_flag,
+    Completion, Facts, History, check_controller, check_flow_restore_wait,
 };
-use super::observe::{LocalDatabase, next_change};
 use crate::hook::changes::Changes;
 use crate::hook::claim::Claim;
 use crate::hook::daemon::Daemon;
@@ -20,145 +20,176 @@ use crate::ovs::{appctl, datapath};
 use crate::ovsdb::{Client, View};
 
 /// Poll interval during a restart.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Poll interval after a flow dump. Each dump starts a process.
-const LOOK_EVERY_AT_FLOWS: Duration = Duration::from_millis(600);
-/// Poll interval while only the status waits for the flows. That may last as long as a Southbound outage.
-const LOOK_EVERY_WHILE_LATE: Duration = Duration::from_secs(5);
-/// Longest wait for one answer of a daemon.
-const ANSWER_BOUND: Duration = Duration::from_secs(2);
+const FLOW_DUMP_INTERVAL: Duration = Duration::from_millis(600);
+/// Poll interval while only the status waits for the flows. That may last as long as a Southbound
+/// outage.
+const OVERDUE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for one request to a daemon.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How far the last restarts of `ovs-vswitchd` and of `ovn-controller` are; none once the flows are in.
-pub type Notes = [Option<HandOver>; 2];
-
-pub fn read_notes(node: &Node) -> Notes {
-    [Daemon::OvsVswitchd, Daemon::OvnController].map(|daemon| node.read(daemon))
+/// The restarts in progress. A field is `None` once that daemon's flows are installed.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Restarts {
+    pub vswitchd: Option<HandOver>,
+    pub controller: Option<HandOver>,
 }
 
-/// Runs while the pod is active, and signals each step of a restart.
-pub async fn end_restarts(
+impl Restarts {
+    /// Reads the handover files in the run directory.
+    pub fn read(node: &Node) -> Self {
+        Self {
+            vswitchd: node.read(Daemon::OvsVswitchd),
+            controller: node.read(Daemon::OvnController),
+        }
+    }
+}
+
+/// Completes warm restarts while the pod is active, and signals each step on `restart_steps`.
+pub async fn complete_restarts(
     database: &Client,
     mut view: View,
     node: &Node,
     claim: &Claim,
-    restarts: watch::Sender<()>,
+    restart_steps: watch::Sender<()>,
 ) -> Infallible {
     let changes = Changes::of(&node.folder);
-    let (mut memory, mut last) = (Memory::default(), Notes::default());
-    // None: nothing is in flight, and only a change gives something to do.
-    let mut next = None;
+    let mut history = History::default();
+    let mut last_restarts = Restarts::default();
+    // `None` while no restart is in progress.
+    let mut next_poll = None;
+
     loop {
-        let begun = Instant::now();
-        let notes = read_notes(node);
-        let is_news = restarts.send_if_modified(|()| std::mem::replace(&mut last, notes) != notes);
-        if is_news || next.is_none_or(|next| begun >= next) {
-            let pause = turn(database, &view, node, claim, notes, &mut memory).await;
-            // A slow machine spends at most half of its time polling.
-            next = pause.map(|pause| Instant::now() + pause.max(begun.elapsed()));
+        let started_at = Instant::now();
+        let restarts = Restarts::read(node);
+        let has_changed = restarts != last_restarts;
+        if has_changed {
+            last_restarts = restarts;
+            restart_steps.send_replace(());
         }
+
+        if has_changed || next_poll.is_none_or(|at| started_at >= at) {
+            let delay = poll(database, &view, node, claim, restarts, &mut history).await;
+            // A slow machine spends at most half of its time polling.
+            next_poll = delay.map(|delay| Instant::now() + delay.max(started_at.elapsed()));
+        }
+
         tokio::select! {
             () = changes.next() => {}
             () = next_change(&mut view) => {}
-            () = sleep_until(next) => {}
+            () = sleep_until(next_poll) => {}
         }
     }
 }
 
-/// Polls once and acts on the result. Returns the next pause, or None if no restart is in progress.
-async fn turn(
+/// Polls once and acts on the result. Returns the delay until the next poll, or `None` if no
+/// restart is in progress.
+async fn poll(
     database: &Client,
     view: &View,
     node: &Node,
     claim: &Claim,
-    notes: Notes,
-    memory: &mut Memory,
+    restarts: Restarts,
+    history: &mut History,
 ) -> Option<Duration> {
-    let seen = view
+    let snapshot = view
         .current()
         .and_then(|replica| LocalDatabase::parse(&replica).ok());
-    let flag = seen.as_ref().map(|database| database.flow_restore_wait);
-    // A daemon that is told to end has nothing in flight.
-    let [vswitchd, controller] =
-        notes.map(|note| note.filter(|restart| restart.phase != Phase::Stopping));
     let mut facts = Facts {
         now: uptime(),
-        flag,
-        vswitchd,
-        controller,
+        flow_restore_wait: snapshot.as_ref().map(|snapshot| snapshot.flow_restore_wait),
+        vswitchd: restarts.vswitchd.filter(has_started),
+        controller: restarts.controller.filter(has_started),
         ..Facts::default()
     };
-    if !is_worth_a_look(&facts) || !claim.is_own().unwrap_or(false) {
-        *memory = Memory::default();
+    if !facts.needs_polling() || !claim.is_own().unwrap_or(false) {
+        *history = History::default();
         return None;
     }
-    ask(node, database, &mut facts).await;
-    memory.note(&facts);
-    let looks_at_flows = is_time_for_flows(&facts, memory);
-    if looks_at_flows {
-        let bridge = seen.map_or(datapath::INTEGRATION_BRIDGE.to_owned(), |database| {
-            database.integration_bridge
-        });
-        // Err: the flows cannot be looked at now.
-        facts.oldest_flow = datapath::find_oldest_flow(&node.dirs, &bridge)
+
+    query_daemons(node, database, &mut facts).await;
+    history.record(&facts);
+
+    let dump_flows = facts.should_dump_flows(history);
+    if dump_flows {
+        let bridge = match &snapshot {
+            Some(snapshot) => snapshot.integration_bridge.as_str(),
+            None => datapath::INTEGRATION_BRIDGE,
+        };
+        // A failed dump is retried by the next poll.
+        facts.oldest_flow = datapath::find_oldest_flow(&node.dirs, bridge)
             .await
             .ok()
             .flatten();
-        // Flow ages refer to the time of the dump. On a busy machine that is well after the start of this poll.
+        // Flow ages refer to the time of the dump. On a busy machine that is well after the start
+        // of this poll.
         facts.now = uptime();
     }
-    if let Some(why) = judge_flag(&facts, memory) {
-        say(
-            "flow-restore-wait",
-            why,
-            node.release_flows(why != Why::FlowsAreIn).await,
-            &facts,
-        );
+
+    if let Some(completion) = check_flow_restore_wait(&facts, history) {
+        let result = node
+            .release_flows(completion != Completion::FlowsInstalled)
+            .await;
+        log_completion("flow-restore-wait", completion, result, &facts);
     }
-    if let Some(why) = judge_arrival(&facts, memory) {
-        say(
-            "ovn-controller's start",
-            why,
-            node.flows_arrived(why == Why::Overdue).await,
-            &facts,
-        );
+    if let Some(completion) = check_controller(&facts, history) {
+        let result = node.flows_arrived(completion == Completion::Overdue).await;
+        log_completion("ovn-controller startup", completion, result, &facts);
     }
-    Some(match looks_at_flows {
-        _ if is_only_late(&facts) => LOOK_EVERY_WHILE_LATE,
-        true => LOOK_EVERY_AT_FLOWS,
-        false => LOOK_EVERY,
-    })
+
+    if facts.is_all_overdue() {
+        Some(OVERDUE_POLL_INTERVAL)
+    } else if dump_flows {
+        Some(FLOW_DUMP_INTERVAL)
+    } else {
+        Some(POLL_INTERVAL)
+    }
 }
 
-async fn ask(node: &Node, database: &Client, facts: &mut Facts) {
-    facts.controller_runs = node
+/// Whether the new daemon has started. There are no flows to wait for while the old one stops.
+fn has_started(restart: &HandOver) -> bool {
+    restart.phase != Phase::Stopping
+}
+
+async fn query_daemons(node: &Node, database: &Client, facts: &mut Facts) {
+    let holds_lock = node
         .folder
         .is_running(Daemon::OvnController)
         .unwrap_or(false);
     let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
-    let (status, rules, awaited) = tokio::join!(
-        Daemon::OvnController.ask_any_instance(&node.dirs, "connection-status", ANSWER_BOUND),
-        appctl::count_rules(&vswitchd, ANSWER_BOUND),
-        datapath::is_nb_cfg_awaited(database, ANSWER_BOUND)
+    let (status, rules, nb_cfg_pending) = tokio::join!(
+        Daemon::OvnController.ask_any_instance(&node.dirs, "connection-status", QUERY_TIMEOUT),
+        appctl::count_rules(&vswitchd, QUERY_TIMEOUT),
+        datapath::is_nb_cfg_awaited(database, QUERY_TIMEOUT)
     );
+
     // During a migration the flows come from the previous installation's ovn-controller.
-    facts.controller_runs |= status.is_ok();
+    facts.controller_running = holds_lock || status.is_ok();
     facts.connected = status.is_ok_and(|status| status == "connected");
-    facts.report_awaited = awaited.unwrap_or(false);
+    facts.nb_cfg_pending = nb_cfg_pending.unwrap_or(false);
     facts.rules = rules.ok().flatten();
 }
 
-fn say(what: &str, why: Why, result: anyhow::Result<()>, facts: &Facts) {
-    let rules = facts.rules.map_or_else(
-        || "an unknown number of".to_owned(),
-        |rules| rules.to_string(),
-    );
+fn log_completion(
+    step: &str,
+    completion: Completion,
+    result: Result<(), impl std::fmt::Display>,
+    facts: &Facts,
+) {
+    let rules = match facts.rules {
+        Some(count) => count.to_string(),
+        None => "an unknown number of".to_owned(),
+    };
     match result {
-        Ok(()) if why == Why::Overdue => {
+        Ok(()) if completion == Completion::Overdue => {
             tracing::warn!(
-                "{what} is overdue: the flows are not complete; ovs-vswitchd has {rules} rules"
+                "{step} is overdue: flows are incomplete; ovs-vswitchd has {rules} rules"
             );
         }
-        Ok(()) => tracing::info!("{what} is over ({why:?}); ovs-vswitchd has {rules} rules"),
-        Err(error) => tracing::error!("{what} cannot be ended: {error}"),
+        Ok(()) => {
+            tracing::info!("{step} completed ({completion:?}); ovs-vswitchd has {rules} rules");
+        }
+        Err(error) => tracing::error!("cannot complete {step}: {error}"),
     }
 }

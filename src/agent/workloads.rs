@@ -13,9 +13,9 @@ const MAX_REPORTED_PORTS: usize = 64;
 pub struct Workloads {
     /// Number of virtual machines.
     pub count: i32,
-    /// Their first ports, sorted by name.
+    /// Ports of virtual machines, sorted by name and truncated.
     pub ports: Vec<String>,
-    /// The first ports of services on the host, sorted by name.
+    /// Ports of services on the host, sorted by name and truncated.
     pub internal_ports: Vec<String>,
     /// The largest MTU of a port of either kind.
     pub mtu: Option<i64>,

@@ -2,13 +2,14 @@
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
+use super::Verdict;
 use crate::api::NodeCertificate;
 use crate::model::certificates::Certificate;
 use crate::model::conditions::{ConditionSpec, node};
 
 /// The certificate's part of the node status.
 #[derive(Debug)]
-pub struct Kept {
+pub struct CertificateStatus {
     pub condition: ConditionSpec,
     /// The pending signing request.
     pub request: Option<String>,
@@ -16,76 +17,73 @@ pub struct Kept {
 
 /// The certificate that ovn-controller uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct InstalledCertificate {
     pub certificate: Certificate,
     pub issuer: String,
     /// The time of installation, by this node's clock.
-    pub since: Timestamp,
+    pub installed_at: Timestamp,
 }
 
-impl Held {
-    fn life(&self) -> SignedDuration {
+impl InstalledCertificate {
+    fn lifetime(&self) -> SignedDuration {
         self.certificate.until.duration_since(self.certificate.from)
     }
 
-    /// When it is renewed, if the clocks of node and issuer agree.
-    pub fn renewed_from(&self) -> Timestamp {
-        self.certificate.from + self.life() * 2 / 3
+    /// The time of renewal, if the clocks of the node and the issuer agree.
+    pub fn renew_at(&self) -> Timestamp {
+        self.certificate.from + self.lifetime() * 2 / 3
     }
 
-    /// Whether it is time for another one.
+    /// Whether to request a new certificate.
     ///
-    /// This node's clock may be wrong by more than a certificate's life. So the time since the installation counts as well as the dates.
-    /// In the first tenth of its life a certificate is replaced only if the issuer changes: a wrong clock must not cause a loop of requests.
-    pub fn is_due(&self, wanted: &NodeCertificate, now: Timestamp) -> bool {
-        let age = now.duration_since(self.since);
-        let is_old = age.is_negative() || age >= self.life() * 2 / 3 || now >= self.renewed_from();
-        self.issuer != wanted.issuer || is_old && age.abs() >= self.life() / 10
+    /// The node's clock may be off by more than the lifetime, so the time since installation counts
+    /// as well as the validity dates. In the first tenth of its lifetime a certificate is renewed
+    /// only if the issuer changes, so that clock skew cannot cause a request loop.
+    pub fn is_renewal_due(&self, desired: &NodeCertificate, now: Timestamp) -> bool {
+        if self.issuer != desired.issuer {
+            return true;
+        }
+
+        let age = now.duration_since(self.installed_at);
+        if age.abs() < self.lifetime() / 10 {
+            return false;
+        }
+        age.is_negative() || age >= self.lifetime() * 2 / 3 || now >= self.renew_at()
     }
 }
 
-/// The condition `CertificateReady`. `asks`: a request is under way.
-pub fn judge_certificate(
-    held: Option<&Held>,
-    wanted: &NodeCertificate,
-    asks: bool,
+/// Computes the `CertificateReady` condition.
+pub fn certificate_condition(
+    installed: Option<&InstalledCertificate>,
+    desired: &NodeCertificate,
+    is_request_pending: bool,
     now: Timestamp,
 ) -> ConditionSpec {
-    let issuer = &wanted.issuer;
-    let (status, reason, message) = match held {
+    let issuer = &desired.issuer;
+    let verdict = match installed {
         None => {
-            let message = format!(
-                "ovn-controller waits for this node's certificate, which {issuer} has to sign"
-            );
-            (false, "WaitingForCertificate", message)
+            let message = format!("waiting for {issuer} to sign this node's certificate");
+            Verdict::new(false, "WaitingForCertificate", message)
         }
-        Some(Held { certificate, .. }) if now >= certificate.until => {
+        Some(InstalledCertificate { certificate, .. }) if now >= certificate.until => {
             let message = format!(
-                "the certificate expired at {}: ovn-controller cannot connect any more. {issuer} has to sign another one; \
-                 if that time is not over yet, this node's clock is wrong",
+                "the certificate expired at {}, so ovn-controller cannot connect until {issuer} \
+                 signs a new one; if that time is in the future, this node's clock is wrong",
                 certificate.until
             );
-            (false, "CertificateExpired", message)
+            Verdict::new(false, "CertificateExpired", message)
         }
-        Some(held) => {
-            let renewal = if asks {
-                "the next one is asked for".to_owned()
+        Some(installed) => {
+            let renewal = if is_request_pending {
+                "renewal requested".to_owned()
             } else {
-                format!("renewed from {} on", held.renewed_from())
+                format!("renewal due at {}", installed.renew_at())
             };
-            (
-                true,
-                "CertificateValid",
-                format!("valid until {}; {renewal}", held.certificate.until),
-            )
+            let message = format!("valid until {}; {renewal}", installed.certificate.until);
+            Verdict::new(true, "CertificateValid", message)
         }
     };
-    ConditionSpec {
-        type_: node::CERTIFICATE_READY,
-        status,
-        reason,
-        message,
-    }
+    verdict.into_condition(node::CERTIFICATE_READY)
 }
 
 #[cfg(test)]
@@ -98,98 +96,110 @@ mod tests {
         Timestamp::from_second(1_800_000_000 + hour * HOUR).unwrap()
     }
 
-    /// Valid from hour 0 for so many hours.
-    fn held(hours: i64, since: i64) -> Held {
-        let (from, until) = (at(0), at(hours));
-        let certificate = Certificate {
-            name: "id-a".into(),
-            public_key: Vec::new(),
-            from,
-            until,
-        };
-        Held {
-            certificate,
-            issuer: "a".into(),
-            since: at(since),
+    const ISSUER: &str = "Issuer.cert-manager.io/nodes";
+
+    /// A certificate with times in hours. `installed_at` is by the node's clock.
+    fn issue(issued_at: i64, lifetime: i64, installed_at: i64) -> InstalledCertificate {
+        InstalledCertificate {
+            certificate: Certificate {
+                name: "id-a".into(),
+                public_key: Vec::new(),
+                from: at(issued_at),
+                until: at(issued_at + lifetime),
+            },
+            issuer: ISSUER.into(),
+            installed_at: at(installed_at),
         }
     }
 
-    fn wanted(issuer: &str) -> NodeCertificate {
+    fn desired(issuer: &str) -> NodeCertificate {
         NodeCertificate {
             issuer: issuer.into(),
             ..Default::default()
         }
     }
 
+    fn is_due(installed: &InstalledCertificate, hour: i64) -> bool {
+        installed.is_renewal_due(&desired(ISSUER), at(hour))
+    }
+
     #[test]
-    fn a_certificate_is_renewed_after_two_thirds_of_its_life_or_for_another_issuer() {
-        let is_due = |hour| held(90, 0).is_due(&wanted("a"), at(hour));
+    fn renews_after_two_thirds() {
+        let installed = issue(0, 90, 0);
         assert_eq!(
-            [0, 1, 59, 60, 200].map(is_due),
+            [0, 1, 59, 60, 200].map(|hour| is_due(&installed, hour)),
             [false, false, false, true, true]
         );
-        assert!(held(90, 0).is_due(&wanted("b"), at(0)));
     }
 
-    /// How often a node asks within ten days whose clock is wrong by so many hours, and the longest that a certificate was used.
-    fn renewals(hours: i64, wrong_by: i64) -> (usize, i64) {
-        let (mut held, mut installed, mut count, mut oldest) = (held(hours, wrong_by), 0, 0, 0);
+    #[test]
+    fn renews_for_new_issuer() {
+        assert!(issue(0, 90, 0).is_renewal_due(&desired("other"), at(0)));
+    }
+
+    #[derive(Debug, Default)]
+    struct Renewals {
+        count: usize,
+        /// The longest use of one certificate, in hours.
+        max_age: i64,
+    }
+
+    /// Simulates ten days on a node whose clock is off by `skew` hours.
+    fn simulate(lifetime: i64, skew: i64) -> Renewals {
+        let mut installed = issue(0, lifetime, skew);
+        let mut issued_at = 0;
+        let mut renewals = Renewals::default();
         for hour in 0..240 {
-            oldest = oldest.max(hour - installed);
-            if held.is_due(&wanted("a"), at(hour + wrong_by)) {
-                (held.certificate.from, held.certificate.until) = (at(hour), at(hour + hours));
-                (held.since, installed, count) = (at(hour + wrong_by), hour, count + 1);
+            renewals.max_age = renewals.max_age.max(hour - issued_at);
+            if is_due(&installed, hour + skew) {
+                installed = issue(hour, lifetime, hour + skew);
+                issued_at = hour;
+                renewals.count += 1;
             }
         }
-        (count, oldest)
+        renewals
     }
 
     #[test]
-    fn a_clock_that_is_wrong_by_a_day_makes_no_loop_and_lets_no_certificate_end() {
-        // A certificate of 90 days, and one that lives no longer than the clock is wrong.
-        for wrong_by in [-24, 0, 24] {
-            assert_eq!(renewals(90 * 24, wrong_by), (0, 239));
-            let (count, oldest) = renewals(24, wrong_by);
-            assert!(oldest <= 16, "{wrong_by}: used for {oldest} of 24 hours");
-            assert!(
-                count <= 240 / 3,
-                "{wrong_by}: {count} requests in 240 hours"
-            );
+    fn tolerates_clock_skew() {
+        for skew in [-24, 0, 24] {
+            let long_lived = simulate(90 * 24, skew);
+            assert_eq!(long_lived.count, 0);
+            assert_eq!(long_lived.max_age, 239);
+
+            // The lifetime is no longer than the skew.
+            let short_lived = simulate(24, skew);
+            assert!(short_lived.max_age <= 16, "{skew}: {short_lived:?}");
+            assert!(short_lived.count <= 240 / 3, "{skew}: {short_lived:?}");
         }
     }
 
     #[test]
-    fn a_clock_that_is_set_right_makes_one_more_request_at_most() {
-        for (since, now) in [(24, 0), (0, 24)] {
-            let mut held = held(30, since);
-            assert!(held.is_due(&wanted("a"), at(now)));
-            (held.certificate.from, held.certificate.until, held.since) =
-                (at(now), at(now + 30), at(now));
-            assert!(!held.is_due(&wanted("a"), at(now)) && !held.is_due(&wanted("a"), at(now + 5)));
+    fn clock_correction_renews_once() {
+        for (installed_at, now) in [(24, 0), (0, 24)] {
+            assert!(is_due(&issue(0, 30, installed_at), now));
+
+            let renewed = issue(now, 30, now);
+            assert!(!is_due(&renewed, now));
+            assert!(!is_due(&renewed, now + 5));
         }
     }
 
     #[test]
-    fn the_condition_says_when_the_certificate_ends() {
-        let said = |held: Option<&Held>, asks, hour| {
-            let condition = judge_certificate(
-                held,
-                &wanted("Issuer.cert-manager.io/nodes"),
-                asks,
-                at(hour),
-            );
-            (condition.status, condition.reason, condition.message)
-        };
-        let (status, reason, message) = said(None, true, 0);
-        assert!(
-            !status
-                && reason == "WaitingForCertificate"
-                && message.contains("Issuer.cert-manager.io/nodes")
-        );
-        let held = held(90, 0);
-        let (status, _, message) = said(Some(&held), true, 89);
-        assert!(status && message.contains(&at(90).to_string()), "{message}");
-        let (status, reason, _) = said(Some(&held), true, 90);
-        assert!(!status && reason == "CertificateExpired");
+    fn condition_reports_expiry() {
+        let desired = desired(ISSUER);
+        let waiting = certificate_condition(None, &desired, true, at(0));
+        assert!(!waiting.status);
+        assert_eq!(waiting.reason, "WaitingForCertificate");
+        assert!(waiting.message.contains(ISSUER));
+
+        let installed = issue(0, 90, 0);
+        let valid = certificate_condition(Some(&installed), &desired, true, at(89));
+        assert!(valid.status);
+        assert!(valid.message.contains(&at(90).to_string()), "{valid:?}");
+
+        let expired = certificate_condition(Some(&installed), &desired, true, at(90));
+        assert!(!expired.status);
+        assert_eq!(expired.reason, "CertificateExpired");
     }
 }

@@ -1,109 +1,124 @@
 //! Plans the smallest database change, and finds per-chassis keys that override our settings.
 
+use super::desired::{DesiredSettings, desired_bridges};
 use super::setting::{CMS_OPTIONS, Setting};
-use super::wanted::{Wanted, bridges};
-use crate::agent::observe::LocalDatabase;
+use crate::agent::database::LocalDatabase;
 use crate::api::{DatapathType, OVNChassisNodeSpec};
 use crate::ovs::vsctl::DatabaseChange;
 
-/// Returns the change that brings the database to the wanted settings. It is empty if nothing differs.
+/// Returns the change that brings the database to the desired settings. It is empty if nothing
+/// differs.
 pub fn plan_change(
-    wanted: &Wanted,
+    desired: &DesiredSettings,
     spec: &OVNChassisNodeSpec,
     database: &LocalDatabase,
 ) -> DatabaseChange {
     let mut change = DatabaseChange::default();
-    let old = database.external_ids.get(CMS_OPTIONS);
-    let mut options = old.cloned();
-    for (setting, value) in wanted {
+    let old_options = database.external_ids.get(CMS_OPTIONS);
+    let mut options = old_options.cloned();
+
+    for (setting, value) in desired {
+        if setting.find(database) == *value {
+            continue;
+        }
         match setting {
-            _ if setting.find(database) == *value => {}
-            Setting::ExternalId(key) => _ = change.external_ids.insert(key.clone(), value.clone()),
-            Setting::OtherConfig(key) => _ = change.other_config.insert(key.clone(), value.clone()),
-            token => options = token.put_among(options.as_deref(), value.as_deref()),
+            Setting::ExternalId(key) => {
+                change.external_ids.insert(key.clone(), value.clone());
+            }
+            Setting::OtherConfig(key) => {
+                change.other_config.insert(key.clone(), value.clone());
+            }
+            token => options = token.replace_token(options.as_deref(), value.as_deref()),
         }
     }
-    match old {
-        _ if options.as_ref() == old => {}
-        // `add` does not overwrite options that another writer sets at the same moment.
-        None => change
-            .add
-            .extend(options.map(|options| (CMS_OPTIONS.to_owned(), options))),
-        Some(old) => {
+
+    if options.as_ref() != old_options {
+        if let Some(old) = old_options {
             change.expect.insert(CMS_OPTIONS.to_owned(), old.clone());
             change.external_ids.insert(CMS_OPTIONS.to_owned(), options);
+        } else if let Some(options) = options {
+            // `add` does not overwrite options that another client sets concurrently.
+            change.add.insert(CMS_OPTIONS.to_owned(), options);
         }
     }
+
     let datapath_type =
         (spec.datapath_type != DatapathType::System).then(|| spec.datapath_type.to_string());
-    for name in bridges(spec)
-        .into_iter()
-        .filter(|name| !database.bridges.contains_key(*name))
-    {
-        change
-            .bridges
-            .insert(name.to_owned(), datapath_type.clone());
+    for name in desired_bridges(spec) {
+        if !database.bridges.contains_key(name) {
+            change
+                .bridges
+                .insert(name.to_owned(), datapath_type.clone());
+        }
     }
     change
 }
 
-/// Finds keys `<key>-<system-id>` that differ from our settings. `ovn-controller` prefers these keys. The agent reports them and
-/// never changes them.
-pub fn find_overrides(wanted: &Wanted, database: &LocalDatabase) -> Vec<String> {
-    let system_id = database
-        .external_ids
-        .get("system-id")
-        .map(String::as_str)
-        .unwrap_or_default();
-    let mut found = Vec::new();
-    for (setting, value) in wanted {
+/// Finds keys of the form `<key>-<system-id>` that differ from the desired settings.
+///
+/// `ovn-controller` prefers these keys. The agent reports them and never changes them.
+pub fn find_overrides(desired: &DesiredSettings, database: &LocalDatabase) -> Vec<String> {
+    let system_id = database.external_id("system-id").unwrap_or_default();
+    let mut overrides = Vec::new();
+
+    for (setting, value) in desired {
         let key = match setting {
             Setting::ExternalId(key) => key,
             Setting::OtherConfig(_) => continue,
             _ => CMS_OPTIONS,
         };
-        let name = format!("{key}-{system_id}");
-        let Some(other) = database.external_ids.get(&name) else {
+        let override_key = format!("{key}-{system_id}");
+        let Some(override_value) = database.external_id(&override_key) else {
             continue;
         };
-        let prevails = LocalDatabase {
-            external_ids: [(key.to_owned(), other.clone())].into(),
-            ..Default::default()
+
+        // The spec may set the chassis-specific key itself.
+        if key != CMS_OPTIONS && desired.contains_key(&Setting::ExternalId(override_key.clone())) {
+            continue;
+        }
+        let effective = match setting {
+            Setting::ExternalId(_) => Some(override_value.to_owned()),
+            token => token.find_token(override_value),
         };
-        // A specification may name the key for this chassis, too.
-        let is_named =
-            key != CMS_OPTIONS && wanted.contains_key(&Setting::ExternalId(name.clone()));
-        if !is_named && setting.find(&prevails) != *value {
-            found.push(format!("{name}={other}"));
+        if effective != *value {
+            overrides.push(format!("{override_key}={override_value}"));
         }
     }
-    found.dedup();
-    found
+    overrides.dedup();
+    overrides
 }
 
-/// Bridges that exist with another datapath than the one wanted. Changing it would tear the bridge down, so a person
-/// has to.
+/// Finds existing bridges with the wrong `datapath_type`. The agent does not change it, because
+/// that would tear the bridge down.
 pub fn find_wrong_datapaths(spec: &OVNChassisNodeSpec, database: &LocalDatabase) -> Vec<String> {
     if spec.datapath_type == DatapathType::System {
-        // A bridge that somebody made for a userspace datapath is their choice.
+        // A userspace bridge on such a node is a deliberate choice of the user.
         return Vec::new();
     }
+
     let expected = spec.datapath_type.to_string();
-    let differing = bridges(spec).into_iter().filter_map(|name| {
-        let found = database.bridges.get(name)?;
-        (*found != expected)
-            .then(|| format!("{name} has datapath_type {found:?}, expected {expected:?}"))
-    });
-    differing.collect()
+    let mut mismatches = Vec::new();
+    for name in desired_bridges(spec) {
+        if let Some(found) = database.bridges.get(name)
+            && *found != expected
+        {
+            mismatches.push(format!(
+                "{name} has datapath_type {found:?}, expected {expected:?}"
+            ));
+        }
+    }
+    mismatches
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::decide::tests::{self, pairs, wanted};
-    use crate::agent::decide::wanted::OUR_KEYS;
+    use crate::agent::decide::desired::MANAGED_KEYS;
+    use crate::agent::decide::tests::{self, desired, pairs};
     use crate::api::BridgeMapping;
+    use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
+    use proptest::sample::select;
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
@@ -117,10 +132,10 @@ mod tests {
     }
 
     fn plan(spec: &OVNChassisNodeSpec, database: &LocalDatabase) -> DatabaseChange {
-        plan_change(&wanted(spec), spec, database)
+        plan_change(&desired(spec), spec, database)
     }
 
-    /// A database that holds what [`spec`] wants.
+    /// A database to which [`spec`] has been applied.
     fn applied() -> LocalDatabase {
         let mut database = tests::applied();
         let more = [
@@ -133,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn field26_field27_only_the_key_that_differs_is_written_and_what_was_read_is_guarded() {
+    fn plans_minimal_guarded_change() {
         let mut database = applied();
         let mut spec = spec();
         spec.bridge_mappings[0].physical_network = "other".into();
@@ -145,7 +160,7 @@ mod tests {
                 ..Default::default()
             }
         );
-        // The last one gone takes the key away, and leaves the bridge.
+        // Removing the last mapping removes the key but keeps the bridge.
         spec.bridge_mappings.clear();
         let external_ids = [("ovn-bridge-mappings".into(), None)].into();
         assert_eq!(
@@ -171,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn overrides_that_say_something_else_are_found_and_never_written() {
+    fn finds_conflicting_overrides() {
         let mut database = applied();
         database.external_ids.extend(pairs(&[
             ("ovn-remote-id-a", "tcp:198.51.100.1:6642"),
@@ -180,37 +195,43 @@ mod tests {
             ("ovn-remote-id-b", "tcp:198.51.100.2:6642"),
             ("ovn-monitor-all-id-a", "true"),
         ]));
-        let wanted_now = wanted(&spec());
+        let settings = desired(&spec());
         assert_eq!(
-            find_overrides(&wanted_now, &database),
+            find_overrides(&settings, &database),
             ["ovn-remote-id-a=tcp:198.51.100.1:6642"]
         );
         assert!(plan(&spec(), &database).is_empty());
-        // The same for a setting that the specification names, unless it names the one for this chassis, too.
-        let mut named = wanted_now.clone();
-        let mut name = |key: &str, value: &str| {
-            named.insert(Setting::ExternalId(key.into()), Some(value.into()));
-            find_overrides(&named, &database)
-        };
+
+        // Extra settings can be overridden too, unless the spec sets the chassis-specific key.
+        let mut extra = settings.clone();
+        extra.insert(
+            Setting::ExternalId("ovn-monitor-all".into()),
+            Some("false".into()),
+        );
         assert_eq!(
-            name("ovn-monitor-all", "false")[0],
+            find_overrides(&extra, &database)[0],
             "ovn-monitor-all-id-a=true"
         );
-        assert_eq!(name("ovn-monitor-all-id-a", "true").len(), 1);
-        let off = wanted(&OVNChassisNodeSpec {
+        extra.insert(
+            Setting::ExternalId("ovn-monitor-all-id-a".into()),
+            Some("true".into()),
+        );
+        assert_eq!(find_overrides(&extra, &database).len(), 1);
+
+        let not_gateway = desired(&OVNChassisNodeSpec {
             gateway: false,
             ..spec()
         });
         assert_eq!(
-            find_overrides(&off, &database)[1..],
+            find_overrides(&not_gateway, &database)[1..],
             ["ovn-cms-options-id-a=x,enable-chassis-as-gw"]
         );
-        // Where the key should be absent, any value is another one.
+        // If the key should be absent, any value overrides it.
         database.external_ids = pairs(&[
             ("system-id", "id-a"),
             ("ovn-bridge-mappings-id-a", "x:br-x"),
         ]);
-        let unmapped = wanted(&OVNChassisNodeSpec {
+        let unmapped = desired(&OVNChassisNodeSpec {
             bridge_mappings: vec![],
             ..spec()
         });
@@ -221,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_with_another_datapath_is_named_and_left() {
+    fn reports_wrong_datapath() {
         let netdev = OVNChassisNodeSpec {
             datapath_type: DatapathType::Netdev,
             ..spec()
@@ -229,7 +250,7 @@ mod tests {
         let wrong = ["br-ex has datapath_type \"\", expected \"netdev\""];
         assert_eq!(find_wrong_datapaths(&netdev, &applied()), wrong);
         assert!(find_wrong_datapaths(&spec(), &applied()).is_empty());
-        // ovn-controller would make this one with the kernel's datapath.
+        // ovn-controller would create this bridge with the kernel datapath.
         assert_eq!(
             plan(&netdev, &applied()).bridges,
             [("br-int".into(), Some("netdev".into()))].into()
@@ -237,29 +258,41 @@ mod tests {
     }
 
     proptest! {
-        /// Row 14: whatever others keep in the database, in any state of ours, an apply leaves it to the byte.
         #[test]
-        fn row_14_others_keys_and_tokens_survive_every_apply(
-            others in prop::collection::btree_map("[a-z]{1,6}-[a-z-]{1,12}", ".{0,20}", 0..8),
-            tokens in prop::collection::vec("[a-z=:0-9 -]{1,10}", 0..4),
-            ours in prop::collection::btree_map(prop::sample::select(OUR_KEYS.to_vec()), "[a-z.]{0,10}", 0..4),
+        fn preserves_foreign_settings(
+            foreign in btree_map("[a-z]{1,6}-[a-z-]{1,12}", ".{0,20}", 0..8),
+            tokens in vec("[a-z=:0-9 -]{1,10}", 0..4),
+            managed in btree_map(select(MANAGED_KEYS.to_vec()), "[a-z.]{0,10}", 0..4),
             gateway: bool,
         ) {
             prop_assume!(tokens.iter().all(|token| token.trim() != "enable-chassis-as-gw"));
-            let mut database = LocalDatabase { external_ids: others, ..Default::default() };
-            database.external_ids.extend(ours.into_iter().map(|(key, value)| (key.to_owned(), value)));
+            let mut database = LocalDatabase { external_ids: foreign, ..Default::default() };
+            for (key, value) in managed {
+                database.external_ids.insert(key.to_owned(), value);
+            }
             database.external_ids.remove(CMS_OPTIONS);
             if !tokens.is_empty() {
                 database.external_ids.insert(CMS_OPTIONS.to_owned(), tokens.join(","));
             }
+
             let change = plan(&OVNChassisNodeSpec { gateway, ..spec() }, &database);
-            let is_ours = |name: &String| [&OUR_KEYS[..], &[CMS_OPTIONS, "bridge br-ex"]].concat().contains(&name.as_str());
-            prop_assert!(change.names().iter().all(is_ours), "{change}");
-            let written = change.external_ids.get(CMS_OPTIONS).and_then(Option::as_ref).or(change.add.get(CMS_OPTIONS));
-            let options = written.or(database.external_ids.get(CMS_OPTIONS)).into_iter().flat_map(|text| text.split(','));
-            let left: Vec<&str> = options.filter(|token| *token != "enable-chassis-as-gw").collect();
-            prop_assert_eq!(left, tokens);
-            prop_assert_ne!(change.external_ids.get(CMS_OPTIONS), Some(&None));
+
+            let allowed = [&MANAGED_KEYS[..], &[CMS_OPTIONS, "bridge br-ex"]].concat();
+            for name in change.names() {
+                prop_assert!(allowed.contains(&name.as_str()), "{change}");
+            }
+
+            let written = change.external_ids.get(CMS_OPTIONS);
+            prop_assert_ne!(written, Some(&None));
+            let remaining: Vec<&str> = written
+                .and_then(Option::as_ref)
+                .or(change.add.get(CMS_OPTIONS))
+                .or(database.external_ids.get(CMS_OPTIONS))
+                .into_iter()
+                .flat_map(|options| options.split(','))
+                .filter(|token| *token != "enable-chassis-as-gw")
+                .collect();
+            prop_assert_eq!(remaining, tokens);
         }
     }
 }

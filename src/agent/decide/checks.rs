@@ -1,145 +1,158 @@
-//! Checks for common configuration mistakes. A finding does not stop the node, and says how to fix the mistake.
+//! Checks for common configuration mistakes. A finding does not stop the node, and includes a fix.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-use crate::agent::observe::{LocalDatabase, Probes};
+use crate::agent::database::LocalDatabase;
+use crate::agent::probe::Probes;
 use crate::model::conditions::node;
 
-/// A problem is reported after this time. A new bridge briefly has no port, and modules load while the node boots.
-const LASTS: Duration = Duration::from_secs(10);
+/// A problem is reported after this time. A new bridge briefly has no port, and modules load while
+/// the node boots.
+const REPORT_DELAY: Duration = Duration::from_secs(10);
 
-/// Problems that last.
+/// Debounces the results of [`find_problems`].
 #[derive(Debug, Clone, Default)]
 pub struct Problems {
     since: Option<Instant>,
-    /// Problems to report: none until there have been some for [`LASTS`].
-    pub said: Vec<String>,
+    /// Empty until problems have persisted for [`REPORT_DELAY`].
+    pub reported: Vec<String>,
 }
 
 impl Problems {
-    /// Stores the result of [`find_problems`]. The delay does not apply if the status already reports a problem. Returns when a
-    /// running delay ends.
+    /// Stores the current problems. Returns when they are due to be reported, if not yet.
+    ///
+    /// The delay does not apply if `conditions` already report a problem.
     pub fn update(
         &mut self,
         found: Vec<String>,
-        reported: &[Condition],
+        conditions: &[Condition],
         now: Instant,
     ) -> Option<Instant> {
-        self.since = if found.is_empty() {
-            None
-        } else {
-            self.since.or(Some(now))
-        };
-        let is_reported = reported
+        self.reported.clear();
+        if found.is_empty() {
+            self.since = None;
+            return None;
+        }
+
+        let due_at = *self.since.get_or_insert(now) + REPORT_DELAY;
+        let is_reported = conditions
             .iter()
             .any(|c| c.type_ == node::CHECKS_PASSED && c.status == "False");
-        let lasts_at = self
-            .since
-            .map(|since| since + LASTS)
-            .filter(|at| !is_reported && now < *at);
-        self.said = if lasts_at.is_some() {
-            Vec::new()
-        } else {
-            found
-        };
-        lasts_at
+        if !is_reported && now < due_at {
+            return Some(due_at);
+        }
+        self.reported = found;
+        None
     }
 }
 
-/// Everything that is wrong now.
+/// Runs all checks and returns one message per problem.
 pub fn find_problems(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
     let mut problems = find_missing_modules(database, probes);
     problems.extend(find_bridges_without_port(database, probes));
     problems.extend(find_small_mtu(database, probes));
-    problems.extend(probes.southbound.as_ref().map(|why| {
-        format!(
-            "this node cannot reach the Southbound database: {why}: look at the route to it, and at firewalls on the way"
-        )
-    }));
+    if let Some(errors) = &probes.southbound {
+        problems.push(format!(
+            "this node cannot reach the Southbound database: {errors}: check routes and firewalls"
+        ));
+    }
     problems
 }
 
 fn find_missing_modules(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
-    let in_kernel = |bridge: &str| {
-        database
-            .bridges
-            .get(bridge)
-            .is_some_and(|datapath| datapath != "netdev")
-    };
-    let is_needed = |module: &&&str| match **module {
-        "openvswitch" => probes.vswitchd.is_ok() && database.lacks_datapath,
-        kind => database
-            .broken
-            .iter()
-            .any(|broken| broken.kind == kind && in_kernel(&broken.bridge)),
-    };
-    let say = |module: &&str| {
-        format!(
-            "the kernel module {module} is missing: run modprobe {module} on the node; if there is none, install the package with the kernel's further modules"
-        )
-    };
-    probes
-        .missing_modules
-        .iter()
-        .filter(is_needed)
-        .map(say)
-        .collect()
+    let mut problems = Vec::new();
+    for module in &probes.missing_modules {
+        if is_module_needed(module, database, probes) {
+            problems.push(format!(
+                "the kernel module {module} is missing: run modprobe {module} on the node; if \
+                 that fails, install the kernel's extra modules package"
+            ));
+        }
+    }
+    problems
 }
 
-/// Finds mapped bridges without a port. A bridge with an IP address needs none, because the host routes for it.
+/// Whether the absence of the module explains a failure. It may be built in or unused otherwise.
+fn is_module_needed(module: &str, database: &LocalDatabase, probes: &Probes) -> bool {
+    if module == "openvswitch" {
+        return probes.vswitchd.is_ok() && database.lacks_datapath;
+    }
+    database
+        .broken
+        .iter()
+        .any(|broken| broken.kind == module && uses_kernel_datapath(database, &broken.bridge))
+}
+
+fn uses_kernel_datapath(database: &LocalDatabase, bridge: &str) -> bool {
+    database
+        .bridges
+        .get(bridge)
+        .is_some_and(|datapath| datapath != "netdev")
+}
+
+/// Finds mapped bridges without a port. A bridge with an IP address needs none, because the host
+/// routes for it.
 fn find_bridges_without_port(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
-    let leads_nowhere = |(network, bridge): (&str, &str)| {
+    let mut problems = Vec::new();
+    for (network, bridge) in database.bridge_mappings() {
         let is_routed = probes
             .addresses
             .iter()
             .any(|address| address.device == bridge);
-        (database.without_ports.contains(bridge) && !is_routed).then(|| {
-            format!(
-                "bridge {bridge} has no physical port, so the physical network {network} ends on this node: ovs-vsctl add-port {bridge} DEVICE"
-            )
-        })
-    };
-    database
-        .bridge_mappings()
-        .filter_map(leads_nowhere)
-        .collect()
+        if database.without_ports.contains(bridge) && !is_routed {
+            problems.push(format!(
+                "bridge {bridge} has no physical port, so the physical network {network} is \
+                 unreachable: ovs-vsctl add-port {bridge} DEVICE"
+            ));
+        }
+    }
+    problems
 }
 
-/// Workloads whose packets are too large for the tunnels. Those that fit into a physical network may be on that, and need none.
+/// Checks that the packets of the workloads fit through the tunnels.
 fn find_small_mtu(database: &LocalDatabase, probes: &Probes) -> Option<String> {
     let workloads = probes.workloads.as_ref()?;
-    let get = |key: &str| database.external_ids.get(key).map(String::as_str);
-    let ip: IpAddr = get("ovn-encap-ip")?.parse().ok()?;
+    let ip: IpAddr = database.external_id("ovn-encap-ip")?.parse().ok()?;
     let address = probes.addresses.iter().find(|address| address.ip == ip)?;
-    // An address without a network is on a device that sends nothing itself.
-    let mtu = address.mtu.filter(|_| !address.is_alone)?;
-    let header = tunnel_header(get("ovn-encap-type")?, ip)?;
-    let largest = workloads.mtu.filter(|largest| largest + header > mtu)?;
-    if database.has_physical_network
-        && workloads
-            .physical_mtu
-            .is_none_or(|physical| physical >= largest)
-    {
+    if address.has_host_prefix {
+        // Such an address is not on the egress device.
         return None;
     }
+
+    let device_mtu = address.mtu?;
+    let workload_mtu = workloads.mtu?;
+    let overhead = tunnel_overhead(database.external_id("ovn-encap-type")?, ip)?;
+    if workload_mtu + overhead <= device_mtu {
+        return None;
+    }
+
+    // Workloads that fit a physical network may be attached to it and need no tunnel.
+    let fits_physical_network = workloads.physical_mtu.is_none_or(|mtu| mtu >= workload_mtu);
+    if database.has_physical_network && fits_physical_network {
+        return None;
+    }
+
+    let device = &address.device;
     Some(format!(
-        "tunnels lose large packets: workloads have an MTU of {largest}, and {} with the tunnel address {ip} has {mtu}, of which the tunnel takes {header}: give {} and its network an MTU of {}, or the workloads' networks one of {}",
-        address.device,
-        address.device,
-        largest + header,
-        mtu - header
+        "tunnels drop large packets: workloads have an MTU of {workload_mtu}, and {device} with \
+         the tunnel address {ip} has {device_mtu}, including {overhead} bytes of encapsulation: \
+         raise the MTU of {device} and its network to {}, or lower that of the workload networks \
+         to {}",
+        workload_mtu + overhead,
+        device_mtu - overhead
     ))
 }
 
-/// Bytes that a tunnel adds to the MTU of what it carries: the inner Ethernet header, its own with OVN's option, UDP and IP.
-fn tunnel_header(kind: &str, ip: IpAddr) -> Option<i64> {
-    let outer = if ip.is_ipv4() { 20 } else { 40 };
-    match kind {
-        "geneve" => Some(outer + 38),
-        "vxlan" => Some(outer + 30),
+/// The encapsulation overhead in bytes: the inner Ethernet header, the tunnel header with OVN's
+/// option, UDP and IP.
+fn tunnel_overhead(encap_type: &str, ip: IpAddr) -> Option<i64> {
+    let ip_header = if ip.is_ipv4() { 20 } else { 40 };
+    match encap_type {
+        "geneve" => Some(ip_header + 38),
+        "vxlan" => Some(ip_header + 30),
         _ => None,
     }
 }
@@ -147,14 +160,14 @@ fn tunnel_header(kind: &str, ip: IpAddr) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::database::BrokenInterface;
     use crate::agent::decide::tests::pairs;
     use crate::agent::host::Address;
     use crate::agent::host::tests::address;
-    use crate::agent::observe::BrokenInterface;
     use crate::agent::workloads::Workloads;
 
-    /// A node with a tunnel network of its own, a mapped bridge with a port, and a workload.
-    fn sound() -> (LocalDatabase, Probes) {
+    /// A node with a dedicated tunnel network, a mapped bridge with a port, and a workload.
+    fn healthy_node() -> (LocalDatabase, Probes) {
         let ids = [
             ("ovn-encap-ip", "10.20.0.11"),
             ("ovn-encap-type", "geneve"),
@@ -166,14 +179,13 @@ mod tests {
             without_ports: ["br-int".to_owned()].into(),
             ..LocalDatabase::default()
         };
-        let (of_node, of_tunnels) = (address("192.0.2.11"), address("10.20.0.11"));
         let probes = Probes {
             vswitchd: Ok("3.1.0".to_owned()),
             addresses: vec![
-                of_node,
+                address("192.0.2.11"),
                 Address {
                     mtu: Some(1558),
-                    ..of_tunnels
+                    ..address("10.20.0.11")
                 },
             ],
             missing_modules: vec!["vxlan"],
@@ -188,10 +200,11 @@ mod tests {
         (database, probes)
     }
 
-    /// Asserts that the change causes one problem with all these words, or no problem if there are no words.
+    /// Asserts that the change causes one problem with all these words, or no problem if there are
+    /// no words.
     #[track_caller]
-    fn finds(words: &[&str], change: fn(&mut LocalDatabase, &mut Probes)) {
-        let (mut database, mut probes) = sound();
+    fn assert_finds(words: &[&str], change: fn(&mut LocalDatabase, &mut Probes)) {
+        let (mut database, mut probes) = healthy_node();
         change(&mut database, &mut probes);
         let found = find_problems(&database, &probes);
         assert_eq!(found.len(), usize::from(!words.is_empty()), "{found:?}");
@@ -202,50 +215,52 @@ mod tests {
     }
 
     fn broken_tunnel() -> BrokenInterface {
-        let [name, kind, bridge, error] =
-            ["ovn-b-0", "geneve", "br-int", "Operation not supported"].map(str::to_owned);
         BrokenInterface {
-            name,
-            kind,
-            bridge,
-            error,
+            name: "ovn-b-0".into(),
+            kind: "geneve".into(),
+            bridge: "br-int".into(),
+            error: "Operation not supported".into(),
         }
     }
 
     #[test]
-    fn each_mistake_is_named_with_the_way_out_and_nothing_else() {
-        finds(&[], |_, _| {});
+    fn accepts_valid_setups() {
+        assert_finds(&[], |_, _| {});
         // The bridge's own device has an address: the host routes for it.
-        finds(&[], |database, probes| {
+        assert_finds(&[], |database, probes| {
             database.without_ports.insert("br-ex".into());
             probes.addresses[0].device = "br-ex".into();
         });
         // The workload may be on the physical network.
-        finds(&[], |database, probes| {
+        assert_finds(&[], |database, probes| {
             database.has_physical_network = true;
             probes.addresses[1].mtu = Some(1500);
         });
-        // Neutron's own choice for a network of 1500 bytes.
-        finds(&[], |_, probes| {
+        // Neutron's default for an underlay MTU of 1500.
+        assert_finds(&[], |_, probes| {
             probes.workloads.as_mut().unwrap().mtu = Some(1442);
             probes.addresses[1].mtu = Some(1500);
         });
-        // Routed by BGP: the address is on a device that sends nothing.
-        finds(&[], |_, probes| {
-            (probes.addresses[1].mtu, probes.addresses[1].is_alone) = (Some(1500), true)
+        // Routed with BGP: the address is not on the egress device.
+        assert_finds(&[], |_, probes| {
+            probes.addresses[1].mtu = Some(1500);
+            probes.addresses[1].has_host_prefix = true;
         });
         // A module that is built in.
-        finds(&[], |_, probes| {
+        assert_finds(&[], |_, probes| {
             probes.missing_modules = vec!["openvswitch", "geneve"]
         });
-        // In user space nobody needs a module.
-        finds(&[], |database, probes| {
+        // The userspace datapath needs no modules.
+        assert_finds(&[], |database, probes| {
             database.bridges.insert("br-int".into(), "netdev".into());
             probes.missing_modules = vec!["openvswitch", "geneve"];
             database.broken = vec![broken_tunnel()];
         });
+    }
 
-        finds(
+    #[test]
+    fn reports_problems_with_fix() {
+        assert_finds(
             &[
                 "br-ex has no physical port",
                 "network ext",
@@ -255,66 +270,72 @@ mod tests {
                 database.without_ports.insert("br-ex".into());
             },
         );
-        finds(&["eth1", "10.20.0.11", "1558", "1499"], |_, probes| {
+        assert_finds(&["eth1", "10.20.0.11", "1558", "1499"], |_, probes| {
             probes.addresses[1].mtu = Some(1557)
         });
-        finds(&["9000", "1442"], |database, probes| {
+        assert_finds(&["9000", "1442"], |database, probes| {
             database.has_physical_network = true;
             probes.workloads.as_mut().unwrap().mtu = Some(8942);
             probes.addresses[1].mtu = Some(1500);
         });
-        finds(&["modprobe openvswitch"], |database, probes| {
+        assert_finds(&["modprobe openvswitch"], |database, probes| {
             database.lacks_datapath = true;
             probes.missing_modules = vec!["openvswitch"];
         });
-        finds(&["modprobe geneve"], |database, probes| {
+        assert_finds(&["modprobe geneve"], |database, probes| {
             database.broken = vec![broken_tunnel()];
             probes.missing_modules = vec!["geneve"];
         });
-        finds(
-            &["Southbound", "ssl:192.0.2.1:6642 (no answer)", "firewalls"],
+        assert_finds(
+            &["Southbound", "ssl:192.0.2.1:6642 (timed out)", "firewalls"],
             |_, probes| {
-                probes.southbound = Some("ssl:192.0.2.1:6642 (no answer)".into());
+                probes.southbound = Some("ssl:192.0.2.1:6642 (timed out)".into());
             },
         );
     }
 
     #[test]
-    fn tunnels_take_what_their_headers_need() {
-        let header = |kind, ip: &str| tunnel_header(kind, ip.parse().unwrap());
-        assert_eq!(
-            (
-                header("geneve", "10.20.0.11"),
-                header("geneve", "2001:db8::1")
-            ),
-            (Some(58), Some(78))
-        );
-        assert_eq!(
-            (
-                header("vxlan", "10.20.0.11"),
-                header("vxlan", "2001:db8::1")
-            ),
-            (Some(50), Some(70))
-        );
+    fn computes_tunnel_overhead() {
+        for (encap_type, ip, expected) in [
+            ("geneve", "10.20.0.11", 58),
+            ("geneve", "2001:db8::1", 78),
+            ("vxlan", "10.20.0.11", 50),
+            ("vxlan", "2001:db8::1", 70),
+        ] {
+            let overhead = tunnel_overhead(encap_type, ip.parse().unwrap());
+            assert_eq!(overhead, Some(expected), "{encap_type} {ip}");
+        }
     }
 
     #[test]
-    fn a_problem_is_said_once_it_lasts_and_a_restart_of_the_agent_does_not_take_it_back() {
-        let (now, found) = (Instant::now(), vec!["no port".to_owned()]);
+    fn debounces_new_problems() {
+        let now = Instant::now();
+        let found = vec!["no port".to_owned()];
         let mut problems = Problems::default();
-        assert_eq!(problems.update(found.clone(), &[], now), Some(now + LASTS));
-        assert!(problems.said.is_empty());
-        assert_eq!(problems.update(found.clone(), &[], now + LASTS), None);
-        assert_eq!(problems.said, found);
+        assert_eq!(
+            problems.update(found.clone(), &[], now),
+            Some(now + REPORT_DELAY)
+        );
+        assert!(problems.reported.is_empty());
+        assert_eq!(
+            problems.update(found.clone(), &[], now + REPORT_DELAY),
+            None
+        );
+        assert_eq!(problems.reported, found);
+
+        // A restarted agent keeps reporting without a new delay.
         let condition: Condition = serde_json::from_value(serde_json::json!({
-            "type": "ChecksPassed", "status": "False", "reason": "ProblemsFound", "message": "no port",
+            "type": "ChecksPassed",
+            "status": "False",
+            "reason": "ProblemsFound",
+            "message": "no port",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         }))
         .unwrap();
         let mut next = Problems::default();
         assert_eq!(next.update(found.clone(), &[condition], now), None);
-        assert_eq!(next.said, found);
+        assert_eq!(next.reported, found);
         next.update(Vec::new(), &[], now);
-        assert!(next.said.is_empty());
+        assert!(next.reported.is_empty());
     }
 }

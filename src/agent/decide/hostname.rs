@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::wanted::has_chassis_settings;
-use crate::agent::observe::LocalDatabase;
+use super::desired::has_chassis_settings;
+use crate::agent::database::LocalDatabase;
 use crate::api::OVNChassisNodeSpec;
 use crate::model::ids::is_hostname;
 use crate::model::names::HOSTNAME_ANNOTATION;

@@ -1,84 +1,142 @@
-//! What the agent remembers of the node's database, in a file beside it: whether its settings are ours already, and what others
-//! keep in it. Pure.
+//! The state that the agent persists in `ovn-chassis.json`, next to the database.
+//!
+//! It records whether the agent manages the database, and what other clients have configured in it
+//! ("foreign" settings), so that these can be listed if the database is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::desired::{DesiredSettings, MANAGED_KEYS, has_chassis_settings};
 use super::hostname::InheritedHostname;
-use super::setting::{CMS_OPTIONS, Setting, named_settings};
-use super::wanted::{OUR_KEYS, Wanted, has_chassis_settings};
-use crate::agent::observe::LocalDatabase;
+use super::setting::{CMS_OPTIONS, Setting, extra_settings};
+use crate::agent::database::LocalDatabase;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::lists::cut;
 
-/// Most ports and settings of others that are remembered.
-const MOST_REMEMBERED: usize = 256;
-/// Most databases that are remembered besides the last one.
-const MOST_EARLIER: usize = 9;
-/// Keys of `other_config` that come and go by themselves.
-const PASSING: [&str; 2] = ["flow-restore-wait", "vlan-limit"];
-/// Keys of `external_ids` that are shared, written by `ovs-ctl`, or marks of OVN and of our restarts.
-const NOT_OF_OTHERS: [&str; 4] = [
+/// The maximum number of foreign bridges, ports and settings to record.
+const MAX_FOREIGN_ITEMS: usize = 256;
+const MAX_PREVIOUS_DATABASES: usize = 9;
+/// Values are truncated to this length so that all differences fit into one message.
+const MAX_VALUE_LENGTH: usize = 240;
+/// Keys of `other_config` that the daemons and hooks set by themselves.
+const IGNORED_OTHER_CONFIG: [&str; 2] = ["flow-restore-wait", "vlan-limit"];
+/// Keys of `external_ids` that are shared, or set by `ovs-ctl`, OVN or a warm restart.
+const IGNORED_EXTERNAL_IDS: [&str; 4] = [
     CMS_OPTIONS,
     "rundir",
     "ovn-managed-flow-restore-wait",
     "ovn-ofctrl-wait-before-clear",
 ];
-/// The longest value that a message shows: all differences fit into one.
-const LONGEST_SHOWN: usize = 240;
 
-/// The file's content.
+/// The contents of `ovn-chassis.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// The database whose settings are ours ([`LocalDatabase::id`]); empty for one that had no row yet.
+    /// The [`LocalDatabase::id`] of the managed database. Empty if it had no row yet.
     pub database: String,
-    /// UID of the OVNChassisNode that our settings are from. A node that left and came back has a new one.
+    /// The UID of the OVNChassisNode. It changes when a node leaves and joins again.
     #[serde(default)]
     pub object: String,
-    /// OVN's keys of `external_ids` as we last set them.
+    /// The `ovn-*` keys of `external_ids` as last applied.
     #[serde(default)]
     pub applied: BTreeMap<String, Option<String>>,
-    /// Ids of the databases before that one, the newest first: a backup may bring one back.
+    /// Previously managed databases, newest first. One of them may be restored from a backup.
     #[serde(default)]
-    pub earlier: Vec<String>,
-    /// [`LocalDatabase::changes`] when `of_others` last changed. A lower number means that an older state of the database came back.
+    pub previous_databases: Vec<String>,
+    /// `next_cfg` when `foreign` last changed. A lower value means the database was rolled back.
     #[serde(default)]
-    pub changes: i64,
-    /// `enable-chassis-as-gw` was there before us. It stays until the node has had the gateway label once.
+    pub next_cfg: i64,
+    /// `enable-chassis-as-gw` was already set. It is kept until the node has had the gateway label.
     #[serde(default)]
     pub keeps_gateway_flag: bool,
     /// The hostname from before a migration. It applies while none is configured.
     #[serde(default)]
     pub inherited_hostname: Option<InheritedHostname>,
-    /// Settings of [`named_settings`] that are ours: they go when the specification names them no more.
+    /// The [`extra_settings`] that the agent owns, and removes when they disappear from the spec.
     #[serde(default)]
-    pub written: BTreeSet<Setting>,
-    /// Ports and settings that others put into the database: nobody else knows them.
+    pub owned: BTreeSet<Setting>,
+    /// Descriptions of the bridges, ports and settings that other clients configured.
     #[serde(default)]
-    pub of_others: BTreeMap<String, String>,
-    /// The database before this one was lost under these settings ([`OVNChassisNodeSpec::config_hash`]).
+    pub foreign: BTreeMap<String, String>,
+    /// The [`OVNChassisNodeSpec::config_hash`] at the time the database was replaced.
     #[serde(default)]
     pub replaced_under: Option<String>,
-    /// What that one held of others, and this one lacks.
+    /// Foreign items of the replaced database that are still missing.
     #[serde(default)]
     pub lost: BTreeMap<String, String>,
 }
 
+/// The result of [`Record::plan_extra_settings`].
+pub struct ExtraSettingsPlan {
+    /// The desired values of the settings that the agent owns.
+    pub desired: DesiredSettings,
+    /// One message per setting that another client has set to a different value.
+    pub conflicts: Vec<String>,
+}
+
 impl Record {
-    /// Whether this record still counts. While the node was no chassis, somebody else may have used the host.
-    pub fn is_valid(&self, object: &str, database: &LocalDatabase) -> bool {
-        let is_unchanged = |(key, value): (&String, &Option<String>)| {
-            database.external_ids.get(key) == value.as_ref()
-        };
-        self.object == object || self.applied.iter().all(is_unchanged)
+    /// Computes the new record. `previous` may describe this database or one that it replaced.
+    pub fn next(
+        previous: Option<&Self>,
+        database: &LocalDatabase,
+        spec: &OVNChassisNodeSpec,
+    ) -> Self {
+        let managing = previous.filter(|record| record.manages(database));
+        let owned = find_owned_settings(managing, database, spec);
+        let foreign = find_foreign_items(database, &owned);
+        let mut next = previous.cloned().unwrap_or_default();
+
+        if spec.gateway || spec.role == Role::None {
+            next.keeps_gateway_flag = false;
+        } else if managing.is_none() && Setting::Gateway.find(database).is_some() {
+            next.keeps_gateway_flag = true;
+        }
+
+        let is_other_file = previous.is_some_and(|record| !record.is_current(database));
+        let is_rolled_back = previous.is_some_and(|record| database.next_cfg < record.next_cfg);
+        let is_replaced = is_other_file || is_rolled_back;
+        if is_replaced {
+            next.lost.append(&mut next.foreign);
+            next.replaced_under = Some(spec.config_hash.clone());
+        }
+        if is_other_file {
+            next.previous_databases.insert(0, next.database.clone());
+            next.previous_databases.retain(|id| *id != database.id);
+            next.previous_databases.truncate(MAX_PREVIOUS_DATABASES);
+        }
+        next.database.clone_from(&database.id);
+
+        // An item is no longer lost once the user has restored it or the spec sets it.
+        next.lost.retain(|name, _| !foreign.contains_key(name));
+        for setting in &owned {
+            next.lost.remove(&setting.to_string());
+        }
+        next.owned = owned;
+
+        let foreign = foreign.into_iter().take(MAX_FOREIGN_ITEMS).collect();
+        if is_replaced || next.foreign != foreign {
+            next.next_cfg = database.next_cfg;
+            next.foreign = foreign;
+        }
+        next
     }
 
-    /// Notes what is about to be applied. `ovs-ctl` sets `system-id` and `hostname`, too: they do not tell who used the host.
-    pub fn note_applied(&mut self, object: &str, wanted: &Wanted) {
-        object.clone_into(&mut self.object);
-        for (setting, value) in wanted {
+    /// Whether the record still applies. Another installation may have used the host between the
+    /// node leaving and joining again.
+    pub fn is_valid(&self, object_uid: &str, database: &LocalDatabase) -> bool {
+        self.object == object_uid
+            || self
+                .applied
+                .iter()
+                .all(|(key, value)| database.external_id(key) == value.as_deref())
+    }
+
+    /// Records the settings that are about to be applied. Skips `system-id` and `hostname`:
+    /// `ovs-ctl` sets them too, so they do not show who used the host.
+    pub fn set_applied(&mut self, object_uid: &str, desired: &DesiredSettings) {
+        object_uid.clone_into(&mut self.object);
+        for (setting, value) in desired {
             if let Setting::ExternalId(key) = setting
                 && key.starts_with("ovn-")
             {
@@ -87,158 +145,125 @@ impl Record {
         }
     }
 
-    /// Whether the settings in this database are ours.
-    pub fn is_ours(&self, database: &LocalDatabase) -> bool {
-        self.is_same(database) || self.earlier.contains(&database.id)
+    /// Whether the agent has taken over this database.
+    pub fn manages(&self, database: &LocalDatabase) -> bool {
+        self.is_current(database) || self.previous_databases.contains(&database.id)
     }
 
-    /// Whether the record is about this database. Without an id the database has no `Open_vSwitch` row yet: our first write creates it.
-    fn is_same(&self, database: &LocalDatabase) -> bool {
+    /// An empty ID matches any database: our first write creates the `Open_vSwitch` row.
+    fn is_current(&self, database: &LocalDatabase) -> bool {
         self.database == database.id || self.database.is_empty()
     }
 
-    /// What to remember now. `before` is the record as it is, of this database or of one before it.
-    pub fn next(
-        before: Option<&Self>,
-        database: &LocalDatabase,
-        spec: &OVNChassisNodeSpec,
-    ) -> Self {
-        let written = settings_of_ours(
-            before.filter(|record| record.is_ours(database)),
-            database,
-            spec,
-        );
-        let things = things_of_others(database, &written);
-        let had_flag = Setting::Gateway.find(database).is_some();
-        let mut next = before.cloned().unwrap_or_default();
-        let is_same = before.is_none_or(|record| record.is_same(database));
-        // Another database took its place, or an older state of itself: what others had set may be lost.
-        let is_replaced = before.is_some() && (!is_same || database.changes < next.changes);
-        next.keeps_gateway_flag |=
-            had_flag && !before.is_some_and(|record| record.is_ours(database));
-        next.keeps_gateway_flag &= !spec.gateway && spec.role != Role::None;
-        if is_replaced {
-            next.lost.append(&mut next.of_others);
-            next.replaced_under = Some(spec.config_hash.clone());
-        }
-        if !is_same {
-            next.earlier.insert(0, std::mem::take(&mut next.database));
-            next.earlier.retain(|id| *id != database.id);
-            next.earlier.truncate(MOST_EARLIER);
-        }
-        next.database.clone_from(&database.id);
-        let is_back = |thing: &String| {
-            things.contains_key(thing)
-                || written.iter().any(|setting| setting.to_string() == *thing)
-        };
-        next.lost.retain(|thing, _| !is_back(thing));
-        next.written = written;
-        let of_others = things.into_iter().take(MOST_REMEMBERED).collect();
-        if is_replaced || next.of_others != of_others {
-            next.changes = database.changes;
-            next.of_others = of_others;
-        }
-        next
-    }
-
-    /// Of the settings that the specification names: what it wants of those that are ours, and how it differs from those that somebody
-    /// else had set before.
-    pub fn judge_named(
+    /// Splits the [`extra_settings`] into those that the agent owns and those that conflict.
+    pub fn plan_extra_settings(
         &self,
         spec: &OVNChassisNodeSpec,
         database: &LocalDatabase,
-    ) -> (Wanted, Vec<String>) {
-        let mut ours: Wanted = self
-            .written
+    ) -> ExtraSettingsPlan {
+        let mut desired: DesiredSettings = self
+            .owned
             .iter()
             .map(|setting| (setting.clone(), None))
             .collect();
-        let mut of_others = Vec::new();
-        for (setting, then) in named_settings(spec) {
-            if let Some(value) = ours.get_mut(&setting) {
-                *value = Some(then);
-            } else if let Some(now) = setting.find(database).filter(|_| !setting.is_default(spec)) {
-                of_others.push(say_difference(&setting.to_string(), &now, Some(&then)));
+        let mut conflicts = Vec::new();
+
+        for (setting, value) in extra_settings(spec) {
+            if self.owned.contains(&setting) {
+                desired.insert(setting, Some(value));
+            } else if !setting.is_default(spec)
+                && let Some(current) = setting.find(database)
+            {
+                let name = setting.to_string();
+                conflicts.push(format_difference(&name, &current, Some(&value)));
             }
         }
-        (ours, of_others)
+        ExtraSettingsPlan { desired, conflicts }
     }
 
-    /// Nothing that was lost is missed any more.
-    pub fn forget_lost(&mut self) {
+    /// Stops reporting the loss of the database.
+    pub fn dismiss_lost(&mut self) {
         self.lost.clear();
         self.replaced_under = None;
     }
 
-    /// What to say about a database that was lost: for as long as something is missing, and until the next change of settings.
-    pub fn say_lost(&self, spec: &OVNChassisNodeSpec) -> Option<String> {
+    /// Whether a port or bridge of a replaced database is still missing.
+    pub fn has_lost_port_or_bridge(&self) -> bool {
+        self.lost
+            .keys()
+            .any(|name| name.starts_with("port ") || name.starts_with("bridge "))
+    }
+
+    /// Describes the loss of the database. Returns `None` once nothing is missing and the settings
+    /// have changed since.
+    pub fn format_loss(&self, spec: &OVNChassisNodeSpec) -> Option<String> {
         if self.lost.is_empty() && self.replaced_under.as_ref() != Some(&spec.config_hash) {
             return None;
         }
-        let missing = if self.lost.is_empty() {
+
+        let items: Vec<String> = self
+            .lost
+            .iter()
+            .map(|(name, detail)| format!("{name} ({detail})"))
+            .collect();
+        let missing = if items.is_empty() {
             "nothing else is missing".to_owned()
         } else {
             format!(
-                "set again what only the old one knew, or delete ovn-chassis.json in the database directory to forget it: {}",
-                self.lost
-                    .iter()
-                    .map(|(thing, detail)| format!("{thing} ({detail})"))
-                    .collect::<Vec<_>>()
-                    .join(", ")
+                "restore the following, or delete ovn-chassis.json in the database directory to \
+                 dismiss it: {}",
+                items.join(", ")
             )
         };
         Some(format!(
-            "conf.db was lost or damaged, and a new or an older one took its place (an unreadable one is kept as conf.db.broken-N); our settings are back; {missing}"
+            "conf.db was lost or damaged and has been replaced by a new or older one (an \
+             unreadable one is kept as conf.db.broken-N); the managed settings are restored; \
+             {missing}"
         ))
     }
 }
 
-/// Those that we wrote before, and those that the specification names now and nobody else has set to another value. `before` is
-/// the record of this database.
-fn settings_of_ours(
-    before: Option<&Record>,
+/// Returns the extra settings that the agent has written before or may write now.
+fn find_owned_settings(
+    record: Option<&Record>,
     database: &LocalDatabase,
     spec: &OVNChassisNodeSpec,
 ) -> BTreeSet<Setting> {
-    let before = before
-        .map(|record| record.written.clone())
+    let mut owned = record
+        .map(|record| record.owned.clone())
         .unwrap_or_default();
-    let is_free = |setting: &Setting, value: &String| {
-        setting.find(database).is_none_or(|found| found == *value)
-    };
-    let named = named_settings(spec).into_iter().filter(|(setting, value)| {
+    owned.retain(|setting| setting.find(database).is_some());
+
+    for (setting, value) in extra_settings(spec) {
         let may_overwrite = spec.overwrite_settings && !setting.is_default(spec);
-        may_overwrite || before.contains(setting) || is_free(setting, value)
-    });
-    let named: BTreeSet<Setting> = named.map(|(setting, _)| setting).collect();
-    before
-        .into_iter()
-        .filter(|setting| setting.find(database).is_some())
-        .chain(named)
-        .collect()
+        let has_conflict = setting.find(database).is_some_and(|found| found != value);
+        if may_overwrite || !has_conflict {
+            owned.insert(setting);
+        }
+    }
+    owned
 }
 
-/// Bridges, the ports that people added to them, and settings that are not ours.
-fn things_of_others(
+/// Describes the bridges, ports and settings that the agent could not restore by itself.
+fn find_foreign_items(
     database: &LocalDatabase,
-    written: &BTreeSet<Setting>,
+    owned: &BTreeSet<Setting>,
 ) -> BTreeMap<String, String> {
-    let mut things = BTreeMap::new();
-    for (port, bridge) in &database.ports {
-        things.insert(format!("port {port}"), format!("on {bridge}"));
+    let mut items = BTreeMap::new();
+    for (port, description) in &database.ports {
+        items.insert(format!("port {port}"), format!("on {description}"));
     }
-    for (bridge, datapath) in database
-        .bridges
-        .iter()
-        .filter(|(bridge, _)| **bridge != database.integration_bridge)
-    {
-        let datapath = if datapath.is_empty() {
-            "system"
-        } else {
-            datapath
-        };
-        things.insert(format!("bridge {bridge}"), format!("datapath {datapath}"));
+    for (bridge, datapath) in &database.bridges {
+        if *bridge != database.integration_bridge {
+            let datapath = if datapath.is_empty() {
+                "system"
+            } else {
+                datapath
+            };
+            items.insert(format!("bridge {bridge}"), format!("datapath {datapath}"));
+        }
     }
+
     let external_ids = database
         .external_ids
         .iter()
@@ -248,71 +273,77 @@ fn things_of_others(
         .iter()
         .map(|(key, value)| (Setting::OtherConfig(key.clone()), value));
     for (setting, value) in external_ids.chain(other_config) {
-        if !written.contains(&setting) && !is_of_daemons_or_ours(&setting) {
-            things.insert(setting.to_string(), value.clone());
+        if !owned.contains(&setting) && !is_ignored(&setting) {
+            items.insert(setting.to_string(), value.clone());
         }
     }
+
     let mut options = database.external_ids.get(CMS_OPTIONS).cloned();
-    for token in written.iter().chain([&Setting::Gateway]) {
-        options = token.put_among(options.as_deref(), None);
+    for token in owned.iter().chain([&Setting::Gateway]) {
+        options = token.replace_token(options.as_deref(), None);
     }
-    if let Some(options) = options.filter(|others| !others.is_empty()) {
-        things.insert(format!("external_ids:{CMS_OPTIONS}"), options);
+    if let Some(options) = options
+        && !options.is_empty()
+    {
+        items.insert(format!("external_ids:{CMS_OPTIONS}"), options);
     }
-    things
+    items
 }
 
-fn is_of_daemons_or_ours(setting: &Setting) -> bool {
+/// Whether the agent or a daemon maintains this setting.
+fn is_ignored(setting: &Setting) -> bool {
     match setting {
         Setting::ExternalId(key) => {
-            OUR_KEYS.contains(&key.as_str()) || NOT_OF_OTHERS.contains(&key.as_str())
+            MANAGED_KEYS.contains(&key.as_str()) || IGNORED_EXTERNAL_IDS.contains(&key.as_str())
         }
-        // Each system-id that `ovn-controller` had here leaves an index.
+        // `ovn-controller` leaves one index for each system-id that it has used.
         Setting::OtherConfig(key) => {
-            PASSING.contains(&key.as_str()) || key.starts_with("ovn-chassis-idx-")
+            IGNORED_OTHER_CONFIG.contains(&key.as_str()) || key.starts_with("ovn-chassis-idx-")
         }
         _ => false,
     }
 }
 
-/// Names a setting that an apply would change. `then` is none where it would go.
-fn say_difference(name: &str, now: &str, then: Option<&str>) -> String {
+fn format_difference(name: &str, current: &str, desired: Option<&str>) -> String {
     format!(
         "{name} is {}, would become {}",
-        cut(now, LONGEST_SHOWN),
-        cut(then.unwrap_or("nothing"), LONGEST_SHOWN)
+        cut(current, MAX_VALUE_LENGTH),
+        cut(desired.unwrap_or("nothing"), MAX_VALUE_LENGTH)
     )
 }
 
-/// What an apply would change in a database that is not ours yet. A host on which Open vSwitch merely ran has a `system-id` and a
-/// `hostname` by `ovs-ctl`, and was no chassis: there nothing differs.
-pub fn find_differences(wanted: &Wanted, database: &LocalDatabase) -> Vec<String> {
+/// Lists the values that taking over this database would overwrite.
+///
+/// The list is empty if the host was never a chassis, even though `ovs-ctl` has set `system-id` and
+/// `hostname`.
+pub fn find_differences(desired: &DesiredSettings, database: &LocalDatabase) -> Vec<String> {
     if !has_chassis_settings(database) {
         return Vec::new();
     }
-    let differs = |(setting, then): (&Setting, &Option<String>)| {
+
+    let mut differences = Vec::new();
+    for (setting, value) in desired {
         let Setting::ExternalId(key) = setting else {
-            return None;
+            continue;
         };
         // OVN treats an empty value as unset.
-        let now = setting.find(database).filter(|value| !value.is_empty())?;
-        let is_same = then
-            .as_ref()
-            .is_some_and(|then| elements(then) == elements(&now));
-        (!is_same).then(|| say_difference(key, &now, then.as_deref()))
-    };
-    wanted.iter().filter_map(differs).collect()
+        let current = database.external_id(key).unwrap_or_default();
+        if !current.is_empty() && value.as_deref().map(parse_set) != Some(parse_set(current)) {
+            differences.push(format_difference(key, current, value.as_deref()));
+        }
+    }
+    differences
 }
 
-/// Lists of mappings, addresses and tunnel types mean the same in any order.
-fn elements(text: &str) -> BTreeSet<&str> {
+/// The order of bridge mappings, remotes and encapsulation types is irrelevant.
+fn parse_set(text: &str) -> BTreeSet<&str> {
     text.split(',').map(str::trim).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::decide::tests::{self, pairs, wanted};
+    use crate::agent::decide::tests::{self, desired, pairs};
     use crate::api::BridgeMapping;
 
     fn spec() -> OVNChassisNodeSpec {
@@ -333,14 +364,27 @@ mod tests {
         }
     }
 
+    fn count_differences(external_ids: &[(&str, &str)]) -> usize {
+        find_differences(&desired(&spec()), &database("1", external_ids)).len()
+    }
+
+    fn with_port(next_cfg: i64, port: Option<&str>) -> LocalDatabase {
+        let mut database = database("1", &[]);
+        database.next_cfg = next_cfg;
+        if let Some(port) = port {
+            database.ports.insert(port.into(), "br-ex".into());
+        }
+        database
+    }
+
     #[test]
-    fn field58_each_setting_of_an_earlier_installation_is_a_difference() {
+    fn finds_differing_settings() {
         let unmapped = OVNChassisNodeSpec {
             bridge_mappings: vec![],
             ..spec()
         };
         let remotes = "ssl:192.0.2.1:6642,ssl:192.0.2.2:6642";
-        for (spec, key, now, then) in [
+        for (spec, key, current, new) in [
             (&spec(), "ovn-encap-ip", "10.20.0.12", "192.0.2.9"),
             (&spec(), "ovn-encap-type", "vxlan", "geneve"),
             (&spec(), "ovn-remote", "tcp:198.51.100.1:6642", remotes),
@@ -358,34 +402,29 @@ mod tests {
                 "nothing",
             ),
         ] {
-            let expected = [format!("{key} is {now}, would become {then}")];
+            let expected = [format!("{key} is {current}, would become {new}")];
             assert_eq!(
-                find_differences(&wanted(spec), &database("1", &[(key, now)])),
+                find_differences(&desired(spec), &database("1", &[(key, current)])),
                 expected
             );
         }
-        let of_ovs_ctl = [
+
+        let set_by_ovs_ctl = [
             ("system-id", "x"),
             ("hostname", "node-a.example"),
             ("rundir", "/run"),
         ];
-        let count = |pairs: &[(&str, &str)]| {
-            find_differences(&wanted(&spec()), &database("1", pairs)).len()
-        };
-        assert_eq!(count(&of_ovs_ctl), 0, "the host was no chassis");
-        assert_eq!(
-            count(&[&of_ovs_ctl[..], &[("ovn-encap-type", "geneve")]].concat()),
-            2
-        );
-        assert_eq!(
-            count(&[("ovn-remote", "ssl:192.0.2.2:6642,ssl:192.0.2.1:6642")]),
-            0,
-            "another order"
-        );
+        assert_eq!(count_differences(&set_by_ovs_ctl), 0, "never a chassis");
+
+        let chassis = [&set_by_ovs_ctl[..], &[("ovn-encap-type", "geneve")]].concat();
+        assert_eq!(count_differences(&chassis), 2);
+
+        let reordered = [("ovn-remote", "ssl:192.0.2.2:6642,ssl:192.0.2.1:6642")];
+        assert_eq!(count_differences(&reordered), 0);
     }
 
     #[test]
-    fn a_flag_of_before_us_stays_until_the_node_was_a_gateway_of_ours_or_leaves() {
+    fn keeps_inherited_gateway_flag() {
         let flagged = database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]);
         let first = Record::next(None, &flagged, &spec());
         assert!(first.keeps_gateway_flag);
@@ -411,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn field49_whatever_somebody_put_into_the_lost_database_is_named() {
+    fn lists_lost_foreign_items() {
         let mut old = database(
             "1",
             &[(
@@ -432,30 +471,19 @@ mod tests {
         assert_eq!(record.lost, pairs(&lost));
         assert!(
             record.keeps_gateway_flag,
-            "the flag of before us was lost with it"
+            "the inherited flag survives the loss"
         );
     }
 
     #[test]
-    fn field49_a_database_that_lost_its_last_changes_is_told_from_one_that_somebody_changed() {
-        let with_port = |changes: i64, port: Option<&str>| {
-            let ports = port
-                .map(|port| (port.to_owned(), "br-ex".to_owned()))
-                .into_iter()
-                .collect();
-            LocalDatabase {
-                changes,
-                ports,
-                ..database("1", &[])
-            }
-        };
+    fn detects_rollback() {
         let record = Record::next(None, &with_port(7, Some("eth1")), &spec());
         let removed = Record::next(Some(&record), &with_port(8, None), &spec());
-        assert_eq!(removed.say_lost(&spec()), None);
+        assert_eq!(removed.format_loss(&spec()), None);
         let older = Record::next(Some(&record), &with_port(6, None), &spec());
         assert!(
             older
-                .say_lost(&spec())
+                .format_loss(&spec())
                 .unwrap()
                 .contains("port eth1 (on br-ex)")
         );
@@ -466,11 +494,9 @@ mod tests {
     }
 
     #[test]
-    fn field49_a_database_of_ours_that_a_backup_brings_back_is_ours() {
-        let (one, two) = (
-            database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]),
-            database("2", &[]),
-        );
+    fn manages_restored_backup() {
+        let one = database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]);
+        let two = database("2", &[]);
         let gateway = OVNChassisNodeSpec {
             gateway: true,
             ..spec()
@@ -478,13 +504,11 @@ mod tests {
         let record = Record::next(None, &one, &gateway);
         let record = Record::next(Some(&record), &two, &gateway);
         assert!(
-            record.is_ours(&one) && record.is_ours(&two) && !record.is_ours(&database("3", &[]))
+            record.manages(&one) && record.manages(&two) && !record.manages(&database("3", &[]))
         );
         let record = Record::next(Some(&record), &one, &spec());
-        assert!(!record.keeps_gateway_flag, "the flag in it is ours");
-        assert_eq!(
-            (record.database.as_str(), record.earlier),
-            ("1", vec!["2".to_owned()])
-        );
+        assert!(!record.keeps_gateway_flag, "the agent set this flag");
+        assert_eq!(record.database.as_str(), "1");
+        assert_eq!(record.previous_databases, vec!["2".to_owned()]);
     }
 }

@@ -1,21 +1,23 @@
-//! Settings of the local database that may be ours: keys of the two maps in the row `Open_vSwitch`, and tokens of
-//! `ovn-cms-options`. Everybody else's keys and tokens stay as they are to the byte.
+//! Settings that the agent can manage: keys of `external_ids` and `other_config` in the
+//! `Open_vSwitch` row, and tokens of `ovn-cms-options`. Other keys and tokens are preserved byte
+//! for byte.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::observe::LocalDatabase;
+use crate::agent::database::LocalDatabase;
 use crate::api::OVNChassisNodeSpec;
 
-/// The one key that we share with others, token by token.
+/// The only key that is shared with other clients, token by token.
 pub const CMS_OPTIONS: &str = "ovn-cms-options";
-/// Announces that the node takes gateway ports.
+/// Marks the chassis as a candidate for gateway ports.
 const GATEWAY_TOKEN: &str = "enable-chassis-as-gw";
-/// Begins the token with the availability zones, which a colon separates.
-const ZONES: &str = "availability-zones=";
-/// The key of `spec.ovs.revalidatorThreads`, and its value where the specification names none.
-const REVALIDATORS: (&str, &str) = ("n-revalidator-threads", "2");
+/// Prefix of the colon-separated list of availability zones.
+const ZONES_PREFIX: &str = "availability-zones=";
+/// The `other_config` key for `spec.ovs.revalidatorThreads`.
+const REVALIDATOR_THREADS: &str = "n-revalidator-threads";
+const DEFAULT_REVALIDATOR_THREADS: &str = "2";
 
 /// A key or token that the agent can manage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
@@ -44,12 +46,12 @@ impl Setting {
         match self {
             Self::ExternalId(key) => database.external_ids.get(key).cloned(),
             Self::OtherConfig(key) => database.other_config.get(key).cloned(),
-            token => token.find_among(database.external_ids.get(CMS_OPTIONS)?),
+            token => token.find_token(database.external_ids.get(CMS_OPTIONS)?),
         }
     }
 
-    /// The value of this token among the options.
-    pub fn find_among(&self, options: &str) -> Option<String> {
+    /// Returns the value of this token in a comma-separated list of options.
+    pub fn find_token(&self, options: &str) -> Option<String> {
         options.split(',').find_map(|token| self.parse_token(token))
     }
 
@@ -57,7 +59,7 @@ impl Setting {
         match self {
             Self::AvailabilityZones => token
                 .trim()
-                .strip_prefix(ZONES)
+                .strip_prefix(ZONES_PREFIX)
                 .map(|zones| join_zones(zones.split(':'))),
             Self::Gateway => (token.trim() == GATEWAY_TOKEN).then(String::new),
             Self::CmsOption(name) => (option_name(token) == name).then(|| token.trim().to_owned()),
@@ -65,27 +67,29 @@ impl Setting {
         }
     }
 
-    /// The options with this token as it should be. Order and spelling of the others stay. None: no other element is left, not even
-    /// an empty one.
-    pub fn put_among(&self, options: Option<&str>, value: Option<&str>) -> Option<String> {
-        if options
-            .and_then(|options| self.find_among(options))
-            .as_deref()
-            == value
-        {
+    /// Returns `options` with this token set to `value`, or removed if `value` is `None`.
+    ///
+    /// Preserves the order and spelling of other tokens. Returns `None` if no token is left, not
+    /// even an empty one.
+    pub fn replace_token(&self, options: Option<&str>, value: Option<&str>) -> Option<String> {
+        let current = options.and_then(|options| self.find_token(options));
+        if current.as_deref() == value {
             return options.map(str::to_owned);
         }
-        let others = options.into_iter().flat_map(|options| options.split(','));
-        let others: Vec<&str> = others
+
+        let others: Vec<&str> = options
+            .into_iter()
+            .flat_map(|options| options.split(','))
             .filter(|token| self.parse_token(token).is_none())
             .collect();
         let Some(value) = value else {
             return (!others.is_empty()).then(|| others.join(","));
         };
+
         let others = others.join(",");
         let prefix = match self {
             Self::Gateway => GATEWAY_TOKEN,
-            Self::AvailabilityZones => ZONES,
+            Self::AvailabilityZones => ZONES_PREFIX,
             _ => "",
         };
         let separator = if others.is_empty() || others.ends_with(',') {
@@ -99,7 +103,7 @@ impl Setting {
     /// Whether the value is only our default. An existing value on the node then takes precedence.
     pub fn is_default(&self, spec: &OVNChassisNodeSpec) -> bool {
         spec.revalidator_threads.is_none()
-            && matches!(self, Self::OtherConfig(key) if key == REVALIDATORS.0)
+            && matches!(self, Self::OtherConfig(key) if key == REVALIDATOR_THREADS)
     }
 }
 
@@ -108,44 +112,37 @@ fn option_name(token: &str) -> &str {
     token.split_once('=').map_or(token, |(name, _)| name).trim()
 }
 
-/// The zones as the token holds them. Their order means nothing.
+/// Joins the zones in sorted order, so that equal sets compare equal.
 fn join_zones<'a>(zones: impl Iterator<Item = &'a str>) -> String {
-    zones
-        .map(str::trim)
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect::<Vec<_>>()
-        .join(":")
+    let sorted: BTreeSet<&str> = zones.map(str::trim).collect();
+    Vec::from_iter(sorted).join(":")
 }
 
-/// Settings that the specification names one by one, with their values. Others may have set the same ones on the node before.
-pub fn named_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
-    let (threads, default) = REVALIDATORS;
-    let threads = (
-        threads.to_owned(),
-        spec.revalidator_threads
-            .map_or(default.to_owned(), |count| count.to_string()),
-    );
-    let zones = spec.availability_zones.iter().map(String::as_str);
-    let zones = (!spec.availability_zones.is_empty())
-        .then(|| (Setting::AvailabilityZones, join_zones(zones)));
-    let external_ids = spec
-        .external_ids
-        .clone()
-        .into_iter()
-        .map(|(key, value)| (Setting::ExternalId(key), value));
-    let other_config = spec.other_config.clone().into_iter().chain([threads]);
-    let cms_options = spec.cms_options.iter().map(|token| {
-        (
-            Setting::CmsOption(option_name(token).to_owned()),
-            token.clone(),
-        )
-    });
-    external_ids
-        .chain(other_config.map(|(key, value)| (Setting::OtherConfig(key), value)))
-        .chain(zones)
-        .chain(cms_options)
-        .collect()
+/// Returns the optional settings of the spec. Another client may already have set them on the node.
+pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
+    let mut settings = BTreeMap::new();
+    for (key, value) in &spec.external_ids {
+        settings.insert(Setting::ExternalId(key.clone()), value.clone());
+    }
+    for (key, value) in &spec.other_config {
+        settings.insert(Setting::OtherConfig(key.clone()), value.clone());
+    }
+
+    let threads = match spec.revalidator_threads {
+        Some(count) => count.to_string(),
+        None => DEFAULT_REVALIDATOR_THREADS.to_owned(),
+    };
+    settings.insert(Setting::OtherConfig(REVALIDATOR_THREADS.into()), threads);
+
+    if !spec.availability_zones.is_empty() {
+        let zones = join_zones(spec.availability_zones.iter().map(String::as_str));
+        settings.insert(Setting::AvailabilityZones, zones);
+    }
+    for token in &spec.cms_options {
+        let name = option_name(token).to_owned();
+        settings.insert(Setting::CmsOption(name), token.clone());
+    }
+    settings
 }
 
 #[cfg(test)]
@@ -153,8 +150,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field26_only_our_token_changes() {
-        for (before, wanted, after) in [
+    fn replaces_only_gateway_token() {
+        for (before, desired, after) in [
             (None, true, Some("enable-chassis-as-gw")),
             (None, false, None),
             (Some(""), true, Some("enable-chassis-as-gw")),
@@ -186,7 +183,7 @@ mod tests {
                 false,
                 Some(" a ,  b"),
             ),
-            // A longer word is another token.
+            // Only whole tokens match.
             (
                 Some("enable-chassis-as-gw-extra"),
                 false,
@@ -199,14 +196,14 @@ mod tests {
             ),
             (Some("a,"), true, Some("a,enable-chassis-as-gw")),
         ] {
-            let found = Setting::Gateway.put_among(before, wanted.then_some(""));
+            let found = Setting::Gateway.replace_token(before, desired.then_some(""));
             assert_eq!(found.as_deref(), after, "{before:?}");
         }
     }
 
     #[test]
-    fn zones_are_one_token_of_their_own() {
-        for (before, wanted, after) in [
+    fn replaces_only_zones_token() {
+        for (before, desired, after) in [
             (None, Some("az-1"), Some("availability-zones=az-1")),
             (
                 Some(" a ,b=2"),
@@ -218,7 +215,7 @@ mod tests {
                 Some("az-1"),
                 Some("a,availability-zones=az-1"),
             ),
-            // Another order is the same.
+            // The order of the zones is irrelevant.
             (
                 Some("availability-zones=az-2:az-1,b"),
                 Some("az-1:az-2"),
@@ -227,7 +224,7 @@ mod tests {
             (Some("a,availability-zones=az-1,b"), None, Some("a,b")),
             (Some("availability-zones=az-1"), None, None),
         ] {
-            let found = Setting::AvailabilityZones.put_among(before, wanted);
+            let found = Setting::AvailabilityZones.replace_token(before, desired);
             assert_eq!(found.as_deref(), after, "{before:?}");
         }
     }

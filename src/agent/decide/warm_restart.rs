@@ -1,84 +1,149 @@
-//! Decides when to remove `flow-restore-wait`, and when the flows of a new `ovn-controller` are complete. Pure.
+//! Decides when to remove `flow-restore-wait`, and when the flows of a new `ovn-controller` are
+//! complete. Pure.
 
 use std::time::Duration;
 
 use crate::hook::warm_restart::{ARRIVAL_AT_MOST, FLAG_AT_MOST, HandOver, Phase};
 
-/// The tables are stable once so many observations in a row show the same number of flows …
-const SIGHTINGS: u32 = 4;
-/// … over at least this time. An `ovn-controller` that just started asks the Southbound in several rounds.
-const CALM: Duration = Duration::from_millis(1200);
-/// Two numbers count as the same if they differ by at most one in so many: a busy chassis learns addresses all the time.
-const ONE_IN: u64 = 100;
-/// How long the tables have to be stable while `ovn-controller` has not reported `nb_cfg` since its start: the Southbound may answer
-/// late. Where `nb_cfg` went back to 0, it never reports.
-const CALM_UNREPORTED: Duration = Duration::from_secs(10);
-/// The same for flows that an `ovn-controller` without Southbound has in its memory: there is nothing to ask for.
-const CALM_WITHOUT_SOUTHBOUND: Duration = Duration::from_secs(5);
-/// The view of the database may be this old: a flag that was just set is not there yet.
-const VIEW_LAG: Duration = Duration::from_secs(5);
+/// The flow tables are stable once this many consecutive samples have the same rule count.
+const MIN_STABLE_SAMPLES: u32 = 4;
+/// The minimum time that those samples must span. A new `ovn-controller` fetches the Southbound
+/// database in several rounds.
+const STABLE_PERIOD: Duration = Duration::from_millis(1200);
+/// Replaces [`STABLE_PERIOD`] until `ovn-controller` has reported `nb_cfg`, because the Southbound
+/// database may respond late. If `nb_cfg` was reset to 0, it is never reported.
+const NB_CFG_PENDING_STABLE_PERIOD: Duration = Duration::from_secs(10);
+/// Replaces [`STABLE_PERIOD`] while `ovn-controller` is disconnected and installs cached flows.
+const DISCONNECTED_STABLE_PERIOD: Duration = Duration::from_secs(5);
+/// Rule counts within 1 % are considered equal: a busy chassis learns addresses all the time.
+const TOLERANCE_DIVISOR: u64 = 100;
+/// How far the monitor may lag behind. A flag that was just set may not be visible yet.
+const MONITOR_LAG_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// What was observed at one moment.
+/// One observation of the node.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts {
     /// The machine's uptime.
     pub now: Duration,
-    /// `flow-restore-wait` in the database; none while that is not known.
-    pub flag: Option<bool>,
-    /// The last start of `ovs-vswitchd` and of `ovn-controller`, if its flows are not in as far as is known.
+    /// `other_config:flow-restore-wait`, or `None` if the database is unreachable.
+    pub flow_restore_wait: Option<bool>,
+    /// The restart of `ovs-vswitchd`, until its flows are known to be installed.
     pub vswitchd: Option<HandOver>,
+    /// The restart of `ovn-controller`, until its flows are known to be installed.
     pub controller: Option<HandOver>,
-    /// `ovn-controller`'s process lives.
-    pub controller_runs: bool,
-    /// It is connected to the Southbound.
+    pub controller_running: bool,
+    /// `ovn-controller` is connected to the Southbound database.
     pub connected: bool,
-    /// Since its start it has not reported yet that the Southbound's flows are in.
-    pub report_awaited: bool,
-    /// How many rules all bridges hold, if `ovs-vswitchd` answers.
+    /// `ovn-controller` has not reported `nb_cfg` since it started.
+    pub nb_cfg_pending: bool,
+    /// The number of rules in all bridges, or `None` if `ovs-vswitchd` does not respond.
     pub rules: Option<u64>,
-    /// The age of the integration bridge's oldest flow, where it was looked at and has any: see [`is_time_for_flows`].
+    /// The age of the integration bridge's oldest flow. See [`Self::should_dump_flows`].
     pub oldest_flow: Option<Duration>,
 }
 
-/// What earlier observations say about this one.
+impl Facts {
+    /// Whether `flow-restore-wait` is set or a restart is in progress.
+    pub fn needs_polling(&self) -> bool {
+        self.flow_restore_wait == Some(true) || self.restarts().next().is_some()
+    }
+
+    /// Whether all waits have timed out, so that only the status still depends on the flows.
+    pub fn is_all_overdue(&self) -> bool {
+        self.flow_restore_wait != Some(true)
+            && self
+                .restarts()
+                .all(|restart| restart.phase == Phase::Overdue)
+    }
+
+    /// Whether a flow dump could complete a restart now.
+    pub fn should_dump_flows(&self, history: &History) -> bool {
+        // An overdue restart needs no rule count: on an overloaded node, that query may always time
+        // out.
+        self.controller_running
+            && (self.rules.is_some() || self.is_all_overdue())
+            && self
+                .restarts()
+                .any(|restart| self.is_stable(history, restart))
+    }
+
+    fn restarts(&self) -> impl Iterator<Item = HandOver> {
+        [self.vswitchd, self.controller].into_iter().flatten()
+    }
+
+    fn stable_period(&self) -> Duration {
+        if self.controller.is_some() && self.nb_cfg_pending {
+            NB_CFG_PENDING_STABLE_PERIOD
+        } else if self.connected {
+            STABLE_PERIOD
+        } else {
+            DISCONNECTED_STABLE_PERIOD
+        }
+    }
+
+    /// Whether the flow tables are stable. An overdue restart counts as stable, because the tables
+    /// of a busy chassis never settle.
+    fn is_stable(&self, history: &History, restart: HandOver) -> bool {
+        restart.phase == Phase::Overdue || history.stable_for(self.now) >= self.stable_period()
+    }
+
+    /// Whether the flows of this restart are complete.
+    ///
+    /// The rule count alone proves nothing. The oldest flow must be younger than the restart, and
+    /// at least as old as the stable period. Otherwise it may be the old flows that were stable.
+    fn are_flows_installed(&self, history: &History, restart: HandOver) -> bool {
+        let expected_age = self.stable_period()..=restart.age(self.now);
+        self.is_stable(history, restart)
+            && self
+                .oldest_flow
+                .is_some_and(|age| expected_age.contains(&age))
+    }
+}
+
+/// State carried from one poll to the next. Times are machine uptimes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Memory {
-    /// Start time of the observed restart. A new restart resets the count.
-    begun: Option<Duration>,
+pub struct History {
+    /// The start of the latest restart. A new restart resets the samples.
+    restarted_at: Option<Duration>,
     rules: u64,
-    sightings: u32,
+    samples: u32,
     rules_since: Duration,
-    /// Since when the flag is seen on.
+    /// When `flow-restore-wait` was first seen set.
     flag_since: Option<Duration>,
 }
 
-impl Memory {
+impl History {
     /// Records one observation.
-    pub fn note(&mut self, facts: &Facts) {
-        match facts.flag {
+    pub fn record(&mut self, facts: &Facts) {
+        match facts.flow_restore_wait {
             Some(true) => self.flag_since = self.flag_since.or(Some(facts.now)),
             Some(false) => self.flag_since = None,
             None => {}
         }
-        let begun = restarts(facts).map(|restart| restart.since).max();
+
+        let restarted_at = facts.restarts().map(|restart| restart.since).max();
+        let is_same_restart = restarted_at == self.restarted_at;
         match facts.rules {
-            // A timeout says nothing about the tables. The count continues with the next answer.
-            None if begun == self.begun => {}
-            Some(rules)
-                if begun == self.begun && rules.abs_diff(self.rules) <= self.rules / ONE_IN =>
-            {
-                self.sightings = self.sightings.saturating_add(1);
+            // A timeout is no evidence of a change. Sampling continues with the next response.
+            None if is_same_restart => {}
+            Some(rules) if is_same_restart && self.is_within_tolerance(rules) => {
+                self.samples = self.samples.saturating_add(1);
             }
             rules => {
-                (self.begun, self.rules_since) = (begun, facts.now);
-                (self.rules, self.sightings) =
-                    (rules.unwrap_or_default(), u32::from(rules.is_some()));
+                self.restarted_at = restarted_at;
+                self.rules_since = facts.now;
+                self.rules = rules.unwrap_or_default();
+                self.samples = u32::from(rules.is_some());
             }
         }
     }
 
-    fn calm_for(&self, now: Duration) -> Duration {
-        if self.sightings < SIGHTINGS {
+    fn is_within_tolerance(&self, rules: u64) -> bool {
+        rules.abs_diff(self.rules) <= self.rules / TOLERANCE_DIVISOR
+    }
+
+    fn stable_for(&self, now: Duration) -> Duration {
+        if self.samples < MIN_STABLE_SAMPLES {
             Duration::ZERO
         } else {
             now.saturating_sub(self.rules_since)
@@ -86,107 +151,66 @@ impl Memory {
     }
 }
 
-/// Why a wait ends.
+/// The reason to stop waiting for flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    /// The flows are in.
-    FlowsAreIn,
-    /// Somebody else undid it already.
-    UndoneByOthers,
-    /// The time is over.
+pub enum Completion {
+    FlowsInstalled,
+    /// Another client removed `flow-restore-wait`.
+    ClearedExternally,
+    /// The wait timed out.
     Overdue,
 }
 
-/// Whether the flag is set or a restart is in progress.
-pub fn is_worth_a_look(facts: &Facts) -> bool {
-    facts.flag == Some(true) || restarts(facts).next().is_some()
-}
-
-/// Whether all waits have timed out, so that only the status still depends on the flows.
-pub fn is_only_late(facts: &Facts) -> bool {
-    facts.flag != Some(true) && restarts(facts).all(|restart| restart.phase == Phase::Overdue)
-}
-
-fn restarts(facts: &Facts) -> impl Iterator<Item = HandOver> {
-    [facts.vswitchd, facts.controller].into_iter().flatten()
-}
-
-/// Whether a flow dump could end a wait now.
-pub fn is_time_for_flows(facts: &Facts, memory: &Memory) -> bool {
-    // An overdue restart needs no rule count: on an overloaded node, that query may always time out.
-    facts.controller_runs
-        && (facts.rules.is_some() || is_only_late(facts))
-        && restarts(facts).any(|restart| is_calm(facts, memory, restart))
-}
-
-/// Whether `flow-restore-wait` ends now. `memory` includes these facts.
-pub fn judge_flag(facts: &Facts, memory: &Memory) -> Option<Why> {
+/// Returns the reason to remove `flow-restore-wait` now, if any. `history` must include `facts`.
+pub fn check_flow_restore_wait(facts: &Facts, history: &History) -> Option<Completion> {
     let held = facts
         .vswitchd
         .filter(|restart| restart.phase == Phase::Held);
-    // A new ovs-vswitchd begins with empty tables: whatever is in them is of its own time.
-    if (held.is_some() || facts.flag == Some(false))
-        && facts
-            .vswitchd
-            .is_some_and(|it| flows_are_in(facts, memory, it))
+    let is_cleared = facts.flow_restore_wait == Some(false);
+
+    // A new ovs-vswitchd starts with empty tables, so all of its flows are new.
+    if let Some(restart) = facts.vswitchd
+        && (held.is_some() || is_cleared)
+        && facts.are_flows_installed(history, restart)
     {
-        return Some(Why::FlowsAreIn);
+        return Some(Completion::FlowsInstalled);
     }
+
     let Some(held) = held else {
-        // Our entrypoint did not set the flag, or its restart is overdue. The flag gets the full time limit and no more, because
-        // it blocks new connections.
-        let since = memory.flag_since.filter(|_| facts.flag == Some(true))?;
-        return (facts.now.saturating_sub(since) >= FLAG_AT_MOST).then_some(Why::Overdue);
+        // Our entrypoint did not set the flag, or its restart is overdue. The flag gets the full
+        // timeout and no more, because it blocks new connections.
+        if facts.flow_restore_wait != Some(true) {
+            return None;
+        }
+        let age = facts.now.saturating_sub(history.flag_since?);
+        return (age >= FLAG_AT_MOST).then_some(Completion::Overdue);
     };
+
     let age = held.age(facts.now);
     if age >= FLAG_AT_MOST {
-        return Some(Why::Overdue);
+        return Some(Completion::Overdue);
     }
-    (facts.flag == Some(false) && age >= VIEW_LAG).then_some(Why::UndoneByOthers)
+    (is_cleared && age >= MONITOR_LAG_THRESHOLD).then_some(Completion::ClearedExternally)
 }
 
-/// The same for the wait for the flows of a started `ovn-controller`.
-pub fn judge_arrival(facts: &Facts, memory: &Memory) -> Option<Why> {
+/// Returns the reason to stop waiting for the flows of a new `ovn-controller`, if any.
+pub fn check_controller(facts: &Facts, history: &History) -> Option<Completion> {
     let restart = facts.controller?;
-    if flows_are_in(facts, memory, restart) {
-        return Some(Why::FlowsAreIn);
+    if facts.are_flows_installed(history, restart) {
+        return Some(Completion::FlowsInstalled);
     }
-    (restart.phase == Phase::Held && restart.age(facts.now) >= ARRIVAL_AT_MOST)
-        .then_some(Why::Overdue)
-}
 
-fn calm(facts: &Facts) -> Duration {
-    if facts.controller.is_some() && facts.report_awaited {
-        CALM_UNREPORTED
-    } else if facts.connected {
-        CALM
-    } else {
-        CALM_WITHOUT_SOUTHBOUND
-    }
-}
-
-/// Whether the tables are stable. An overdue restart counts as stable: the tables of a busy chassis never settle.
-fn is_calm(facts: &Facts, memory: &Memory, restart: HandOver) -> bool {
-    restart.phase == Phase::Overdue || memory.calm_for(facts.now) >= calm(facts)
-}
-
-/// Whether the flows of the new `ovn-controller` are complete. The tables are stable. The oldest flow is younger than the restart, and
-/// as old as the stable time at least: otherwise that could be the stable time of the old flows. The number of flows proves nothing.
-fn flows_are_in(facts: &Facts, memory: &Memory, restart: HandOver) -> bool {
-    let age = restart.age(facts.now);
-    is_calm(facts, memory, restart)
-        && facts
-            .oldest_flow
-            .is_some_and(|oldest| oldest >= calm(facts) && oldest <= age)
+    let has_timed_out = restart.phase == Phase::Held && restart.age(facts.now) >= ARRIVAL_AT_MOST;
+    has_timed_out.then_some(Completion::Overdue)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Why::{FlowsAreIn, Overdue, UndoneByOthers};
+    use Completion::{ClearedExternally, FlowsInstalled, Overdue};
 
     /// The machine's uptime when the restarts of these tests begin.
-    const BEGUN: Duration = Duration::from_secs(1000);
+    const RESTARTED_AT: Duration = Duration::from_secs(1000);
 
     fn ms(milliseconds: u64) -> Duration {
         Duration::from_millis(milliseconds)
@@ -195,207 +219,256 @@ mod tests {
     fn restart(phase: Phase) -> Option<HandOver> {
         Some(HandOver {
             phase,
-            since: BEGUN,
+            since: RESTARTED_AT,
         })
     }
 
-    /// What ends first, and how long after the restart began. Looks at the node every 400 ms, beginning after a second. All is well,
-    /// unless `change` says otherwise: the flows came half a second after the restart began.
-    fn end(change: impl Fn(&mut Facts, Duration)) -> Option<(u64, Option<Why>, Option<Why>)> {
-        let mut memory = Memory::default();
+    #[derive(Debug, PartialEq)]
+    struct Outcome {
+        after_ms: u64,
+        vswitchd: Option<Completion>,
+        controller: Option<Completion>,
+    }
+
+    /// Polls every 400 ms, starting one second into the restart, until a wait completes. Unless
+    /// `change` overrides it, the node is healthy and its flows were installed after 500 ms.
+    fn simulate(change: impl Fn(&mut Facts, Duration)) -> Option<Outcome> {
+        let mut history = History::default();
         (1000..110_000).step_by(400).find_map(|after| {
-            let mut look = Facts {
-                now: BEGUN + ms(after),
-                flag: Some(true),
+            let mut facts = Facts {
+                now: RESTARTED_AT + ms(after),
+                flow_restore_wait: Some(true),
                 vswitchd: restart(Phase::Held),
                 controller: None,
-                controller_runs: true,
+                controller_running: true,
                 connected: true,
-                report_awaited: false,
+                nb_cfg_pending: false,
                 rules: Some(3),
                 oldest_flow: Some(ms(after - 500)),
             };
-            change(&mut look, ms(after));
-            if !is_worth_a_look(&look) {
+            change(&mut facts, ms(after));
+            if !facts.needs_polling() {
                 return None;
             }
-            memory.note(&look);
-            look.oldest_flow = look
-                .oldest_flow
-                .filter(|_| is_time_for_flows(&look, &memory));
-            let (flag, arrival) = (judge_flag(&look, &memory), judge_arrival(&look, &memory));
-            flag.or(arrival).map(|_| (after, flag, arrival))
+            history.record(&facts);
+            if !facts.should_dump_flows(&history) {
+                facts.oldest_flow = None;
+            }
+
+            let vswitchd = check_flow_restore_wait(&facts, &history);
+            let controller = check_controller(&facts, &history);
+            vswitchd.or(controller).map(|_| Outcome {
+                after_ms: after,
+                vswitchd,
+                controller,
+            })
         })
     }
 
     #[test]
-    fn flow_restore_wait_ends_once_the_flows_are_in_or_its_time_is_over() {
+    fn completes_vswitchd_restart() {
         #[track_caller]
-        fn ends(after: u64, why: Why, name: &str, change: fn(&mut Facts, Duration)) {
-            assert_eq!(end(change), Some((after, Some(why), None)), "{name}");
+        fn assert_completes(
+            after: u64,
+            expected: Completion,
+            name: &str,
+            change: fn(&mut Facts, Duration),
+        ) {
+            assert_eq!(
+                simulate(change),
+                Some(Outcome {
+                    after_ms: after,
+                    vswitchd: Some(expected),
+                    controller: None
+                }),
+                "{name}"
+            );
         }
-        ends(2200, FlowsAreIn, "all is well", |_, _| {});
-        ends(2600, FlowsAreIn, "one answer is missing", |look, after| {
-            look.rules = (after != ms(1800)).then_some(3)
-        });
+        assert_completes(2200, FlowsInstalled, "healthy", |_, _| {});
+        assert_completes(
+            2600,
+            FlowsInstalled,
+            "one query times out",
+            |facts, after| facts.rules = (after != ms(1800)).then_some(3),
+        );
         // A restart of ovs-vswitchd alone does not depend on what ovn-controller reports.
-        ends(2200, FlowsAreIn, "a report is awaited", |look, _| {
-            look.report_awaited = true
+        assert_completes(2200, FlowsInstalled, "nb_cfg is pending", |facts, _| {
+            facts.nb_cfg_pending = true
         });
-        // Flows from the memory of ovn-controller must be stable for longer.
-        ends(6200, FlowsAreIn, "no Southbound", |look, _| {
-            look.connected = false
+        // Cached flows must be stable for longer.
+        assert_completes(6200, FlowsInstalled, "no Southbound", |facts, _| {
+            facts.connected = false
         });
-        ends(2200, FlowsAreIn, "a busy chassis", |look, after| {
-            look.rules = Some(20_000 + 50 * after.as_secs())
+        assert_completes(2200, FlowsInstalled, "a busy chassis", |facts, after| {
+            facts.rules = Some(20_000 + 50 * after.as_secs())
         });
-        ends(60_200, Overdue, "many rules more", |look, after| {
-            look.rules = Some(20_000 + after.as_millis() as u64)
+        assert_completes(60_200, Overdue, "many rules more", |facts, after| {
+            facts.rules = Some(20_000 + after.as_millis() as u64)
         });
-        ends(60_200, Overdue, "a few rules more", |look, after| {
-            look.rules = Some(20 + after.as_secs())
+        assert_completes(60_200, Overdue, "a few rules more", |facts, after| {
+            facts.rules = Some(20 + after.as_secs())
         });
-        ends(60_200, Overdue, "empty tables", |look, _| {
-            look.oldest_flow = None
+        assert_completes(60_200, Overdue, "empty tables", |facts, _| {
+            facts.oldest_flow = None
         });
-        ends(
+        assert_completes(
             60_200,
             Overdue,
             "ovs-vswitchd does not answer",
-            |look, _| look.rules = None,
+            |facts, _| facts.rules = None,
         );
-        ends(60_200, Overdue, "ovn-controller is away", |look, _| {
-            look.controller_runs = false
+        assert_completes(60_200, Overdue, "ovn-controller is down", |facts, _| {
+            facts.controller_running = false
         });
-        ends(
+        assert_completes(
             60_200,
             Overdue,
             "flows that keep being replaced",
-            |look, _| look.oldest_flow = Some(ms(300)),
+            |facts, _| facts.oldest_flow = Some(ms(300)),
         );
-        ends(60_200, Overdue, "old flows", |look, _| {
-            look.oldest_flow = Some(ms(900_000))
+        assert_completes(60_200, Overdue, "old flows", |facts, _| {
+            facts.oldest_flow = Some(ms(900_000))
         });
-        ends(5000, UndoneByOthers, "removed by hand", |look, _| {
-            (look.flag, look.rules) = (Some(false), None)
+        assert_completes(5000, ClearedExternally, "removed by hand", |facts, _| {
+            facts.flow_restore_wait = Some(false);
+            facts.rules = None;
         });
-        // field05
-        ends(61_000, Overdue, "not set by us", |look, _| {
-            look.vswitchd = None
+        assert_completes(61_000, Overdue, "not set by us", |facts, _| {
+            facts.vswitchd = None
         });
-        ends(61_000, Overdue, "overdue and set again", |look, _| {
-            look.vswitchd = restart(Phase::Overdue)
+        assert_completes(61_000, Overdue, "overdue and set again", |facts, _| {
+            facts.vswitchd = restart(Phase::Overdue)
         });
     }
 
     #[test]
-    fn the_flows_of_a_new_ovn_controller_are_told_from_the_old_ones() {
+    fn completes_controller_restart() {
         #[track_caller]
-        fn ends(after: u64, why: Why, name: &str, change: fn(&mut Facts, Duration)) {
-            let ended = end(|look, at| {
-                (look.flag, look.vswitchd, look.controller) =
-                    (Some(false), None, restart(Phase::Held));
-                change(look, at);
+        fn assert_completes(
+            after: u64,
+            expected: Completion,
+            name: &str,
+            change: fn(&mut Facts, Duration),
+        ) {
+            let ended = simulate(|facts, at| {
+                facts.flow_restore_wait = Some(false);
+                facts.vswitchd = None;
+                facts.controller = restart(Phase::Held);
+                change(facts, at);
             });
-            assert_eq!(ended, Some((after, None, Some(why))), "{name}");
+            assert_eq!(
+                ended,
+                Some(Outcome {
+                    after_ms: after,
+                    vswitchd: None,
+                    controller: Some(expected)
+                }),
+                "{name}"
+            );
         }
-        ends(2200, FlowsAreIn, "all is well", |_, _| {});
+        assert_completes(2200, FlowsInstalled, "healthy", |_, _| {});
         // The old tables are full and stable, and prove nothing.
-        ends(40_200, Overdue, "old flows", |look, _| {
-            look.oldest_flow = Some(ms(900_000))
+        assert_completes(40_200, Overdue, "old flows", |facts, _| {
+            facts.oldest_flow = Some(ms(900_000))
         });
         // The new flows are as many as the old ones. They must be stable themselves.
-        ends(6600, FlowsAreIn, "flows that come late", |look, after| {
-            look.oldest_flow = Some(after.checked_sub(ms(5200)).unwrap_or(ms(900_000)));
-        });
-        ends(
+        assert_completes(
+            6600,
+            FlowsInstalled,
+            "flows that come late",
+            |facts, after| {
+                facts.oldest_flow = Some(after.checked_sub(ms(5200)).unwrap_or(ms(900_000)));
+            },
+        );
+        assert_completes(
             5400,
-            FlowsAreIn,
+            FlowsInstalled,
             "a second restart between two polls",
-            |look, after| {
-                look.rules = look.rules.filter(|_| after < ms(2000) || after > ms(4000));
+            |facts, after| {
+                facts.rules = facts.rules.filter(|_| after < ms(2000) || after > ms(4000));
                 if after > ms(3000) {
-                    look.controller = Some(HandOver {
+                    facts.controller = Some(HandOver {
                         phase: Phase::Held,
-                        since: BEGUN + ms(3000),
+                        since: RESTARTED_AT + ms(3000),
                     });
-                    look.oldest_flow = Some(after - ms(3000));
+                    facts.oldest_flow = Some(after - ms(3000));
                 }
             },
         );
         // The flows of the first rounds are stable for eight seconds. Then the last answer comes.
-        ends(
+        assert_completes(
             10_200,
-            FlowsAreIn,
+            FlowsInstalled,
             "a Southbound that answers late",
-            |look, after| {
-                look.report_awaited = after < ms(9000);
-                look.rules = Some(if look.report_awaited { 300 } else { 5000 });
+            |facts, after| {
+                facts.nb_cfg_pending = after < ms(9000);
+                facts.rules = Some(if facts.nb_cfg_pending { 300 } else { 5000 });
             },
         );
-        ends(
+        assert_completes(
             11_000,
-            FlowsAreIn,
+            FlowsInstalled,
             "a Southbound that counts from zero again",
-            |look, _| look.report_awaited = true,
+            |facts, _| facts.nb_cfg_pending = true,
         );
     }
 
-    /// Also those that came between the start and the end of its time, and while ovs-vswitchd is too busy to count its rules.
+    /// Includes flows installed before the timeout, and an ovs-vswitchd too busy to count its
+    /// rules.
     #[test]
-    fn flows_that_come_after_the_time_is_over_end_what_is_reported() {
-        fn late(look: &mut Facts, after: Duration) {
-            (look.flag, look.vswitchd, look.controller) = (
-                Some(false),
-                restart(Phase::Overdue),
-                restart(Phase::Overdue),
-            );
-            look.oldest_flow = after.checked_sub(ms(50_000));
-            // Never calm.
-            look.rules = Some(after.as_millis() as u64);
-            assert!(is_only_late(look));
+    fn late_flows_complete_restart() {
+        fn late(facts: &mut Facts, after: Duration) {
+            facts.flow_restore_wait = Some(false);
+            facts.vswitchd = restart(Phase::Overdue);
+            facts.controller = restart(Phase::Overdue);
+            facts.oldest_flow = after.checked_sub(ms(50_000));
+            // The rule count never settles.
+            facts.rules = Some(after.as_millis() as u64);
+            assert!(facts.is_all_overdue());
         }
-        let both = Some((51_400, Some(FlowsAreIn), Some(FlowsAreIn)));
-        assert_eq!(end(late), both);
-        let busy = |look: &mut Facts, after| {
-            late(look, after);
-            look.rules = None;
-        };
-        assert_eq!(end(busy), both);
+        let both = Some(Outcome {
+            after_ms: 51_400,
+            vswitchd: Some(FlowsInstalled),
+            controller: Some(FlowsInstalled),
+        });
+        assert_eq!(simulate(late), both);
+
+        fn busy(facts: &mut Facts, after: Duration) {
+            late(facts, after);
+            facts.rules = None;
+        }
+        assert_eq!(simulate(busy), both);
     }
 
-    /// Each look costs a process.
+    /// Each dump starts a process.
     #[test]
-    fn the_flows_are_not_looked_at_while_the_tables_change() {
-        let mut memory = Memory::default();
+    fn no_dump_while_tables_change() {
+        let mut history = History::default();
         for second in 0..60 {
-            let (now, vswitchd, rules) = (
-                BEGUN + ms(1000 * second),
-                restart(Phase::Held),
-                Some(second),
-            );
-            let look = Facts {
+            let now = RESTARTED_AT + ms(1000 * second);
+            let vswitchd = restart(Phase::Held);
+            let rules = Some(second);
+            let facts = Facts {
                 now,
                 vswitchd,
                 rules,
-                controller_runs: true,
+                controller_running: true,
                 connected: true,
                 ..Facts::default()
             };
-            memory.note(&look);
-            assert!(!is_time_for_flows(&look, &memory));
+            history.record(&facts);
+            assert!(!facts.should_dump_flows(&history));
         }
     }
 
     #[test]
-    fn without_anything_in_flight_there_is_nothing_to_do() {
-        assert_eq!(
-            end(|look, _| (look.flag, look.vswitchd) = (Some(false), None)),
-            None
-        );
-        assert_eq!(
-            end(|look, _| (look.flag, look.vswitchd) = (None, None)),
-            None
-        );
+    fn idle_without_restart() {
+        for flag in [Some(false), None] {
+            let outcome = simulate(|facts, _| {
+                facts.flow_restore_wait = flag;
+                facts.vswitchd = None;
+            });
+            assert_eq!(outcome, None);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Flags and environment of the agent, read once.
+//! Command-line flags and environment variables of the agent.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,19 +7,20 @@ use crate::hook::lock::PodUid;
 use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 use crate::ovs::rundir::RunDirs;
 
-/// Applies this node's settings to its Open vSwitch database and reports how the node is.
+/// Applies this node's settings to its Open vSwitch database and reports the node's status.
 ///
-/// Watches the one OVNChassisNode of its node, writes through `ovs-vsctl` and only the keys that are its own, and
-/// keeps the object's status current. Ends on SIGTERM. Works on with what it knows while the API server is away.
+/// Watches the node's OVNChassisNode, writes only the keys that it manages, using `ovs-vsctl`, and
+/// keeps the status up to date. Works from its cache while the API server is unreachable. Exits on
+/// SIGTERM.
 #[derive(Debug, Clone, clap::Args)]
 pub struct AgentArgs {
     /// Name of this Node, which is also the name of its OVNChassisNode
     #[arg(long, env = "NODE_NAME", value_name = "NAME")]
     pub(super) node_name: String,
-    /// Namespace of the OVNChassisNode: that of the agent's pod
+    /// Namespace of the OVNChassisNode and of the agent's pod
     #[arg(long, env = "POD_NAMESPACE", value_name = "NAMESPACE")]
     pub(super) namespace: String,
-    /// Address that other chassis send their tunnel packets to, unless the node's settings name one
+    /// Tunnel endpoint address, unless the OVNChassisNode specifies one
     #[arg(
         long,
         env = "HOST_IP",
@@ -31,7 +32,7 @@ pub struct AgentArgs {
     /// This pod's metadata.uid
     #[arg(long, env = "POD_UID", value_name = "UID")]
     pub(super) pod_uid: PodUid,
-    /// Sockets and pid files of Open vSwitch
+    /// Directory with the sockets and PID files of Open vSwitch
     #[arg(
         long,
         env = "OVS_RUNDIR",
@@ -39,7 +40,7 @@ pub struct AgentArgs {
         value_name = "DIR"
     )]
     pub(super) ovs_rundir: PathBuf,
-    /// Socket and pid file of ovn-controller
+    /// Directory with the socket and PID file of ovn-controller
     #[arg(
         long,
         env = "OVN_RUNDIR",
@@ -47,10 +48,11 @@ pub struct AgentArgs {
         value_name = "DIR"
     )]
     pub(super) ovn_rundir: PathBuf,
-    /// Folder of conf.db, system-id.conf and the agent's own ovn-chassis.json; without it no system-id.conf is read
+    /// Directory with conf.db, system-id.conf and ovn-chassis.json; if unset, system-id.conf is not
+    /// read
     #[arg(long, env = "OVS_DBDIR", value_name = "DIR")]
     pub(super) db_dir: Option<PathBuf>,
-    /// Claims, locks and grants of this node
+    /// Directory with this node's claims, locks and grants
     #[arg(
         long,
         env = "OVN_CHASSIS_RUN_DIR",
@@ -58,7 +60,7 @@ pub struct AgentArgs {
         value_name = "DIR"
     )]
     pub(super) run_dir: PathBuf,
-    /// Where /healthz, /readyz and /metrics are served once this pod is the active one
+    /// Address on which the active pod serves /healthz, /readyz and /metrics
     #[arg(
         long,
         env = "OVN_CHASSIS_AGENT_METRICS_ADDR",
@@ -81,7 +83,7 @@ impl AgentArgs {
         }
     }
 
-    /// What the agent remembers of the database.
+    /// The path of the persisted [`Record`](super::decide::record::Record).
     pub(super) fn record_file(&self) -> PathBuf {
         self.db_dir
             .as_ref()

@@ -1,0 +1,298 @@
+//! Monitors the local Open vSwitch database.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+
+use crate::ovs::datapath::{INTEGRATION_BRIDGE, SET_BY_OVN_CONTROLLER, integration_bridge};
+use crate::ovs::rundir::RunDirs;
+use crate::ovsdb::{Client, Condition, Datum, Followed, Replica, Row, Settings, ValueError, View};
+
+/// The monitored rows are a few kilobytes. A message above this size is an error.
+const MAX_FRAME_SIZE: usize = 16 << 20;
+/// The local server restarts within a second.
+const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The parts of the local database that the agent uses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalDatabase {
+    /// The `_uuid` of the `Open_vSwitch` row, which identifies the database file.
+    pub id: String,
+    /// `Open_vSwitch.external_ids`.
+    pub external_ids: BTreeMap<String, String>,
+    /// `Open_vSwitch.other_config`.
+    pub other_config: BTreeMap<String, String>,
+    /// Incremented by every `ovs-vsctl` that waits for `ovs-vswitchd`.
+    pub next_cfg: i64,
+    /// `other_config:flow-restore-wait` is true, unless `ovn-controller` set it for the next boot.
+    pub flow_restore_wait: bool,
+    /// `Open_vSwitch.ovs_version`.
+    pub ovs_version: Option<String>,
+    /// The `datapath_type` of each bridge, by name.
+    pub bridges: BTreeMap<String, String>,
+    /// `ovs-vswitchd` has no datapath for at least one bridge.
+    pub lacks_datapath: bool,
+    /// Bridges without a port in [`Self::ports`].
+    pub without_ports: BTreeSet<String>,
+    /// The name of the bridge that `ovn-controller` creates and programs.
+    pub integration_bridge: String,
+    /// Ports added by the user, with the details needed to recreate them. Excludes ports on the
+    /// integration bridge and ports managed by OVN.
+    pub ports: BTreeMap<String, String>,
+    /// OVN created a localnet patch port: a local workload is on a physical network or routed to
+    /// one.
+    pub has_physical_network: bool,
+    /// Interfaces that `ovs-vswitchd` failed to set up and that a tunnel or physical network
+    /// depends on. Excludes workload interfaces.
+    pub broken: Vec<BrokenInterface>,
+}
+
+/// An interface with an `error` (ovs-vswitchd.conf.db(5)).
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BrokenInterface {
+    pub name: String,
+    /// The `type` column, e.g. `geneve` or `internal`. Empty for a system device.
+    pub kind: String,
+    pub bridge: String,
+    pub error: String,
+}
+
+impl LocalDatabase {
+    /// Parses the monitored tables. A missing `Open_vSwitch` row is treated as empty.
+    ///
+    /// # Errors
+    ///
+    /// A column is missing or has an unexpected type.
+    pub fn parse(replica: &Replica) -> Result<Self, ValueError> {
+        let mut database = Self {
+            integration_bridge: INTEGRATION_BRIDGE.to_owned(),
+            ..Self::default()
+        };
+        if let Some((id, row)) = replica.table("Open_vSwitch").iter().next() {
+            database.id = id.to_string();
+            database.parse_root(row)?;
+        }
+        for bridge in replica.table("Bridge").values() {
+            database.parse_bridge(replica, bridge)?;
+        }
+        database.broken.sort();
+        Ok(database)
+    }
+
+    /// Returns a value of `Open_vSwitch.external_ids`.
+    pub fn external_id(&self, key: &str) -> Option<&str> {
+        self.external_ids.get(key).map(String::as_str)
+    }
+
+    /// Returns the `(physical network, bridge)` pairs of `ovn-bridge-mappings`.
+    pub fn bridge_mappings(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.external_id("ovn-bridge-mappings")
+            .unwrap_or_default()
+            .split(',')
+            .filter_map(|mapping| mapping.trim().split_once(':'))
+    }
+
+    fn parse_root(&mut self, row: &Row) -> Result<(), ValueError> {
+        self.external_ids = parse_map(row, "external_ids")?;
+        self.other_config = parse_map(row, "other_config")?;
+
+        let is_for_next_boot =
+            row.map_entry("external_ids", SET_BY_OVN_CONTROLLER)? == Some("true");
+        let is_set = row.map_entry("other_config", "flow-restore-wait")? == Some("true");
+        self.flow_restore_wait = is_set && !is_for_next_boot;
+
+        self.ovs_version = row.optional_text("ovs_version")?.map(str::to_owned);
+        self.next_cfg = row.integer("next_cfg")?;
+        self.integration_bridge = integration_bridge(row).to_owned();
+        Ok(())
+    }
+
+    fn parse_bridge(&mut self, replica: &Replica, row: &Row) -> Result<(), ValueError> {
+        let bridge = row.text("name")?;
+        let datapath_type = row.text("datapath_type")?;
+        self.bridges
+            .insert(bridge.to_owned(), datapath_type.to_owned());
+        self.lacks_datapath |= row.text("datapath_version")?.is_empty();
+        self.without_ports.insert(bridge.to_owned());
+
+        for id in row.uuids("ports")? {
+            if let Some(port) = replica.row("Port", id) {
+                self.parse_port(replica, bridge, port)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn parse_port(
+        &mut self,
+        replica: &Replica,
+        bridge: &str,
+        port: &Row,
+    ) -> Result<(), ValueError> {
+        let name = port.text("name")?;
+        let external_ids = port.text_map("external_ids")?;
+        let interfaces: Vec<&Row> = port
+            .uuids("interfaces")?
+            .into_iter()
+            .filter_map(|id| replica.row("Interface", id))
+            .collect();
+
+        self.has_physical_network |= external_ids
+            .iter()
+            .any(|(key, _)| *key == "ovn-localnet-port");
+        let is_managed_by_ovn = external_ids.iter().any(|(key, _)| key.starts_with("ovn-"));
+        if name != bridge && bridge != self.integration_bridge && !is_managed_by_ovn {
+            self.without_ports.remove(bridge);
+            let description = format_port(bridge, port, &interfaces)?;
+            self.ports.insert(name.to_owned(), description);
+        }
+
+        for interface in interfaces {
+            self.parse_interface(bridge, interface)?;
+        }
+        Ok(())
+    }
+
+    fn parse_interface(&mut self, bridge: &str, row: &Row) -> Result<(), ValueError> {
+        let name = row.text("name")?;
+        let kind = row.text("type")?;
+        let is_workload = row.map_entry("external_ids", "iface-id")?.is_some();
+        let error = row.optional_text("error")?.unwrap_or_default();
+        if is_workload || error.is_empty() {
+            return Ok(());
+        }
+
+        let is_on_mapped_bridge = self.bridge_mappings().any(|(_, mapped)| mapped == bridge);
+        let is_tunnel = matches!(kind, "geneve" | "vxlan" | "stt");
+        if is_on_mapped_bridge || is_tunnel || name == bridge {
+            self.broken.push(BrokenInterface {
+                name: name.to_owned(),
+                kind: kind.to_owned(),
+                bridge: bridge.to_owned(),
+                error: error.to_owned(),
+            });
+        }
+        Ok(())
+    }
+}
+
+fn parse_map(row: &Row, column: &str) -> Result<BTreeMap<String, String>, ValueError> {
+    Ok(row
+        .text_map(column)?
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect())
+}
+
+/// Formats what is needed to recreate a port, e.g. `br-ex, interfaces eth1 eth2, tag 7`.
+fn format_port(bridge: &str, port: &Row, interfaces: &[&Row]) -> Result<String, ValueError> {
+    let port_name = port.text("name")?;
+    let mut details = Vec::new();
+    let mut members = Vec::new();
+    for interface in interfaces {
+        details.push(("type", interface.text("type")?.to_owned()));
+        members.push(interface.text("name")?);
+    }
+    members.retain(|name| *name != port_name);
+    members.sort_unstable();
+    details.push(("interfaces", members.join(" ")));
+
+    for column in ["tag", "trunks", "bond_mode", "lacp"] {
+        if let Some(Datum::Set(atoms)) = port.get(column) {
+            let mut values = Vec::new();
+            for atom in atoms {
+                let json = serde_json::json!(atom).to_string();
+                values.push(json.trim_matches('"').to_owned());
+            }
+            details.push((column, values.join(" ")));
+        }
+    }
+
+    let mut parts = vec![bridge.to_owned()];
+    for (name, value) in details {
+        if !value.is_empty() {
+            parts.push(format!("{name} {value}"));
+        }
+    }
+    Ok(parts.join(", "))
+}
+
+/// Connects to the local database and starts the monitor.
+pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> {
+    let endpoints = dirs
+        .db_remote()
+        .parse()
+        .context("invalid socket path of the local database")?;
+    let mut settings = Settings::new(endpoints, "Open_vSwitch");
+    settings.frame_limit = MAX_FRAME_SIZE;
+    settings.backoff_most = MAX_RECONNECT_BACKOFF;
+    let client = Client::spawn(settings);
+
+    let mut interfaces = Followed::columns(&["name", "type", "error", "external_ids"]);
+    // Skip healthy workload interfaces. They have external_ids, and there may be thousands.
+    let without_ids = Condition::equals("external_ids", Datum::Map(Vec::new()));
+    interfaces.any_of = vec![Condition::differs("error", Datum::empty()), without_ids];
+    let ports = [
+        "name",
+        "interfaces",
+        "external_ids",
+        "tag",
+        "trunks",
+        "bond_mode",
+        "lacp",
+    ];
+    let tables = [
+        (
+            "Open_vSwitch",
+            Followed::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]),
+        ),
+        (
+            "Bridge",
+            Followed::columns(&["name", "datapath_type", "datapath_version", "ports"]),
+        ),
+        ("Port", Followed::columns(&ports)),
+        ("Interface", interfaces),
+    ];
+    let tables = tables
+        .map(|(table, followed)| (table.to_owned(), followed))
+        .into();
+
+    let view = client
+        .follow(tables)
+        .await
+        .context("cannot monitor the local database")?;
+    Ok((client, view))
+}
+
+/// Waits for the next database change. Never returns if the client has terminated; the reconcile
+/// loop then exits the agent.
+pub async fn next_change(view: &mut View) {
+    if !view.changed().await {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Reads `system-id.conf`. Returns `None` unless the file has exactly one line.
+pub fn read_system_id_file(path: &Path) -> Option<String> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let id = text.trim();
+    (!id.is_empty() && !id.contains('\n')).then(|| id.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_id_file_has_one_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("system-id.conf");
+        assert_eq!(read_system_id_file(&path), None);
+        for (text, id) in [("abc\n", Some("abc")), ("\n", None), ("a\nb\n", None)] {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(read_system_id_file(&path).as_deref(), id);
+        }
+    }
+}

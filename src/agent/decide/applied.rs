@@ -1,0 +1,224 @@
+//! Plans the settings of the local database and computes the `Applied` condition.
+
+use super::change::{find_overrides, find_wrong_datapaths, plan_change};
+use super::desired::{
+    DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, without_equivalent_remote,
+};
+use super::readiness::database_unreachable;
+use super::record::{Record, find_differences};
+use super::setting::Setting;
+use super::{Inputs, Verdict, hostname};
+use crate::agent::database::LocalDatabase;
+use crate::api::{OVNChassisNodeSpec, Role};
+use crate::model::conditions::node;
+use crate::model::lists::count;
+use crate::model::names::OVERWRITE_ANNOTATION;
+use crate::ovs::vsctl::DatabaseChange;
+
+pub(super) struct SettingsPlan {
+    pub change: DatabaseChange,
+    /// `None` while the agent does not manage the database.
+    pub record: Option<Record>,
+    pub applied: Verdict,
+}
+
+impl SettingsPlan {
+    /// A plan that leaves the database and the record untouched.
+    fn skip(applied: Verdict) -> Self {
+        Self {
+            change: DatabaseChange::default(),
+            record: None,
+            applied,
+        }
+    }
+
+    fn invalid(message: String) -> Self {
+        Self::skip(Verdict::new(false, "InvalidSettings", message))
+    }
+}
+
+pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
+    let spec = &inputs.object.spec;
+    let uid = inputs.object.metadata.uid.as_deref().unwrap_or_default();
+    let is_leaving = spec.role == Role::None;
+
+    let Some(database) = inputs.database() else {
+        return SettingsPlan::skip(Verdict {
+            // A leaving node has nothing to remove from another installation's database.
+            status: is_leaving && inputs.is_takeover_pending(),
+            ..database_unreachable(inputs)
+        });
+    };
+    let Some(system_id) = &spec.system_id else {
+        let message = "waiting for the controller to assign a system-id";
+        return SettingsPlan::skip(Verdict::new(false, "WaitingForSystemID", message));
+    };
+
+    let previous = inputs
+        .record
+        .as_ref()
+        .filter(|record| record.is_valid(uid, database));
+    let is_managed = previous.is_some_and(|record| record.manages(database));
+    let mut record = Record::next(previous, database, spec);
+    let loses_gateway_flag =
+        Setting::Gateway.find(database).is_some() && !spec.gateway && !record.keeps_gateway_flag;
+    let is_draining = is_leaving || loses_gateway_flag;
+
+    let desired = plan_encap_ip(inputs, database, is_draining)
+        .and_then(|encap_ip| desired_settings(spec, system_id, encap_ip));
+    let mut desired = match desired {
+        Ok(desired) => desired,
+        Err(error) => {
+            return SettingsPlan::invalid(format!("{error}; the node keeps its settings"));
+        }
+    };
+
+    if !is_managed {
+        let found = hostname::find_inherited(database, inputs.kernel_hostname.as_deref());
+        record.inherited_hostname = found.or(record.inherited_hostname);
+    }
+    let hostname_key = Setting::ExternalId("hostname".to_owned());
+    match hostname::choose(spec, record.inherited_hostname.as_ref()) {
+        Ok(name) => desired.insert(hostname_key, Some(name.to_owned())),
+        // An invalid hostname must not block a drain.
+        Err(_) if is_draining => desired.remove(&hostname_key),
+        Err(error) => return SettingsPlan::invalid(error.to_string()),
+    };
+
+    let extra = record.plan_extra_settings(spec, database);
+    if !is_managed
+        && !spec.overwrite_settings
+        && let Some(verdict) = check_migration(inputs, database, &desired, &extra.conflicts)
+    {
+        return SettingsPlan::skip(verdict);
+    }
+
+    record.set_applied(uid, &desired);
+    if record.keeps_gateway_flag {
+        desired.insert(Setting::Gateway, Some(String::new()));
+    }
+    desired.extend(extra.desired);
+
+    let change = plan_change(&desired, spec, database);
+    let applied = if change.is_empty() {
+        check_applied(inputs, database, &desired, &record, &extra.conflicts)
+    } else if let Some(error) = &inputs.write_error {
+        Verdict::new(false, "ApplyFailed", error)
+    } else {
+        Verdict::new(false, "Applying", format!("writing {change}"))
+    };
+    SettingsPlan {
+        change,
+        record: Some(record),
+        applied,
+    }
+}
+
+/// Chooses the encap IP. A draining node falls back to its current one, because the loss of its
+/// tunnel network may be the reason for the drain.
+fn plan_encap_ip(
+    inputs: &Inputs,
+    database: &LocalDatabase,
+    is_draining: bool,
+) -> Result<String, InvalidSetting> {
+    let spec = &inputs.object.spec;
+    let current = database.external_id("ovn-encap-ip");
+    let chosen = choose_encap_ip(spec, &inputs.host_ip, &inputs.probes.addresses, current);
+    match (chosen, current) {
+        (Err(_), Some(current)) if is_draining => Ok(current.to_owned()),
+        (chosen, _) => chosen,
+    }
+}
+
+/// Returns the reason not to take over the database of an earlier installation, if any.
+fn check_migration(
+    inputs: &Inputs,
+    database: &LocalDatabase,
+    desired: &DesiredSettings,
+    conflicts: &[String],
+) -> Option<Verdict> {
+    let spec = &inputs.object.spec;
+    let remote = database.external_ids.get("ovn-remote");
+    let compared = without_equivalent_remote(desired, &inputs.object, remote);
+    let mut differences = find_differences(&compared, database);
+    differences.extend_from_slice(conflicts);
+
+    if !differences.is_empty() {
+        if spec.role == Role::None {
+            let message = "this node leaves with the settings of an earlier installation; \
+                nothing was written";
+            return Some(Verdict::new(true, node::SETTINGS_DIFFER, message));
+        }
+        let summary = "this node has settings of an earlier installation, and nothing was written";
+        return Some(settings_differ(summary, &differences, spec));
+    }
+
+    if spec.ovn_remote.is_none() && remote.is_some() {
+        let message = "the Southbound address is not known yet; until then this node keeps the \
+            settings of an earlier installation";
+        return Some(Verdict::new(false, "WaitingForCentral", message));
+    }
+    None
+}
+
+/// Computes the `Applied` condition when nothing is left to write.
+fn check_applied(
+    inputs: &Inputs,
+    database: &LocalDatabase,
+    desired: &DesiredSettings,
+    record: &Record,
+    conflicts: &[String],
+) -> Verdict {
+    let spec = &inputs.object.spec;
+
+    let overrides = find_overrides(desired, database);
+    if !overrides.is_empty() {
+        let message = format!(
+            "chassis-specific keys in Open_vSwitch.external_ids override the settings: {}; \
+             remove them with `ovs-vsctl remove open_vswitch . external_ids KEY`",
+            overrides.join(", ")
+        );
+        return Verdict::new(false, "Overridden", message);
+    }
+
+    let mismatches = find_wrong_datapaths(spec, database);
+    if !mismatches.is_empty() {
+        let message = format!(
+            "{}; changing it tears the bridge down, so an administrator has to do it",
+            mismatches.join("; ")
+        );
+        return Verdict::new(false, "BridgeMismatch", message);
+    }
+
+    if !conflicts.is_empty() && spec.role != Role::None {
+        let summary = "values set by another client were kept; everything else is applied";
+        return settings_differ(summary, conflicts, spec);
+    }
+    if spec.ovn_remote.is_none() {
+        let message =
+            "the Southbound address is not known yet; everything except ovn-remote is applied";
+        return Verdict::new(false, "WaitingForCentral", message);
+    }
+    if inputs.repairs > 0 {
+        let times = count(inputs.repairs as usize, "time");
+        let keys = inputs.repaired.join(", ");
+        let message = format!("drift repaired {times}, last: {keys}");
+        return Verdict::new(true, "DriftRepaired", message);
+    }
+    if record.keeps_gateway_flag {
+        let message = "the settings are applied; the existing enable-chassis-as-gw is kept until \
+            this node has had the gateway label once";
+        return Verdict::new(true, "GatewayFlagKept", message);
+    }
+    Verdict::new(true, "Applied", "the settings are applied")
+}
+
+fn settings_differ(summary: &str, differences: &[String], spec: &OVNChassisNodeSpec) -> Verdict {
+    let message = format!(
+        "{summary}: {}. Put the values to keep into the OVNChassis, or allow the change: kubectl \
+         annotate node {} {OVERWRITE_ANNOTATION}=true",
+        differences.join("; "),
+        spec.node_name
+    );
+    Verdict::new(false, node::SETTINGS_DIFFER, message)
+}

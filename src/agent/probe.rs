@@ -1,0 +1,320 @@
+//! Probes the node's daemons through their control sockets.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::database::next_change;
+use super::host::{Address, read_addresses, read_missing_modules};
+use super::workloads::Workloads;
+use crate::hook::daemon::Daemon;
+use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
+use crate::hook::pod::Node;
+use crate::ovs::run::run;
+use crate::ovs::rundir::RunDirs;
+use crate::ovsdb::endpoint::Endpoint;
+use crate::ovsdb::{Client, Endpoints, Operation, Outcome, View};
+
+/// Timeout for one request to a daemon.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const UNHEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between two workload counts.
+const WORKLOAD_COUNT_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay between a change and the count, so that `ovs-vswitchd` can write a new interface's MTU.
+const WORKLOAD_COUNT_DELAY: Duration = Duration::from_secs(1);
+/// How often the agent tests the Southbound endpoints while `ovn-controller` is disconnected. The
+/// first test waits this long, too.
+const SOUTHBOUND_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const SOUTHBOUND_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reason why a probe has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProbeError {
+    #[error("not probed yet")]
+    NotProbed,
+    #[error("empty version")]
+    EmptyVersion,
+    /// Holds only the message, because results are cloned and compared.
+    #[error("{0}")]
+    Request(String),
+}
+
+/// Versions of the `Open_vSwitch` schema.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SchemaVersions {
+    /// The schema of the running database.
+    pub database: String,
+    /// The schema in this pod's image.
+    pub image: String,
+}
+
+/// The latest probe results.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Probes {
+    /// The version reported by `ovs-vswitchd`.
+    pub vswitchd: Result<String, ProbeError>,
+    /// The `connection-status` reported by `ovn-controller`.
+    pub ovn_controller: Result<String, ProbeError>,
+    /// The version of the running `ovn-controller`.
+    pub ovn_version: Option<String>,
+    /// The version of `ovn-controller` in this pod's image, whether or not it runs.
+    pub image_ovn_version: Option<String>,
+    pub schemas: Option<SchemaVersions>,
+    /// Tunnels that forwarded before the last restart of `ovs-vswitchd` and whose BFD sessions are
+    /// not up yet.
+    pub pending_tunnels: Vec<String>,
+    /// A foreign Open vSwitch. It blocks the start of ours, or it started after ours.
+    pub foreign: Option<String>,
+    /// Why the entrypoint of `ovsdb-server` is waiting.
+    pub ovsdb_blocker: Option<String>,
+    /// Why the entrypoint of `ovn-controller` is waiting.
+    pub controller_blocker: Option<String>,
+    /// The result of [`read_addresses`].
+    pub addresses: Vec<Address>,
+    /// Open vSwitch kernel modules that are not loaded. Not all of them are needed.
+    pub missing_modules: Vec<&'static str>,
+    /// The connection errors, if no Southbound endpoint is reachable.
+    pub southbound: Option<String>,
+    /// `None` before the first count.
+    pub workloads: Option<Workloads>,
+}
+
+impl Default for Probes {
+    fn default() -> Self {
+        Self {
+            vswitchd: Err(ProbeError::NotProbed),
+            ovn_controller: Err(ProbeError::NotProbed),
+            ovn_version: None,
+            image_ovn_version: None,
+            schemas: None,
+            pending_tunnels: Vec::new(),
+            foreign: None,
+            ovsdb_blocker: None,
+            controller_blocker: None,
+            addresses: Vec::new(),
+            missing_modules: Vec::new(),
+            southbound: None,
+            workloads: None,
+        }
+    }
+}
+
+impl Probes {
+    fn is_healthy(&self) -> bool {
+        self.vswitchd.is_ok()
+            && self.ovn_controller.as_deref() == Ok("connected")
+            && self.pending_tunnels.is_empty()
+    }
+
+    /// Whether `ovn-controller` is running but has no Southbound connection.
+    fn is_disconnected(&self) -> bool {
+        matches!(&self.ovn_controller, Ok(status) if status != "connected")
+    }
+}
+
+/// Probes the daemons periodically and publishes changed results. A database change or a restart
+/// step triggers a probe immediately.
+pub async fn probe_daemons(
+    node: &Node,
+    mut view: View,
+    mut restarts: watch::Receiver<()>,
+    publish: &watch::Sender<Probes>,
+) -> Infallible {
+    // The time of the last Southbound check, or of the disconnect before the first one.
+    let mut southbound_checked_at: Option<Instant> = None;
+    loop {
+        restarts.mark_unchanged();
+        let mut probes = publish.borrow().clone();
+        query_daemons(node, &mut probes).await;
+
+        if probes.is_disconnected() {
+            let checked_at = *southbound_checked_at.get_or_insert_with(Instant::now);
+            if checked_at.elapsed() >= SOUTHBOUND_CHECK_INTERVAL {
+                probes.southbound = check_southbound(&view).await;
+                southbound_checked_at = Some(Instant::now());
+            }
+        } else {
+            // A stopped `ovn-controller` is no reason to suspect the endpoints.
+            probes.southbound = None;
+            southbound_checked_at = None;
+        }
+        read_host_state(node, &mut probes).await;
+
+        let interval = if probes.is_healthy() {
+            HEALTHY_PROBE_INTERVAL
+        } else {
+            UNHEALTHY_PROBE_INTERVAL
+        };
+        publish.send_if_modified(|current| {
+            // `count_workloads` may have updated this during the probe.
+            probes.workloads.clone_from(&current.workloads);
+            let is_modified = *current != probes;
+            *current = probes;
+            is_modified
+        });
+
+        tokio::select! {
+            () = next_change(&mut view) => {}
+            _ = restarts.changed() => {}
+            () = tokio::time::sleep(interval) => {}
+        }
+    }
+}
+
+/// Counts the virtual machines on this node after database changes, at a limited rate.
+pub async fn count_workloads(
+    database: &Client,
+    mut view: View,
+    publish: &watch::Sender<Probes>,
+) -> Infallible {
+    let columns = ["name", "type", "mtu", "external_ids"];
+    let query = [Operation::select("Interface", Vec::new(), &columns)];
+    loop {
+        // If the database is unreachable, the reconnect triggers the next count.
+        if let Ok(outcomes) = database.transact(&query, QUERY_TIMEOUT).await {
+            let workloads = Workloads::parse(outcomes.iter().flat_map(Outcome::rows)).ok();
+            publish.send_if_modified(|probes| {
+                let is_modified = probes.workloads != workloads;
+                probes.workloads = workloads;
+                is_modified
+            });
+        }
+
+        tokio::time::sleep(WORKLOAD_COUNT_INTERVAL).await;
+        next_change(&mut view).await;
+        tokio::time::sleep(WORKLOAD_COUNT_DELAY).await;
+    }
+}
+
+async fn query_daemons(node: &Node, probes: &mut Probes) {
+    let dirs = &node.dirs;
+    let (vswitchd, status, ovn_version, schemas, pending_tunnels, foreign) = tokio::join!(
+        query_version(Daemon::OvsVswitchd, dirs),
+        query(Daemon::OvnController, dirs, "connection-status"),
+        query_version(Daemon::OvnController, dirs),
+        read_schemas(dirs, probes),
+        node.tunnels_on_their_way(),
+        detect_foreign_ovs(node, probes)
+    );
+
+    probes.vswitchd = vswitchd;
+    probes.ovn_controller = status;
+    probes.ovn_version = ovn_version.ok();
+    probes.schemas = schemas;
+    probes.pending_tunnels = pending_tunnels;
+    probes.foreign = foreign;
+}
+
+async fn read_host_state(node: &Node, probes: &mut Probes) {
+    probes.ovsdb_blocker = node.folder.read_blocker(Daemon::OvsdbServer);
+    probes.controller_blocker = node.folder.read_blocker(Daemon::OvnController);
+    if probes.image_ovn_version.is_none() {
+        probes.image_ovn_version = read_image_ovn_version().await;
+    }
+    probes.addresses = read_addresses();
+    probes.missing_modules = read_missing_modules();
+}
+
+/// Returns the connection errors if no endpoint in `ovn-remote` is reachable.
+async fn check_southbound(view: &View) -> Option<String> {
+    let replica = view.current()?;
+    let root = replica.table("Open_vSwitch").values().next()?;
+    let remote = root.map_entry("external_ids", "ovn-remote").ok()??;
+    let endpoints: Endpoints = remote.parse().ok()?;
+
+    let results = join_all(endpoints.iter().map(check_endpoint)).await;
+    let errors: Option<Vec<String>> = results.into_iter().collect();
+    Some(errors?.join(", "))
+}
+
+/// Returns a description of the failure if a TCP connection to the endpoint fails.
+async fn check_endpoint(endpoint: &Endpoint) -> Option<String> {
+    let (Endpoint::Tcp { host, port } | Endpoint::Ssl { host, port }) = endpoint else {
+        return None;
+    };
+    let connect = TcpStream::connect((host.as_str(), *port));
+    match timeout(SOUTHBOUND_CONNECT_TIMEOUT, connect).await {
+        Ok(Ok(_)) => None,
+        Ok(Err(error)) => Some(format!("{endpoint} ({error})")),
+        Err(_) => Some(format!("{endpoint} (timed out)")),
+    }
+}
+
+async fn detect_foreign_ovs(node: &Node, previous: &Probes) -> Option<String> {
+    if !node.folder.is_running(Daemon::OvsdbServer).unwrap_or(false) {
+        return find_foreign_ovs(node).await.ok()?;
+    }
+    if find_listener(&node.dirs.db_socket()).await.is_some() {
+        return find_foreign_beside_ours(&node.dirs).await.ok()?;
+    }
+    // The lock is held but nothing listens: our entrypoint is running the same check.
+    previous.foreign.clone()
+}
+
+async fn query(daemon: Daemon, dirs: &RunDirs, command: &str) -> Result<String, ProbeError> {
+    daemon
+        .ask_any_instance(dirs, command, QUERY_TIMEOUT)
+        .await
+        .map_err(|error| ProbeError::Request(error.to_string()))
+}
+
+async fn query_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, ProbeError> {
+    let response = query(daemon, dirs, "version").await?;
+    parse_version(&response).ok_or(ProbeError::EmptyVersion)
+}
+
+async fn read_image_ovn_version() -> Option<String> {
+    parse_version(&read_output("ovn-controller", &["--version"]).await?)
+}
+
+/// Returns the last word of the first line, as in `ovs-vswitchd (Open vSwitch) 3.1.0`.
+fn parse_version(text: &str) -> Option<String> {
+    let first_line = text.lines().next()?;
+    first_line.split_whitespace().next_back().map(str::to_owned)
+}
+
+/// Reads the schema versions once. Only a new image changes them, and that starts a new agent.
+async fn read_schemas(dirs: &RunDirs, previous: &Probes) -> Option<SchemaVersions> {
+    if previous.schemas.is_some() {
+        return previous.schemas.clone();
+    }
+
+    let image = read_output("ovsdb-tool", &["schema-version"]).await?;
+    let args = ["get-schema-version", &dirs.db_remote(), "Open_vSwitch"];
+    let database = read_output("ovsdb-client", &args).await?;
+    Some(SchemaVersions {
+        database: database.trim().to_owned(),
+        image: image.trim().to_owned(),
+    })
+}
+
+async fn read_output(binary: &str, args: &[&str]) -> Option<String> {
+    run(Command::new(binary).args(args), QUERY_TIMEOUT)
+        .await
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_daemon_versions() {
+        for (output, expected) in [
+            (
+                "ovn-controller 23.03.1\nOpen vSwitch Library 3.1.0\n",
+                Some("23.03.1"),
+            ),
+            ("ovs-vswitchd (Open vSwitch) 3.1.0", Some("3.1.0")),
+            ("", None),
+        ] {
+            assert_eq!(parse_version(output).as_deref(), expected);
+        }
+    }
+}

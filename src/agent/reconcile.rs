@@ -1,0 +1,526 @@
+//! The reconcile loop of the active agent: observe, decide, act, report.
+
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use kube::runtime::watcher;
+use kube::{Api, Client};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::args::AgentArgs;
+use super::certificate::{self, CertificateStore};
+use super::database::{LocalDatabase, monitor_database, read_system_id_file};
+use super::decide::checks::find_problems;
+use super::decide::record::Record;
+use super::decide::{DatabaseError, Decision, Inputs, Report, decide};
+use super::host::{read_addresses, read_hostname};
+use super::metrics::{AgentMetrics, count_outcome};
+use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
+use super::report::sync_status;
+use super::warm_restart::{Restarts, complete_restarts};
+use crate::api::OVNChassisNode;
+use crate::hook::claim::Claim;
+use crate::hook::lock::{LockError, PodUid};
+use crate::hook::pod::Node;
+use crate::k8s::watch::{Absent, follow};
+use crate::k8s::{Cache, ObjectKey, call};
+use crate::ops::Health;
+use crate::ops::one_thread::sleep_until;
+use crate::ovs::vsctl::{DatabaseChange, apply_change};
+use crate::ovsdb::View;
+
+/// A shorter database outage counts as a restart of `ovsdb-server` and is not reported.
+const OUTAGE_REPORT_THRESHOLD: Duration = Duration::from_secs(5);
+/// How long the first reconcile waits for probe results.
+const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a write may take to appear in the monitor before it is repeated.
+const WRITE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often to check whether the user deleted the record, which dismisses the lost settings.
+const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The backoff resets after this long without a failure or repair.
+const BACKOFF_RESET_THRESHOLD: Duration = Duration::from_secs(60);
+
+/// Watches and reconciles the node until the caller drops the future.
+pub async fn run(
+    args: &AgentArgs,
+    client: Client,
+    node: &Node,
+    claim: &Claim,
+    health: &Health,
+    metrics: &AgentMetrics,
+) -> anyhow::Result<Infallible> {
+    let (database, view) = monitor_database(&node.dirs).await?;
+    let api: Api<OVNChassisNode> = Api::namespaced(client, &args.namespace);
+    let key = ObjectKey::new(&args.namespace, &args.node_name);
+    let (object_changes, object_changed) = watch::channel(());
+    let cache = Cache::<OVNChassisNode>::new(move |_, _| object_changes.send_replace(()));
+    let publish_probes = watch::Sender::new(Probes {
+        addresses: read_addresses(),
+        ..Probes::default()
+    });
+    let (restart_steps, restarts) = watch::channel(());
+    let (publish_report, reports) = watch::channel(None);
+
+    let reconciler = Reconciler {
+        args,
+        node,
+        claim,
+        health,
+        metrics,
+        key: key.clone(),
+        cache: &cache,
+        object_changed: object_changed.clone(),
+        view: view.clone(),
+        probes: publish_probes.subscribe(),
+        restarts: restarts.clone(),
+        publish_report,
+        inputs: Inputs {
+            host_ip: args.encap_ip.clone(),
+            kernel_hostname: read_hostname(),
+            record: read_record(&args.record_file()),
+            ..Inputs::default()
+        },
+        is_record_written: true,
+        backoff: WriteBackoff::default(),
+        pending_write: None,
+        unreachable_since: None,
+    };
+
+    let watcher_config = watcher::Config::default()
+        .fields(&format!("metadata.name={}", args.node_name))
+        .page_size(1);
+    let watch_task = follow(api.clone(), watcher_config, &cache, Absent::Wait);
+    let status_task = sync_status(
+        api,
+        key,
+        &args.pod_uid,
+        &cache,
+        object_changed,
+        reports,
+        metrics,
+    );
+    let probe_task = probe_daemons(node, view.clone(), restarts, &publish_probes);
+    let workload_task = count_workloads(&database, view.clone(), &publish_probes);
+    let restart_task = complete_restarts(&database, view, node, claim, restart_steps);
+
+    tokio::select! {
+        never = watch_task => match never {},
+        never = status_task => match never {},
+        never = probe_task => match never {},
+        never = workload_task => match never {},
+        never = restart_task => match never {},
+        result = reconciler.run() => result,
+    }
+}
+
+struct Reconciler<'a> {
+    args: &'a AgentArgs,
+    node: &'a Node,
+    /// The agent writes only while its pod holds this claim.
+    claim: &'a Claim,
+    health: &'a Health,
+    metrics: &'a AgentMetrics,
+    key: ObjectKey,
+    cache: &'a Cache<OVNChassisNode>,
+    object_changed: watch::Receiver<()>,
+    view: View,
+    probes: watch::Receiver<Probes>,
+    restarts: watch::Receiver<()>,
+    publish_report: watch::Sender<Option<Report>>,
+    inputs: Inputs,
+    /// Whether the record file is up to date. False after a failed write, e.g. on a full disk.
+    is_record_written: bool,
+    backoff: WriteBackoff,
+    pending_write: Option<PendingWrite>,
+    unreachable_since: Option<Instant>,
+}
+
+/// A successful write that the monitor has not confirmed yet.
+struct PendingWrite {
+    change: DatabaseChange,
+    deadline: Instant,
+}
+
+impl Reconciler<'_> {
+    async fn run(mut self) -> anyhow::Result<Infallible> {
+        // The first report needs probe results, but a hanging daemon must not block the settings.
+        let first_probe = self
+            .probes
+            .wait_for(|probes| probes.vswitchd != Err(ProbeError::NotProbed));
+        let _ = timeout(FIRST_PROBE_TIMEOUT, first_probe).await;
+
+        loop {
+            let requeue_at = self.reconcile().await?;
+
+            // The senders outlive this loop, so `changed` cannot fail.
+            tokio::select! {
+                is_alive = self.view.changed() => {
+                    if !is_alive {
+                        bail!("the client of the local database terminated");
+                    }
+                }
+                _ = self.object_changed.changed() => {}
+                _ = self.probes.changed() => {}
+                _ = self.restarts.changed() => {}
+                () = sleep_until(requeue_at) => {}
+            }
+        }
+    }
+
+    /// Reconciles once. Returns when to requeue if nothing changes.
+    async fn reconcile(&mut self) -> Result<Option<Instant>, LockError> {
+        let now = Instant::now();
+        self.object_changed.mark_unchanged();
+        self.restarts.mark_unchanged();
+        self.observe_database(now);
+
+        let Some(object) = self.cache.get(&self.key) else {
+            let reason = if self.cache.is_synced() {
+                "there is no OVNChassisNode for this node"
+            } else {
+                "not synced yet"
+            };
+            self.health.set("spec", Err(reason.to_owned()));
+            return Ok(None);
+        };
+        self.health.set("spec", Ok(()));
+
+        let holds_claim = self.claim.is_own()?;
+        if holds_claim {
+            self.write_grants(&object)?;
+        }
+        self.dismiss_lost_if_record_deleted();
+        self.observe_node(&object);
+        let problems_due_at = self.update_problems(now);
+
+        let mut decision = decide(&self.inputs);
+        if holds_claim {
+            // Save the record before the change. Without it, our settings would look like those
+            // of an earlier installation.
+            self.save_record(decision.record.take());
+        }
+
+        let has_certificate = self.inputs.certificate.is_some();
+        let requeue_times = [
+            problems_due_at,
+            has_certificate.then(|| now + certificate::CHECK_INTERVAL),
+            self.needs_record_check()
+                .then(|| now + RECORD_CHECK_INTERVAL),
+            self.execute(decision, now).await,
+        ];
+        Ok(requeue_times.into_iter().flatten().min())
+    }
+
+    /// Updates the database snapshot. During an outage, the last snapshot is kept.
+    fn observe_database(&mut self, now: Instant) {
+        match self.read_database() {
+            Ok(database) => {
+                self.health.set("database", Ok(()));
+                self.inputs.last_database = Some(database);
+                self.inputs.database_error = None;
+                self.unreachable_since = None;
+            }
+            Err(error) => {
+                self.health.set("database", Err(error.to_string()));
+                self.inputs.database_error = Some(error);
+                self.unreachable_since.get_or_insert(now);
+            }
+        }
+    }
+
+    fn read_database(&self) -> Result<LocalDatabase, DatabaseError> {
+        let Some(replica) = self.view.current() else {
+            return Err(DatabaseError::NotConnected(self.node.dirs.db_socket()));
+        };
+        Ok(LocalDatabase::parse(&replica)?)
+    }
+
+    /// Copies the grants to the run directory, where the readiness probes of standby pods read
+    /// them.
+    fn write_grants(&self, object: &OVNChassisNode) -> Result<(), LockError> {
+        let grants: Vec<&String> = object
+            .spec
+            .handover
+            .iter()
+            .flat_map(|handover| &handover.grants)
+            .collect();
+        let pods: Vec<PodUid> = grants
+            .iter()
+            .filter_map(|grant| grant.parse().ok())
+            .collect();
+
+        if self.node.folder.write_grants(&pods)? {
+            tracing::info!("pods that may take over: {grants:?}");
+        }
+        Ok(())
+    }
+
+    fn dismiss_lost_if_record_deleted(&mut self) {
+        if let Some(record) = &mut self.inputs.record
+            && !record.lost.is_empty()
+            && !self.args.record_file().exists()
+        {
+            record.dismiss_lost();
+            self.is_record_written = false;
+        }
+    }
+
+    fn observe_node(&mut self, object: &OVNChassisNode) {
+        let inputs = &mut self.inputs;
+        inputs.object = object.clone();
+        inputs.probes = self.probes.borrow_and_update().clone();
+        if self.args.db_dir.is_some() {
+            inputs.system_id_file = read_system_id_file(&self.node.dirs.system_id_conf());
+        }
+
+        let store = CertificateStore::new(self.args.run_dir.join("tls"));
+        inputs.certificate = store.reconcile(&object.spec, call::now());
+
+        // Read the files, because `complete_restarts` may not have signalled the latest step yet.
+        let restarts = Restarts::read(self.node);
+        inputs.vswitchd_restart = restarts.vswitchd.map(|restart| restart.phase);
+        inputs.controller_restart = restarts.controller.map(|restart| restart.phase);
+    }
+
+    /// Runs the configuration checks. Returns when a new problem is due to be reported.
+    fn update_problems(&mut self, now: Instant) -> Option<Instant> {
+        let inputs = &mut self.inputs;
+        let found = find_problems(inputs.database()?, &inputs.probes);
+        inputs
+            .problems
+            .update(found, inputs.object.conditions(), now)
+    }
+
+    /// Writes the record if it has changed or if the last write failed.
+    fn save_record(&mut self, changed: Option<Record>) {
+        if changed.is_some() {
+            self.inputs.record = changed;
+            self.is_record_written = false;
+        }
+
+        if !self.is_record_written
+            && let Some(record) = &self.inputs.record
+        {
+            let path = self.args.record_file();
+            match write_record(&path, record) {
+                Ok(()) => self.is_record_written = true,
+                Err(error) => tracing::warn!("cannot write {}: {error}", path.display()),
+            }
+        }
+    }
+
+    fn needs_record_check(&self) -> bool {
+        let record = self.inputs.record.as_ref();
+        !self.is_record_written || record.is_some_and(|record| !record.lost.is_empty())
+    }
+
+    /// Writes the change if there is one, and reports otherwise. Returns when to requeue.
+    async fn execute(&mut self, decision: Decision, now: Instant) -> Option<Instant> {
+        if decision.change.is_empty() {
+            return self.report_unchanged(decision, now);
+        }
+        if let Some(retry_at) = self.throttle(&decision, now) {
+            return Some(retry_at);
+        }
+        // The caller cancels this task when the claim is lost. An unreadable claim counts as lost.
+        if !self.claim.is_own().unwrap_or(false) {
+            return None;
+        }
+        Some(self.write_change(decision, now).await)
+    }
+
+    fn report_unchanged(&mut self, decision: Decision, now: Instant) -> Option<Instant> {
+        self.inputs.write_error = None;
+        self.pending_write = None;
+        self.inputs.commit(&decision);
+
+        if let Some(since) = self.unreachable_since {
+            let report_at = since + OUTAGE_REPORT_THRESHOLD;
+            if now < report_at {
+                return Some(report_at);
+            }
+        }
+        self.publish(decision.report);
+        None
+    }
+
+    /// Writes the change with `ovs-vsctl`. Returns when to requeue.
+    async fn write_change(&mut self, decision: Decision, started_at: Instant) -> Instant {
+        let change = &decision.change;
+        let result = apply_change(&self.node.dirs, change).await;
+        let finished_at = Instant::now();
+
+        count_outcome(&self.metrics.writes, result.is_ok());
+        self.backoff
+            .record(finished_at, result.is_ok(), decision.is_repair);
+        self.inputs.write_error = result.as_ref().err().map(ToString::to_string);
+        if let Err(error) = result {
+            tracing::warn!("cannot write {change}: {error}");
+            self.pending_write = None;
+            // Requeue immediately to report the error.
+            return finished_at;
+        }
+
+        let elapsed_ms = (finished_at - started_at).as_millis();
+        if decision.is_repair {
+            tracing::warn!("drift repaired: {change} ({elapsed_ms} ms)");
+            self.metrics.repairs.inc();
+        } else {
+            tracing::info!("written: {change} ({elapsed_ms} ms)");
+        }
+
+        self.inputs.commit(&decision);
+        let deadline = finished_at + WRITE_CONFIRM_TIMEOUT;
+        self.pending_write = Some(PendingWrite {
+            change: decision.change,
+            deadline,
+        });
+        deadline
+    }
+
+    /// Returns the earliest time to write this change, or `None` if it may be written now.
+    fn throttle(&mut self, decision: &Decision, now: Instant) -> Option<Instant> {
+        if let Some(pending) = &self.pending_write
+            && pending.change == decision.change
+        {
+            if now < pending.deadline {
+                return Some(pending.deadline);
+            }
+            // ovs-vsctl succeeded but the change is missing, so another client has reverted it.
+            self.backoff.record(now, false, decision.is_repair);
+            self.pending_write = None;
+        }
+
+        let retry_at = self.backoff.retry_at(now)?;
+        if !decision.is_repair && self.inputs.write_error.is_none() {
+            // New settings skip the backoff of earlier repairs.
+            self.backoff = WriteBackoff::default();
+            return None;
+        }
+        self.publish(decision.report.clone());
+        Some(retry_at)
+    }
+
+    fn publish(&self, report: Report) {
+        self.metrics.set_conditions(&report);
+        self.publish_report.send_if_modified(|current| {
+            let is_modified = current.as_ref() != Some(&report);
+            *current = Some(report);
+            is_modified
+        });
+    }
+}
+
+/// Exponential backoff for failed writes and repeated repairs.
+#[derive(Debug)]
+struct WriteBackoff {
+    /// The time of the last failure or repair.
+    last_attempt: Option<Instant>,
+    delay: Duration,
+    delays: ExponentialBackoff,
+}
+
+impl Default for WriteBackoff {
+    fn default() -> Self {
+        let delays = ExponentialBuilder::new()
+            .with_min_delay(MIN_BACKOFF)
+            .with_max_delay(MAX_BACKOFF)
+            .without_max_times()
+            .build();
+        Self {
+            last_attempt: None,
+            delay: Duration::ZERO,
+            delays,
+        }
+    }
+}
+
+impl WriteBackoff {
+    /// Returns the end of the current delay, or `None` if it is over.
+    fn retry_at(&self, now: Instant) -> Option<Instant> {
+        let retry_at = self.last_attempt? + self.delay;
+        (retry_at > now).then_some(retry_at)
+    }
+
+    /// Records the outcome of a write.
+    fn record(&mut self, now: Instant, succeeded: bool, is_repair: bool) {
+        if succeeded && !is_repair {
+            *self = Self::default();
+            return;
+        }
+
+        let is_first = self
+            .last_attempt
+            .is_none_or(|last| now.duration_since(last) >= BACKOFF_RESET_THRESHOLD);
+        if is_first {
+            *self = Self::default();
+        }
+        self.last_attempt = Some(now);
+        self.delay = if is_first && succeeded {
+            // A single repair does not delay the next write.
+            Duration::ZERO
+        } else {
+            self.delays.next().unwrap_or(MAX_BACKOFF)
+        };
+    }
+}
+
+/// Reads the record. Returns `None` if it is missing or invalid.
+fn read_record(path: &Path) -> Option<Record> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+}
+
+/// Replaces the record atomically. The file is synced, because it is needed after a power failure
+/// to find out what the database lost.
+fn write_record(path: &Path, record: &Record) -> std::io::Result<()> {
+    let temp_path = path.with_extension("json.new");
+    let mut file = File::create(&temp_path)?;
+    file.write_all(&serde_json::to_vec_pretty(record)?)?;
+    file.sync_all()?;
+    std::fs::rename(&temp_path, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn delay_after(
+        backoff: &mut WriteBackoff,
+        now: Instant,
+        succeeded: bool,
+        is_repair: bool,
+    ) -> Duration {
+        backoff.record(now, succeeded, is_repair);
+        backoff.retry_at(now).unwrap_or(now) - now
+    }
+
+    #[test]
+    fn backoff_grows_and_resets() {
+        let now = Instant::now();
+        for (succeeded, first) in [(false, MIN_BACKOFF), (true, Duration::ZERO)] {
+            let backoff = &mut WriteBackoff::default();
+            assert_eq!(delay_after(backoff, now, succeeded, true), first);
+            let second = (first * 2).max(MIN_BACKOFF);
+            assert_eq!(delay_after(backoff, now, succeeded, true), second);
+
+            for _ in 0..20 {
+                backoff.record(now, succeeded, true);
+            }
+            assert_eq!(delay_after(backoff, now, succeeded, true), MAX_BACKOFF);
+
+            let later = now + BACKOFF_RESET_THRESHOLD;
+            assert_eq!(delay_after(backoff, later, succeeded, true), first);
+            assert_eq!(delay_after(backoff, now, true, false), Duration::ZERO);
+            assert_eq!(delay_after(backoff, now, succeeded, true), first);
+        }
+    }
+}
