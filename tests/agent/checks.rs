@@ -1,67 +1,81 @@
-//! What people most often get wrong on a node: it is named, with the way out, and stops nothing.
+//! Common misconfigurations are reported with a fix and do not stop the node.
+
 use std::net::TcpListener;
 
 use serde_json::json;
 
-use crate::fixture::{NODE, Stage};
+use crate::fixture::{Fixture, NODE};
 use test_support::daemon::Program;
-use test_support::until;
-use test_support::world::SOON;
 
 #[test]
-fn a_mapped_bridge_without_a_port_and_a_southbound_out_of_reach_are_named_until_they_are_mended() {
-    let stage = Stage::applied("agent-checks");
-    let _vswitchd = stage.world.node(NODE).start_vswitchd();
-    stage.wait_condition("ChecksPassed", "True/NothingFound");
-    stage.specify(json!({"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}));
-    stage.wait_applied();
-    let shown = stage.wait_condition("ChecksPassed", "False/ProblemsFound");
-    assert!(
-        shown.contains("ovs-vsctl add-port br-ex DEVICE") && shown.contains("physnet1"),
-        "{shown}"
-    );
-    stage.wait_condition("Applied", "True");
-    stage.wait_condition("OVSReady", "True");
-    stage.world.node(NODE).vsctl(&[
-        "add-port",
-        "br-ex",
-        "eth1",
-        "--",
-        "set",
-        "interface",
-        "eth1",
-        "type=dummy",
-    ]);
-    stage.wait_condition("ChecksPassed", "True/NothingFound");
+fn reports_problems_until_fixed() {
+    let fixture = Fixture::applied("agent-checks");
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    fixture.wait_condition("ChecksPassed", "True/NothingFound");
 
-    // Nobody listens on a port that was free a moment ago.
+    fixture.patch_spec(
+        json!({"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}),
+    );
+    fixture.wait_applied();
+    let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
+    assert!(
+        condition.contains("ovs-vsctl add-port br-ex DEVICE") && condition.contains("physnet1"),
+        "{condition}"
+    );
+    fixture.wait_condition("Applied", "True");
+    fixture.wait_condition("OVSReady", "True");
+
+    fixture.vsctl("add-port br-ex eth1 -- set interface eth1 type=dummy");
+    fixture.wait_condition("ChecksPassed", "True/NothingFound");
+
+    // Nothing listens on a port that was just released.
     let port = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
         .unwrap()
         .port();
     let remote = format!("tcp:127.0.0.1:{port}");
-    stage.specify(json!({"ovnRemote": remote}));
-    stage.wait_applied();
-    let _controller = stage.start_ovn_controller();
-    stage.wait_condition("ControllerReady", "False/NotConnected");
-    let shown = stage.wait_condition("ChecksPassed", "False/ProblemsFound");
+
+    fixture.patch_spec(json!({"ovnRemote": remote}));
+    fixture.wait_applied();
+    let _controller = fixture.start_ovn_controller();
+    fixture.wait_condition("ControllerReady", "False/NotConnected");
+    let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
     assert!(
-        shown.contains(&remote) && shown.contains("refused"),
-        "{shown}"
+        condition.contains(&remote) && condition.contains("refused"),
+        "{condition}"
     );
-    stage.specify(json!({"ovnRemote": stage.world.central.southbound.addresses()}));
-    stage.wait_condition("ChecksPassed", "True/NothingFound");
+
+    fixture.patch_spec(json!({"ovnRemote": fixture.world.central.southbound.addresses()}));
+    fixture.wait_condition("ChecksPassed", "True/NothingFound");
+}
+
+/// Restarts the agent in a mount namespace with an empty `/sys/module`.
+fn restart_agent_without_modules(fixture: &mut Fixture) {
+    let node = fixture.world.node_mut(NODE);
+    let mut agent = node.agent.take().unwrap();
+    let pid = agent.pid().unwrap();
+    let cmdline = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+    let environ = std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
+    agent.kill();
+
+    let script = r#"{ [ ! -d /sys/module ] || mount -t tmpfs tmpfs /sys/module; } && exec "$@""#;
+    let mut command = Program::new("agent-without-modules", "unshare", &node.folder)
+        .args(["--mount", "sh", "-c", script, "sh"])
+        .args(cmdline.split_terminator('\0'));
+    for (key, value) in environ.split('\0').filter_map(|var| var.split_once('=')) {
+        command = command.env(key, value);
+    }
+    node.agent = Some(command.start());
 }
 
 #[test]
-fn a_kernel_module_that_is_missing_is_named() {
-    if std::path::Path::new("/sys/module/openvswitch").exists() {
-        println!("SKIPPED: this kernel has the module");
-        return;
-    }
-    let stage = Stage::applied("agent-module");
-    let node = stage.world.node(NODE);
+fn reports_missing_kernel_module() {
+    let mut fixture = Fixture::applied("agent-module");
+    restart_agent_without_modules(&mut fixture);
+
+    // With --disable-system, the kernel datapath is unavailable even if the module is loaded.
+    let node = fixture.world.node(NODE);
     let _vswitchd = Program::new("ovs-vswitchd", "ovs-vswitchd", &node.folder)
         .arg(format!(
             "unix:{}",
@@ -75,62 +89,38 @@ fn a_kernel_module_that_is_missing_is_named() {
             "--unixctl={}",
             node.ovs_rundir.join("ovs-vswitchd.ctl").display()
         ))
+        .arg("--disable-system")
         .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
         .start();
     node.vsctl(&["add-br", "br-int"]);
-    let shown = stage.wait_condition("ChecksPassed", "False/ProblemsFound");
-    assert!(shown.contains("modprobe openvswitch"), "{shown}");
+    let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
+    assert!(condition.contains("modprobe openvswitch"), "{condition}");
 }
 
 #[test]
-fn workloads_that_are_larger_than_the_tunnels_are_named() {
-    let stage = Stage::applied("agent-mtu");
-    let node = stage.world.node(NODE);
+fn reports_small_tunnel_mtu() {
+    let fixture = Fixture::applied("agent-mtu");
+    let node = fixture.world.node(NODE);
     let _vswitchd = node.start_vswitchd();
-    // The loopback device has the tunnel address here.
+
+    // The encap IP is on the loopback device.
     let text = std::fs::read_to_string("/sys/class/net/lo/mtu").unwrap();
-    let largest: u32 = text.trim().parse().unwrap();
-    stage.specify(json!({"encapCIDRs": ["127.0.0.0/8"]}));
-    stage.wait_applied();
-    let ids = [
-        "external_ids:iface-id=vm",
-        "external_ids:attached-mac=\"fa:16:3e:00:00:01\"",
-    ];
-    let mtu = |mtu: u32| format!("mtu_request={mtu}");
-    let port = [
-        "--may-exist",
-        "add-br",
-        "br-int",
-        "--",
-        "--may-exist",
-        "add-port",
-        "br-int",
-        "tap1",
-        "--",
-        "set",
-    ];
-    let set = |request: &str| {
-        node.vsctl(
-            &[
-                &port[..],
-                &["interface", "tap1", "type=dummy", request],
-                &ids,
-            ]
-            .concat(),
-        )
-    };
-    set(&mtu(largest - 57));
-    let shown = stage.wait_condition("ChecksPassed", "False/ProblemsFound");
+    let loopback_mtu: u32 = text.trim().parse().unwrap();
+
+    fixture.patch_spec(json!({"encapCIDRs": ["127.0.0.0/8"]}));
+    fixture.wait_applied();
+
+    // One byte too large for Geneve over IPv4.
+    let mtu = loopback_mtu - 57;
+    fixture.vsctl(&format!(
+        "--may-exist add-br br-int -- --may-exist add-port br-int tap1 -- set interface tap1 \
+         type=dummy mtu_request={mtu} external_ids:iface-id=vm \
+         external_ids:attached-mac=\"fa:16:3e:00:00:01\""
+    ));
+    let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
     assert!(
-        shown.contains("lo with the tunnel address 127.0.0.1"),
-        "{shown}"
+        condition.contains("lo with the tunnel address 127.0.0.1"),
+        "{condition}"
     );
-    until("the workload to be counted", SOON, || {
-        let found = stage.object()["status"]["workloads"].clone();
-        if found == 1 {
-            Ok(())
-        } else {
-            Err(found.to_string())
-        }
-    });
+    fixture.wait_workloads(1);
 }

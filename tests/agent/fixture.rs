@@ -1,4 +1,5 @@
-//! One node with its agent, and what the controller would have made for it.
+//! A fixture with one node, its agent, and the objects that the controller would create for it.
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -18,53 +19,62 @@ const ROLE_BINDING: Kind = Kind {
 
 pub const NODE: &str = "node-a";
 
-pub struct Stage {
+pub struct Fixture {
     pub world: World,
 }
 
-impl Stage {
-    /// The node's database runs and is empty; no agent, no OVNChassisNode.
+impl Fixture {
+    /// A node with an empty database, without an agent or an OVNChassisNode.
     pub fn new(test: &str) -> Self {
         Self::with_central(test, Shape::default().without_northd())
     }
 
     fn with_central(test: &str, shape: Shape) -> Self {
         let mut world = World::new(test, shape);
-        let account = format!("{}-agent", world.chassis);
+        let service_account = format!("{}-agent", world.chassis);
         let namespace = world.namespace.clone();
         world.kube.create(
             kube_api::SERVICE_ACCOUNT,
             &namespace,
-            json!({"metadata": {"name": account}}),
+            json!({"metadata": {"name": service_account}}),
         );
-        let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "ovn-chassis-agent"});
-        let subjects = json!([{"kind": "ServiceAccount", "name": account, "namespace": namespace}]);
-        let binding = json!({"metadata": {"name": account}, "roleRef": role, "subjects": subjects});
+        let binding = json!({
+            "metadata": {"name": service_account},
+            "roleRef": {
+                "apiGroup": "rbac.authorization.k8s.io",
+                "kind": "ClusterRole",
+                "name": "ovn-chassis-agent",
+            },
+            "subjects": [{
+                "kind": "ServiceAccount",
+                "name": service_account,
+                "namespace": namespace,
+            }],
+        });
         world.kube.create(ROLE_BINDING, &namespace, binding);
         world.add_node(NODE, true, false);
         Self { world }
     }
 
-    /// The usual start: settings there, agent running, applied.
+    /// A node whose agent is running and has applied the default spec.
     pub fn applied(test: &str) -> Self {
         Self::new(test).apply()
     }
 
-    /// The same with an `ovn-northd`, which makes logical flows.
+    /// Like [`Self::applied`], with `ovn-northd` to generate logical flows.
     pub fn applied_with_northd(test: &str) -> Self {
         Self::with_central(test, Shape::default()).apply()
     }
 
-    fn apply(self) -> Self {
-        let mut stage = self;
-        stage.specify(json!({"systemID": "id-a"}));
-        stage.world.start_agent(NODE);
-        stage.wait_applied();
-        stage
+    fn apply(mut self) -> Self {
+        self.patch_spec(json!({"systemID": "id-a"}));
+        self.world.start_agent(NODE);
+        self.wait_applied();
+        self
     }
 
-    /// Creates or changes the OVNChassisNode; the hash is made from what is given.
-    pub fn specify(&self, changes: Value) {
+    /// Creates or patches the OVNChassisNode and recomputes its `configHash`.
+    pub fn patch_spec(&self, changes: Value) {
         let kube = &self.world.kube;
         let mut spec = json!({
             "chassisName": self.world.chassis,
@@ -75,12 +85,14 @@ impl Stage {
         if let Some(object) = kube.get(OVN_CHASSIS_NODE, &self.world.namespace, NODE) {
             spec = object["spec"].clone();
         }
+
         for (key, value) in changes.as_object().unwrap() {
             spec[key] = value.clone();
         }
         spec["configHash"] = json!("");
         let text = spec.to_string();
         spec["configHash"] = json!(ovn_chassis::model::hash::sha256_hex(&text, 16));
+
         if kube
             .get(OVN_CHASSIS_NODE, &self.world.namespace, NODE)
             .is_some()
@@ -109,18 +121,18 @@ impl Stage {
     }
 
     #[track_caller]
-    pub fn wait_condition(&self, kind: &str, begins: &str) -> String {
-        until(&format!("{kind} to begin with {begins}"), SOON, || {
-            let shown = self.condition(kind);
-            if shown.starts_with(&format!("{kind}={begins}")) {
-                Ok(shown)
+    pub fn wait_condition(&self, kind: &str, prefix: &str) -> String {
+        until(&format!("{kind} to start with {prefix}"), SOON, || {
+            let condition = self.condition(kind);
+            if condition.starts_with(&format!("{kind}={prefix}")) {
+                Ok(condition)
             } else {
-                Err(shown)
+                Err(condition)
             }
         })
     }
 
-    /// The agent reports what is wanted now.
+    /// Waits until the agent reports the current spec as applied.
     #[track_caller]
     pub fn wait_applied(&self) {
         until("the settings to be applied", SOON, || {
@@ -136,13 +148,7 @@ impl Stage {
     }
 
     pub fn external_ids(&self) -> serde_json::Map<String, Value> {
-        let text = self.world.node(NODE).vsctl(&[
-            "-f",
-            "json",
-            "--columns=external_ids",
-            "list",
-            "open_vswitch",
-        ]);
+        let text = self.vsctl("-f json --columns=external_ids list open_vswitch");
         let table: Value = serde_json::from_str(text.trim()).unwrap();
         let pairs = table["data"][0][0][1]
             .as_array()
@@ -154,24 +160,40 @@ impl Stage {
             .collect()
     }
 
-    pub fn set(&self, pairs: &[&str]) {
+    /// Waits until the status reports this number of virtual machines.
+    #[track_caller]
+    pub fn wait_workloads(&self, count: u32) {
+        until(&format!("{count} workloads"), SOON, || {
+            let found = self.object()["status"]["workloads"].take();
+            if found == count { Ok(()) } else { Err(found) }
+        });
+    }
+
+    /// Runs `ovs-vsctl` with whitespace-separated args.
+    pub fn vsctl(&self, command: &str) -> String {
+        let args: Vec<&str> = command.split_whitespace().collect();
+        self.world.node(NODE).vsctl(&args)
+    }
+
+    /// Sets `key=value` pairs in `Open_vSwitch.external_ids`.
+    pub fn set_external_ids(&self, pairs: &[&str]) {
         let pairs = pairs
             .iter()
             .map(|pair| format!("external_ids:{pair}"))
             .collect::<Vec<_>>();
-        let words: Vec<&str> = ["set", "open_vswitch", "."]
+        let args: Vec<&str> = ["set", "open_vswitch", "."]
             .into_iter()
             .chain(pairs.iter().map(String::as_str))
             .collect();
-        self.world.node(NODE).vsctl(&words);
+        self.world.node(NODE).vsctl(&args);
     }
 
-    /// A hook of a pod on this node, run by another program.
-    pub fn hook(&self, outer: Program, uid: &str, arguments: &[&str]) -> Program {
+    /// Appends a hook command for the pod `uid` to the `wrapper` command.
+    pub fn hook(&self, wrapper: Program, uid: &str, args: &[&str]) -> Program {
         let node = self.world.node(NODE);
-        outer
+        wrapper
             .args([env!("CARGO_BIN_EXE_ovn-chassis"), "hook"])
-            .args(arguments.iter().copied())
+            .args(args.iter().copied())
             .env("POD_UID", uid)
             .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
             .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
@@ -179,7 +201,7 @@ impl Stage {
             .env("OVN_CHASSIS_RUN_DIR", node.run_dir.display().to_string())
     }
 
-    /// The pod of the agent.
+    /// The UID of the pod that holds the claim.
     pub fn pod_uid(&self) -> String {
         std::fs::read_to_string(self.world.node(NODE).run_dir.join("ovs.claim"))
             .unwrap()
@@ -187,12 +209,13 @@ impl Stage {
             .to_owned()
     }
 
-    /// The entrypoint as process 1 of a pid namespace, as in a container: any other pauses nothing and keeps no tunnel.
-    pub fn start_vswitchd_as_process_1(&self, uid: &str) -> Daemon {
-        self.start_vswitchd_for(uid, &[])
+    /// Starts the entrypoint as PID 1 of a new PID namespace, as in a container. Only PID 1 pauses
+    /// the daemon and preserves tunnels.
+    pub fn start_vswitchd_as_pid_1(&self, uid: &str) -> Daemon {
+        self.start_vswitchd_with_args(uid, &[])
     }
 
-    pub fn start_vswitchd_for(&self, uid: &str, more: &[&str]) -> Daemon {
+    pub fn start_vswitchd_with_args(&self, uid: &str, extra_args: &[&str]) -> Daemon {
         let unshare = Program::new(
             "ovs-vswitchd-hook",
             "unshare",
@@ -202,14 +225,14 @@ impl Stage {
         let start = self.hook(
             unshare,
             uid,
-            &[&["start", "ovs-vswitchd"], more, &["--"]].concat(),
+            &[&["start", "ovs-vswitchd"], extra_args, &["--"]].concat(),
         );
         start
             .args(["--enable-dummy=system", "--disable-system"])
             .start()
     }
 
-    /// The end of that container, as kubelet brings it about.
+    /// Stops the container as the kubelet does: preStop hook, then SIGTERM.
     pub fn stop_vswitchd(&self, uid: &str, mut container: Daemon) {
         let pre_stop = Program::new("pre-stop", "env", &self.world.node(NODE).folder);
         self.hook(pre_stop, uid, &["pre-stop", "ovs-vswitchd"])
@@ -218,10 +241,10 @@ impl Stage {
         container.terminate(Duration::from_secs(15));
     }
 
-    /// The entrypoint of a real `ovn-controller`, in the pod of the other DaemonSet.
+    /// Starts a real `ovn-controller` through its entrypoint, in a separate pod.
     pub fn start_ovn_controller(&self) -> Daemon {
-        let outer = Program::new("ovn-controller-hook", "env", &self.world.node(NODE).folder);
-        let start = self.hook(outer, "pod-ovn", &["start", "ovn-controller", "--"]);
+        let wrapper = Program::new("ovn-controller-hook", "env", &self.world.node(NODE).folder);
+        let start = self.hook(wrapper, "pod-ovn", &["start", "ovn-controller", "--"]);
         start
             .args(self.world.central.client.ovs_arguments())
             .start()
@@ -231,10 +254,10 @@ impl Stage {
         self.world.node(NODE).agent.as_ref().unwrap().log()
     }
 
-    /// Nothing is written to the object while nothing happens.
-    pub fn assert_quiet(&self, during: Duration) {
+    /// Asserts that the OVNChassisNode is not updated for the given time.
+    pub fn assert_no_updates(&self, duration: Duration) {
         let before = self.object()["metadata"]["resourceVersion"].clone();
-        std::thread::sleep(during);
+        std::thread::sleep(duration);
         assert_eq!(
             self.object()["metadata"]["resourceVersion"],
             before,

@@ -1,11 +1,12 @@
-//! What the agent and the entrypoints cost a node on which nothing happens.
+//! Measures the CPU usage of the agent and the entrypoints on an idle node.
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::fixture::{NODE, Stage};
+use crate::fixture::{Fixture, NODE};
 
-const MINUTE: Duration = Duration::from_secs(60);
-/// Of `/proc/PID/stat`: a hundredth of a second on every Linux.
+const MEASUREMENT_PERIOD: Duration = Duration::from_secs(60);
+/// `USER_HZ`, the unit of the times in `/proc/PID/stat`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 fn read(process: &Path, name: &str) -> String {
@@ -13,25 +14,27 @@ fn read(process: &Path, name: &str) -> String {
         .replace('\0', " ")
 }
 
-/// The processes of this program and of the daemons on the node.
-fn processes(node: &Path) -> Vec<PathBuf> {
-    let of_node = |process: &PathBuf| {
-        let told = read(process, "environ") + &read(process, "cmdline");
-        let is_one = ["ovn-chassis", "ovn-controller"].contains(&read(process, "comm").trim());
-        is_one && told.contains(&node.display().to_string())
-    };
+/// Finds the node's `ovn-chassis` and `ovn-controller` processes.
+fn find_processes(node_dir: &Path) -> Vec<PathBuf> {
     std::fs::read_dir("/proc")
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(of_node)
+        .filter(|process| belongs_to_node(process, node_dir))
         .collect()
 }
 
-/// The processor time of a process and of the tools that it ran, in seconds.
-fn cpu(process: &Path) -> f64 {
+fn belongs_to_node(process: &Path, node_dir: &Path) -> bool {
+    let invocation = read(process, "environ") + &read(process, "cmdline");
+    let is_ours = ["ovn-chassis", "ovn-controller"].contains(&read(process, "comm").trim());
+    is_ours && invocation.contains(&node_dir.display().to_string())
+}
+
+/// The CPU time of a process and its reaped children, in seconds.
+fn cpu_seconds(process: &Path) -> f64 {
     let stat = read(process, "stat");
     let (_, rest) = stat.rsplit_once(") ").unwrap();
-    // utime, stime, cutime and cstime are the fields 14 to 17; the first of `rest` is the third.
+
+    // utime, stime, cutime and cstime are fields 14 to 17; `rest` starts at field 3.
     let ticks = rest
         .split_whitespace()
         .skip(11)
@@ -41,19 +44,23 @@ fn cpu(process: &Path) -> f64 {
 }
 
 #[test]
-#[ignore = "a measurement, it takes a minute: `cargo test --test agent idle -- --ignored --nocapture`"]
-fn what_an_idle_node_costs() {
-    let stage = Stage::applied("agent-idle");
-    let _vswitchd = stage.start_vswitchd_as_process_1(&stage.pod_uid());
-    let _controller = stage.start_ovn_controller();
-    stage.wait_condition("ControllerReady", "True/Connected");
-    stage.wait_condition("OVSReady", "True/Running");
-    let processes = processes(&stage.world.node(NODE).folder);
-    let before: Vec<f64> = processes.iter().map(|process| cpu(process)).collect();
-    std::thread::sleep(MINUTE);
+#[ignore = "a one-minute measurement; run with `--ignored --nocapture`"]
+fn idle_cpu_usage() {
+    let fixture = Fixture::applied("agent-idle");
+    let _vswitchd = fixture.start_vswitchd_as_pid_1(&fixture.pod_uid());
+    let _controller = fixture.start_ovn_controller();
+    fixture.wait_condition("ControllerReady", "True/Connected");
+    fixture.wait_condition("OVSReady", "True/Running");
+
+    let processes = find_processes(&fixture.world.node(NODE).folder);
+    let before: Vec<f64> = processes
+        .iter()
+        .map(|process| cpu_seconds(process))
+        .collect();
+    std::thread::sleep(MEASUREMENT_PERIOD);
     for (process, before) in processes.iter().zip(before) {
         let command = read(process, "cmdline");
-        let words: Vec<&str> = command.split(' ').take(4).collect();
-        println!("{:.2} s  {}", cpu(process) - before, words.join(" "));
+        let args: Vec<&str> = command.split(' ').take(4).collect();
+        println!("{:.2} s  {}", cpu_seconds(process) - before, args.join(" "));
     }
 }

@@ -1,10 +1,10 @@
-//! The agent alone: a real API server that knows our kinds, roles and policy, a real node database, and a test that
-//! plays the controller.
+//! Tests the agent against a real API server, with our CRDs, RBAC and admission policy, and a real
+//! Open vSwitch database. The tests take the role of the controller.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::indexing_slicing,
-    reason = "a test may panic: that is how it fails"
+    reason = "tests fail by panicking"
 )]
 
 mod checks;

@@ -1,56 +1,52 @@
-//! After a restart of `ovs-vswitchd` the node is ready when the sessions of its tunnels are up again.
-use crate::fixture::{NODE, Stage};
+//! After a restart of `ovs-vswitchd`, the node is ready once its BFD sessions are up again.
+
+use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
 use test_support::until;
 use test_support::world::SOON;
 
 #[test]
-fn a_tunnel_that_forwarded_before_a_restart_is_waited_for_and_named_until_its_session_is_up() {
-    let stage = Stage::applied("agent-tunnels");
-    let node = stage.world.node(NODE);
-    let pod = stage.pod_uid();
-    let vswitchd = stage.start_vswitchd_as_process_1(&pod);
-    stage.wait_condition("OVSReady", "True/Running");
-    // Not br-int: there is no ovn-controller here whose flows a flag would wait for.
+fn waits_for_bfd_sessions() {
+    let fixture = Fixture::applied("agent-tunnels");
+    let node = fixture.world.node(NODE);
+    let pod = fixture.pod_uid();
+    let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    fixture.wait_condition("OVSReady", "True/Running");
+
+    // Avoid br-int: flow-restore-wait would wait for an ovn-controller, and none is running.
     for (bridge, port, peer) in [("br-near", "near", "far"), ("br-far", "far", "near")] {
-        let peer = format!("options:peer={peer}");
-        let port = [
-            "add-port",
-            bridge,
-            port,
-            "--",
-            "set",
-            "interface",
-            port,
-            "type=patch",
-            &peer,
-            "bfd:enable=true",
-        ];
-        node.vsctl(&[&["add-br", bridge, "--"], &port[..]].concat());
+        fixture.vsctl(&format!(
+            "add-br {bridge} -- add-port {bridge} {port} -- set interface {port} type=patch \
+             options:peer={peer} bfd:enable=true"
+        ));
     }
     let control = node
         .ovs_rundir
         .join("ovs-vswitchd.ctl")
         .display()
         .to_string();
-    // One end is up a packet before the other.
+
+    // One end comes up a packet before the other.
     until("both ends of the session to be up", SOON, || {
-        let shown = run(
+        let output = run(
             std::process::Command::new("ovs-appctl").args(["-t", &control, "bfd/show"]),
             SOON,
         )?;
-        if shown.matches("Local Session State: up").count() == 2 {
+        if output.matches("Local Session State: up").count() == 2 {
             Ok(())
         } else {
-            Err(shown)
+            Err(output)
         }
     });
 
-    stage.stop_vswitchd(&pod, vswitchd);
+    fixture.stop_vswitchd(&pod, vswitchd);
     node.vsctl(&["--no-wait", "set", "interface", "far", "bfd:enable=false"]);
-    let _vswitchd = stage.start_vswitchd_as_process_1(&pod);
-    let shown = stage.wait_condition("OVSReady", "False/TunnelsOnTheirWay");
-    assert!(shown.ends_with("no BFD session yet: far, near"), "{shown}");
+    let _vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    let output = fixture.wait_condition("OVSReady", "False/TunnelsOnTheirWay");
+    assert!(
+        output.ends_with("no BFD session yet: far, near"),
+        "{output}"
+    );
     node.vsctl(&["--no-wait", "set", "interface", "far", "bfd:enable=true"]);
-    stage.wait_condition("OVSReady", "True/Running");
+    fixture.wait_condition("OVSReady", "True/Running");
 }

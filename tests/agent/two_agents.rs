@@ -1,41 +1,42 @@
-//! Two pods of one node: the agent that stands by writes nothing.
+//! Two pods on one node: the standby agent writes nothing.
+
 use std::time::Duration;
 
 use serde_json::json;
 
-use crate::fixture::{NODE, Stage};
+use crate::fixture::{Fixture, NODE};
 use test_support::until;
 use test_support::world::SOON;
 
 #[test]
-fn only_the_agent_whose_pod_holds_the_claim_acts() {
-    let mut stage = Stage::applied("agent-two");
-    let claim = stage.world.node(NODE).run_dir.join("ovs.claim");
+fn only_claim_holder_writes() {
+    let mut fixture = Fixture::applied("agent-two");
+    let claim = fixture.world.node(NODE).run_dir.join("ovs.claim");
     let first_uid = std::fs::read_to_string(&claim).unwrap();
-    let first = stage.world.node_mut(NODE).agent.take().unwrap();
-    stage.world.node_mut(NODE).pod_uid = "pod-2".to_owned();
-    stage.world.start_agent(NODE);
-    let second_log = || stage.world.node(NODE).agent.as_ref().unwrap().log();
+    let first = fixture.world.node_mut(NODE).agent.take().unwrap();
+    fixture.world.node_mut(NODE).pod_uid = "pod-2".to_owned();
+    fixture.world.start_agent(NODE);
     until("the second stands by", SOON, || {
-        if second_log().contains("standing by") {
+        if fixture.agent_log().contains("standing by") {
             Ok(())
         } else {
-            Err(second_log())
+            Err(fixture.agent_log())
         }
     });
     assert_eq!(std::fs::read_to_string(&claim).unwrap(), first_uid);
 
-    // The first one's process stands still: nobody writes, because its pod is alive.
+    // While the first agent is paused, neither writes, because its pod is still alive.
     first.pause();
-    let before = stage.external_ids();
-    stage.specify(json!({"gateway": true}));
-    std::thread::sleep(Duration::from_secs(4));
-    assert_eq!(stage.external_ids(), before);
-    first.resume();
-    stage.wait_applied();
+    let before = fixture.external_ids();
 
-    // The claim given up, as the last pre-stop hook does it: the second acts although the first still lives, and the
-    // first does no more.
+    fixture.patch_spec(json!({"gateway": true}));
+    std::thread::sleep(Duration::from_secs(4));
+    assert_eq!(fixture.external_ids(), before);
+    first.resume();
+    fixture.wait_applied();
+
+    // Release the claim as the last preStop hook does. The second agent takes over although the
+    // first is still running.
     std::fs::write(&claim, "").unwrap();
     first.pause();
     until("the claim passes", SOON, || {
@@ -48,29 +49,31 @@ fn only_the_agent_whose_pod_holds_the_claim_acts() {
     });
     first.resume();
     until("the first notices", SOON, || {
-        if first.log().contains("the claim has passed on") {
+        if first.log().contains("lost the claim") {
             Ok(())
         } else {
             Err("not yet")
         }
     });
-    stage.specify(json!({"gateway": false}));
-    stage.wait_applied();
+
+    fixture.patch_spec(json!({"gateway": false}));
+    fixture.wait_applied();
     assert!(
-        second_log().contains("written: ovn-cms-options"),
+        fixture.agent_log().contains("written: ovn-cms-options"),
         "{}",
-        second_log()
+        fixture.agent_log()
     );
 }
 
 #[test]
-fn an_agent_that_dies_with_its_pod_is_succeeded() {
-    let mut stage = Stage::applied("agent-orphan");
-    let mut first = stage.world.node_mut(NODE).agent.take().unwrap();
-    stage.world.node_mut(NODE).pod_uid = "pod-2".to_owned();
-    stage.world.start_agent(NODE);
+fn takes_over_from_dead_pod() {
+    let mut fixture = Fixture::applied("agent-orphan");
+    let mut first = fixture.world.node_mut(NODE).agent.take().unwrap();
+    fixture.world.node_mut(NODE).pod_uid = "pod-2".to_owned();
+    fixture.world.start_agent(NODE);
     first.kill();
-    stage.world.node_mut(NODE).move_database("pod-2");
-    stage.specify(json!({"gateway": true}));
-    stage.wait_applied();
+    fixture.world.node_mut(NODE).move_database("pod-2");
+
+    fixture.patch_spec(json!({"gateway": true}));
+    fixture.wait_applied();
 }
