@@ -1,8 +1,8 @@
-//! A client of one database: a cheap handle in front of a task that keeps the connection.
+//! A cloneable handle to a background task that maintains the connection to one database.
 //!
-//! The task follows the leader, reconnects with backoff, exchanges echoes and resumes monitors. A call waits for a
-//! connection until its deadline. A call that times out in the queue is never sent. The task ends when the last handle
-//! is dropped.
+//! The task finds the Raft leader, reconnects with backoff, sends inactivity probes and resumes
+//! monitors. A transaction waits for a connection until its timeout expires, and is never sent
+//! after that. The task stops when the last handle is dropped.
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -23,44 +23,49 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use super::connection::{self, Command, Settings, Status};
 use super::error::{Fault, ServerError};
 use super::operation::{Operation, Outcome, TransactError, check_results, transact_params};
-use super::replica::{Followed, Follower, Observer, Replica};
+use super::replica::{Change, Followed, Monitor, Observer, Replica};
 
-/// The length of the call queue. Further calls wait for room until their deadline.
-const QUEUE: usize = 32;
+/// Further transactions wait for room in the queue until their timeout expires.
+const MAX_QUEUED_COMMANDS: usize = 32;
 
+/// The error of a [`Client`] request.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// No usable connection until the deadline. Nothing was sent.
-    #[error("{database}: no usable connection to {endpoint}: {fault}")]
+    /// There was no usable connection before the timeout. Nothing was sent.
+    #[error("{database}: no usable connection to {endpoint}: {cause}")]
     Unavailable {
         database: String,
         endpoint: String,
-        fault: Arc<Fault>,
+        cause: Arc<Fault>,
     },
     /// The request was sent and timed out. The server may have committed it.
-    #[error("{database}: no answer from {endpoint} within {} ms; it may have been done or not", after.as_millis())]
-    Deadline {
+    #[error(
+    "{database}: no reply from {endpoint} within {} ms; \
+     the transaction may have been committed",
+    after.as_millis()
+)]
+    Timeout {
         database: String,
         endpoint: String,
         after: Duration,
     },
     /// The request was sent and the connection was lost. The server may have committed it.
     #[error(
-        "{database}: connection to {endpoint} lost before the answer ({fault}); it may have been done or not"
+        "{database}: connection to {endpoint} lost before the reply ({cause}); \
+     the transaction may have been committed"
     )]
-    Lost {
+    ConnectionLost {
         database: String,
         endpoint: String,
-        fault: Arc<Fault>,
+        cause: Arc<Fault>,
     },
-    /// The server refused the transaction, or its reply is malformed.
+    /// The server rejected the transaction, or its reply is malformed.
     #[error("{database} at {endpoint}: {source}")]
-    Refused {
+    Transact {
         database: String,
         endpoint: String,
         source: Box<TransactError>,
@@ -68,41 +73,44 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// What the server said, if it refused.
+    /// Returns the server's error if it rejected the transaction.
     pub fn server_error(&self) -> Option<&ServerError> {
-        let Self::Refused { source, .. } = self else {
+        let Self::Transact { source, .. } = self else {
             return None;
         };
-        if let TransactError::Refused { error, .. } = &**source {
-            Some(error)
-        } else {
-            None
+        match source.as_ref() {
+            TransactError::Rejected { error, .. } => Some(error),
+            TransactError::Malformed(_) => None,
         }
     }
 }
 
-/// The handle. Clones share one connection.
+/// A client for one database. Clones share the connection.
 #[derive(Debug, Clone)]
 pub struct Client {
     database: String,
     commands: mpsc::Sender<Command>,
     status: watch::Receiver<Status>,
-    /// Ends with the last handle.
+    /// Aborts the connection task when the last clone is dropped.
     _task: Arc<JoinSet<()>>,
 }
 
 impl Client {
-    /// Starts the task; needs a tokio runtime. Returns at once: the connection comes up in the background.
+    /// Creates a client that connects in the background.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a Tokio runtime.
     pub fn spawn(settings: Settings) -> Self {
-        let (commands, queue) = mpsc::channel(QUEUE);
-        let away = Status::Away {
+        let (commands, command_receiver) = mpsc::channel(MAX_QUEUED_COMMANDS);
+        let (status_sender, status) = watch::channel(Status::Away {
             endpoint: settings.endpoints.to_string(),
             fault: Arc::new(Fault::NotYet),
-        };
-        let (publish, status) = watch::channel(away);
+        });
         let database = settings.database.clone();
+
         let mut task = JoinSet::new();
-        task.spawn(connection::run(settings, queue, publish));
+        task.spawn(connection::run(settings, command_receiver, status_sender));
         Self {
             database,
             commands,
@@ -111,128 +119,158 @@ impl Client {
         }
     }
 
+    /// Subscribes to the status of the connection.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
-    /// Returns the current or last endpoint, and the connection's fault.
-    fn state(&self) -> (String, Arc<Fault>) {
+    /// Returns the current or last endpoint, and the connection error to report for it.
+    fn endpoint_and_error(&self) -> (String, Arc<Fault>) {
         match &*self.status.borrow() {
             Status::Connected { endpoint, .. } => (endpoint.clone(), Arc::new(Fault::NotYet)),
-            Status::Away { endpoint, fault } => (endpoint.clone(), fault.clone()),
+            Status::Away {
+                endpoint,
+                fault: error,
+            } => (endpoint.clone(), error.clone()),
         }
     }
 
     /// Runs a transaction and returns the outcome of each operation.
+    ///
+    /// `timeout` includes the time spent waiting for a connection.
+    ///
+    /// # Errors
+    ///
+    /// After [`ClientError::Timeout`] or [`ClientError::ConnectionLost`], the transaction may
+    /// still have been committed. It is never retried automatically.
     pub async fn transact(
         &self,
         operations: &[Operation],
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<Vec<Outcome>, ClientError> {
-        let is_taken = Arc::new(AtomicBool::new(false));
-        let (caller, answer) = oneshot::channel();
-        let params = transact_params(&self.database, operations);
+        let claimed = Arc::new(AtomicBool::new(false));
+        let (reply_sender, reply_receiver) = oneshot::channel();
         let command = Command::Transact {
-            params,
-            is_taken: is_taken.clone(),
-            caller,
+            params: transact_params(&self.database, operations),
+            claimed: claimed.clone(),
+            reply_sender,
         };
         let exchange = async {
-            // Err: the task has ended, and the answer will not come.
+            // If the task has stopped, this drops `reply_sender` and the receiver reports it.
             let _ = self.commands.send(command).await;
-            answer.await
+            reply_receiver.await
         };
-        let answer = timeout(deadline, exchange).await;
-        let (database, (endpoint, fault)) = (self.database.clone(), self.state());
-        let result = match answer {
-            Ok(Ok(Ok(result))) => check_results(operations, result),
-            Ok(Ok(Err(error))) => Err(TransactError::Refused {
-                what: "transaction".to_owned(),
+        let response = tokio::time::timeout(timeout, exchange).await;
+
+        let database = self.database.clone();
+        let (endpoint, cause) = self.endpoint_and_error();
+        let Ok(received) = response else {
+            // Claiming the command keeps the task from sending it later.
+            let was_sent = claimed.swap(true, Ordering::AcqRel);
+            if was_sent {
+                return Err(ClientError::Timeout {
+                    database,
+                    endpoint,
+                    after: timeout,
+                });
+            }
+            return Err(ClientError::Unavailable {
+                database,
+                endpoint,
+                cause,
+            });
+        };
+        let Ok(reply) = received else {
+            return Err(ClientError::ConnectionLost {
+                database,
+                endpoint,
+                cause,
+            });
+        };
+
+        let outcomes = match reply {
+            Ok(result) => check_results(operations, result),
+            Err(error) => Err(TransactError::Rejected {
+                stage: "transaction".to_owned(),
                 error,
             }),
-            Ok(Err(_)) => {
-                return Err(ClientError::Lost {
-                    database,
-                    endpoint,
-                    fault,
-                });
-            }
-            Err(_) if is_taken.swap(true, Ordering::AcqRel) => {
-                return Err(ClientError::Deadline {
-                    database,
-                    endpoint,
-                    after: deadline,
-                });
-            }
-            Err(_) => {
-                return Err(ClientError::Unavailable {
-                    database,
-                    endpoint,
-                    fault,
-                });
-            }
         };
-        result.map_err(|source| ClientError::Refused {
+        outcomes.map_err(|source| ClientError::Transact {
             database,
             endpoint,
             source: Box::new(source),
         })
     }
 
-    /// Follows tables as long as this client lives. [`View::current`] returns None until the view is complete, and while
-    /// there is no connection.
+    /// Monitors `tables` for the lifetime of the client and returns a view of their contents.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Unavailable`] if the command queue is full.
+    #[deprecated(note = "monitor")]
     pub async fn follow(&self, tables: BTreeMap<String, Followed>) -> Result<View, ClientError> {
-        let (publish, view) = watch::channel(None);
-        let observer = move |news: Option<(&Replica, _)>| {
-            publish.send_replace(news.map(|(replica, _)| Arc::new(replica.clone())));
-        };
-        self.observe(tables, Box::new(observer))?;
-        Ok(View(view))
+        let (sender, receiver) = watch::channel(None);
+        self.observe(
+            tables,
+            Box::new(move |update: Option<(&Replica, Vec<Change>)>| {
+                sender.send_replace(update.map(|(replica, _)| Arc::new(replica.clone())));
+            }),
+        )?;
+        Ok(View(receiver))
     }
 
-    /// Follows tables and passes each changed row to `observer`. This avoids copies of large tables.
+    /// Monitors `tables` and passes changed rows to `observer`, which avoids copying large tables.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Unavailable`] if the command queue is full.
     pub fn observe(
         &self,
         tables: BTreeMap<String, Followed>,
         observer: Observer,
     ) -> Result<(), ClientError> {
-        self.commands
-            .try_send(Command::Follow(Follower::new(tables, observer)))
-            .map_err(|_| {
-                let (endpoint, fault) = self.state();
-                ClientError::Unavailable {
-                    database: self.database.clone(),
-                    endpoint,
-                    fault,
-                }
-            })
+        let command = Command::Monitor(Monitor::new(tables, observer));
+        self.commands.try_send(command).map_err(|_| {
+            let (endpoint, cause) = self.endpoint_and_error();
+            ClientError::Unavailable {
+                database: self.database.clone(),
+                endpoint,
+                cause,
+            }
+        })
     }
 }
 
-/// A followed part of the database.
+/// A read handle to the monitored tables of a database.
 #[derive(Debug, Clone)]
 pub struct View(watch::Receiver<Option<Arc<Replica>>>);
 
 impl View {
-    /// Returns the current contents, or `None` while the monitor is out of sync.
+    /// Returns the current contents, or `None` before the initial sync and while disconnected.
     pub fn current(&self) -> Option<Arc<Replica>> {
         self.0.borrow().clone()
     }
 
-    /// Waits for the next change. Returns false once the client is gone.
+    /// Waits for the next change. Returns `false` if the client has been dropped.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
 
-    /// Waits until the view is known and `wanted` holds.
+    /// Waits until the view is in sync and satisfies `predicate`.
+    ///
+    /// Returns `None` on timeout or if the client has been dropped.
+    #[deprecated(note = "wait_for")]
     pub async fn until(
         &mut self,
-        deadline: Duration,
-        wanted: impl Fn(&Replica) -> bool,
+        timeout: Duration,
+        predicate: impl Fn(&Replica) -> bool,
     ) -> Option<Arc<Replica>> {
-        let fulfilled = self
+        let satisfied = self
             .0
-            .wait_for(|view| view.as_ref().is_some_and(|replica| wanted(replica)));
-        timeout(deadline, fulfilled).await.ok()?.ok()?.clone()
+            .wait_for(|replica| replica.as_deref().is_some_and(&predicate));
+        match tokio::time::timeout(timeout, satisfied).await {
+            Ok(Ok(replica)) => replica.clone(),
+            Ok(Err(_)) | Err(_) => None,
+        }
     }
 }

@@ -1,111 +1,173 @@
-//! The task behind a client: picks an endpoint, connects, and moves bytes between socket and [`Session`].
+//! The background task of a client. It selects an endpoint, connects, and moves bytes between the
+//! socket and the [`Session`].
 
 use std::convert::Infallible;
+use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio_rustls::TlsConnector;
 use tracing::{debug, info, warn};
 
 use super::endpoint::{Endpoint, Endpoints};
 use super::error::Fault;
 use super::frame::{FrameReader, Message};
-use super::replica::Follower;
-use super::session::{Answer, Pending, Session};
-use super::tls::{Credentials, ServerNames, client_config, explain};
+use super::replica::Monitor;
+use super::session::{PendingRequest, Reply, Session};
+use super::tls::{Credentials, ServerNames, TlsError, client_config};
 
-/// Calls sent and not yet answered.
-const MOST_IN_FLIGHT: usize = 32;
-/// The longest pause between two rounds that find no leader. An election takes about a second.
-const ELECTION_PAUSE: Duration = Duration::from_millis(500);
+/// The maximum number of requests that await a reply.
+const MAX_IN_FLIGHT: usize = 32;
+/// Caps the backoff while the cluster has no leader. An election takes about a second.
+const MAX_ELECTION_BACKOFF: Duration = Duration::from_millis(500);
 /// After this many rounds without a leader, the cluster has probably lost its quorum.
-const MOST_ELECTION_ROUNDS: u32 = 10;
-/// How long the monitors may take to receive their initial contents.
-const SYNC_DEADLINE: Duration = Duration::from_secs(60);
+const MAX_ELECTION_ROUNDS: u32 = 10;
+/// How long monitors may take to receive their initial contents.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_BUFFER_SIZE: usize = 64 << 10;
 
+/// The configuration of a [`Client`](super::Client).
 #[derive(Debug, Clone)]
 pub struct Settings {
+    /// The servers to try, in order.
     pub endpoints: Endpoints,
+    /// The schema name, for example `OVN_Northbound`.
     pub database: String,
+    /// Required for `ssl:` endpoints.
     pub credentials: Credentials,
-    pub server_names: ServerNames,
+    pub verification: ServerNames,
     /// DNS names or IP addresses, one of which the server certificate must have. The first one is
-    /// sent as SNI. Empty: the host of the endpoint.
+    /// sent as SNI. If empty, the host of the endpoint is used.
     pub accepted_names: Vec<String>,
-    /// The time to connect and to verify that the server is an up-to-date leader.
-    pub connect_deadline: Duration,
-    /// The client sends an echo after this much silence. It disconnects after twice as much.
+    /// The time allowed to connect and to verify that the server is an up-to-date leader.
+    pub connect_timeout: Duration,
+    /// The client sends an echo request after this much inactivity, and disconnects after twice
+    /// as much.
     pub probe_interval: Duration,
-    pub backoff_least: Duration,
+    /// The delay after the first failed round over all endpoints. It doubles with each round.
+    pub min_backoff: Duration,
+    /// The maximum delay between two rounds.
+    #[deprecated(note = "max_backoff")]
     pub backoff_most: Duration,
-    /// The maximum size of a message, in bytes.
+    /// The maximum size of a received message, in bytes.
+    #[deprecated(note = "max_frame_size")]
     pub frame_limit: usize,
 }
 
 impl Settings {
+    /// Returns the default settings, without TLS credentials.
     pub fn new(endpoints: Endpoints, database: &str) -> Self {
         Self {
             endpoints,
             database: database.to_owned(),
             credentials: watch::channel(None).1,
-            server_names: ServerNames::Verify,
+            verification: ServerNames::Verify,
             accepted_names: Vec::new(),
-            connect_deadline: Duration::from_secs(3),
+            connect_timeout: Duration::from_secs(3),
             probe_interval: Duration::from_secs(5),
-            backoff_least: Duration::from_millis(100),
+            min_backoff: Duration::from_millis(100),
             backoff_most: Duration::from_secs(8),
             frame_limit: 256 << 20,
         }
     }
 
+    /// Sets the credentials and the verification mode for `ssl:` endpoints.
     #[must_use]
-    pub fn with_tls(self, credentials: Credentials, server_names: ServerNames) -> Self {
+    pub fn with_tls(self, credentials: Credentials, verification: ServerNames) -> Self {
         Self {
             credentials,
-            server_names,
+            verification,
             ..self
         }
     }
 }
 
-/// What the connection is doing.
-#[derive(Debug, Clone, derive_more::Display)]
+/// The status of a client's connection.
+#[derive(Debug, Clone)]
 pub enum Status {
     /// The server is usable. `synced` is true when all monitors are up to date.
-    #[display("connected to {endpoint}{}", if *synced { "" } else { ", reading its contents" })]
     Connected { endpoint: String, synced: bool },
     /// There is no connection. The fields describe the last attempt.
-    #[display("{endpoint}: {fault}")]
-    Away { endpoint: String, fault: Arc<Fault> },
+    #[deprecated(note = "Disconnected")]
+    Away {
+        endpoint: String,
+        #[deprecated(note = "cause")]
+        fault: Arc<Fault>,
+    },
 }
 
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Connected { endpoint, synced } => {
+                let suffix = if *synced { "" } else { ", syncing" };
+                write!(f, "connected to {endpoint}{suffix}")
+            }
+            Self::Away {
+                endpoint,
+                fault: error,
+            } => write!(f, "{endpoint}: {error}"),
+        }
+    }
+}
+
+/// A request from a client handle to the task.
 pub(super) enum Command {
     Transact {
         params: String,
-        /// The task sets this before it sends, and the caller when it times out. Only the first one wins.
-        is_taken: Arc<AtomicBool>,
-        caller: oneshot::Sender<Answer>,
+        /// Set by the task before it sends the request, and by the caller when it times out.
+        /// Whichever comes first decides whether the request is sent.
+        claimed: Arc<AtomicBool>,
+        reply_sender: oneshot::Sender<Reply>,
     },
-    Follow(Follower),
+    Monitor(Monitor),
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-struct Driver {
-    settings: Settings,
-    commands: mpsc::Receiver<Command>,
-    status: watch::Sender<Status>,
-    session: Session,
+/// The delay between rounds of connection attempts. A round tries each endpoint once.
+struct ReconnectBackoff {
+    delays: ExponentialBackoff,
+    max_delay: Duration,
+    failed_rounds: u32,
 }
 
-/// Runs until the last client handle is gone, which aborts the task.
+impl ReconnectBackoff {
+    fn new(settings: &Settings) -> Self {
+        let max_delay = settings.backoff_most;
+        let delays = ExponentialBuilder::new()
+            .with_min_delay(settings.min_backoff.min(max_delay))
+            .with_max_delay(max_delay)
+            .without_max_times()
+            .build();
+        Self {
+            delays,
+            max_delay,
+            failed_rounds: 0,
+        }
+    }
+
+    fn next_delay(&mut self, awaiting_leader: bool) -> Duration {
+        let delay = self.delays.next().unwrap_or(self.max_delay);
+        self.failed_rounds = self.failed_rounds.saturating_add(1);
+        if awaiting_leader && self.failed_rounds <= MAX_ELECTION_ROUNDS {
+            delay.min(MAX_ELECTION_BACKOFF)
+        } else {
+            delay
+        }
+    }
+}
+
+/// Connects and reconnects until the task is aborted.
 pub(super) async fn run(
     settings: Settings,
     commands: mpsc::Receiver<Command>,
@@ -113,78 +175,96 @@ pub(super) async fn run(
 ) {
     let endpoints = settings.endpoints.clone();
     let session = Session::new(&settings.database);
+    let mut backoff = ReconnectBackoff::new(&settings);
     let mut driver = Driver {
         settings,
         commands,
         status,
         session,
     };
-    let mut failed_rounds = 0;
+
     for (attempt, endpoint) in endpoints.iter().cycle().enumerate() {
-        let Err(fault) = driver.serve(endpoint).await;
-        let has_worked = driver.session.is_synced();
-        let is_elsewhere = matches!(fault, Fault::Unfit(_));
-        let round_is_over = (attempt + 1).is_multiple_of(endpoints.len());
-        driver.report_away(endpoint, fault, round_is_over);
-        if has_worked {
-            // The next member may be the new leader already.
-            failed_rounds = 0;
+        let Err(error) = driver.serve(endpoint).await;
+        let was_synced = driver.session.is_synced();
+        let awaiting_leader = matches!(error, Fault::Unfit(_));
+        let is_last_of_round = (attempt + 1).is_multiple_of(endpoints.len());
+        driver.report_disconnected(endpoint, error, is_last_of_round);
+
+        if was_synced {
+            backoff = ReconnectBackoff::new(&driver.settings);
+            // The next member may already be the new leader.
             if endpoints.len() > 1 {
                 continue;
             }
-        } else if !round_is_over {
+        } else if !is_last_of_round {
             continue;
         }
-        let (least, most) = (driver.settings.backoff_least, driver.settings.backoff_most);
-        let pause = least.saturating_mul(1 << failed_rounds).min(most);
-        failed_rounds = 16.min(failed_rounds + 1);
-        let is_election = is_elsewhere && failed_rounds <= MOST_ELECTION_ROUNDS;
+
         tokio::select! {
-            () = sleep(if is_election { pause.min(ELECTION_PAUSE) } else { pause }) => {}
-            // New credentials may be what was missing.
+            () = sleep(backoff.next_delay(awaiting_leader)) => {}
+            // New credentials may fix the error, so retry immediately.
             Ok(()) = driver.settings.credentials.changed() => {}
         }
     }
 }
 
+/// The state that persists across connections.
+struct Driver {
+    settings: Settings,
+    commands: mpsc::Receiver<Command>,
+    status: watch::Sender<Status>,
+    session: Session,
+}
+
 impl Driver {
-    fn report_away(&mut self, endpoint: &Endpoint, fault: Fault, round_is_over: bool) {
-        let unanswered = self.session.end();
-        let (database, all) = (&self.settings.database, &self.settings.endpoints);
+    fn report_disconnected(&mut self, endpoint: &Endpoint, error: Fault, is_last_of_round: bool) {
+        let pending_requests = self.session.reset();
+
+        let database = &self.settings.database;
         if matches!(*self.status.borrow(), Status::Connected { .. }) {
-            warn!(%database, %endpoint, %fault, "database connection lost");
+            warn!(%database, %endpoint, %error, "database connection lost");
         } else {
-            debug!(%database, %endpoint, %fault, "database not reached");
+            debug!(%database, %endpoint, %error, "failed to connect to database");
         }
-        let endpoint = if all.len() > 1 {
-            format!("{endpoint} (last tried of {all})")
+
+        let endpoints = &self.settings.endpoints;
+        let endpoint = if endpoints.len() > 1 {
+            format!("{endpoint} (last tried of {endpoints})")
         } else {
             endpoint.to_string()
         };
-        // Members may fail for different reasons. Only the last fault of a round is published.
-        let is_news = match &*self.status.borrow() {
+
+        // Members may fail for different reasons. To keep the status stable, only the last error
+        // of a round replaces an earlier one.
+        let should_publish = match &*self.status.borrow() {
             Status::Away {
-                endpoint: last,
-                fault: said,
-            } if !matches!(**said, Fault::NotYet) => {
-                round_is_over && (*last != endpoint || said.to_string() != fault.to_string())
+                endpoint: last_endpoint,
+                fault: last_error,
+            } if !matches!(**last_error, Fault::NotYet) => {
+                let changed =
+                    *last_endpoint != endpoint || last_error.to_string() != error.to_string();
+                is_last_of_round && changed
             }
             _ => true,
         };
-        if is_news {
+        if should_publish {
             self.status.send_replace(Status::Away {
                 endpoint,
-                fault: Arc::new(fault),
+                fault: Arc::new(error),
             });
         }
-        // The callers read the fault from the status, so they must wake after its update.
-        drop(unanswered);
+
+        // Callers read the error from the status, so they must wake up after it is updated.
+        drop(pending_requests);
     }
 
     fn report_connected(&self, endpoint: &Endpoint, synced: bool) {
         self.status.send_if_modified(|status| {
-            if let Status::Connected { synced: before, .. } = status {
-                return std::mem::replace(before, synced) != synced;
+            if let Status::Connected {
+                synced: current, ..
+            } = status
+            {
+                return std::mem::replace(current, synced) != synced;
             }
             info!(database = %self.settings.database, %endpoint, "database connected");
             *status = Status::Connected {
@@ -195,88 +275,129 @@ impl Driver {
         });
     }
 
-    /// Connects and transfers bytes until the connection fails. One loop serves both directions: a blocked write must
-    /// not delay reads, and a long reply must not delay an echo.
+    /// Connects and transfers bytes until the connection fails.
+    ///
+    /// One loop serves both directions: a blocked write must not delay reads, and a long reply
+    /// must not delay an echo.
     async fn serve(&mut self, endpoint: &Endpoint) -> Result<Infallible, Fault> {
         let Settings {
-            connect_deadline,
+            connect_timeout,
             probe_interval,
             ..
         } = self.settings;
-        let fit_by = Instant::now() + connect_deadline;
-        let connected = timeout_at(fit_by, connect(endpoint, &self.settings)).await;
-        let stream = connected.map_err(|_| Fault::ConnectDeadline(connect_deadline))??;
+        let inactivity_timeout = probe_interval * 2;
+
+        let connect_deadline = Instant::now() + connect_timeout;
+        let stream = timeout_at(connect_deadline, connect(endpoint, &self.settings))
+            .await
+            .map_err(|_| Fault::ConnectTimeout(connect_timeout))??;
         let (mut reader, mut writer) = tokio::io::split(stream);
+
         let mut frames = FrameReader::new(self.settings.frame_limit);
-        let mut chunk = vec![0_u8; 64 << 10];
-        let mut must_flush = false;
-        let mut heard = Instant::now();
-        let mut is_probed = false;
-        let mut synced_by = heard + SYNC_DEADLINE;
-        self.session.begin();
+        let mut buffer = vec![0_u8; READ_BUFFER_SIZE];
+        let mut needs_flush = false;
+        let mut last_received = Instant::now();
+        let mut probe_sent = false;
+        let mut sync_deadline = last_received + SYNC_TIMEOUT;
+        self.session.start();
+
         loop {
-            let (is_fit, is_synced) = (self.session.is_fit, self.session.is_synced());
-            if is_fit {
+            let is_usable = self.session.is_usable;
+            let is_synced = self.session.is_synced();
+            if is_usable {
                 self.report_connected(endpoint, is_synced);
             }
-            let takes_commands = is_fit && self.session.count_pending() < MOST_IN_FLIGHT;
+
+            let has_capacity = is_usable && self.session.count_pending() < MAX_IN_FLIGHT;
             let (unsent, _) = self.session.outgoing.as_slices();
             let has_unsent = !unsent.is_empty();
+
             tokio::select! {
-                read = reader.read(&mut chunk) => {
-                    let length = read.map_err(|error| io_fault(error, endpoint))?;
+                result = reader.read(&mut buffer) => {
+                    let length = result.map_err(|error| classify_io_error(error, endpoint))?;
                     if length == 0 {
                         return Err(Fault::Closed);
                     }
-                    (heard, is_probed) = (Instant::now(), false);
-                    frames.push(chunk.get(..length).unwrap_or_default());
-                    while let Some(frame) = frames.next_frame().map_err(Fault::Frame)? {
-                        self.session.receive(Message::parse(&frame).map_err(Fault::Frame)?)?;
-                    }
-                    self.session.tell();
+                    last_received = Instant::now();
+                    probe_sent = false;
+                    frames.push(buffer.get(..length).unwrap_or_default());
+                    self.process_frames(&mut frames)?;
                 }
-                // Write and flush are separate steps, so a cancellation between them loses nothing.
-                wrote = async {
-                    if has_unsent { writer.write(unsent).await } else { writer.flush().await.map(|()| 0) }
-                }, if has_unsent || must_flush => {
-                    let length = wrote.map_err(|error| io_fault(error, endpoint))?;
+                result = write_or_flush(&mut writer, unsent), if has_unsent || needs_flush => {
+                    let length = result.map_err(|error| classify_io_error(error, endpoint))?;
                     if has_unsent && length == 0 {
                         return Err(Fault::Closed);
                     }
-                    must_flush = has_unsent;
-                    self.session.sent(length);
+                    needs_flush = has_unsent;
+                    self.session.consume_outgoing(length);
                 }
-                Some(command) = self.commands.recv(), if takes_commands && !has_unsent => match command {
-                    Command::Transact { params, is_taken, caller } => {
-                        if !is_taken.swap(true, Ordering::AcqRel) {
-                            self.session.send(Pending::Caller(caller), "transact", params);
-                        }
+                Some(command) = self.commands.recv(), if has_capacity && !has_unsent => {
+                    if matches!(command, Command::Monitor(_)) {
+                        sync_deadline = Instant::now() + SYNC_TIMEOUT;
                     }
-                    Command::Follow(follower) => {
-                        synced_by = Instant::now() + SYNC_DEADLINE;
-                        self.session.follow(follower);
-                    }
-                },
-                () = sleep_until(fit_by), if !is_fit => return Err(Fault::ConnectDeadline(connect_deadline)),
-                () = sleep_until(synced_by), if is_fit && !is_synced => return Err(Fault::Unsynced(SYNC_DEADLINE)),
-                () = sleep_until(heard + probe_interval), if !is_probed => {
-                    is_probed = true;
-                    self.session.send(Pending::Echo, "echo", "[]");
+                    self.handle_command(command);
                 }
-                () = sleep_until(heard + probe_interval * 2), if is_probed => {
-                    return Err(Fault::Silent(probe_interval * 2));
+                () = sleep_until(connect_deadline), if !is_usable => {
+                    return Err(Fault::ConnectTimeout(connect_timeout));
+                }
+                () = sleep_until(sync_deadline), if is_usable && !is_synced => {
+                    return Err(Fault::SyncTimeout(SYNC_TIMEOUT));
+                }
+                () = sleep_until(last_received + probe_interval), if !probe_sent => {
+                    probe_sent = true;
+                    self.session.send(PendingRequest::Echo, "echo", "[]");
+                }
+                () = sleep_until(last_received + inactivity_timeout), if probe_sent => {
+                    return Err(Fault::InactivityTimeout(inactivity_timeout));
                 }
             }
         }
     }
+
+    fn process_frames(&mut self, frames: &mut FrameReader) -> Result<(), Fault> {
+        while let Some(frame) = frames.next_frame().map_err(Fault::Frame)? {
+            let message = Message::parse(&frame).map_err(Fault::Frame)?;
+            self.session.receive(message)?;
+        }
+        self.session.notify_observers();
+        Ok(())
+    }
+
+    fn handle_command(&mut self, command: Command) {
+        match command {
+            Command::Transact {
+                params,
+                claimed,
+                reply_sender,
+            } => {
+                let timed_out = claimed.swap(true, Ordering::AcqRel);
+                if !timed_out {
+                    self.session
+                        .send(PendingRequest::Transact(reply_sender), "transact", params);
+                }
+            }
+            Command::Monitor(monitor) => self.session.add_monitor(monitor),
+        }
+    }
 }
 
-fn io_fault(error: io::Error, endpoint: &Endpoint) -> Fault {
-    match error
+/// Writes some of `bytes`, or flushes if there are none. Returns the number of bytes written.
+///
+/// Doing only one of the two per call makes this cancel safe.
+async fn write_or_flush(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<usize> {
+    if bytes.is_empty() {
+        writer.flush().await?;
+        return Ok(0);
+    }
+    writer.write(bytes).await
+}
+
+fn classify_io_error(error: io::Error, endpoint: &Endpoint) -> Fault {
+    let tls_error = error
         .get_ref()
-        .and_then(|inner| inner.downcast_ref::<rustls::Error>())
-    {
-        Some(tls) => explain(tls, endpoint),
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    match tls_error {
+        Some(tls_error) => TlsError::from_rustls(tls_error, endpoint).into(),
         None if error.kind() == io::ErrorKind::UnexpectedEof => Fault::Closed,
         None => Fault::Io(error),
     }
@@ -284,46 +405,52 @@ fn io_fault(error: io::Error, endpoint: &Endpoint) -> Fault {
 
 async fn connect(endpoint: &Endpoint, settings: &Settings) -> Result<Box<dyn Stream>, Fault> {
     match endpoint {
-        Endpoint::Unix(path) => Ok(Box::new(
-            UnixStream::connect(path).await.map_err(Fault::Connect)?,
-        )),
+        Endpoint::Unix(path) => {
+            let stream = UnixStream::connect(path).await.map_err(Fault::Connect)?;
+            Ok(Box::new(stream))
+        }
         Endpoint::Tcp { host, port } => Ok(Box::new(connect_tcp(host, *port).await?)),
         Endpoint::Ssl { host, port } => {
-            let material = settings.credentials.borrow().clone();
-            let missing = || {
-                Fault::Tls("the address says `ssl:`, but no certificate is configured".to_owned())
-            };
-            let name = parse_server_name(settings.accepted_names.first().unwrap_or(host))?;
-            // No certificate can match a malformed name, so those are skipped.
-            let others = settings
-                .accepted_names
-                .iter()
-                .skip(1)
-                .flat_map(|name| parse_server_name(name));
-            let accepted = std::iter::once(name.clone()).chain(others).collect();
-            let config = client_config(
-                &material.ok_or_else(missing)?,
-                settings.server_names,
-                accepted,
-            )?;
+            let server_name = parse_server_name(settings.accepted_names.first().unwrap_or(host))?;
+            let connector = tls_connector(settings, &server_name)?;
             let tcp = connect_tcp(host, *port).await?;
-            let stream = tokio_rustls::TlsConnector::from(config)
-                .connect(name, tcp)
-                .await;
-            Ok(Box::new(stream.map_err(|error| io_fault(error, endpoint))?))
+            let stream = connector
+                .connect(server_name, tcp)
+                .await
+                .map_err(|error| classify_io_error(error, endpoint))?;
+            Ok(Box::new(stream))
         }
     }
 }
 
-fn parse_server_name(name: &str) -> Result<ServerName<'static>, Fault> {
-    ServerName::try_from(name.to_owned()).map_err(|error| Fault::Tls(error.to_string()))
+fn tls_connector(
+    settings: &Settings,
+    server_name: &ServerName<'static>,
+) -> Result<TlsConnector, TlsError> {
+    let material = settings.credentials.borrow().clone();
+    let material = material.ok_or(TlsError::MissingCredentials)?;
+
+    // No certificate can match a malformed name, so those are skipped.
+    let other_names = settings
+        .accepted_names
+        .iter()
+        .skip(1)
+        .filter_map(|name| parse_server_name(name).ok());
+    let mut accepted_names = vec![server_name.clone()];
+    accepted_names.extend(other_names);
+
+    client_config(&material, settings.verification, accepted_names).map(TlsConnector::from)
+}
+
+fn parse_server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
+    ServerName::try_from(name.to_owned()).map_err(TlsError::InvalidServerName)
 }
 
 async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, Fault> {
     let stream = TcpStream::connect((host, port))
         .await
         .map_err(Fault::Connect)?;
-    // Requests are small and each waits for its answer.
+    // Requests are small and latency-sensitive, so disable Nagle's algorithm.
     stream.set_nodelay(true).map_err(Fault::Connect)?;
     Ok(stream)
 }

@@ -1,59 +1,68 @@
-//! JSON-RPC framing: OVSDB puts JSON objects one behind the other on the stream, without length or delimiter.
+//! JSON-RPC framing. OVSDB concatenates JSON objects without a length prefix or delimiter.
 //!
-//! [`FrameReader`] finds the end of each object and scans each byte once. Its size limit bounds the memory that a peer
-//! can make us use.
+//! [`FrameReader`] scans each byte once to find the end of an object. Its size limit bounds the
+//! memory that a peer can make the process allocate.
 
 use serde_json::Value;
 
 use super::value::ValueError;
 
-/// Cuts a stream of bytes into JSON objects.
+/// Splits a byte stream into JSON objects.
 #[derive(Debug)]
 pub struct FrameReader {
     buffer: Vec<u8>,
-    /// Bytes of `buffer` already looked at.
+    /// The number of bytes of `buffer` that have been scanned.
     scanned: usize,
     depth: usize,
     in_string: bool,
     escaped: bool,
-    limit: usize,
+    max_size: usize,
 }
 
 impl FrameReader {
-    pub fn new(limit: usize) -> Self {
+    /// Creates a reader that accepts frames of up to `max_size` bytes.
+    pub fn new(max_size: usize) -> Self {
         Self {
             buffer: Vec::new(),
             scanned: 0,
             depth: 0,
             in_string: false,
             escaped: false,
-            limit,
+            max_size,
         }
     }
 
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next complete object, if the bytes so far hold one. After an error the stream cannot be used any more.
+    /// Returns the next object, or `None` if it is incomplete.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the data is not a JSON object or exceeds the size limit. The reader must not be
+    /// used afterwards.
     pub fn next_frame(&mut self) -> Result<Option<Vec<u8>>, ValueError> {
         if self.scanned == 0 {
-            let blanks = self
+            let whitespace = self
                 .buffer
                 .iter()
                 .take_while(|byte| byte.is_ascii_whitespace())
                 .count();
-            self.buffer.drain(..blanks);
+            self.buffer.drain(..whitespace);
             if let Some(found) = self.buffer.first().filter(|byte| **byte != b'{') {
-                let text = "where a JSON object should start: this peer does not speak OVSDB";
-                return Err(ValueError::new(format!("byte {found:#04x} {text}")));
+                return Err(ValueError::new(format!(
+                    "expected a JSON object, found byte {found:#04x}; the peer does not speak OVSDB"
+                )));
             }
         }
+
         while let Some(&byte) = self.buffer.get(self.scanned) {
-            if self.scanned == self.limit {
+            if self.scanned == self.max_size {
                 return Err(ValueError::new(format!(
-                    "a message longer than {} bytes",
-                    self.limit
+                    "message is longer than {} bytes",
+                    self.max_size
                 )));
             }
             self.scanned += 1;
@@ -68,7 +77,7 @@ impl FrameReader {
                     if self.depth == 0 {
                         let rest = self.buffer.split_off(self.scanned);
                         self.scanned = 0;
-                        // A large reply must not leave its memory behind: `rest` is a new, small buffer.
+                        // Keep the new, small buffer to release the memory of a large frame.
                         return Ok(Some(std::mem::replace(&mut self.buffer, rest)));
                     }
                 }
@@ -95,32 +104,39 @@ pub enum Message {
 }
 
 impl Message {
+    /// Parses a frame returned by [`FrameReader::next_frame`].
     pub fn parse(frame: &[u8]) -> Result<Self, ValueError> {
         let mut message: Value = serde_json::from_slice(frame)
             .map_err(|error| ValueError::new(format!("message is not JSON: {error}")))?;
-        let mut member = |name| message.get_mut(name).map(Value::take).unwrap_or_default();
-        match (member("id"), member("method")) {
-            (id, Value::String(method)) => Ok(Self::Request {
+
+        let id = take_member(&mut message, "id");
+        match take_member(&mut message, "method") {
+            Value::String(method) => Ok(Self::Request {
                 id,
                 method,
-                params: member("params"),
+                params: take_member(&mut message, "params"),
             }),
-            (id, Value::Null) if !id.is_null() => {
-                let error = Some(member("error")).filter(|error| !error.is_null());
+            Value::Null if !id.is_null() => {
+                let error =
+                    Some(take_member(&mut message, "error")).filter(|error| !error.is_null());
                 Ok(Self::Reply {
                     id,
-                    result: member("result"),
+                    result: take_member(&mut message, "result"),
                     error,
                 })
             }
             _ => Err(ValueError::new(
-                "message is no JSON-RPC request, reply or notification",
+                "message is not a JSON-RPC request, reply or notification",
             )),
         }
     }
 }
 
-/// Returns the text of a request. `params` prints as JSON.
+fn take_member(message: &mut Value, name: &str) -> Value {
+    message.get_mut(name).map(Value::take).unwrap_or_default()
+}
+
+/// Encodes a JSON-RPC request. `params` must format as JSON.
 pub fn request(id: u64, method: &str, params: impl std::fmt::Display) -> String {
     format!(
         r#"{{"id":{id},"method":{},"params":{params}}}"#,
@@ -134,7 +150,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn objects_are_cut_wherever_the_bytes_break() {
+    fn splits_at_any_chunk_boundary() {
         let stream = br#"{"a":"}{\"\\"} {"b":[{"c":{}}]}
             {"d":1}"#;
         for size in 1..stream.len() {
@@ -152,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_neither_request_nor_reply_is_refused() {
+    fn rejects_non_rpc_messages() {
         for text in [
             r#"{"id":null,"result":[],"error":null}"#,
             r#"{"id":1,"method":7}"#,
@@ -161,7 +177,7 @@ mod tests {
             let error = Message::parse(text.as_bytes()).unwrap_err();
             assert_eq!(
                 error.to_string(),
-                "message is no JSON-RPC request, reply or notification",
+                "message is not a JSON-RPC request, reply or notification",
                 "{text}"
             );
         }
@@ -169,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_around_braces_is_frames_or_an_error(text in r#"[{}\[\]"\\a: ]{0,200}"#) {
+        fn frames_respect_size_limit(text in r#"[{}\[\]"\\a: ]{0,200}"#) {
             let mut reader = FrameReader::new(100);
             reader.push(text.as_bytes());
             while let Ok(Some(frame)) = reader.next_frame() {

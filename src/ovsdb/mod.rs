@@ -1,7 +1,7 @@
-//! An OVSDB client (RFC 7047). Knows neither OVN nor Kubernetes.
+//! An OVSDB client (RFC 7047), independent of OVN and Kubernetes.
 //!
-//! These modules do no I/O: [`value`], [`operation`], [`error`], [`frame`], [`endpoint`], [`replica`] and `session`.
-//! The task in `connection` owns the socket and uses [`tls`]. [`client`] is the handle to that task.
+//! [`Client`] is a handle to a background task that owns the socket. The protocol itself is
+//! implemented without I/O in [`value`], [`operation`], [`frame`], [`replica`] and `session`.
 
 pub mod client;
 mod connection;
@@ -17,8 +17,8 @@ pub mod value;
 pub use client::{Client, ClientError, View};
 pub use connection::{Settings, Status};
 pub use endpoint::Endpoints;
-pub use error::{Fault, ServerError};
+pub use error::{Fault, ServerError, ServerErrorKind, UnusableReason};
 pub use operation::{Condition, Mutation, Operation, Outcome, TransactError};
 pub use replica::{Change, Followed, Observer, Replica};
-pub use tls::{Credentials, ServerNames, TlsMaterial};
+pub use tls::{Credentials, ServerNames, TlsError, TlsMaterial};
 pub use value::{Atom, Datum, Row, Uuid, ValueError};

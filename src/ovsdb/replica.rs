@@ -1,7 +1,7 @@
-//! A copy of some columns of some tables, kept current by the server's updates.
+//! A local copy of monitored tables, kept current by the server's updates.
 //!
-//! `monitor_cond_since` (ovsdb-server(7), since OVS 2.12) sends differences and omits default values. The replica needs
-//! the column types from the schema to apply them.
+//! `monitor_cond_since` (ovsdb-server(7), since OVS 2.12) sends differences and omits default
+//! values. Applying them requires the column types from the schema.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +12,18 @@ use serde_json::{Value, json};
 use super::operation::Condition;
 use super::value::{Datum, Row, Uuid, ValueError, parse_uuid};
 
-/// What to follow of one table.
+/// The columns and rows to monitor in one table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[deprecated(note = "MonitorRequest")]
 pub struct Followed {
     pub columns: Vec<String>,
-    /// A row is followed if any of these holds; all rows if there are none.
+    /// A row is monitored if it matches any of these conditions. If empty, all rows are.
     #[serde(rename = "where", skip_serializing_if = "Vec::is_empty")]
     pub any_of: Vec<Condition>,
 }
 
 impl Followed {
+    /// Requests `columns` of all rows.
     pub fn columns(columns: &[&str]) -> Self {
         Self {
             columns: columns.iter().map(|column| (*column).to_owned()).collect(),
@@ -30,17 +32,18 @@ impl Followed {
     }
 }
 
-/// A column's type, as far as updates depend on it.
+/// The parts of a column's type that are needed to apply updates.
 #[derive(Debug)]
 struct Column {
     /// The value of an omitted column.
     default: Datum,
-    /// It holds at most one value, which a new one replaces.
+    /// Whether the column holds at most one value, which an update replaces.
     is_scalar: bool,
 }
 
 impl Column {
-    /// Reads a `type` (RFC 7047 section 3.2): an atomic type, or an object with `key`, `value`, `min` and `max`.
+    /// Parses a `<type>` (RFC 7047 section 3.2): an atomic type, or an object with `key`, `value`,
+    /// `min` and `max`.
     fn parse(definition: &Value) -> Self {
         if definition.get("value").is_some() {
             return Self {
@@ -48,13 +51,16 @@ impl Column {
                 is_scalar: false,
             };
         }
+
         let is_scalar = definition.get("max").is_none_or(|max| *max == 1);
-        if !is_scalar || definition.get("min").is_some_and(|min| *min == 0) {
+        let is_optional = definition.get("min").is_some_and(|min| *min == 0);
+        if !is_scalar || is_optional {
             return Self {
                 default: Datum::empty(),
                 is_scalar,
             };
         }
+
         let key = definition.get("key").unwrap_or(definition);
         let default = match key.get("type").unwrap_or(key).as_str() {
             Some("integer") => Datum::from(0),
@@ -65,51 +71,56 @@ impl Column {
         Self { default, is_scalar }
     }
 
-    /// Applies a difference. It replaces a scalar, and toggles the elements of a set or the pairs of a map.
-    fn merge(&self, held: &Datum, difference: &Datum) -> Datum {
-        match (held, difference) {
-            (Datum::Set(held), Datum::Set(changes)) if !self.is_scalar => {
-                Datum::set(toggle(held, changes))
+    /// Applies a difference, which replaces a scalar and toggles the elements of a set or map.
+    fn merge(&self, current: &Datum, difference: &Datum) -> Datum {
+        match (current, difference) {
+            (Datum::Set(current), Datum::Set(changes)) if !self.is_scalar => {
+                Datum::set(toggle(current, changes))
             }
-            (Datum::Map(held), Datum::Map(changes)) => Datum::map(toggle(held, changes)),
+            (Datum::Map(current), Datum::Map(changes)) => Datum::map(toggle(current, changes)),
             _ => difference.clone(),
         }
     }
 }
 
-/// Returns the elements that only one of two sorted lists has. Changes come first, so a key's new value wins.
-fn toggle<'a, T: Ord + Clone>(held: &'a [T], changes: &'a [T]) -> impl Iterator<Item = T> {
+/// Returns the symmetric difference of two sorted lists. Added elements come first, so that the
+/// new value of a map key wins.
+fn toggle<'a, T: Ord + Clone>(current: &'a [T], changes: &'a [T]) -> impl Iterator<Item = T> {
     let added = changes
         .iter()
-        .filter(|element| held.binary_search(element).is_err());
-    let kept = held
+        .filter(|element| current.binary_search(element).is_err());
+    let kept = current
         .iter()
         .filter(|element| changes.binary_search(element).is_err());
     added.chain(kept).cloned()
 }
 
 type Columns = BTreeMap<String, Column>;
+
+/// The rows of a table, by UUID.
 pub type Table = BTreeMap<Uuid, Arc<Row>>;
 
-/// The tables themselves. Cloning is cheap: snapshots share tables and rows.
+/// A snapshot of the monitored tables. Clones are cheap because they share tables and rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Replica {
     tables: BTreeMap<Arc<str>, Arc<Table>>,
 }
 
-static NO_ROWS: Table = BTreeMap::new();
+static EMPTY_TABLE: Table = BTreeMap::new();
 
 impl Replica {
+    /// Returns the rows of a table. A table that is not monitored is empty.
     pub fn table(&self, name: &str) -> &Table {
-        self.tables.get(name).map_or(&NO_ROWS, |table| table)
+        self.tables.get(name).map_or(&EMPTY_TABLE, |table| table)
     }
 
+    /// Looks up a row by its UUID.
     pub fn row(&self, table: &str, uuid: Uuid) -> Option<&Row> {
         self.table(table).get(&uuid).map(AsRef::as_ref)
     }
 }
 
-/// One row's change. A row that is there for the first time has no `old`, one that is gone no `new`.
+/// A change to one row. An insertion has no `old` row, and a deletion has no `new` row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub table: Arc<str>,
@@ -122,24 +133,25 @@ pub struct Change {
 pub type Observer = Box<dyn FnMut(Option<(&Replica, Vec<Change>)>) + Send>;
 
 /// One monitor and its replica. It outlives a connection, so the monitor can resume.
-pub struct Follower {
-    followed: BTreeMap<String, Followed>,
+pub struct Monitor {
+    requests: BTreeMap<String, Followed>,
     observer: Observer,
-    /// By table.
+    /// The column types, by table name.
     columns: BTreeMap<String, Columns>,
     replica: Replica,
-    /// The last transaction that the replica holds. The nil UUID asks the server for everything.
+    /// The ID of the last applied transaction. The nil UUID requests the full contents.
     last_transaction: Uuid,
-    /// The replica holds what the server holds.
+    /// Whether the replica is up to date with the server.
     pub is_synced: bool,
-    /// What the observer has not been told yet.
+    /// Changes that have not been passed to the observer yet.
     changes: Option<Vec<Change>>,
 }
 
-impl Follower {
-    pub fn new(followed: BTreeMap<String, Followed>, observer: Observer) -> Self {
+impl Monitor {
+    /// Creates a monitor with an empty replica. `requests` is keyed by table name.
+    pub fn new(requests: BTreeMap<String, Followed>, observer: Observer) -> Self {
         Self {
-            followed,
+            requests,
             observer,
             columns: BTreeMap::new(),
             replica: Replica::default(),
@@ -149,8 +161,8 @@ impl Follower {
         }
     }
 
-    /// Passes pending changes to the observer, in order. They stay pending while the monitor is out of sync.
-    pub fn tell(&mut self) {
+    /// Passes pending changes to the observer, in order. Does nothing while out of sync.
+    pub fn notify_observer(&mut self) {
         if self.is_synced
             && let Some(changes) = self.changes.take()
         {
@@ -159,65 +171,75 @@ impl Follower {
     }
 
     /// Marks the replica as stale. The rows stay, because the monitor may resume.
-    pub fn lose_sync(&mut self) {
+    pub fn mark_stale(&mut self) {
         if std::mem::take(&mut self.is_synced) {
             (self.observer)(None);
         }
     }
 
-    /// Reads the types of the followed columns. A missing table or column is an error, not an empty result.
-    pub fn read_schema(&mut self, schema: &Value) -> Result<(), ValueError> {
-        let lacks = |what| ValueError::new(format!("the server's schema has no {what}"));
-        for (table, followed) in &self.followed {
-            let definitions = schema.pointer(&format!("/tables/{table}/columns"));
-            let definitions = definitions.ok_or_else(|| lacks(format!("table `{table}`")))?;
+    /// Loads the types of the monitored columns.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the schema lacks a requested table or column.
+    pub fn load_schema(&mut self, schema: &Value) -> Result<(), ValueError> {
+        for (table, request) in &self.requests {
+            let Some(definitions) = schema.pointer(&format!("/tables/{table}/columns")) else {
+                return Err(ValueError::new(format!(
+                    "the server's schema has no table `{table}`"
+                )));
+            };
+
             let columns = self.columns.entry(table.clone()).or_default();
-            for column in &followed.columns {
-                let definition = definitions.pointer(&format!("/{column}/type"));
-                let definition = definition
-                    .ok_or_else(|| lacks(format!("column `{column}` in table `{table}`")))?;
+            for column in &request.columns {
+                let Some(definition) = definitions.pointer(&format!("/{column}/type")) else {
+                    return Err(ValueError::new(format!(
+                        "the server's schema has no column `{column}` in table `{table}`"
+                    )));
+                };
                 columns.insert(column.clone(), Column::parse(definition));
             }
         }
         Ok(())
     }
 
-    /// The parameters of the request that starts or resumes the monitor.
-    pub fn request(&self, database: &str, id: usize) -> Value {
+    /// Returns the `params` of the `monitor_cond_since` request that starts or resumes the monitor.
+    pub fn request_params(&self, database: &str, id: usize) -> Value {
         let tables: Value = self
-            .followed
+            .requests
             .iter()
-            .map(|(table, followed)| (table.clone(), json!([followed])))
+            .map(|(table, request)| (table.clone(), json!([request])))
             .collect();
         json!([database, id, tables, self.last_transaction.to_string()])
     }
 
-    /// Takes the reply to that request. A monitor that cannot be resumed starts from nothing.
-    pub fn accept_reply(&mut self, mut reply: Value) -> Result<(), ValueError> {
+    /// Applies the `monitor_cond_since` reply. If the server could not resume the monitor, the
+    /// reply replaces the contents of the replica.
+    pub fn handle_reply(&mut self, mut reply: Value) -> Result<(), ValueError> {
         let Some([Value::Bool(is_resumed), Value::String(transaction), updates]) =
             reply.as_array_mut().map(Vec::as_mut_slice)
         else {
-            return Err(ValueError::new(
-                "a monitor_cond_since reply without its three parts",
-            ));
+            return Err(ValueError::new("malformed monitor_cond_since reply"));
         };
+
         if !*is_resumed {
-            self.start_over();
+            self.clear();
         }
         self.apply(updates.take(), transaction)?;
         self.is_synced = true;
         Ok(())
     }
 
-    /// Takes an `update3`. The server sends none before the reply.
-    pub fn accept_update(&mut self, updates: Value, transaction: &str) -> Result<(), ValueError> {
+    /// Applies an `update3` notification, which is only valid after the reply.
+    pub fn handle_update(&mut self, updates: Value, transaction: &str) -> Result<(), ValueError> {
         if !self.is_synced {
-            return Err(ValueError::new("an update of a monitor that has not begun"));
+            return Err(ValueError::new("update received before the monitor reply"));
         }
         self.apply(updates, transaction)
     }
 
-    fn start_over(&mut self) {
+    /// Removes all rows and records their deletion for the observer.
+    fn clear(&mut self) {
         let changes = self.changes.get_or_insert_default();
         for (name, table) in std::mem::take(&mut self.replica.tables) {
             for (uuid, row) in table.iter() {
@@ -236,24 +258,26 @@ impl Follower {
         // The monitor must not resume from a partly applied update.
         self.last_transaction = Uuid::nil();
         let Value::Object(tables) = updates else {
-            return Err(ValueError::new("updates that are no object"));
+            return Err(ValueError::new("table updates are not an object"));
         };
+
         for (name, rows) in tables {
             let (Some(columns), Value::Object(rows)) = (self.columns.get(&name), rows) else {
                 return Err(ValueError::new(format!(
-                    "updates of table `{name}`, which was not asked for"
+                    "unexpected update for table `{name}`"
                 )));
             };
             let name: Arc<str> = name.into();
             let table = Arc::make_mut(self.replica.tables.entry(name.clone()).or_default());
+
             // Deletions go first: one update may delete a row and insert another with the same name.
-            let (gone, others): (Vec<_>, Vec<_>) = rows
+            let (deletions, others): (Vec<_>, Vec<_>) = rows
                 .into_iter()
                 .partition(|(_, change)| change.get("delete").is_some());
-            for (uuid, change) in gone.into_iter().chain(others) {
+            for (uuid, change) in deletions.into_iter().chain(others) {
                 let uuid = parse_uuid(&uuid)?;
                 let old = table.get(&uuid).cloned();
-                let new = change_row(columns, old.as_deref(), change)
+                let new = apply_row_update(columns, old.as_deref(), change)
                     .map_err(|error| error.within(format_args!("table `{name}`, row {uuid}")))?
                     .map(Arc::new);
                 match &new {
@@ -268,25 +292,26 @@ impl Follower {
                 });
             }
         }
+
         self.last_transaction = parse_uuid(transaction)?;
         Ok(())
     }
 }
 
-/// A row after a change; none if that deletes it.
-fn change_row(
+/// Applies a `<row-update2>` and returns the new row, or `None` if the row is deleted.
+fn apply_row_update(
     columns: &Columns,
     old: Option<&Row>,
     change: Value,
 ) -> Result<Option<Row>, ValueError> {
-    let first = if let Value::Object(change) = change {
-        change.into_iter().next()
-    } else {
-        None
+    let first = match change {
+        Value::Object(members) => members.into_iter().next(),
+        _ => None,
     };
     let Some((kind, value)) = first else {
-        return Err(ValueError::new("a change that says nothing"));
+        return Err(ValueError::new("empty row update"));
     };
+
     match (kind.as_str(), old) {
         ("initial" | "insert", _) => {
             let mut row = Row::parse(value)?;
@@ -300,16 +325,16 @@ fn change_row(
         ("modify", Some(old)) => {
             let mut row = old.clone();
             for (name, difference) in Row::parse(value)?.iter() {
-                if let (Some(column), Some(held)) = (columns.get(name), old.get(name)) {
-                    row.insert(name.to_owned(), column.merge(held, difference));
+                if let (Some(column), Some(current)) = (columns.get(name), old.get(name)) {
+                    row.insert(name.to_owned(), column.merge(current, difference));
                 }
             }
             Ok(Some(row))
         }
-        ("modify", None) => Err(ValueError::new("a change of a row that was never sent")),
+        ("modify", None) => Err(ValueError::new("update modifies an unknown row")),
         ("delete", _) => Ok(None),
         _ => Err(ValueError::new(
-            "a change that is none of initial, insert, modify and delete",
+            "row update is not one of initial, insert, modify or delete",
         )),
     }
 }
@@ -332,99 +357,115 @@ mod tests {
         }}}})
     }
 
-    fn following(table: &str, columns: &[&str]) -> Follower {
-        Follower::new(
+    fn new_monitor(table: &str, columns: &[&str]) -> Monitor {
+        Monitor::new(
             BTreeMap::from([(table.to_owned(), Followed::columns(columns))]),
             Box::new(|_| {}),
         )
     }
 
-    /// One that has got this reply.
-    fn follower(is_resumed: bool, updates: Value) -> Follower {
-        let mut follower = following("T", &["name", "number", "maybe", "set", "map"]);
-        follower.read_schema(&schema()).unwrap();
-        follower
-            .accept_reply(json!([is_resumed, TXN, updates]))
+    /// Returns a monitor that has received a reply with these `updates`.
+    fn synced_monitor(is_resumed: bool, updates: Value) -> Monitor {
+        let mut monitor = new_monitor("T", &["name", "number", "maybe", "set", "map"]);
+        monitor.load_schema(&schema()).unwrap();
+        monitor
+            .handle_reply(json!([is_resumed, TXN, updates]))
             .unwrap();
-        follower
+        monitor
     }
 
-    fn row(follower: &Follower, uuid: &str) -> Option<Value> {
-        follower
+    fn row(monitor: &Monitor, uuid: &str) -> Option<Value> {
+        monitor
             .replica
             .row("T", uuid.parse().unwrap())
             .map(|row| json!(row))
     }
 
     #[test]
-    fn left_out_columns_hold_their_defaults() {
-        let f = follower(
-            false,
-            json!({"T": {A: {"initial": {"set": ["set", [1, 2]]}}}}),
-        );
-        assert_eq!(
-            row(&f, A).unwrap(),
-            json!({"name": "", "number": 0, "maybe": ["set", []], "set": ["set", [1, 2]], "map": ["map", []]})
-        );
-    }
-
-    #[test]
-    fn differences_of_each_shape() {
-        let first = json!({"T": {A: {"initial": {"name": "x", "maybe": "y", "set": ["set", [1, 2]],
-            "map": ["map", [["k", "v"], ["l", "w"]]]}}}});
-        let mut f = follower(false, first);
-        let mut update = |change: Value| {
-            f.accept_update(json!({"T": {A: change}}), TXN).unwrap();
-            row(&f, A)
-        };
-        let change = json!({"modify": {"name": "z", "maybe": ["set", []], "set": ["set", [2, 3]],
-            "map": ["map", [["k", "v"], ["l", "changed"], ["new", "n"]]]}});
-        assert_eq!(
-            update(change).unwrap(),
-            json!({"name": "z", "number": 0, "maybe": ["set", []], "set": ["set", [1, 3]],
-                   "map": ["map", [["l", "changed"], ["new", "n"]]]})
-        );
-        // One element taken out of a set comes as a bare atom.
-        assert_eq!(
-            update(json!({"modify": {"set": 3}}))
-                .unwrap()
-                .get("set")
-                .unwrap(),
-            &json!(1)
-        );
-        assert_eq!(update(json!({"delete": null})), None);
-    }
-
-    #[test]
-    fn changes_are_told_once_in_order_and_only_while_the_replica_is_current() {
-        let (tell, told) = std::sync::mpsc::channel();
-        let mut f = follower(true, json!({}));
-        f.observer = Box::new(move |news: Option<(&Replica, Vec<Change>)>| {
-            let is_there = |change: Change| change.new.is_some();
-            tell.send(
-                news.map(|(_, changes)| changes.into_iter().map(is_there).collect::<Vec<_>>()),
-            )
-            .unwrap();
+    fn omitted_columns_get_defaults() {
+        let updates = json!({"T": {A: {"initial": {"set": ["set", [1, 2]]}}}});
+        let monitor = synced_monitor(false, updates);
+        let expected = json!({
+            "name": "",
+            "number": 0,
+            "maybe": ["set", []],
+            "set": ["set", [1, 2]],
+            "map": ["map", []],
         });
-        f.accept_update(json!({"T": {B: {"insert": {}}}}), TXN)
+        assert_eq!(row(&monitor, A), Some(expected));
+    }
+
+    /// Applies an update to row `A` and returns the result.
+    fn update(monitor: &mut Monitor, change: Value) -> Option<Value> {
+        monitor
+            .handle_update(json!({"T": {A: change}}), TXN)
             .unwrap();
-        f.lose_sync();
-        f.tell();
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), [None]);
-        // The end of a row comes before its successor.
-        f.accept_reply(json!([true, TXN, {"T": {A: {"insert": {}}, B: {"delete": null}}}]))
+        row(monitor, A)
+    }
+
+    #[test]
+    fn applies_differences() {
+        let initial = json!({"initial": {
+            "name": "x",
+            "maybe": "y",
+            "set": ["set", [1, 2]],
+            "map": ["map", [["k", "v"], ["l", "w"]]],
+        }});
+        let mut monitor = synced_monitor(false, json!({"T": {A: initial}}));
+
+        let change = json!({"modify": {
+            "name": "z",
+            "maybe": ["set", []],
+            "set": ["set", [2, 3]],
+            "map": ["map", [["k", "v"], ["l", "changed"], ["new", "n"]]],
+        }});
+        let expected = json!({
+            "name": "z",
+            "number": 0,
+            "maybe": ["set", []],
+            "set": ["set", [1, 3]],
+            "map": ["map", [["l", "changed"], ["new", "n"]]],
+        });
+        assert_eq!(update(&mut monitor, change), Some(expected));
+
+        // A difference of one element is sent as a bare atom.
+        let row = update(&mut monitor, json!({"modify": {"set": 3}})).unwrap();
+        assert_eq!(row["set"], 1);
+
+        assert_eq!(update(&mut monitor, json!({"delete": null})), None);
+    }
+
+    #[test]
+    fn notifies_once_and_only_in_sync() {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let mut monitor = synced_monitor(true, json!({}));
+        monitor.observer = Box::new(move |update: Option<(&Replica, Vec<Change>)>| {
+            let row_exists: Option<Vec<bool>> = update
+                .map(|(_, changes)| changes.iter().map(|change| change.new.is_some()).collect());
+            sender.send(row_exists).unwrap();
+        });
+
+        monitor
+            .handle_update(json!({"T": {B: {"insert": {}}}}), TXN)
             .unwrap();
-        f.tell();
-        f.tell();
+        monitor.mark_stale();
+        monitor.notify_observer();
+        assert_eq!(Vec::from_iter(receiver.try_iter()), [None]);
+
+        // Within one update, deletions are reported before insertions.
+        let updates = json!({"T": {A: {"insert": {}}, B: {"delete": null}}});
+        monitor.handle_reply(json!([true, TXN, updates])).unwrap();
+        monitor.notify_observer();
+        monitor.notify_observer();
         assert_eq!(
-            told.try_iter().collect::<Vec<_>>(),
+            Vec::from_iter(receiver.try_iter()),
             [Some(vec![true, false, true])]
         );
     }
 
     #[test]
-    fn nonsense_is_an_error_and_no_view() {
-        for wrong in [
+    fn rejects_malformed_updates() {
+        for malformed in [
             json!({"U": {A: {"initial": {}}}}),
             json!({"T": {"no uuid": {"initial": {}}}}),
             json!({"T": {A: {"modify": {"name": "never sent"}}}}),
@@ -435,32 +476,29 @@ mod tests {
             json!([]),
         ] {
             assert!(
-                follower(true, json!({}))
-                    .accept_update(wrong.clone(), TXN)
+                synced_monitor(true, json!({}))
+                    .handle_update(malformed.clone(), TXN)
                     .is_err(),
-                "{wrong}"
+                "{malformed}"
             );
         }
         assert!(
-            follower(true, json!({}))
-                .accept_reply(json!([true]))
+            synced_monitor(true, json!({}))
+                .handle_reply(json!([true]))
                 .is_err()
         );
-        let too_early = following("T", &[]).accept_update(json!({}), TXN);
+        let too_early = new_monitor("T", &[]).handle_update(json!({}), TXN);
         assert!(too_early.is_err());
     }
 
     #[test]
-    fn a_table_or_column_that_the_schema_lacks_is_named() {
-        let fault = |table, columns: &[&str]| {
-            following(table, columns)
-                .read_schema(&schema())
-                .unwrap_err()
-                .to_string()
-        };
-        assert_eq!(fault("X", &[]), "the server's schema has no table `X`");
+    fn reports_missing_table_or_column() {
+        let error = new_monitor("X", &[]).load_schema(&schema()).unwrap_err();
+        assert_eq!(error.to_string(), "the server's schema has no table `X`");
+
+        let error = new_monitor("T", &["y"]).load_schema(&schema()).unwrap_err();
         assert_eq!(
-            fault("T", &["y"]),
+            error.to_string(),
             "the server's schema has no column `y` in table `T`"
         );
     }

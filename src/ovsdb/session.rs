@@ -1,45 +1,49 @@
 //! The protocol state of a database connection. It does no I/O.
 //!
-//! The session first monitors `_Server` to check that the server is usable. Then it reads the schema and starts or
-//! resumes the monitors. If the server becomes unusable, for example when it loses leadership, [`Session::receive`]
-//! returns a fault.
+//! The session first monitors the `_Server` database to check_server that the server is usable. Then it
+//! fetches the schema and starts or resumes the monitors. If the server becomes unusable, for
+//! example by losing leadership, [`Session::receive`] returns an error.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::error::{Fault, ServerError};
+use super::error::{Fault, ServerError, UnusableReason};
 use super::frame::{Message, request};
-use super::replica::Follower;
+use super::replica::Monitor;
 use super::value::{Row, Uuid, ValueError};
 
-/// The server's reply to a request. A caller gets none if the connection is lost.
-pub type Answer = Result<Value, ServerError>;
+/// The `result` or `error` member of a JSON-RPC reply.
+pub type Reply = Result<Value, ServerError>;
 
-/// A request that the server has not answered yet.
-pub enum Pending {
-    Server,
-    /// For the follower with this number.
+/// A request that awaits its reply.
+pub enum PendingRequest {
+    /// The `monitor` request for the `_Server` database.
+    ServerStatus,
+    /// The `get_schema` request for the monitor with this ID.
     Schema(usize),
+    /// The `monitor_cond_since` request for the monitor with this ID.
     Monitor(usize),
     Echo,
-    Caller(oneshot::Sender<Answer>),
+    Transact(oneshot::Sender<Reply>),
 }
 
+/// The protocol state. Monitors and the Raft position persist across connections.
 #[derive(Default)]
 pub struct Session {
     database: String,
-    /// The cluster that was seen last; none for a standalone server.
-    cid: Option<Uuid>,
-    /// The highest Raft index seen on any connection. A server with a lower one is stale.
-    index: i64,
-    followers: Vec<Follower>,
+    /// The ID of the last cluster seen, or `None` for a standalone server.
+    cluster_id: Option<Uuid>,
+    /// The highest Raft index seen in that cluster. A server with a lower one is stale.
+    raft_index: i64,
+    /// The position of a monitor is its ID on the wire.
+    monitors: Vec<Monitor>,
     last_id: u64,
-    pending: BTreeMap<u64, Pending>,
-    /// The server has passed [`Self::check`].
-    pub is_fit: bool,
-    /// What is still to be sent.
+    pending: BTreeMap<u64, PendingRequest>,
+    /// Whether the server has passed [`Self::check_server`].
+    pub is_usable: bool,
+    /// Bytes waiting to be written to the socket.
     pub outgoing: VecDeque<u8>,
 }
 
@@ -51,81 +55,84 @@ impl Session {
         }
     }
 
-    /// A new connection begins.
-    pub fn begin(&mut self) {
-        // The oldest form of a monitor: the database has a handful of rows, and this one sends them whole.
+    /// Queues the first request of a new connection.
+    pub fn start(&mut self) {
+        // Plain `monitor` sends whole rows instead of differences, and this table is tiny.
         let columns = ["name", "model", "connected", "leader", "index", "cid"];
         let tables = json!({"Database": [{"columns": columns}]});
         self.send(
-            Pending::Server,
+            PendingRequest::ServerStatus,
             "monitor",
             json!(["_Server", "_server", tables]),
         );
     }
 
-    /// Ends the connection and returns its unanswered requests. Dropping them wakes their callers.
-    pub fn end(&mut self) -> BTreeMap<u64, Pending> {
-        self.is_fit = false;
+    /// Clears the connection state and returns the pending requests. Dropping them wakes up their
+    /// callers.
+    pub fn reset(&mut self) -> BTreeMap<u64, PendingRequest> {
+        self.is_usable = false;
         self.outgoing.clear();
-        self.followers.iter_mut().for_each(Follower::lose_sync);
+        self.monitors.iter_mut().for_each(Monitor::mark_stale);
         std::mem::take(&mut self.pending)
     }
 
     /// Whether all monitors are up to date.
     pub fn is_synced(&self) -> bool {
-        self.is_fit && self.followers.iter().all(|follower| follower.is_synced)
+        self.is_usable && self.monitors.iter().all(|monitor| monitor.is_synced)
     }
 
-    /// Counts unanswered requests. Drops those whose callers have given up.
+    /// Drops the requests whose callers have timed out, and counts the rest.
     pub fn count_pending(&mut self) -> usize {
-        self.pending
-            .retain(|_, pending| !matches!(pending, Pending::Caller(caller) if caller.is_closed()));
+        self.pending.retain(|_, request| match request {
+            PendingRequest::Transact(sender) => !sender.is_closed(),
+            _ => true,
+        });
         self.pending.len()
     }
 
-    /// Removes `length` sent bytes from the outgoing queue.
-    pub fn sent(&mut self, length: usize) {
+    /// Removes `length` written bytes from the outgoing queue.
+    pub fn consume_outgoing(&mut self, length: usize) {
         self.outgoing.drain(..length);
         if self.outgoing.is_empty() {
-            // A long request leaves no memory behind.
+            // Release the memory of a large request.
             self.outgoing.shrink_to_fit();
         }
     }
 
-    /// Tells the observers what has changed.
-    pub fn tell(&mut self) {
-        self.followers.iter_mut().for_each(Follower::tell);
+    /// Passes pending changes to the observer of each monitor.
+    pub fn notify_observers(&mut self) {
+        self.monitors.iter_mut().for_each(Monitor::notify_observer);
     }
 
-    pub fn follow(&mut self, follower: Follower) {
-        self.followers.push(follower);
-        if self.is_fit {
-            self.read_schema(self.followers.len() - 1);
+    /// Adds a monitor, which starts as soon as the server is known to be usable.
+    pub fn add_monitor(&mut self, monitor: Monitor) {
+        self.monitors.push(monitor);
+        if self.is_usable {
+            self.request_schema(self.monitors.len() - 1);
         }
     }
 
-    fn read_schema(&mut self, follower: usize) {
-        self.send(
-            Pending::Schema(follower),
-            "get_schema",
-            json!([self.database]),
-        );
+    fn request_schema(&mut self, monitor_id: usize) {
+        let params = json!([self.database]);
+        self.send(PendingRequest::Schema(monitor_id), "get_schema", params);
     }
 
-    pub fn send(&mut self, pending: Pending, method: &str, params: impl std::fmt::Display) {
+    /// Queues a request. `params` must format as JSON.
+    pub fn send(&mut self, pending: PendingRequest, method: &str, params: impl std::fmt::Display) {
         self.last_id += 1;
         self.outgoing
             .extend(request(self.last_id, method, params).as_bytes());
         self.pending.insert(self.last_id, pending);
     }
 
+    /// Handles a message from the server. After an error, the connection must be closed.
     pub fn receive(&mut self, message: Message) -> Result<(), Fault> {
         match message {
             Message::Request {
                 id: Value::Null,
                 method,
                 params,
-            } => self.receive_notification(&method, params),
+            } => self.handle_notification(&method, params),
             Message::Request { id, method, params } => {
                 let reply = match method.as_str() {
                     "echo" => json!({"id": id, "result": params, "error": null}),
@@ -135,117 +142,123 @@ impl Session {
                 Ok(())
             }
             Message::Reply { id, result, error } => {
-                let pending = id.as_u64().and_then(|id| self.pending.remove(&id));
-                let answer = error.map_or(Ok(result), |error| Err(ServerError::parse(&error)));
-                // None: its caller has given up.
-                pending.map_or(Ok(()), |pending| self.receive_answer(pending, answer))
+                let Some(request) = id.as_u64().and_then(|id| self.pending.remove(&id)) else {
+                    // The caller has timed out.
+                    return Ok(());
+                };
+                let reply = match error {
+                    Some(error) => Err(ServerError::parse(&error)),
+                    None => Ok(result),
+                };
+                self.handle_reply(request, reply)
             }
         }
     }
 
-    fn receive_answer(&mut self, pending: Pending, answer: Answer) -> Result<(), Fault> {
-        match pending {
-            // This fails if the caller has given up.
-            Pending::Caller(caller) => drop(caller.send(answer)),
-            Pending::Echo => {}
-            Pending::Server => {
-                self.assess(&answer?)?;
-                if !self.is_fit {
-                    return Err(Fault::NoDatabase(self.database.clone()));
+    fn handle_reply(&mut self, request: PendingRequest, reply: Reply) -> Result<(), Fault> {
+        match request {
+            PendingRequest::Transact(sender) => {
+                // This only fails if the caller has timed out.
+                let _ = sender.send(reply);
+            }
+            PendingRequest::Echo => {}
+            PendingRequest::ServerStatus => {
+                self.handle_server_update(&reply?)?;
+                if !self.is_usable {
+                    return Err(Fault::UnknownDatabase(self.database.clone()));
                 }
-                (0..self.followers.len()).for_each(|follower| self.read_schema(follower));
+                for id in 0..self.monitors.len() {
+                    self.request_schema(id);
+                }
             }
-            Pending::Schema(number) => {
-                let follower = self.followers.get_mut(number).ok_or_else(unknown_monitor)?;
-                follower.read_schema(&answer?)?;
-                let params = follower.request(&self.database, number);
-                self.send(Pending::Monitor(number), "monitor_cond_since", params);
+            PendingRequest::Schema(id) => {
+                let monitor = self.monitors.get_mut(id).ok_or_else(unknown_monitor)?;
+                monitor.load_schema(&reply?)?;
+                let params = monitor.request_params(&self.database, id);
+                self.send(PendingRequest::Monitor(id), "monitor_cond_since", params);
             }
-            Pending::Monitor(number) => self
-                .followers
-                .get_mut(number)
-                .ok_or_else(unknown_monitor)?
-                .accept_reply(answer?)?,
+            PendingRequest::Monitor(id) => {
+                let monitor = self.monitors.get_mut(id).ok_or_else(unknown_monitor)?;
+                monitor.handle_reply(reply?)?;
+            }
         }
         Ok(())
     }
 
-    fn receive_notification(&mut self, method: &str, mut params: Value) -> Result<(), Fault> {
+    fn handle_notification(&mut self, method: &str, mut params: Value) -> Result<(), Fault> {
         match (method, params.as_array_mut().map(Vec::as_mut_slice)) {
-            ("update", Some([_, updates])) => self.assess(updates),
-            ("update3", Some([number, Value::String(transaction), updates])) => {
-                let number = number
+            ("update", Some([_, updates])) => self.handle_server_update(updates),
+            ("update3", Some([id, Value::String(transaction), updates])) => {
+                let id = id
                     .as_u64()
-                    .and_then(|number| usize::try_from(number).ok());
-                let follower = number
-                    .and_then(|number| self.followers.get_mut(number))
+                    .and_then(|id| usize::try_from(id).ok())
                     .ok_or_else(unknown_monitor)?;
-                Ok(follower.accept_update(updates.take(), transaction)?)
+                let monitor = self.monitors.get_mut(id).ok_or_else(unknown_monitor)?;
+                monitor.handle_update(updates.take(), transaction)?;
+                Ok(())
             }
             ("monitor_canceled", _) => Err(Fault::MonitorCanceled),
             _ => Ok(()),
         }
     }
 
-    /// Checks that a server is usable, given its `_Server.Database` row. Records its Raft index.
-    ///
-    /// Only the leader is usable. A follower, a partitioned member or a relay may have stale data.
-    fn check(&mut self, row: &Row) -> Result<(), Fault> {
-        let unfit = |why: &str| Err(Fault::Unfit(why.to_owned()));
-        if row.text("model")? == "relay" {
-            return unfit("it is a relay; expected a member of the database itself");
+    /// Checks this session's database in a `_Server` update, if the update includes it.
+    fn handle_server_update(&mut self, updates: &Value) -> Result<(), Fault> {
+        let Some(databases) = updates.get("Database").and_then(Value::as_object) else {
+            return Ok(());
+        };
+
+        for row in databases.values().filter_map(|update| update.get("new")) {
+            let row = Row::parse(row.clone())?;
+            if row.text("name")? == self.database {
+                self.check_server(&row)?;
+                self.is_usable = true;
+            }
         }
-        if !row.boolean("connected")? {
-            return unfit("it has lost the connection to its cluster");
-        }
-        // A standalone server says that it leads.
-        if !row.boolean("leader")? {
-            return unfit("it is a follower, not the leader");
-        }
-        let (cid, index) = (
-            row.optional_uuid("cid")?,
-            row.optional_integer("index")?.unwrap_or(0),
-        );
-        if cid == self.cid && index < self.index {
-            return unfit(&format!(
-                "it is behind: its log ends at {index}, another member had {} already",
-                self.index
-            ));
-        }
-        // Another cluster starts a history of its own.
-        (self.cid, self.index) = (cid, index);
         Ok(())
     }
 
-    /// Checks our database's row in a `_Server` update, if the update has one.
-    fn assess(&mut self, updates: &Value) -> Result<(), Fault> {
-        let databases = updates.get("Database").and_then(Value::as_object);
-        for change in databases
-            .into_iter()
-            .flat_map(|databases| databases.values())
-        {
-            let Some(row) = change.get("new") else {
-                continue;
-            };
-            let row = Row::parse(row.clone())?;
-            if row.text("name")? == self.database {
-                self.check(&row)?;
-                self.is_fit = true;
-            }
+    /// Checks that a server is usable, given its `_Server.Database` row. Records its Raft index.
+    ///
+    /// Only the leader is usable. A follower, a partitioned member or a relay may have stale data.
+    fn check_server(&mut self, row: &Row) -> Result<(), Fault> {
+        if row.text("model")? == "relay" {
+            return Err(Fault::Unfit(UnusableReason::Relay));
         }
+        if !row.boolean("connected")? {
+            return Err(Fault::Unfit(UnusableReason::Partitioned));
+        }
+        // A standalone server reports itself as the leader.
+        if !row.boolean("leader")? {
+            return Err(Fault::Unfit(UnusableReason::Follower));
+        }
+
+        // Raft indexes are only comparable within one cluster.
+        let cluster_id = row.optional_uuid("cid")?;
+        let index = row.optional_integer("index")?.unwrap_or(0);
+        if cluster_id == self.cluster_id && index < self.raft_index {
+            return Err(Fault::Unfit(UnusableReason::Stale {
+                index,
+                highest_seen: self.raft_index,
+            }));
+        }
+
+        self.cluster_id = cluster_id;
+        self.raft_index = index;
         Ok(())
     }
 }
 
 fn unknown_monitor() -> ValueError {
-    ValueError::new("an update of an unknown monitor")
+    ValueError::new("update for an unknown monitor")
 }
 
 #[cfg(test)]
 mod tests {
+    use super::UnusableReason::{Follower, Partitioned, Relay};
     use super::*;
 
-    fn sent(session: &mut Session) -> Vec<Value> {
+    fn take_sent(session: &mut Session) -> Vec<Value> {
         serde_json::Deserializer::from_reader(&mut session.outgoing)
             .into_iter()
             .map(Result::unwrap)
@@ -253,80 +266,80 @@ mod tests {
     }
 
     fn member(model: &str, connected: bool, leader: bool, cluster: u128, index: i64) -> Row {
-        let row = Row::new()
+        Row::new()
             .with("name", "T")
             .with("model", model)
-            .with("connected", connected);
-        row.with("leader", leader)
+            .with("connected", connected)
+            .with("leader", leader)
             .with("cid", Uuid::from_u128(cluster))
             .with("index", index)
     }
 
     #[test]
-    fn only_a_connected_leader_that_is_not_behind_will_do() {
+    fn requires_up_to_date_leader() {
         let mut session = Session::new("T");
-        for (candidate, verdict) in [
+        for (row, expected) in [
             (member("clustered", true, true, 1, 100), None),
-            (member("clustered", true, false, 1, 100), Some("follower")),
-            (
-                member("clustered", false, true, 1, 100),
-                Some("lost the connection"),
-            ),
-            (
-                member("clustered", false, false, 1, 100),
-                Some("lost the connection"),
-            ),
-            (member("relay", true, true, 1, 100), Some("relay")),
-            (member("clustered", true, true, 1, 99), Some("behind")),
+            (member("clustered", true, false, 1, 100), Some(Follower)),
+            (member("clustered", false, true, 1, 100), Some(Partitioned)),
+            (member("clustered", false, false, 1, 100), Some(Partitioned)),
+            (member("relay", true, true, 1, 100), Some(Relay)),
+            (member("clustered", true, true, 1, 99), Some(stale(99, 100))),
             (member("clustered", true, true, 1, 100), None),
-            // Another cluster.
+            // A different cluster may have a lower index.
             (member("clustered", true, true, 7, 3), None),
-            (member("clustered", true, true, 7, 2), Some("behind")),
+            (member("clustered", true, true, 7, 2), Some(stale(2, 3))),
         ] {
-            match (session.check(&candidate), verdict) {
-                (Ok(()), None) => {}
-                (Err(Fault::Unfit(why)), Some(word)) => assert!(why.contains(word), "{why}"),
-                (found, _) => panic!("{candidate:?}: {found:?}"),
-            }
+            let reason = match session.check_server(&row) {
+                Ok(()) => None,
+                Err(Fault::Unfit(reason)) => Some(reason),
+                Err(error) => panic!("{row:?}: {error}"),
+            };
+            assert_eq!(reason, expected, "{row:?}");
+        }
+    }
+
+    fn stale(index: i64, highest_seen: i64) -> UnusableReason {
+        UnusableReason::Stale {
+            index,
+            highest_seen,
         }
     }
 
     #[test]
-    fn nothing_is_asked_of_a_server_before_it_is_known_to_be_fit() {
+    fn checks_server_before_monitoring() {
         let mut session = Session::new("T");
-        session.follow(Follower::new(BTreeMap::new(), Box::new(|_| {})));
-        for (is_leader, asked) in [(false, 0), (true, 1)] {
-            session.begin();
-            let first = sent(&mut session);
-            assert_eq!(
-                (first.len(), &first[0]["params"][0]),
-                (1, &json!("_Server"))
-            );
-            let rows =
-                json!({"Database": {"x": {"new": member("clustered", true, is_leader, 1, 1)}}});
+        session.add_monitor(Monitor::new(BTreeMap::new(), Box::new(|_| {})));
+        for (is_leader, expected_requests) in [(false, 0), (true, 1)] {
+            session.start();
+            let requests = take_sent(&mut session);
+            assert_eq!(requests.len(), 1);
+            assert_eq!(requests[0]["params"][0], "_Server");
+
+            let row = member("clustered", true, is_leader, 1, 1);
             let reply = Message::Reply {
-                id: first[0]["id"].clone(),
-                result: rows,
+                id: requests[0]["id"].clone(),
+                result: json!({"Database": {"x": {"new": row}}}),
                 error: None,
             };
-            assert_eq!(
-                (session.receive(reply).is_ok(), session.is_fit),
-                (is_leader, is_leader)
-            );
-            assert_eq!(sent(&mut session).len(), asked);
+            assert_eq!(session.receive(reply).is_ok(), is_leader);
+            assert_eq!(session.is_usable, is_leader);
+            assert_eq!(take_sent(&mut session).len(), expected_requests);
         }
     }
 
     #[test]
-    fn answers_reach_their_callers_and_strangers_nobody() {
+    fn routes_replies_by_id() {
         let mut session = Session::new("T");
-        let (kept, mut answer) = oneshot::channel();
-        let (given_up, _) = oneshot::channel();
-        for caller in [given_up, kept] {
-            session.send(Pending::Caller(caller), "transact", json!(["T"]));
+        let (waiting, mut reply) = oneshot::channel();
+        let (abandoned, _) = oneshot::channel();
+        for sender in [abandoned, waiting] {
+            session.send(PendingRequest::Transact(sender), "transact", json!(["T"]));
         }
-        let requests = sent(&mut session);
-        assert_eq!((requests.len(), session.count_pending()), (2, 1));
+        let requests = take_sent(&mut session);
+        assert_eq!(requests.len(), 2);
+        assert_eq!(session.count_pending(), 1);
+
         for id in [
             requests[0]["id"].clone(),
             json!(999),
@@ -340,11 +353,11 @@ mod tests {
                 })
                 .unwrap();
         }
-        assert_eq!(answer.try_recv().unwrap(), Ok(json!([])));
+        assert_eq!(reply.try_recv().unwrap(), Ok(json!([])));
     }
 
     #[test]
-    fn a_canceled_monitor_and_foreign_requests() {
+    fn rejects_unknown_method() {
         let mut session = Session::new("T");
         let request = Message::Request {
             id: json!(3),
@@ -352,7 +365,12 @@ mod tests {
             params: Value::Null,
         };
         session.receive(request).unwrap();
-        assert_eq!(sent(&mut session)[0]["error"], "unknown method");
+        assert_eq!(take_sent(&mut session)[0]["error"], "unknown method");
+    }
+
+    #[test]
+    fn canceled_monitor_is_an_error() {
+        let mut session = Session::new("T");
         let canceled = Message::Request {
             id: Value::Null,
             method: "monitor_canceled".to_owned(),

@@ -1,4 +1,4 @@
-//! TLS towards a database: client certificate, CA, and whether the server's name is verified.
+//! TLS for database connections: client credentials and server certificate verification.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, OtherError,
@@ -18,17 +18,115 @@ use tokio::sync::watch;
 use x509_parser::prelude::{ASN1Time, FromDer, Validity, X509Certificate};
 
 use super::endpoint::Endpoint;
-use super::error::Fault;
 
 const CA: &str = "CA certificate (ca.crt)";
 const CERTIFICATE: &str = "client certificate (tls.crt)";
 const KEY: &str = "client key (tls.key)";
 
-fn unusable(piece: &str, problem: impl fmt::Display) -> Fault {
-    Fault::Tls(format!("{piece} is not usable: {problem}"))
+/// A TLS failure. The messages appear in status conditions.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("the address uses `ssl:`, but no certificate is configured")]
+    MissingCredentials,
+    #[error("invalid server name: {0}")]
+    InvalidServerName(#[source] InvalidDnsNameError),
+    #[error("invalid {item}: {reason}")]
+    InvalidCredentials { item: &'static str, reason: String },
+    #[error("the client certificate does not match the key: {0}")]
+    KeyMismatch(#[source] rustls::Error),
+    #[error("the {CERTIFICATE} expired on {}; renew it", format_date(*.0))]
+    ClientCertificateExpired(ASN1Time),
+    #[error("the {CERTIFICATE} is not valid before {}; renew it", format_date(*.0))]
+    ClientCertificateNotYetValid(ASN1Time),
+    #[error("the certificate of {server} {reason}")]
+    ServerCertificateRejected { server: Endpoint, reason: String },
+    #[error("{server} rejected the client certificate: {reason}")]
+    ClientCertificateRejected {
+        server: Endpoint,
+        reason: &'static str,
+    },
+    #[error("{server} does not speak TLS; should the address use `tcp:`?")]
+    NotTls { server: Endpoint },
+    #[error("TLS connection to {server} failed: {source}")]
+    Other {
+        server: Endpoint,
+        source: Box<rustls::Error>,
+    },
 }
 
-/// Certificate authority, client certificate chain and key, as PEM. Printing it never shows the key.
+impl TlsError {
+    fn invalid(item: &'static str, reason: impl fmt::Display) -> Self {
+        Self::InvalidCredentials {
+            item,
+            reason: reason.to_string(),
+        }
+    }
+
+    /// Classifies an error that occurred on a connection to `server`.
+    pub(super) fn from_rustls(error: &rustls::Error, server: &Endpoint) -> Self {
+        let server = server.clone();
+        match error {
+            rustls::Error::InvalidCertificate(error) => Self::ServerCertificateRejected {
+                server,
+                reason: describe_certificate_error(error),
+            },
+            rustls::Error::AlertReceived(alert) if let Some(reason) = describe_alert(*alert) => {
+                Self::ClientCertificateRejected { server, reason }
+            }
+            rustls::Error::InvalidMessage(_) => Self::NotTls { server },
+            _ => Self::Other {
+                server,
+                source: Box::new(error.clone()),
+            },
+        }
+    }
+}
+
+fn describe_certificate_error(error: &CertificateError) -> String {
+    match error {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is not signed by the configured CA (ca.crt)".to_owned()
+        }
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("expired on {}", format_unix_date(*not_after))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!("is not valid before {}", format_unix_date(*not_before))
+        }
+        CertificateError::Other(OtherError(inner)) => format!("was rejected: {inner}"),
+        other => format!("was rejected: {other}"),
+    }
+}
+
+/// Describes an alert about the client certificate. Returns `None` for other alerts.
+fn describe_alert(alert: AlertDescription) -> Option<&'static str> {
+    match alert {
+        AlertDescription::CertificateExpired => Some("certificate expired"),
+        AlertDescription::UnknownCA => Some("unknown CA"),
+        AlertDescription::CertificateRevoked => Some("certificate revoked"),
+        AlertDescription::BadCertificate
+        | AlertDescription::UnsupportedCertificate
+        | AlertDescription::CertificateUnknown
+        | AlertDescription::AccessDenied
+        | AlertDescription::DecryptError => Some("bad certificate"),
+        AlertDescription::CertificateRequired => Some("no certificate received"),
+        _ => None,
+    }
+}
+
+fn format_date(time: ASN1Time) -> String {
+    time.to_datetime().date().to_string()
+}
+
+fn format_unix_date(time: UnixTime) -> String {
+    let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+    match ASN1Time::from_timestamp(seconds) {
+        Ok(time) => format_date(time),
+        Err(_) => format!("Unix time {seconds}"),
+    }
+}
+
+/// The PEM-encoded CA bundle, client certificate chain and key. `Debug` omits all of them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TlsMaterial {
     pub ca: Vec<u8>,
@@ -42,112 +140,121 @@ impl fmt::Debug for TlsMaterial {
     }
 }
 
-/// The current credentials, if any. New ones apply to the next connection; an open connection stays.
+/// The current credentials, if any. An update only affects new connections.
 pub type Credentials = watch::Receiver<Option<TlsMaterial>>;
 
-/// What a server's certificate has to prove. The texts are those of a flag.
+/// How to verify the server certificate. The variants' doc comments appear in `--help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[deprecated(note = "ServerVerification")]
 pub enum ServerNames {
-    /// That our CA signed it. For certificates without names, as ovs-pki makes them.
+    /// Verify only the certificate chain. Use this for ovs-pki certificates, which have no names.
     #[value(name = "chain")]
     ChainOnly,
-    /// That our CA signed it for the configured address, or for the database's Service.
+    /// Also verify that it is valid for the configured address or the database's Service.
     #[value(name = "name")]
     Verify,
 }
 
-fn parse_certificates(piece: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Fault> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match certificates {
-        Ok(certificates) if certificates.is_empty() => {
-            Err(unusable(piece, "it holds no certificate in PEM"))
-        }
-        Ok(certificates) => Ok(certificates),
-        Err(error) => Err(unusable(piece, error)),
+fn parse_certificates(
+    item: &'static str,
+    pem: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| TlsError::invalid(item, error))?;
+    if certificates.is_empty() {
+        return Err(TlsError::invalid(item, "no PEM certificate found"));
     }
+    Ok(certificates)
 }
 
-/// The dates of the client certificate, or of one between it and the CA.
-fn validity(certificate: &CertificateDer<'_>) -> Result<Validity, Fault> {
-    let parsed =
-        X509Certificate::from_der(certificate).map_err(|error| unusable(CERTIFICATE, error))?;
-    Ok(parsed.1.validity().clone())
+/// Returns the validity period of a certificate in the client's chain.
+fn parse_validity(certificate: &CertificateDer<'_>) -> Result<Validity, TlsError> {
+    let (_, parsed) = X509Certificate::from_der(certificate)
+        .map_err(|error| TlsError::invalid(CERTIFICATE, error))?;
+    Ok(parsed.validity().clone())
+}
+
+/// Checks that every certificate in the client's chain is currently valid.
+///
+/// The server would report an expired one with a bare alert or, in TLS 1.3, by closing the
+/// connection after the handshake.
+fn check_validity(chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
+    let now = ASN1Time::now();
+    for certificate in chain {
+        let validity = parse_validity(certificate)?;
+        if now > validity.not_after {
+            return Err(TlsError::ClientCertificateExpired(validity.not_after));
+        }
+        if now < validity.not_before {
+            return Err(TlsError::ClientCertificateNotYetValid(validity.not_before));
+        }
+    }
+    Ok(())
 }
 
 impl TlsMaterial {
-    /// Checks that the PEM is readable, the key matches the certificate, and the certificate is valid now. The error is
-    /// meant for a status condition.
-    pub fn check(&self) -> Result<(), Fault> {
-        client_config(self, ServerNames::Verify, Vec::new()).map(|_| ())
+    /// Validates the credentials without connecting.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the PEM is malformed, the key does not match the certificate, or the certificate
+    /// is outside its validity period.
+    pub fn check(&self) -> Result<(), TlsError> {
+        client_config(self, ServerNames::Verify, Vec::new())?;
+        Ok(())
     }
 
-    /// When the client certificate, or one between it and the CA, expires, in seconds of Unix time.
+    /// Returns the earliest expiry in the client certificate chain, as a Unix timestamp in seconds.
+    #[deprecated(note = "expiry_timestamp")]
     pub fn expires(&self) -> Option<i64> {
         let chain = parse_certificates(CERTIFICATE, &self.certificate).ok()?;
         chain
             .iter()
-            .filter_map(|one| Some(validity(one).ok()?.not_after.timestamp()))
+            .filter_map(|certificate| parse_validity(certificate).ok())
+            .map(|validity| validity.not_after.timestamp())
             .min()
     }
 }
 
-/// Builds the TLS configuration. It rejects bad credentials early, because a server's alert explains little.
+/// Builds the TLS configuration. Rejects bad credentials early, because TLS alerts are vague.
 ///
-/// With [`ServerNames::Verify`], the server certificate must be valid for one of `accepted_names`.
+/// In the default mode, the server certificate must be valid for one of `accepted_names`.
 pub(super) fn client_config(
     material: &TlsMaterial,
     mode: ServerNames,
     accepted_names: Vec<ServerName<'static>>,
-) -> Result<Arc<ClientConfig>, Fault> {
-    let provider = Arc::new(ring::default_provider());
+) -> Result<Arc<ClientConfig>, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in parse_certificates(CA, &material.ca)? {
         roots
             .add(certificate)
-            .map_err(|error| unusable(CA, error))?;
+            .map_err(|error| TlsError::invalid(CA, error))?;
     }
+
     let chain = parse_certificates(CERTIFICATE, &material.certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&material.key).map_err(|error| unusable(KEY, error))?;
-    // An expired certificate would come back as a bare alert, or with TLS 1.3 as a connection that is closed after it was
-    // accepted.
-    let now = ASN1Time::now();
-    for certificate in &chain {
-        let Validity {
-            not_before,
-            not_after,
-        } = validity(certificate)?;
-        let problem = match now {
-            _ if now > not_after => format!("expired on {}", date(not_after)),
-            _ if now < not_before => format!("is valid only from {}", date(not_before)),
-            _ => continue,
-        };
-        return Err(Fault::Tls(format!("the {CERTIFICATE} {problem}; renew it")));
-    }
+    let key = PrivateKeyDer::from_pem_slice(&material.key)
+        .map_err(|error| TlsError::invalid(KEY, error))?;
+    check_validity(&chain)?;
+
+    let provider = Arc::new(ring::default_provider());
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .build()
-        .map_err(|error| unusable(CA, error))?;
+        .map_err(|error| TlsError::invalid(CA, error))?;
     let verifier = Arc::new(Verifier {
         inner,
         mode,
         accepted_names,
     });
-    let mismatch = |error| {
-        Fault::Tls(format!(
-            "client certificate and key do not belong together: {error}"
-        ))
-    };
+
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(mismatch)?
+        .map_err(TlsError::KeyMismatch)?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(chain, key)
-        .map_err(mismatch)?;
+        .map_err(TlsError::KeyMismatch)?;
     Ok(Arc::new(config))
-}
-
-fn date(time: ASN1Time) -> String {
-    time.to_datetime().date().to_string()
 }
 
 /// The server certificate is trusted, but was issued for none of these names.
@@ -233,58 +340,14 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Translates a TLS error into a message for an administrator.
-pub(super) fn explain(error: &rustls::Error, server: &Endpoint) -> Fault {
-    let of_server = |what: &str| format!("the certificate of {server} {what}");
-    let day = |time: &UnixTime| {
-        let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-        ASN1Time::from_timestamp(seconds).map_or_else(|_| format!("second {seconds}"), date)
-    };
-    Fault::Tls(match error {
-        rustls::Error::InvalidCertificate(problem) => match problem {
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                of_server("is not signed by our CA (ca.crt)")
-            }
-            CertificateError::ExpiredContext { not_after, .. } => {
-                of_server(&format!("expired on {}", day(not_after)))
-            }
-            CertificateError::NotValidYetContext { not_before, .. } => {
-                of_server(&format!("is valid only from {}", day(not_before)))
-            }
-            CertificateError::Other(OtherError(inner)) => {
-                of_server(&format!("is refused: {inner}"))
-            }
-            other => of_server(&format!("is refused: {other}")),
-        },
-        rustls::Error::AlertReceived(alert) => {
-            let reason = match alert {
-                AlertDescription::CertificateExpired => "it has expired",
-                AlertDescription::UnknownCA => "the server does not know its CA",
-                AlertDescription::CertificateRevoked => "it is revoked",
-                AlertDescription::BadCertificate
-                | AlertDescription::UnsupportedCertificate
-                | AlertDescription::CertificateUnknown
-                | AlertDescription::AccessDenied
-                | AlertDescription::DecryptError => "the server finds it wrong",
-                AlertDescription::CertificateRequired => "the server got none",
-                _ => return Fault::Tls(format!("{server} ended the TLS handshake: {error}")),
-            };
-            format!("{server} refuses our client certificate: {reason}")
-        }
-        rustls::Error::InvalidMessage(_) => {
-            format!("{server} does not speak TLS; is this address a `tcp:` one?")
-        }
-        other => format!("TLS with {server} failed: {other}"),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn material() -> TlsMaterial {
-        let made = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
-        let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let generated = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
+        let certificate = generated.cert.pem();
+        let key = generated.signing_key.serialize_pem();
         TlsMaterial {
             ca: certificate.clone().into(),
             certificate: certificate.into(),
@@ -293,58 +356,58 @@ mod tests {
     }
 
     #[test]
-    fn good_material_is_accepted_and_never_prints_its_key() {
-        let good = material();
-        good.check().unwrap();
-        assert_eq!(format!("{good:?}"), "TlsMaterial { .. }");
-        // As rcgen makes them: on the first day of 4096.
-        assert_eq!(good.expires(), Some(67090118400));
+    fn accepts_valid_material() {
+        let valid = material();
+        valid.check().unwrap();
+        assert_eq!(format!("{valid:?}"), "TlsMaterial { .. }");
+        // rcgen's default expiry is 4096-01-01.
+        assert_eq!(valid.expires(), Some(67090118400));
     }
 
     #[test]
-    fn each_wrong_piece_is_named() {
-        let good = material();
+    fn reports_the_invalid_item() {
+        let valid = material();
         let not_base64 = b"-----BEGIN CERTIFICATE-----\n!!!\n-----END CERTIFICATE-----\n";
         let cases = [
             (
                 TlsMaterial {
                     ca: b"nonsense".to_vec(),
-                    ..good.clone()
+                    ..valid.clone()
                 },
                 "ca.crt",
             ),
             (
                 TlsMaterial {
                     certificate: Vec::new(),
-                    ..good.clone()
+                    ..valid.clone()
                 },
                 "tls.crt",
             ),
             (
                 TlsMaterial {
-                    key: good.ca.clone(),
-                    ..good.clone()
+                    key: valid.ca.clone(),
+                    ..valid.clone()
                 },
                 "tls.key",
             ),
             (
                 TlsMaterial {
                     key: material().key,
-                    ..good.clone()
+                    ..valid.clone()
                 },
-                "do not belong together",
+                "does not match the key",
             ),
             (
                 TlsMaterial {
                     certificate: not_base64.to_vec(),
-                    ..good.clone()
+                    ..valid.clone()
                 },
                 "tls.crt",
             ),
         ];
-        for (wrong, word) in cases {
-            let message = wrong.check().unwrap_err().to_string();
-            assert!(message.contains(word), "{message}");
+        for (invalid, expected) in cases {
+            let message = invalid.check().unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

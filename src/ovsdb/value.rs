@@ -1,7 +1,8 @@
-//! OVSDB values as RFC 7047 section 5.1 writes them: atoms, sets, maps, rows.
+//! OVSDB values (RFC 7047 section 5.1): atoms, sets, maps and rows.
 //!
-//! A bare atom and a set of one element are the same value, so both become a [`Datum::Set`]. A caller reads a column by
-//! its type, for example with [`Row::text`] or [`Row::uuids`].
+//! A bare atom and a set of one element are the same value, so both become a [`Datum::Set`].
+//! Columns are read with typed accessors such as [`Row::text`] and [`Row::uuids`], which return a
+//! [`ValueError`] if the column is missing or has a different type.
 
 use std::fmt;
 
@@ -11,7 +12,7 @@ use thiserror::Error;
 pub use uuid::Uuid;
 use uuid::fmt::Hyphenated;
 
-/// What was expected where, and what was found instead.
+/// A value does not have the expected type or format.
 #[derive(Debug, Error, Clone, PartialEq, Eq)]
 #[error("{0}")]
 pub struct ValueError(String);
@@ -34,49 +35,48 @@ impl ValueError {
     }
 }
 
-/// Shortens foreign text to one line for a message.
+/// Truncates untrusted text for use in an error message.
 pub(super) fn excerpt(text: &str) -> String {
-    const LIMIT: usize = 80;
-    match text.char_indices().nth(LIMIT) {
+    const MAX_CHARS: usize = 80;
+    match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.to_owned(),
     }
 }
 
 pub(super) fn parse_uuid(text: &str) -> Result<Uuid, ValueError> {
-    let wrong = |_| {
+    text.parse().map(Hyphenated::into_uuid).map_err(|_| {
         ValueError(format!(
             "`{}` is not a UUID; expected 8-4-4-4-12 hexadecimal digits",
             excerpt(text)
         ))
-    };
-    text.parse().map(Hyphenated::into_uuid).map_err(wrong)
+    })
 }
 
-/// One element. There are no real numbers: no column that we read holds one.
+/// A scalar value. The `real` type is not supported, because no column in use has it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Atom {
     Integer(i64),
     Boolean(bool),
     String(String),
     Uuid(Uuid),
-    /// The name that an `insert` of the same transaction gave its row. Servers never send it.
+    /// The `uuid-name` of a row inserted by the same transaction. Servers never send it.
     NamedUuid(String),
 }
 
 impl Atom {
+    /// Parses an `<atom>`.
     pub fn parse(value: Value) -> Result<Self, ValueError> {
-        if let Value::String(text) = value {
-            return Ok(Self::String(text));
-        }
-        match (
-            value.as_i64(),
-            value.as_bool(),
-            value.as_array().map(Vec::as_slice),
-        ) {
-            (Some(number), ..) => Ok(Self::Integer(number)),
-            (_, Some(flag), _) => Ok(Self::Boolean(flag)),
-            (.., Some([Value::String(tag), Value::String(text)])) if tag == "uuid" => {
+        match value {
+            Value::String(text) => Ok(Self::String(text)),
+            Value::Bool(flag) => Ok(Self::Boolean(flag)),
+            Value::Number(ref number) if let Some(integer) = number.as_i64() => {
+                Ok(Self::Integer(integer))
+            }
+            Value::Array(ref pair)
+                if let [Value::String(tag), Value::String(text)] = pair.as_slice()
+                    && tag == "uuid" =>
+            {
                 parse_uuid(text).map(Self::Uuid)
             }
             _ => Err(ValueError::expected(
@@ -87,34 +87,30 @@ impl Atom {
     }
 
     fn as_text(&self) -> Option<&str> {
-        if let Self::String(text) = self {
-            Some(text)
-        } else {
-            None
+        match self {
+            Self::String(text) => Some(text),
+            _ => None,
         }
     }
 
     fn as_integer(&self) -> Option<i64> {
-        if let Self::Integer(number) = self {
-            Some(*number)
-        } else {
-            None
+        match self {
+            Self::Integer(number) => Some(*number),
+            _ => None,
         }
     }
 
     fn as_boolean(&self) -> Option<bool> {
-        if let Self::Boolean(flag) = self {
-            Some(*flag)
-        } else {
-            None
+        match self {
+            Self::Boolean(flag) => Some(*flag),
+            _ => None,
         }
     }
 
     fn as_uuid(&self) -> Option<Uuid> {
-        if let Self::Uuid(uuid) = self {
-            Some(*uuid)
-        } else {
-            None
+        match self {
+            Self::Uuid(uuid) => Some(*uuid),
+            _ => None,
         }
     }
 }
@@ -152,10 +148,12 @@ pub enum Datum {
 }
 
 impl Datum {
+    /// Returns the empty set, which also represents an unset optional value.
     pub fn empty() -> Self {
         Self::Set(Vec::new())
     }
 
+    /// Creates a set, removing duplicates.
     pub fn set(atoms: impl IntoIterator<Item = impl Into<Atom>>) -> Self {
         let mut atoms: Vec<Atom> = atoms.into_iter().map(Into::into).collect();
         atoms.sort();
@@ -163,35 +161,33 @@ impl Datum {
         Self::Set(atoms)
     }
 
-    /// If a key repeats, its first value counts.
+    /// Creates a map. If a key is repeated, its first value wins.
     pub fn map(pairs: impl IntoIterator<Item = (impl Into<Atom>, impl Into<Atom>)>) -> Self {
         let mut pairs: Vec<(Atom, Atom)> = pairs
             .into_iter()
             .map(|(key, value)| (key.into(), value.into()))
             .collect();
-        pairs.sort_by(|one, other| one.0.cmp(&other.0));
+        pairs.sort_by(|left, right| left.0.cmp(&right.0));
         pairs.dedup_by(|later, earlier| later.0 == earlier.0);
         Self::Map(pairs)
     }
 
+    /// Parses a `<value>`: an atom, a set or a map.
     pub fn parse(mut value: Value) -> Result<Self, ValueError> {
         match value.as_array_mut().map(Vec::as_mut_slice) {
-            Some([Value::String(tag), Value::Array(elements)]) if tag == "set" => Ok(Self::set(
-                elements
-                    .drain(..)
-                    .map(Atom::parse)
-                    .collect::<Result<Vec<_>, _>>()?,
-            )),
-            Some([Value::String(tag), Value::Array(elements)]) if tag == "map" => Ok(Self::map(
-                elements
-                    .drain(..)
-                    .map(parse_pair)
-                    .collect::<Result<Vec<_>, _>>()?,
-            )),
+            Some([Value::String(tag), Value::Array(elements)]) if tag == "set" => {
+                let atoms: Result<Vec<_>, _> = elements.drain(..).map(Atom::parse).collect();
+                Ok(Self::set(atoms?))
+            }
+            Some([Value::String(tag), Value::Array(elements)]) if tag == "map" => {
+                let pairs: Result<Vec<_>, _> = elements.drain(..).map(parse_pair).collect();
+                Ok(Self::map(pairs?))
+            }
             _ => Ok(Self::Set(vec![Atom::parse(value)?])),
         }
     }
 
+    /// Returns `true` if the set or map has no elements.
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Set(atoms) => atoms.is_empty(),
@@ -223,12 +219,13 @@ impl<A: Into<Atom>> From<A> for Datum {
     }
 }
 
-/// Some columns of one row, sorted by name. We request few columns, so a list is smaller and faster than a tree.
+/// Some columns of a row, sorted by name. With few columns, a `Vec` is smaller and faster than a
+/// map.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Row(Vec<(String, Datum)>);
 
 /// Returns an atom's value if it has the expected type.
-type Read<'a, T> = fn(&'a Atom) -> Option<T>;
+type Extractor<'a, T> = fn(&'a Atom) -> Option<T>;
 
 impl Serialize for Row {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -237,10 +234,12 @@ impl Serialize for Row {
 }
 
 impl Row {
+    /// Creates a row without columns.
     pub fn new() -> Self {
         Self::default()
     }
 
+    /// Returns the row with `column` set to `value`.
     #[must_use]
     pub fn with(mut self, column: impl Into<String>, value: impl Into<Datum>) -> Self {
         self.insert(column.into(), value.into());
@@ -249,13 +248,14 @@ impl Row {
 
     /// Sets or replaces a column.
     pub fn insert(&mut self, column: String, value: Datum) {
-        let at = self.0.partition_point(|(name, _)| *name < column);
-        match self.0.get_mut(at) {
-            Some((name, held)) if *name == column => *held = value,
-            _ => self.0.insert(at, (column, value)),
+        let index = self.0.partition_point(|(name, _)| *name < column);
+        match self.0.get_mut(index) {
+            Some((name, current)) if *name == column => *current = value,
+            _ => self.0.insert(index, (column, value)),
         }
     }
 
+    /// Parses a `<row>`.
     pub fn parse(value: Value) -> Result<Self, ValueError> {
         let Value::Object(members) = value else {
             return Err(ValueError::expected("a row as an object", &value));
@@ -269,12 +269,14 @@ impl Row {
         Ok(row)
     }
 
+    /// Iterates over the columns in order of their names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Datum)> {
         self.0
             .iter()
             .map(|(column, datum)| (column.as_str(), datum))
     }
 
+    /// Returns the untyped value of a column.
     pub fn get(&self, column: &str) -> Option<&Datum> {
         self.0
             .iter()
@@ -282,22 +284,22 @@ impl Row {
             .map(|(_, datum)| datum)
     }
 
-    fn wrong(&self, column: &str, expected: &str) -> ValueError {
-        let found = self.get(column).map_or_else(
-            || "no such column".to_owned(),
-            |datum| excerpt(&json!(datum).to_string()),
-        );
+    fn type_error(&self, column: &str, expected: &str) -> ValueError {
+        let found = match self.get(column) {
+            Some(datum) => excerpt(&json!(datum).to_string()),
+            None => "no such column".to_owned(),
+        };
         ValueError(format!(
             "column `{column}`: expected {expected}, found {found}"
         ))
     }
 
-    /// Reads a column that holds at most one value.
+    /// Reads a column that holds index most one value.
     fn optional<'a, T>(
         &'a self,
         column: &str,
         kind: &str,
-        read: Read<'a, T>,
+        read: Extractor<'a, T>,
     ) -> Result<Option<T>, ValueError> {
         let found = match self.get(column) {
             Some(Datum::Set(atoms)) if atoms.is_empty() => return Ok(None),
@@ -306,53 +308,65 @@ impl Row {
         };
         found
             .map(Some)
-            .ok_or_else(|| self.wrong(column, &format!("at most one {kind}")))
+            .ok_or_else(|| self.type_error(column, &format!("index most one {kind}")))
     }
 
     /// Reads a column that holds one value.
-    fn one<'a, T>(&'a self, column: &str, kind: &str, read: Read<'a, T>) -> Result<T, ValueError> {
+    fn required<'a, T>(
+        &'a self,
+        column: &str,
+        kind: &str,
+        read: Extractor<'a, T>,
+    ) -> Result<T, ValueError> {
         self.optional(column, kind, read)?
-            .ok_or_else(|| self.wrong(column, &format!("one {kind}")))
+            .ok_or_else(|| self.type_error(column, &format!("one {kind}")))
     }
 
+    /// Reads a string column.
     pub fn text(&self, column: &str) -> Result<&str, ValueError> {
-        self.one(column, "string", Atom::as_text)
+        self.required(column, "string", Atom::as_text)
     }
 
+    /// Reads an optional string column.
     pub fn optional_text(&self, column: &str) -> Result<Option<&str>, ValueError> {
         self.optional(column, "string", Atom::as_text)
     }
 
+    /// Reads an integer column.
     pub fn integer(&self, column: &str) -> Result<i64, ValueError> {
-        self.one(column, "integer", Atom::as_integer)
+        self.required(column, "integer", Atom::as_integer)
     }
 
+    /// Reads an optional integer column.
     pub fn optional_integer(&self, column: &str) -> Result<Option<i64>, ValueError> {
         self.optional(column, "integer", Atom::as_integer)
     }
 
+    /// Reads a boolean column.
     pub fn boolean(&self, column: &str) -> Result<bool, ValueError> {
-        self.one(column, "boolean", Atom::as_boolean)
+        self.required(column, "boolean", Atom::as_boolean)
     }
 
-    /// The row's own `_uuid`.
+    /// Reads the `_uuid` column.
     pub fn own_uuid(&self) -> Result<Uuid, ValueError> {
-        self.one("_uuid", "UUID", Atom::as_uuid)
+        self.required("_uuid", "UUID", Atom::as_uuid)
     }
 
+    /// Reads an optional UUID column.
     pub fn optional_uuid(&self, column: &str) -> Result<Option<Uuid>, ValueError> {
         self.optional(column, "UUID", Atom::as_uuid)
     }
 
+    /// Reads a set of UUIDs.
     pub fn uuids(&self, column: &str) -> Result<Vec<Uuid>, ValueError> {
         let uuids = match self.get(column) {
             Some(Datum::Set(atoms)) => atoms.iter().map(Atom::as_uuid).collect(),
             _ => None,
         };
-        uuids.ok_or_else(|| self.wrong(column, "a set of UUIDs"))
+        uuids.ok_or_else(|| self.type_error(column, "a set of UUIDs"))
     }
 
-    /// The pairs of a map of strings.
+    /// Reads a map of strings, sorted by key.
     pub fn text_map(&self, column: &str) -> Result<Vec<(&str, &str)>, ValueError> {
         let pairs = match self.get(column) {
             Some(Datum::Map(pairs)) => pairs
@@ -361,10 +375,10 @@ impl Row {
                 .collect(),
             _ => None,
         };
-        pairs.ok_or_else(|| self.wrong(column, "a map of strings"))
+        pairs.ok_or_else(|| self.type_error(column, "a map of strings"))
     }
 
-    /// The value of one key in a map of strings.
+    /// Looks up `key` in a map of strings.
     pub fn map_entry(&self, column: &str, key: &str) -> Result<Option<&str>, ValueError> {
         Ok(self
             .text_map(column)?
@@ -379,74 +393,72 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const ONE: &str = "5f1f2f3c-0000-4000-8000-0123456789ab";
+    const UUID: &str = "5f1f2f3c-0000-4000-8000-0123456789ab";
 
     #[test]
-    fn uuid_reads_back_as_written() {
-        assert_eq!(parse_uuid(ONE).unwrap().to_string(), ONE);
-        for wrong in [
+    fn parses_only_hyphenated_uuids() {
+        assert_eq!(parse_uuid(UUID).unwrap().to_string(), UUID);
+        for invalid in [
             "",
             "5f1f2f3c",
             "5f1f2f3c-0000-4000-8000-0123456789ag",
             "5f1f2f3c00000-4000-8000-0123456789ab",
         ] {
-            let message = parse_uuid(wrong).unwrap_err().to_string();
+            let message = parse_uuid(invalid).unwrap_err().to_string();
             assert!(message.contains("8-4-4-4-12"), "{message}");
         }
     }
 
     #[test]
-    fn a_scalar_and_a_set_of_one_are_the_same_value() {
-        let bare = Datum::parse(json!(["uuid", ONE])).unwrap();
-        let set = Datum::parse(json!(["set", [["uuid", ONE]]])).unwrap();
+    fn scalar_equals_singleton_set() {
+        let bare = Datum::parse(json!(["uuid", UUID])).unwrap();
+        let set = Datum::parse(json!(["set", [["uuid", UUID]]])).unwrap();
         assert_eq!(bare, set);
-        assert_eq!(json!(set), json!(["uuid", ONE]));
+        assert_eq!(json!(set), json!(["uuid", UUID]));
     }
 
     #[test]
-    fn columns_of_each_kind() {
+    fn reads_typed_columns() {
         let options = json!(["map", [["chassis", "b"], ["a", "c"]]]);
-        let columns = json!({"options": options, "none": ["set", []], "name": "lrp0", "priority": 5, "up": true});
-        let row = Row::parse(columns).unwrap();
-        assert_eq!(
-            (
-                row.map_entry("options", "chassis"),
-                row.map_entry("options", "x")
-            ),
-            (Ok(Some("b")), Ok(None))
-        );
-        assert_eq!(
-            (row.optional_uuid("none"), row.text("name")),
-            (Ok(None), Ok("lrp0"))
-        );
-        assert_eq!(
-            (row.integer("priority"), row.boolean("up")),
-            (Ok(5), Ok(true))
-        );
+        let row = Row::parse(json!({
+            "options": options,
+            "none": ["set", []],
+            "name": "lrp0",
+            "priority": 5,
+            "up": true,
+        }))
+        .unwrap();
+
+        assert_eq!(row.map_entry("options", "chassis"), Ok(Some("b")));
+        assert_eq!(row.map_entry("options", "x"), Ok(None));
+        assert_eq!(row.optional_uuid("none"), Ok(None));
+        assert_eq!(row.text("name"), Ok("lrp0"));
+        assert_eq!(row.integer("priority"), Ok(5));
+        assert_eq!(row.boolean("up"), Ok(true));
     }
 
     #[test]
-    fn a_wrong_column_names_itself_what_was_found_and_what_is_expected() {
+    fn type_errors_name_the_column() {
         let row = Row::parse(json!({"name": 7})).unwrap();
         assert_eq!(
             row.text("name").unwrap_err().to_string(),
-            "column `name`: expected at most one string, found 7"
+            "column `name`: expected index most one string, found 7"
         );
         assert_eq!(
             row.integer("other").unwrap_err().to_string(),
-            "column `other`: expected at most one integer, found no such column"
+            "column `other`: expected index most one integer, found no such column"
         );
-        let wrong = Row::parse(json!({"x": ["set", [["uuid", "nonsense"]]]}))
+        let message = Row::parse(json!({"x": ["set", [["uuid", "nonsense"]]]}))
             .unwrap_err()
             .to_string();
         assert!(
-            wrong.starts_with("column `x`: `nonsense` is not a UUID"),
-            "{wrong}"
+            message.starts_with("column `x`: `nonsense` is not a UUID"),
+            "{message}"
         );
     }
 
     #[test]
-    fn an_integer_beyond_64_bits_is_refused() {
+    fn rejects_integer_overflow() {
         assert!(Datum::parse(json!(u64::MAX)).is_err());
     }
 
@@ -471,7 +483,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_json_is_a_value_or_a_message(value in any_json()) {
+        fn datum_round_trips(value in any_json()) {
             match Datum::parse(value) {
                 Ok(datum) => prop_assert_eq!(Datum::parse(json!(datum)).unwrap(), datum),
                 Err(error) => prop_assert!(error.to_string().len() < 600),
@@ -479,7 +491,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_a_uuid_or_a_message(text in ".{0,60}") {
+        fn uuid_round_trips(text in ".{0,60}") {
             if let Ok(uuid) = parse_uuid(&text) {
                 prop_assert_eq!(uuid.to_string(), text.to_lowercase());
             }
