@@ -1,54 +1,52 @@
-//! What the central databases cost us and what they cost the OVN tools, measured in one run.
+//! Compares the cost of database operations with that of `ovn-nbctl` and `ovn-sbctl`.
 //!
-//! `cargo bench --bench database` seeds a Northbound with 5,000 and 20,000 router ports and a Southbound with 20,000 port
-//! bindings, does each job both ways over TLS, and writes the rows to `target/bench.json`.
+//! `cargo bench --bench database` seeds Northbound databases with 5,000 and 20,000 router ports
+//! and a Southbound database with 20,000 port bindings. It runs each job both ways over TLS and
+//! writes the results to `target/bench.json`.
 //!
-//! - *Ours* is a process of its own that does what the controller does: its client is connected and follows the names
-//!   of the candidates already when the job starts, and what the job's own changes cost there is counted with the job.
-//!   Connecting and the first reading are measured too and stand in columns of their own: the controller pays them once.
-//! - Naming the ports with all their other candidates beforehand, as `lastGateway: Hold` asks for and the tools' way does
-//!   not do, is not part of the job either; what it costs stands in columns of its own.
-//! - *Baseline* is the same job by processes of `ovn-nbctl` or `ovn-sbctl`: look, one call that changes, look again;
-//!   `ovn-sbctl chassis-del` for the deletion. Their time is from the start of the process to its end.
-//! - Times are taken on a direct connection, the median of three; bytes in a run of their own through a counting proxy.
-//!   Before each run the server starts again from the same file.
-//! - Ports, rows and names are as Neutron makes them: three candidates for each port, 50 gateway chassis, so 6 of 100
-//!   ports name the one that leaves (300 of 5,000 and 1,200 of 20,000).
+//! - *Ours* is a separate process that behaves like the controller: it is already connected and
+//!   monitoring when the job starts. Monitor updates caused by the job count towards it. The
+//!   connection and initial sync are reported separately, because the controller pays them once.
+//! - Listing the ports and their other candidates, which `lastGateway: Hold` needs and the baseline
+//!   does not do, is also reported separately.
+//! - *Baseline* runs `ovn-nbctl` three times (query, change, verify) or `ovn-sbctl chassis-del`
+//!   once. Each process is timed from start to exit.
+//! - Times are the median of three runs on a direct connection. Bytes are counted in a separate run
+//!   through a proxy. The server restarts from the same file before each run.
+//! - The data resembles Neutron's: 50 gateway chassis and three candidates per port, so 6% of the
+//!   ports refer to the leaving chassis.
 
-#[path = "../../tests/ovsdb/certificates.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use all of it")]
-mod certificates;
+mod baseline;
 mod drain;
-#[path = "../../tests/ovsdb/launch.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use all of it")]
-mod launch;
 mod measure;
-#[path = "../../tests/ovsdb/proxy.rs"]
-#[expect(dead_code, reason = "shared with the tests, which use all of it")]
-mod proxy;
 mod report;
 mod seed;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
-use certificates::Authority;
-use launch::{NORTHBOUND, PORT, SOUTHBOUND, Server, Transport};
-use measure::{Job, Measured, Target};
-use proxy::Proxy;
-use report::Figures;
+use test_support::ovsdb::{
+    Database, NORTHBOUND, SOUTHBOUND, Server, Transport, unique_loopback_ip,
+};
+use test_support::pki::Authority;
+use test_support::proxy::Proxy;
 
-/// Timed runs of each way.
+use measure::{Job, Measurement, Target};
+use report::{CaseResult, Goal};
+
+/// The number of timed runs per case and implementation.
 const REPETITIONS: usize = 3;
+const MAX_BASELINE_ATTEMPTS: usize = 3;
+/// The timeout of every database operation.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Case {
     name: &'static str,
-    database: (&'static str, &'static str),
+    database: Database,
+    /// The number of router ports or port bindings.
     size: usize,
     job: Job,
-    /// At least this many times faster, at most this part of the bytes.
-    goal: (f64, u64),
+    goal: Goal,
 }
 
 const CASES: [Case; 3] = [
@@ -57,21 +55,30 @@ const CASES: [Case; 3] = [
         database: NORTHBOUND,
         size: 5_000,
         job: Job::Evacuate,
-        goal: (10.0, 200),
+        goal: Goal {
+            speedup: 10.0,
+            byte_reduction: 200,
+        },
     },
     Case {
         name: "evacuate-20000",
         database: NORTHBOUND,
         size: 20_000,
         job: Job::Evacuate,
-        goal: (10.0, 200),
+        goal: Goal {
+            speedup: 10.0,
+            byte_reduction: 200,
+        },
     },
     Case {
         name: "chassis-del-20000",
         database: SOUTHBOUND,
         size: 20_000,
         job: Job::ChassisDel,
-        goal: (50.0, 1_000),
+        goal: Goal {
+            speedup: 50.0,
+            byte_reduction: 1_000,
+        },
     },
 ];
 
@@ -82,121 +89,121 @@ fn main() {
         .build()
         .unwrap();
     match arguments.first().map(String::as_str) {
-        // The two processes that this one starts.
-        Some("ours") => runtime.block_on(measure::ours(&arguments[1..])),
-        Some("wrap") => measure::wrap(&arguments[1..]),
-        _ => runtime.block_on(all()),
+        // The benchmark re-executes itself with these subcommands.
+        Some("ours") => runtime.block_on(measure::worker_main(&arguments[1..])),
+        Some("wrap") => baseline::wrapper_main(&arguments[1..]),
+        _ => runtime.block_on(run_all()),
     }
 }
 
-async fn all() {
-    let mut rows = Vec::new();
+async fn run_all() {
+    let mut results = Vec::new();
     for case in &CASES {
-        eprintln!("{}: seeding", case.name);
-        let folder = tempfile::tempdir().unwrap();
-        rows.push(run_case(case, folder.path()).await);
+        results.push(run_case(case).await);
     }
-    rows.push(drain::run().await);
-    report::print(&rows);
-    report::write(&rows);
+    results.push(drain::run().await);
+
+    report::print(&results);
+    report::write(&results);
 }
 
-async fn run_case(case: &Case, folder: &Path) -> Figures {
-    let authority = Authority::new("bench");
-    let mut server = Server::standalone(folder, case.database, Transport::Tls(&authority));
-    seed::fill(&server, case.database.0, case.size).await;
+async fn run_case(case: &Case) -> CaseResult {
+    eprintln!("{}: seeding", case.name);
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("bench");
+    let mut server = Server::standalone(dir.path(), case.database, Transport::Tls(&ca));
+    seed::fill(&server, case.database, case.size).await;
     server.kill();
-    let (file, kept) = (folder.join("db"), folder.join("db.seeded"));
-    launch::run("ovsdb-tool", &["compact", &file.display().to_string()]);
-    std::fs::copy(&file, &kept).unwrap();
-    let material = authority.client();
-    let write = |name: &str, bytes: &[u8]| {
-        std::fs::write(folder.join(name), bytes).unwrap();
-        folder.join(name).display().to_string()
-    };
-    let target = |remote: String| Target {
-        remote,
-        ca: write("client-ca.pem", &material.ca),
-        certificate: write("client-cert.pem", &material.certificate),
-        key: write("client-key.pem", &material.key),
-    };
-    let server_address = SocketAddr::new(server.address, PORT);
-    // In front of the server under an address of its own; the server's certificate is checked by its chain there.
-    let proxy = Proxy::start(SocketAddr::new(launch::own_address(), 0), server_address).await;
-    let direct = target(server.remote());
-    let counted = target(format!("ssl:{}", proxy.address));
+    server.ovsdb_tool("compact", &[]);
+    save_snapshot(&server);
 
-    let reset = |server: &mut Server| {
-        server.kill();
-        std::fs::copy(&kept, &file).unwrap();
-        server.start();
+    let tls = ca.write(dir.path(), "client", &ca.identity_for("client.example"));
+    let direct = Target {
+        remote: server.remote(),
+        tls: tls.clone(),
     };
-    let (mut ours, mut baseline) = (Vec::new(), Vec::new());
+    let mut our_runs = Vec::new();
+    let mut baseline_runs = Vec::new();
     for repetition in 1..=REPETITIONS {
         eprintln!("{}: run {repetition} of {REPETITIONS}", case.name);
-        baseline.push(baseline_run(case.job, &direct, || reset(&mut server)).await);
-        confirm(case.job, &server);
-        reset(&mut server);
-        ours.push(measure::run_ours(case.job, &direct, None).await);
-        confirm(case.job, &server);
+        baseline_runs.push(run_baseline(case.job, &mut server, &direct, None));
+        assert_job_done(case.job, &server);
+
+        restore_snapshot(&mut server);
+        our_runs.push(measure::run_ours(case.job, &direct, None).await);
+        assert_job_done(case.job, &server);
     }
+
     eprintln!("{}: counting bytes", case.name);
-    let mut before = 0;
-    let start = || {
-        reset(&mut server);
-        before = proxy.traffic.total();
+    // The certificate is not valid for the proxy's address, so clients verify only the chain.
+    let proxy = Proxy::bind(SocketAddr::new(unique_loopback_ip(), 0), server.address()).unwrap();
+    let proxied = Target {
+        remote: format!("ssl:{}", proxy.address()),
+        tls,
     };
-    baseline_run(case.job, &counted, start).await;
-    let baseline_bytes = proxy.traffic.total() - before;
-    reset(&mut server);
-    let counted_ours = measure::run_ours(case.job, &counted, Some(&proxy.traffic)).await;
-    let timed = median(ours);
-    Figures {
+    let baseline_traffic = run_baseline(case.job, &mut server, &proxied, Some(&proxy));
+    restore_snapshot(&mut server);
+    let our_traffic = measure::run_ours(case.job, &proxied, Some(&proxy)).await;
+
+    let timed = median(our_runs);
+    CaseResult {
         name: case.name,
         goal: case.goal,
-        ours: Measured {
+        ours: Measurement {
             job: timed.job,
             connect: timed.connect,
             rss_kb: timed.rss_kb,
-            ..counted_ours
+            ..our_traffic
         },
-        baseline: Measured {
-            job_bytes: baseline_bytes,
-            ..median(baseline)
+        baseline: Measurement {
+            job_bytes: baseline_traffic.job_bytes,
+            ..median(baseline_runs)
         },
     }
 }
 
-/// A run of the tools on a fresh server, again if one of them fails.
-async fn baseline_run(job: Job, target: &Target, mut reset: impl FnMut()) -> Measured {
-    for _ in 0..3 {
-        reset();
-        if let Some(measured) = measure::run_baseline(job, target).await {
-            return measured;
+/// Copies the database file of a stopped server.
+fn save_snapshot(server: &Server) {
+    let file = server.database_file();
+    std::fs::copy(&file, file.with_extension("seeded")).unwrap();
+}
+
+/// Restarts the server from the file that [`save_snapshot`] wrote.
+fn restore_snapshot(server: &mut Server) {
+    server.kill();
+    let file = server.database_file();
+    std::fs::copy(file.with_extension("seeded"), &file).unwrap();
+    server.start();
+}
+
+/// Runs the baseline on a freshly restored server, and retries if a tool fails.
+fn run_baseline(
+    job: Job,
+    server: &mut Server,
+    target: &Target,
+    proxy: Option<&Proxy>,
+) -> Measurement {
+    for _ in 0..MAX_BASELINE_ATTEMPTS {
+        restore_snapshot(server);
+        let bytes_before = proxy.map_or(0, Proxy::total_bytes);
+        if let Some(mut measurement) = baseline::run(job, target) {
+            measurement.job_bytes = proxy.map_or(0, Proxy::total_bytes) - bytes_before;
+            return measurement;
         }
     }
-    panic!("the OVN tools failed three times");
+    panic!("the OVN tools failed {MAX_BASELINE_ATTEMPTS} times");
 }
 
-/// That the job was done, read back by a tool that had no part in it.
-fn confirm(job: Job, server: &Server) {
-    let chassis = seed::leaving();
-    for (table, column) in job.rows_that_go() {
-        let found = server.ctl(&[
-            "--bare",
-            "--columns=_uuid",
-            "find",
-            table,
-            &format!("{column}={chassis}"),
-        ]);
-        assert_eq!(found, "", "{table} still names the chassis");
+/// Verifies independently that no row of the chassis remains.
+fn assert_job_done(job: Job, server: &Server) {
+    let chassis = seed::leaving_chassis();
+    for (table, column) in job.affected_tables() {
+        let remaining = server.find_uuid(table, &format!("{column}={chassis}"));
+        assert_eq!(remaining, "", "{table} still has rows of the chassis");
     }
 }
 
-fn median(mut runs: Vec<Measured>) -> Measured {
+fn median(mut runs: Vec<Measurement>) -> Measurement {
     runs.sort_by_key(|run| run.job);
     runs[runs.len() / 2]
 }
-
-/// How long anything here may take.
-const PATIENCE: Duration = Duration::from_secs(120);

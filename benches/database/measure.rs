@@ -1,20 +1,21 @@
-//! One job, done by us or by the OVN tools, in a process of its own.
+//! Runs a job with our client, in a worker process so that its memory can be measured.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use nix::sys::resource::{UsageWho, getrusage};
 use ovn_chassis::model::ids::SystemId;
-use ovn_chassis::ovn::indexed::Indexed;
+use ovn_chassis::ovn::indexed::{Index, Indexed};
 use ovn_chassis::ovn::northbound::{GatewayIndex, commit_evacuation};
 use ovn_chassis::ovn::southbound::{ChassisIndex, commit_chassis_del};
-use ovn_chassis::ovsdb::{Client, ServerNames, Settings, Status, TlsMaterial};
+use ovn_chassis::ovsdb::{Client, ServerNames, Settings, TlsMaterial};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Command;
+use test_support::ovsdb::{Database, NORTHBOUND, SOUTHBOUND};
+use test_support::pki::Files;
+use test_support::proxy::Proxy;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{ChildStdout, Command};
 
-use crate::proxy::Traffic;
-use crate::{PATIENCE, seed};
+use crate::{TIMEOUT, seed};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Job {
@@ -30,8 +31,8 @@ impl Job {
         }
     }
 
-    /// Tables and columns in which the chassis must not be named afterwards.
-    pub fn rows_that_go(self) -> &'static [(&'static str, &'static str)] {
+    /// Returns the tables from which the job removes the chassis, and the column with its name.
+    pub fn affected_tables(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Evacuate => &[
                 ("Gateway_Chassis", "chassis_name"),
@@ -46,296 +47,222 @@ impl Job {
     }
 }
 
-/// A server and what it takes to speak to it.
+/// A server address and the client's credentials.
 pub struct Target {
     pub remote: String,
-    pub ca: String,
-    pub certificate: String,
-    pub key: String,
+    pub tls: Files,
 }
 
+impl Target {
+    /// Returns the connection options for `ovn-nbctl` and `ovn-sbctl`.
+    pub fn tool_arguments(&self) -> Vec<String> {
+        // Without a timeout, a tool that loses its connection waits forever.
+        let mut arguments = vec![format!("--db={}", self.remote), "--timeout=60".to_owned()];
+        arguments.extend(self.tls.ovs_arguments());
+        arguments
+    }
+
+    /// Starts a client that verifies only the server's certificate chain.
+    pub fn spawn_client(&self, database: Database) -> Client {
+        let material = TlsMaterial {
+            ca: std::fs::read(&self.tls.authority).unwrap(),
+            certificate: std::fs::read(&self.tls.certificate).unwrap(),
+            key: std::fs::read(&self.tls.key).unwrap(),
+        };
+        let credentials = tokio::sync::watch::channel(Some(material)).1;
+        let settings = Settings::new(self.remote.parse().unwrap(), database.name);
+        Client::spawn(settings.with_tls(credentials, ServerNames::ChainOnly))
+    }
+}
+
+/// The cost of one run.
 #[derive(Clone, Copy, Default)]
-pub struct Measured {
+pub struct Measurement {
     pub job: Duration,
-    pub connect: Duration,
     pub job_bytes: u64,
+    /// The time to connect and to sync the index.
+    pub connect: Duration,
     pub connect_bytes: u64,
-    /// Before an evacuation: which ports hang on the chassis and who else could take each of them.
+    /// The time to list the ports of the chassis and their other candidates.
     pub view: Duration,
     pub view_bytes: u64,
+    /// The peak resident set size.
     pub rss_kb: u64,
 }
 
-fn seconds(value: &Value, key: &str) -> Duration {
-    Duration::from_secs_f64(value[key].as_f64().unwrap())
+pub fn parse_seconds(report: &Value, key: &str) -> Duration {
+    Duration::from_secs_f64(report[key].as_f64().unwrap())
 }
 
-/// Starts this program again as [`ours`]: it connects, says so, and does the job when told.
-pub async fn run_ours(job: Job, target: &Target, traffic: Option<&Traffic>) -> Measured {
-    let before = traffic.map_or(0, Traffic::total);
-    let mut child = Command::new(std::env::current_exe().unwrap())
+/// Runs the job in a [`worker_main`] process. Bytes are only counted if there is a `proxy`.
+pub async fn run_ours(job: Job, target: &Target, proxy: Option<&Proxy>) -> Measurement {
+    let mut traffic = TrafficMeter::new(proxy);
+    let mut worker = Command::new(std::env::current_exe().unwrap())
+        .args(["ours", job.as_str(), &target.remote])
         .args([
-            "ours",
-            job.as_str(),
-            &target.remote,
-            &target.ca,
-            &target.certificate,
-            &target.key,
+            &target.tls.authority,
+            &target.tls.certificate,
+            &target.tls.key,
         ])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let mut told = child.stdin.take().unwrap();
-    let mut answer = async |command: &str| -> (Value, u64) {
-        told.write_all(command.as_bytes()).await.unwrap();
-        let line = lines.next_line().await.unwrap().unwrap();
-        (
-            serde_json::from_str(&line).unwrap(),
-            traffic.map_or(0, Traffic::total),
-        )
+    let mut stdout = BufReader::new(worker.stdout.take().unwrap()).lines();
+    let mut stdin = worker.stdin.take().unwrap();
+
+    let report = read_report(&mut stdout).await;
+    let mut measurement = Measurement {
+        connect: parse_seconds(&report, "connect_s"),
+        connect_bytes: traffic.take_bytes(),
+        ..Measurement::default()
     };
-    let (connected, at_connect) = answer("").await;
-    let mut measured = Measured {
-        connect: seconds(&connected, "connect_s"),
-        connect_bytes: at_connect - before,
-        ..Measured::default()
-    };
-    let mut at_start = at_connect;
-    if job == Job::Evacuate && traffic.is_some() {
-        // Not in the timed runs: what it leaves in memory would count for the job.
-        let (view, at_view) = answer("view\n").await;
-        measured.view = seconds(&view, "view_s");
-        measured.view_bytes = at_view - at_start;
-        at_start = at_view;
+
+    // Timed runs skip this step, because its allocations would count towards the job's peak RSS.
+    if job == Job::Evacuate && proxy.is_some() {
+        stdin.write_all(b"view\n").await.unwrap();
+        let report = read_report(&mut stdout).await;
+        measurement.view = parse_seconds(&report, "view_s");
+        measurement.view_bytes = traffic.take_bytes();
     }
-    let (done, at_end) = answer("go\n").await;
-    assert!(child.wait().await.unwrap().success());
-    measured.job = seconds(&done, "job_s");
-    measured.job_bytes = at_end - at_start;
-    measured.rss_kb = done["rss_kb"].as_u64().unwrap();
-    measured
+
+    stdin.write_all(b"go\n").await.unwrap();
+    let report = read_report(&mut stdout).await;
+    measurement.job = parse_seconds(&report, "job_s");
+    measurement.job_bytes = traffic.take_bytes();
+    measurement.rss_kb = report["rss_kb"].as_u64().unwrap();
+
+    assert!(worker.wait().await.unwrap().success());
+    measurement
 }
 
-/// The process: what the controller does with its connected client, which follows who is named where.
-pub async fn ours(arguments: &[String]) {
+async fn read_report(stdout: &mut Lines<BufReader<ChildStdout>>) -> Value {
+    let line = stdout.next_line().await.unwrap().unwrap();
+    serde_json::from_str(&line).unwrap()
+}
+
+/// Attributes the traffic of a proxy to consecutive steps.
+struct TrafficMeter<'a> {
+    proxy: Option<&'a Proxy>,
+    last_total: u64,
+}
+
+impl<'a> TrafficMeter<'a> {
+    fn new(proxy: Option<&'a Proxy>) -> Self {
+        Self {
+            proxy,
+            last_total: proxy.map_or(0, Proxy::total_bytes),
+        }
+    }
+
+    /// Returns the number of bytes forwarded since the last call.
+    fn take_bytes(&mut self) -> u64 {
+        let total = self.proxy.map_or(0, Proxy::total_bytes);
+        total - std::mem::replace(&mut self.last_total, total)
+    }
+}
+
+/// The worker process. It connects, then runs one step per line on stdin, and reports each step as
+/// a line of JSON on stdout.
+pub async fn worker_main(arguments: &[String]) {
     let [job, remote, ca, certificate, key] = arguments else {
-        panic!("ours JOB REMOTE CA CERTIFICATE KEY")
+        panic!("usage: ours JOB REMOTE CA CERTIFICATE KEY")
     };
-    let begin = Instant::now();
-    let evacuate = job == Job::Evacuate.as_str();
-    let database = if evacuate {
-        "OVN_Northbound"
+    let target = Target {
+        remote: remote.clone(),
+        tls: Files {
+            authority: ca.into(),
+            certificate: certificate.into(),
+            key: key.into(),
+        },
+    };
+    let chassis = SystemId::new(seed::leaving_chassis());
+
+    if job == Job::Evacuate.as_str() {
+        evacuate(&target, &chassis).await;
     } else {
-        "OVN_Southbound"
-    };
-    let read = |path: &String| std::fs::read(path).unwrap();
-    let material = TlsMaterial {
-        ca: read(ca),
-        certificate: read(certificate),
-        key: read(key),
-    };
-    let tls = tokio::sync::watch::channel(Some(material)).1;
-    let settings =
-        Settings::new(remote.parse().unwrap(), database).with_tls(tls, ServerNames::ChainOnly);
-    let client = Client::spawn(settings);
-    let is_connected = |status: &Status| matches!(status, Status::Connected { .. });
-    tokio::time::timeout(PATIENCE, client.status().wait_for(is_connected))
-        .await
-        .unwrap()
-        .unwrap();
-    let (mut view, mut registrations) = (None, None);
-    if evacuate {
-        let followed = Indexed::<GatewayIndex>::follow(&client, |_| {}).unwrap();
-        assert!(followed.until(PATIENCE, |_| true).await);
-        view = Some(followed);
-    } else {
-        let followed = Indexed::<ChassisIndex>::follow(&client, |_| {}).unwrap();
-        assert!(followed.until(PATIENCE, |_| true).await);
-        registrations = Some(followed);
+        delete_chassis(&target, &chassis).await;
     }
-    println!("{}", json!({"connect_s": begin.elapsed().as_secs_f64()}));
-    let chassis = SystemId::new(seed::leaving());
-    let told = || {
-        let mut line = String::new();
-        // The client's task runs on another thread meanwhile.
-        std::io::stdin().read_line(&mut line).unwrap();
-        line
-    };
-    if told() == "view\n" {
-        let begin = Instant::now();
-        let ports = view
-            .as_ref()
-            .and_then(|view| view.read(|index| index.view(&chassis, &Default::default()).ports));
-        assert!(!ports.unwrap().is_empty());
-        println!("{}", json!({"view_s": begin.elapsed().as_secs_f64()}));
-        told();
-    }
-    let begin = Instant::now();
-    if let Some(view) = &view {
-        let known = view
-            .read(|index| index.view(&chassis, &Default::default()))
-            .unwrap();
-        assert!(
-            commit_evacuation(&client, &known, &[], PATIENCE)
-                .await
-                .unwrap()
-                > 0
-        );
-    } else if let Some(registrations) = &registrations {
-        let seen = registrations
-            .read(|index| index.registered(&chassis).map(|known| known.uuid))
-            .unwrap();
-        assert!(
-            commit_chassis_del(&client, &chassis, seen, PATIENCE)
-                .await
-                .unwrap()
-                > 0
-        );
-    }
-    let job_s = begin.elapsed().as_secs_f64();
-    if let Some(view) = view {
-        // The bytes that tell the view of its own job's end are the job's too.
-        assert!(
-            view.until(PATIENCE, |index| index.count(&chassis) == 0)
-                .await
-        );
-    }
-    println!("{}", json!({"job_s": job_s, "rss_kb": own_peak_kb()}));
 }
 
-/// Not by `getrusage`: that one counts what the parent held when it forked.
-fn own_peak_kb() -> u64 {
+async fn evacuate(target: &Target, chassis: &SystemId) {
+    let start = Instant::now();
+    let (client, gateways) = connect::<GatewayIndex>(target, NORTHBOUND).await;
+    println!("{}", json!({"connect_s": start.elapsed().as_secs_f64()}));
+
+    if read_command() == "view\n" {
+        let start = Instant::now();
+        let view = gateways
+            .read(|index| index.view(chassis, &Default::default()))
+            .unwrap();
+        assert!(!view.ports.is_empty());
+        println!("{}", json!({"view_s": start.elapsed().as_secs_f64()}));
+        read_command();
+    }
+
+    let start = Instant::now();
+    let view = gateways
+        .read(|index| index.view(chassis, &Default::default()))
+        .unwrap();
+    let removed = commit_evacuation(&client, &view, &[], TIMEOUT)
+        .await
+        .unwrap();
+    let elapsed = start.elapsed();
+    assert!(removed > 0);
+
+    // The monitor update that the job causes counts towards its traffic.
+    assert!(
+        gateways
+            .until(TIMEOUT, |index| index.count(chassis) == 0)
+            .await
+    );
+    report_job(elapsed);
+}
+
+async fn delete_chassis(target: &Target, chassis: &SystemId) {
+    let start = Instant::now();
+    let (client, registrations) = connect::<ChassisIndex>(target, SOUTHBOUND).await;
+    println!("{}", json!({"connect_s": start.elapsed().as_secs_f64()}));
+    read_command();
+
+    let start = Instant::now();
+    let uuid = registrations
+        .read(|index| index.registered(chassis).map(|row| row.uuid))
+        .unwrap();
+    let deleted = commit_chassis_del(&client, chassis, uuid, TIMEOUT)
+        .await
+        .unwrap();
+    assert!(deleted > 0);
+    report_job(start.elapsed());
+}
+
+/// Connects to `target` and waits until the index is in sync.
+pub async fn connect<I: Index>(target: &Target, database: Database) -> (Client, Indexed<I>) {
+    let client = target.spawn_client(database);
+    let index = Indexed::follow(&client, |_| {}).unwrap();
+    assert!(index.until(TIMEOUT, |_| true).await);
+    (client, index)
+}
+
+/// Blocks on stdin. The client's task keeps running on another thread.
+fn read_command() -> String {
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).unwrap();
+    line
+}
+
+fn report_job(elapsed: Duration) {
+    let report = json!({"job_s": elapsed.as_secs_f64(), "rss_kb": read_peak_rss_kb()});
+    println!("{report}");
+}
+
+/// Reads `VmHWM`. `getrusage` would include the memory that the parent had when it forked.
+fn read_peak_rss_kb() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let peak = status
         .lines()
         .find_map(|line| line.strip_prefix("VmHWM:"))
         .unwrap();
     peak.trim().trim_end_matches(" kB").parse().unwrap()
-}
-
-/// The job by the OVN tools. The largest of their processes counts for memory. `None` if one of them failed: on a machine
-/// that stands still for seconds they lose their connection, and wait for ever unless they are given a time.
-pub async fn run_baseline(job: Job, target: &Target) -> Option<Measured> {
-    let program = if job == Job::Evacuate {
-        "ovn-nbctl"
-    } else {
-        "ovn-sbctl"
-    };
-    let mut total = Measured::default();
-    let mut tool = async |arguments: &[&str]| -> Option<String> {
-        let output = Command::new(std::env::current_exe().unwrap())
-            .args(["wrap", program])
-            .arg(format!("--db={}", target.remote))
-            .arg(format!("--private-key={}", target.key))
-            .arg(format!("--certificate={}", target.certificate))
-            .arg(format!("--ca-cert={}", target.ca))
-            .args(["--format=json", "--timeout=60"])
-            .args(arguments)
-            .output()
-            .await
-            .unwrap();
-        if !output.status.success() {
-            eprintln!(
-                "{program} failed: {}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-            return None;
-        }
-        let stderr = String::from_utf8(output.stderr).unwrap();
-        let usage: Value = serde_json::from_str(stderr.lines().last().unwrap()).unwrap();
-        total.job += seconds(&usage, "job_s");
-        total.rss_kb = total.rss_kb.max(usage["rss_kb"].as_u64().unwrap());
-        Some(String::from_utf8(output.stdout).unwrap())
-    };
-    let chassis = seed::leaving();
-    if job == Job::ChassisDel {
-        tool(&["chassis-del", &chassis]).await?;
-        return Some(total);
-    }
-    let named = format!("chassis_name={chassis}");
-    let find = |table: &'static str| ["--columns=_uuid", "find", table, named.as_str()];
-    let holders = |table: &'static str, column: &'static str| [column, "list", table];
-    let look = [
-        &find("Gateway_Chassis")[..],
-        &["--"],
-        &find("HA_Chassis")[..],
-        &["--"],
-        &holders("Logical_Router_Port", "--columns=_uuid,gateway_chassis")[..],
-        &["--"],
-        &holders("HA_Chassis_Group", "--columns=_uuid,ha_chassis")[..],
-    ]
-    .concat();
-    let found = tool(&look).await?;
-    let removals = removals(&found);
-    let removals: Vec<&str> = removals.iter().map(String::as_str).collect();
-    tool(&removals).await?;
-    let left = tool(
-        &[
-            &find("Gateway_Chassis")[..],
-            &["--"],
-            &find("HA_Chassis")[..],
-        ]
-        .concat(),
-    )
-    .await?;
-    assert!(!left.contains("uuid\",\""), "rows are left: {left}");
-    Some(total)
-}
-
-/// The arguments of the one call that takes every row out of whatever holds it.
-pub fn removals(found: &str) -> Vec<String> {
-    let tables: Vec<Value> = serde_json::Deserializer::from_str(found)
-        .into_iter()
-        .map(|table| table.unwrap())
-        .collect();
-    let uuids = |value: &Value| -> Vec<String> {
-        let text = value.to_string();
-        text.split('"')
-            .filter(|part| part.len() == 36)
-            .map(str::to_owned)
-            .collect()
-    };
-    let rows = |at: usize| -> std::collections::BTreeSet<String> {
-        uuids(&tables[at]["data"]).into_iter().collect()
-    };
-    let mut arguments = Vec::new();
-    for (ours, holders, table, column) in [
-        (
-            rows(0),
-            &tables[2],
-            "Logical_Router_Port",
-            "gateway_chassis",
-        ),
-        (rows(1), &tables[3], "HA_Chassis_Group", "ha_chassis"),
-    ] {
-        for holder in holders["data"].as_array().unwrap() {
-            let own = uuids(&holder[0]);
-            for row in uuids(&holder[1])
-                .into_iter()
-                .filter(|row| ours.contains(row))
-            {
-                if !arguments.is_empty() {
-                    arguments.push("--".to_owned());
-                }
-                arguments.extend(["remove", table, &own[0], column, &row].map(str::to_owned));
-            }
-        }
-    }
-    arguments
-}
-
-/// Runs one command and tells, in the last line of stderr, how long it took and how much memory it had at most.
-pub fn wrap(arguments: &[String]) {
-    let begin = Instant::now();
-    let status = std::process::Command::new(&arguments[0])
-        .args(&arguments[1..])
-        .status()
-        .unwrap();
-    let job_s = begin.elapsed().as_secs_f64();
-    let rss_kb = getrusage(UsageWho::RUSAGE_CHILDREN).unwrap().max_rss();
-    eprintln!("{}", json!({"job_s": job_s, "rss_kb": rss_kb}));
-    std::process::exit(status.code().unwrap_or(1));
 }

@@ -1,26 +1,32 @@
-//! The table for people and `target/bench.json` for programs.
+//! Prints the results as a table and writes them to `target/bench.json`.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::measure::Measured;
+use crate::measure::Measurement;
 
-pub struct Figures {
-    pub name: &'static str,
-    pub goal: (f64, u64),
-    pub ours: Measured,
-    pub baseline: Measured,
+/// The minimum factors by which our client should beat the baseline.
+#[derive(Clone, Copy)]
+pub struct Goal {
+    pub speedup: f64,
+    pub byte_reduction: u64,
 }
 
-impl Figures {
+/// The measurements of one benchmark case.
+pub struct CaseResult {
+    pub name: &'static str,
+    pub goal: Goal,
+    pub ours: Measurement,
+    pub baseline: Measurement,
+}
+
+impl CaseResult {
     fn ratio(&self) -> f64 {
         self.baseline.job.as_secs_f64() / self.ours.job.as_secs_f64()
     }
 
     fn to_json(&self) -> Value {
-        let round =
-            |number: f64, digits: i32| (number * 10_f64.powi(digits)).round() / 10_f64.powi(digits);
         json!({
             "name": self.name,
             "ours_s": round(self.ours.job.as_secs_f64(), 6),
@@ -38,16 +44,22 @@ impl Figures {
     }
 }
 
-pub fn print(rows: &[Figures]) {
+fn round(number: f64, digits: i32) -> f64 {
+    let scale = 10_f64.powi(digits);
+    (number * scale).round() / scale
+}
+
+pub fn print(rows: &[CaseResult]) {
     println!(
-        "Ours on a connected client, the connection apart; baseline: processes of ovn-nbctl/ovn-sbctl from start to end."
+        "ours: connected client, excluding the initial sync; baseline: ovn-nbctl/ovn-sbctl runs"
     );
     println!(
-        "{:<18} {:>9} {:>10} {:>7} {:>6} {:>10} {:>12} {:>7} {:>6} {:>9} {:>9} {:>11} {:>11} {:>9} {:>11}",
+        "{:<18} {:>9} {:>10} {:>7} {:>6} {:>10} {:>12} {:>7} {:>6} \
+         {:>9} {:>9} {:>11} {:>11} {:>9} {:>11}",
         "name",
         "ours ms",
         "baseline",
-        "faster",
+        "speedup",
         "goal",
         "ours bytes",
         "baseline",
@@ -56,22 +68,23 @@ pub fn print(rows: &[Figures]) {
         "ours kB",
         "baseline",
         "connect ms",
-        "its bytes",
-        "naming ms",
-        "its bytes"
+        "bytes",
+        "view ms",
+        "bytes"
     );
     for row in rows {
         println!(
-            "{:<18} {:>9.1} {:>10.1} {:>6.1}x {:>5}x {:>10} {:>12} {:>7} {:>6} {:>9} {:>9} {:>11.1} {:>11} {:>9.1} {:>11}",
+            "{:<18} {:>9.1} {:>10.1} {:>6.1}x {:>5}x {:>10} {:>12} {:>7} {:>6} \
+             {:>9} {:>9} {:>11.1} {:>11} {:>9.1} {:>11}",
             row.name,
             row.ours.job.as_secs_f64() * 1e3,
             row.baseline.job.as_secs_f64() * 1e3,
             row.ratio(),
-            row.goal.0,
+            row.goal.speedup,
             row.ours.job_bytes,
             row.baseline.job_bytes,
             row.baseline.job_bytes / row.ours.job_bytes.max(1),
-            row.goal.1,
+            row.goal.byte_reduction,
             row.ours.rss_kb,
             row.baseline.rss_kb,
             row.ours.connect.as_secs_f64() * 1e3,
@@ -82,24 +95,22 @@ pub fn print(rows: &[Figures]) {
     }
 }
 
-fn target_folder() -> PathBuf {
+fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(
         || Path::new(env!("CARGO_MANIFEST_DIR")).join("target"),
         PathBuf::from,
     )
 }
 
-/// Replaces our rows in the file and leaves those of other measurements.
-pub fn write(rows: &[Figures]) {
-    let path = target_folder().join("bench.json");
-    let held = std::fs::read(&path)
-        .ok()
-        .and_then(|bytes| serde_json::from_slice::<Vec<Value>>(&bytes).ok());
-    let mut all: Vec<Value> = rows.iter().map(Figures::to_json).collect();
-    let others = held
-        .unwrap_or_default()
-        .into_iter()
-        .filter(|row| rows.iter().all(|ours| row["name"] != ours.name));
-    all.extend(others);
+/// Updates these cases in `bench.json` and preserves the results of other benchmarks.
+pub fn write(rows: &[CaseResult]) {
+    let path = target_dir().join("bench.json");
+    let mut others: Vec<Value> = match std::fs::read(&path) {
+        Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
+        Err(_) => Vec::new(),
+    };
+    others.retain(|other| rows.iter().all(|row| other["name"] != row.name));
+
+    let all: Vec<Value> = rows.iter().map(CaseResult::to_json).chain(others).collect();
     std::fs::write(&path, serde_json::to_vec_pretty(&all).unwrap()).unwrap();
 }

@@ -1,18 +1,20 @@
-//! Databases of the size of a large cloud, with rows as Neutron writes them.
+//! Fills databases with the rows that Neutron would create in a large cloud.
+
+use std::ops::Range;
 
 use ovn_chassis::ovsdb::{Atom, Client, Datum, Operation, Outcome, Row, Settings, Uuid};
+use test_support::ovsdb::{Database, SOUTHBOUND, Server};
 
-use crate::PATIENCE;
-use crate::launch::{SOUTHBOUND, Server};
+use crate::TIMEOUT;
 
-/// Gateway chassis of the cloud.
-const CHASSIS: usize = 50;
-/// Candidates of each router port.
-const CANDIDATES: usize = 3;
-/// Ports inserted by one transaction.
-const BATCH: usize = 500;
+/// The number of gateway chassis.
+const CHASSIS_COUNT: usize = 50;
+/// The number of `Gateway_Chassis` rows per router port.
+const CANDIDATES_PER_PORT: usize = 3;
+/// The number of ports inserted per transaction.
+const BATCH_SIZE: usize = 500;
 
-/// A UUID that is the same in every run and looks like any other.
+/// Returns a deterministic UUID that looks random. Each `kind` has its own sequence.
 fn uuid(kind: u128, number: usize) -> Uuid {
     let mixed = (number as u128 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
         ^ (kind << 120);
@@ -20,11 +22,11 @@ fn uuid(kind: u128, number: usize) -> Uuid {
 }
 
 fn chassis(number: usize) -> String {
-    uuid(1, number % CHASSIS).to_string()
+    uuid(1, number % CHASSIS_COUNT).to_string()
 }
 
-/// The chassis that leaves.
-pub fn leaving() -> String {
+/// Returns the name of the chassis that the benchmark removes.
+pub fn leaving_chassis() -> String {
     chassis(0)
 }
 
@@ -32,36 +34,40 @@ fn named(name: &str) -> Atom {
     Atom::NamedUuid(name.to_owned())
 }
 
-pub async fn fill(server: &Server, database: &str, size: usize) {
-    let client = Client::spawn(Settings::new(server.unix().parse().unwrap(), database));
-    let southbound = database == SOUTHBOUND.0;
-    if southbound {
-        client.transact(&registrations(), PATIENCE).await.unwrap();
+/// Inserts `size` router ports (Northbound) or VM port bindings (Southbound).
+pub async fn fill(server: &Server, database: Database, size: usize) {
+    let client = Client::spawn(Settings::new(
+        server.unix_remote().parse().unwrap(),
+        database.name,
+    ));
+    let is_southbound = database == SOUTHBOUND;
+    if is_southbound {
+        client.transact(&plan_chassis(), TIMEOUT).await.unwrap();
     }
-    for begin in (0..size).step_by(BATCH) {
-        let numbers = begin..(begin + BATCH).min(size);
-        let plan = if southbound {
-            bindings(numbers)
+    for start in (0..size).step_by(BATCH_SIZE) {
+        let numbers = start..(start + BATCH_SIZE).min(size);
+        let plan = if is_southbound {
+            plan_vm_bindings(numbers)
         } else {
-            router_ports(numbers)
+            plan_router_ports(numbers)
         };
-        client.transact(&plan, PATIENCE).await.unwrap();
+        client.transact(&plan, TIMEOUT).await.unwrap();
     }
 }
 
-/// One router with its ports, each with its candidates.
-fn router_ports(numbers: std::ops::Range<usize>) -> Vec<Operation> {
+/// Inserts one router, its ports, and their `Gateway_Chassis` rows.
+fn plan_router_ports(numbers: Range<usize>) -> Vec<Operation> {
     let mut plan = Vec::new();
     let mut ports = Vec::new();
     let router = uuid(2, numbers.start);
     for number in numbers {
         let name = format!("lrp-{}", uuid(3, number));
         let mut rows = Vec::new();
-        for candidate in 0..CANDIDATES {
-            let of = chassis(number * CANDIDATES + candidate);
+        for candidate in 0..CANDIDATES_PER_PORT {
+            let chassis_name = chassis(number * CANDIDATES_PER_PORT + candidate);
             let row = Row::new()
-                .with("name", format!("{name}_{of}"))
-                .with("chassis_name", of)
+                .with("name", format!("{name}_{chassis_name}"))
+                .with("chassis_name", chassis_name)
                 .with("priority", candidate as i64 + 1);
             let label = format!("g{number}x{candidate}");
             plan.push(Operation::insert_named("Gateway_Chassis", &label, row));
@@ -103,9 +109,10 @@ fn router_ports(numbers: std::ops::Range<usize>) -> Vec<Operation> {
     plan
 }
 
-fn registrations() -> Vec<Operation> {
+/// Inserts an `Encap`, a `Chassis` and a `Chassis_Private` row for each chassis, in that order.
+fn plan_chassis() -> Vec<Operation> {
     let mut plan = Vec::new();
-    for number in 0..CHASSIS {
+    for number in 0..CHASSIS_COUNT {
         let name = chassis(number);
         let encap = Row::new()
             .with("type", "geneve")
@@ -116,12 +123,14 @@ fn registrations() -> Vec<Operation> {
             &format!("e{number}"),
             encap,
         ));
+
         let mut row = Row::new()
             .with("name", name.as_str())
             .with("hostname", format!("net-{number:02}.cloud.example"));
         row.insert("encaps".to_owned(), named(&format!("e{number}")).into());
         let label = format!("c{number}");
         plan.push(Operation::insert_named("Chassis", &label, row));
+
         let mut private = Row::new().with("name", name);
         private.insert("chassis".to_owned(), named(&label).into());
         plan.push(Operation::insert("Chassis_Private", private));
@@ -129,14 +138,14 @@ fn registrations() -> Vec<Operation> {
     plan
 }
 
-/// One network's bindings. Those of gateway ports sit on gateway chassis, as do one in ten of the others here: deleting
-/// a chassis then has references to clear.
-fn bindings(numbers: std::ops::Range<usize>) -> Vec<Operation> {
-    let key = numbers.start / BATCH + 1;
+/// Inserts one datapath and its VM port bindings, none of which is bound to a chassis.
+fn plan_vm_bindings(numbers: Range<usize>) -> Vec<Operation> {
+    let key = numbers.start / BATCH_SIZE + 1;
     let datapath = Row::new().with("tunnel_key", key as i64);
     let mut plan = vec![Operation::insert_named("Datapath_Binding", "dp", datapath)];
     for (key, number) in numbers.enumerate() {
         let port = uuid(6, number);
+
         let mut row = Row::new()
             .with("logical_port", port.to_string())
             .with("tunnel_key", key as i64 + 1)
@@ -165,28 +174,26 @@ fn bindings(numbers: std::ops::Range<usize>) -> Vec<Operation> {
     plan
 }
 
-/// Each gateway port of [`router_ports`] on its first choice, as northd and the chassis leave it.
+/// Binds each port of [`plan_router_ports`] to its highest-priority chassis, as OVN would.
 pub async fn fill_gateway_bindings(server: &Server, size: usize) {
-    let client = Client::spawn(Settings::new(server.unix().parse().unwrap(), SOUTHBOUND.0));
-    let registered = client.transact(&registrations(), PATIENCE).await.unwrap();
-    // Of each chassis: its Encap, its Chassis and its Chassis_Private.
-    let row = |outcome: &Outcome| {
-        if let Outcome::Inserted(row) = outcome {
-            Some(*row)
-        } else {
-            None
-        }
-    };
-    let rows: Vec<Uuid> = registered
-        .iter()
-        .skip(1)
-        .step_by(3)
-        .filter_map(row)
-        .collect();
-    for begin in (0..size).step_by(BATCH) {
-        let datapath = Row::new().with("tunnel_key", (begin / BATCH + 1) as i64);
+    let client = Client::spawn(Settings::new(
+        server.unix_remote().parse().unwrap(),
+        SOUTHBOUND.name,
+    ));
+    let registered = client.transact(&plan_chassis(), TIMEOUT).await.unwrap();
+    // The `Chassis` row is the second of the three rows per chassis.
+    let mut rows = Vec::new();
+    for outcome in registered.iter().skip(1).step_by(3) {
+        let Outcome::Inserted(uuid) = outcome else {
+            panic!("unexpected outcome {outcome:?}");
+        };
+        rows.push(*uuid);
+    }
+
+    for start in (0..size).step_by(BATCH_SIZE) {
+        let datapath = Row::new().with("tunnel_key", (start / BATCH_SIZE + 1) as i64);
         let mut plan = vec![Operation::insert_named("Datapath_Binding", "dp", datapath)];
-        for (key, number) in (begin..(begin + BATCH).min(size)).enumerate() {
+        for (key, number) in (start..(start + BATCH_SIZE).min(size)).enumerate() {
             let mut row = Row::new()
                 .with("logical_port", format!("cr-lrp-{}", uuid(3, number)))
                 .with("type", "chassisredirect")
@@ -194,10 +201,13 @@ pub async fn fill_gateway_bindings(server: &Server, size: usize) {
                 .with("datapath", named("dp"));
             row.insert(
                 "chassis".to_owned(),
-                Atom::Uuid(rows[(number * CANDIDATES + CANDIDATES - 1) % CHASSIS]).into(),
+                Atom::Uuid(
+                    rows[(number * CANDIDATES_PER_PORT + CANDIDATES_PER_PORT - 1) % CHASSIS_COUNT],
+                )
+                .into(),
             );
             plan.push(Operation::insert("Port_Binding", row));
         }
-        client.transact(&plan, PATIENCE).await.unwrap();
+        client.transact(&plan, TIMEOUT).await.unwrap();
     }
 }

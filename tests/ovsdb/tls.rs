@@ -1,203 +1,190 @@
+//! TLS handshakes with `ovsdb-server`: verification modes, error messages and rotation.
+
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{Client, Credentials, ServerNames, Settings, TlsMaterial};
+use ovn_chassis::ovsdb::{Client, Fault, ServerNames, TlsMaterial};
+use test_support::ovsdb::{NORTHBOUND, Server, Transport};
+use test_support::pki::{Authority, Identity};
 use tokio::sync::watch;
 
-use super::certificates::{Authority, Validity};
-use super::launch::{NORTHBOUND, Server, Transport};
-use super::{away_because, connected, settings};
+use super::{
+    client_material, connection_error, fixed_credentials, settings, settings_without_retry,
+    tls_material, wait_for_connection, wait_for_error, wait_for_status,
+};
 
-fn held(material: TlsMaterial) -> Credentials {
-    // The sender may go: what it held stays.
-    watch::channel(Some(material)).1
+const ALL_MODES: [ServerNames; 2] = [ServerNames::Verify, ServerNames::ChainOnly];
+
+fn spawn_client(server: &Server, material: TlsMaterial, mode: ServerNames) -> Client {
+    let settings = settings(&server.remote(), NORTHBOUND.name);
+    Client::spawn(settings.with_tls(fixed_credentials(material), mode))
 }
 
-fn tls_settings(server: &Server, material: TlsMaterial, names: ServerNames) -> Settings {
-    settings(&server.remote(), "OVN_Northbound").with_tls(held(material), names)
-}
-
-#[tokio::test]
-async fn a_server_proves_its_address() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("ca");
-    let server = Server::standalone(folder.path(), NORTHBOUND, Transport::Tls(&authority));
-    let client = Client::spawn(tls_settings(
-        &server,
-        authority.client(),
-        ServerNames::Verify,
-    ));
-    connected(&client).await;
+/// Returns a certificate that expired on 2021-01-01.
+fn expired_identity(ca: &Authority) -> Identity {
+    ca.identity_until("expired", None, 2021)
 }
 
 #[tokio::test]
-async fn a_certificate_for_another_address_is_refused_unless_only_the_chain_is_asked_for() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("ca");
-    let pair = authority.issue(
-        &["192.0.2.1".parse().unwrap()],
-        &["db.example"],
-        Validity::Now,
-    );
-    let server = Server::with_certificate(folder.path(), &authority, &pair);
-    let strict = Client::spawn(tls_settings(
-        &server,
-        authority.client(),
-        ServerNames::Verify,
-    ));
-    let message = away_because(&strict, "is not valid for").await;
+async fn accepts_matching_ip_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("ca");
+    let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
+
+    let client = spawn_client(&server, client_material(&ca), ServerNames::Verify);
+    wait_for_connection(&client).await;
+}
+
+#[tokio::test]
+async fn name_mismatch_needs_chain_mode() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("ca");
+    // Valid for 127.0.0.1 and some DNS names, but not for the server's address.
+    let server = Server::with_identity(dir.path(), &ca, &ca.identity("db", None));
+
+    let client = spawn_client(&server, client_material(&ca), ServerNames::Verify);
+    let message = wait_for_error(&client, "is not valid for").await;
     assert!(message.starts_with(&server.remote()), "{message}");
-    let chain = Client::spawn(tls_settings(
-        &server,
-        authority.client(),
-        ServerNames::ChainOnly,
-    ));
-    connected(&chain).await;
+
+    let client = spawn_client(&server, client_material(&ca), ServerNames::ChainOnly);
+    wait_for_connection(&client).await;
 }
 
 #[tokio::test]
-async fn wrong_authorities_and_expired_certificates_are_told_apart() {
-    let folder = tempfile::tempdir().unwrap();
-    let ours = Authority::new("ours");
-    let theirs = Authority::new("theirs");
-    let server = Server::standalone(
-        &folder.path().join("good"),
-        NORTHBOUND,
-        Transport::Tls(&ours),
-    );
-    for names in [ServerNames::Verify, ServerNames::ChainOnly] {
-        let stranger = Client::spawn(tls_settings(&server, theirs.client(), names));
-        away_because(&stranger, "is not signed by our CA (ca.crt)").await;
+async fn reports_untrusted_certificates() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("ca");
+    let other_ca = Authority::new("other");
+    let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
+
+    for mode in ALL_MODES {
+        let client = spawn_client(&server, client_material(&other_ca), mode);
+        wait_for_error(&client, "is not signed by the configured CA (ca.crt)").await;
     }
-    let foreign = theirs.issue(&[], &["client.example"], Validity::Now);
-    let foreign = TlsMaterial {
-        ca: ours.pem.clone().into_bytes(),
-        ..theirs.material(&foreign)
-    };
-    let unknown = Client::spawn(tls_settings(&server, foreign, ServerNames::Verify));
-    away_because(
-        &unknown,
-        "refuses our client certificate: the server does not know its CA",
+
+    let untrusted = tls_material(&ca, &other_ca.identity_for("client.example"));
+    let client = spawn_client(&server, untrusted, ServerNames::Verify);
+    wait_for_error(&client, "rejected the client certificate: unknown CA").await;
+}
+
+#[tokio::test]
+async fn reports_expired_certificates() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("ca");
+    let expired = expired_identity(&ca);
+    let server = Server::with_identity(dir.path(), &ca, &expired);
+
+    let client = spawn_client(&server, tls_material(&ca, &expired), ServerNames::Verify);
+    wait_for_error(
+        &client,
+        "client certificate (tls.crt) expired on 2021-01-01; renew it",
     )
     .await;
 
-    let past = ours.issue(&[], &["client.example"], Validity::Past);
-    let expired = Client::spawn(tls_settings(
-        &server,
-        ours.material(&past),
-        ServerNames::Verify,
-    ));
-    away_because(
-        &expired,
-        "client certificate (tls.crt) expired on 2004-02-28; renew it",
-    )
-    .await;
-
-    let old = ours.issue(&[], &["db.example"], Validity::Past);
-    let old_server = Server::with_certificate(&folder.path().join("old"), &ours, &old);
-    for names in [ServerNames::Verify, ServerNames::ChainOnly] {
-        let client = Client::spawn(tls_settings(&old_server, ours.client(), names));
-        away_because(&client, "expired on 2004-02-28").await;
+    let expected = format!("certificate of {} expired on 2021-01-01", server.remote());
+    for mode in ALL_MODES {
+        let client = spawn_client(&server, client_material(&ca), mode);
+        wait_for_error(&client, &expected).await;
     }
 }
 
 #[tokio::test]
-async fn a_rotated_secret_is_used_at_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("ca");
-    let server = Server::standalone(folder.path(), NORTHBOUND, Transport::Tls(&authority));
-    let (secret, source) = watch::channel(None);
-    let mut wanted =
-        settings(&server.remote(), "OVN_Northbound").with_tls(source, ServerNames::Verify);
-    // Longer than the test's patience: only the new Secret can end the pause.
-    wanted.backoff_least = Duration::from_secs(600);
-    wanted.backoff_most = Duration::from_secs(600);
-    let client = Client::spawn(wanted);
-    away_because(&client, "no certificate is configured").await;
-    let past = authority.issue(&[], &["client.example"], Validity::Past);
-    secret.send_replace(Some(authority.material(&past)));
-    away_because(&client, "expired on 2004-02-28").await;
-    secret.send_replace(Some(authority.client()));
-    connected(&client).await;
+async fn new_credentials_end_the_backoff() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("ca");
+    let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
+    let (secret, credentials) = watch::channel(None);
+    let settings = settings_without_retry(&server.remote(), NORTHBOUND.name);
+    let client = Client::spawn(settings.with_tls(credentials, ServerNames::Verify));
+    wait_for_error(&client, "no certificate is configured").await;
+
+    secret.send_replace(Some(tls_material(&ca, &expired_identity(&ca))));
+    wait_for_error(&client, "expired on 2021-01-01").await;
+
+    secret.send_replace(Some(client_material(&ca)));
+    wait_for_connection(&client).await;
 }
 
-#[tokio::test]
-async fn tls_to_a_plain_port_and_plain_to_a_tls_port_are_recognised() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("ca");
-    let plain = Server::standalone(&folder.path().join("plain"), NORTHBOUND, Transport::Tcp);
-    let wrong = plain.remote().replace("tcp:", "ssl:");
-    let mut wanted =
-        settings(&wrong, "OVN_Northbound").with_tls(held(authority.client()), ServerNames::Verify);
-    wanted.connect_deadline = Duration::from_secs(1);
-    let client = Client::spawn(wanted);
-    let message = super::status_until(&client, |status| {
-        let text = status.to_string();
-        !text.contains("not connected yet")
-    })
-    .await
-    .to_string();
-    assert!(message.starts_with(&wrong), "{message}");
-    let tls = Server::standalone(
-        &folder.path().join("tls"),
-        NORTHBOUND,
-        Transport::Tls(&authority),
-    );
-    let client = Client::spawn(settings(
-        &tls.remote().replace("ssl:", "tcp:"),
-        "OVN_Northbound",
-    ));
-    super::status_until(&client, |status| {
-        !status.to_string().contains("not connected yet")
+/// Waits until the first connection attempt has failed, and returns the status message.
+async fn wait_for_first_error(client: &Client) -> String {
+    let status = wait_for_status(client, |status| {
+        connection_error(status).is_some_and(|error| !matches!(*error, Fault::NotYet))
     })
     .await;
+    status.to_string()
 }
 
-/// Certificates as OVS' own tool makes them carry no name at all.
 #[tokio::test]
-async fn certificates_of_ovs_pki_work_with_the_chain_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = format!("--dir={}", folder.path().join("pki").display());
-    let log = format!("--log={}", folder.path().join("log").display());
-    let pki = |arguments: &[&str]| {
-        let arguments = [&["--force", dir.as_str(), log.as_str()], arguments].concat();
-        let done = std::process::Command::new("ovs-pki")
-            .args(&arguments)
-            .current_dir(folder.path())
-            .output()
-            .unwrap();
-        assert!(
-            done.status.success(),
-            "{}",
-            String::from_utf8_lossy(&done.stderr)
-        );
-    };
-    pki(&["init"]);
-    pki(&["req+sign", "db", "switch"]);
-    pki(&["req+sign", "client", "controller"]);
-    let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
-    // Each role has its own authority: both sides are given both.
-    let both = read("pki/switchca/cacert.pem") + &read("pki/controllerca/cacert.pem");
-    let mut authority = Authority::new("unused");
-    authority.pem = both;
-    let pair = super::certificates::Pair {
-        certificate: read("db-cert.pem"),
-        key: read("db-privkey.pem"),
-    };
-    let server = Server::with_certificate(&folder.path().join("db"), &authority, &pair);
-    let client = super::certificates::Pair {
-        certificate: read("client-cert.pem"),
-        key: read("client-privkey.pem"),
-    };
-    let strict = Client::spawn(tls_settings(
-        &server,
-        authority.material(&client),
-        ServerNames::Verify,
-    ));
-    away_because(&strict, "--ovsdb-verify=chain").await;
-    let chain = Client::spawn(tls_settings(
-        &server,
-        authority.material(&client),
-        ServerNames::ChainOnly,
-    ));
-    connected(&chain).await;
+async fn tls_to_plaintext_port_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tcp);
+    let remote = format!("ssl:{}", server.address());
+    let credentials = fixed_credentials(client_material(&Authority::new("ca")));
+    let mut settings =
+        settings(&remote, NORTHBOUND.name).with_tls(credentials, ServerNames::Verify);
+    settings.connect_timeout = Duration::from_secs(1);
+
+    let message = wait_for_first_error(&Client::spawn(settings)).await;
+    assert!(message.starts_with(&remote), "{message}");
+}
+
+#[tokio::test]
+async fn plaintext_to_tls_port_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new("ca");
+    let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
+    let remote = format!("tcp:{}", server.address());
+
+    let client = Client::spawn(settings(&remote, NORTHBOUND.name));
+    let message = wait_for_first_error(&client).await;
+    assert!(message.starts_with(&remote), "{message}");
+}
+
+fn run_ovs_pki(dir: &Path, arguments: &[&str]) {
+    let output = Command::new("ovs-pki")
+        .arg("--force")
+        .arg(format!("--dir={}", dir.join("pki").display()))
+        .arg(format!("--log={}", dir.join("log").display()))
+        .args(arguments)
+        .current_dir(dir)
+        .output()
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+}
+
+fn read_file(dir: &Path, name: &str) -> String {
+    std::fs::read_to_string(dir.join(name)).unwrap()
+}
+
+fn ovs_pki_identity(dir: &Path, name: &str, role: &str) -> Identity {
+    run_ovs_pki(dir, &["req+sign", name, role]);
+    Identity {
+        certificate: read_file(dir, &format!("{name}-cert.pem")),
+        key: read_file(dir, &format!("{name}-privkey.pem")),
+    }
+}
+
+/// Certificates from `ovs-pki` have no name that could match the server's address.
+#[tokio::test]
+async fn ovs_pki_needs_chain_mode() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path();
+    run_ovs_pki(dir, &["init"]);
+    let server_identity = ovs_pki_identity(dir, "db", "switch");
+    let client_identity = ovs_pki_identity(dir, "client", "controller");
+
+    // Each role has its own CA, so both sides trust a bundle of the two.
+    let mut ca = Authority::new("unused");
+    ca.certificate = read_file(dir, "pki/switchca/cacert.pem");
+    ca.certificate += &read_file(dir, "pki/controllerca/cacert.pem");
+    let server = Server::with_identity(&dir.join("db"), &ca, &server_identity);
+    let material = tls_material(&ca, &client_identity);
+
+    let client = spawn_client(&server, material.clone(), ServerNames::Verify);
+    wait_for_error(&client, "--ovsdb-verify=chain").await;
+
+    let client = spawn_client(&server, material, ServerNames::ChainOnly);
+    wait_for_connection(&client).await;
 }

@@ -14,6 +14,7 @@ pub mod expect;
 pub mod kube_api;
 pub mod monitor;
 pub mod node;
+pub mod ovsdb;
 pub mod pki;
 pub mod proxy;
 pub mod recorder;

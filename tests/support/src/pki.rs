@@ -1,4 +1,5 @@
-//! A certificate authority of the test's own.
+//! A certificate authority for tests.
+
 use std::path::{Path, PathBuf};
 
 use rcgen::{
@@ -6,8 +7,13 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
+const DEFAULT_EXPIRY_YEAR: i32 = 2100;
+
+/// A self-signed CA. The certificates it issues are valid for both clients and servers.
+#[deprecated(note = "CertificateAuthority")]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    /// The CA certificate in PEM.
     pub certificate: String,
 }
 
@@ -18,17 +24,20 @@ pub struct Identity {
     pub key: String,
 }
 
-/// An identity written to files, as OVS tools want it.
+/// The paths of an identity and its CA certificate.
 #[derive(Clone, Debug)]
+#[deprecated(note = "TlsFiles")]
 pub struct Files {
     pub certificate: PathBuf,
     pub key: PathBuf,
+    #[deprecated(note = "ca_certificate")]
     pub authority: PathBuf,
 }
 
 impl Authority {
+    /// Generates a CA with the common name `name`.
     pub fn new(name: &str) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names");
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![
@@ -36,96 +45,101 @@ impl Authority {
             KeyUsagePurpose::DigitalSignature,
             KeyUsagePurpose::CrlSign,
         ];
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params
-            .self_signed(&key)
-            .expect("a certificate authority")
-            .pem();
+
+        let key = KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap().pem();
         Self {
             issuer: Issuer::new(params, key),
             certificate,
         }
     }
 
+    /// Returns the CA's private key in PEM.
     pub fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    pub fn identity(&self, common_name: &str, organisation: Option<&str>) -> Identity {
-        self.identity_until(common_name, organisation, 2100)
+    /// Issues a certificate for 127.0.0.1, `localhost` and `kubernetes.default.svc`.
+    pub fn identity(&self, common_name: &str, organization: Option<&str>) -> Identity {
+        self.identity_until(common_name, organization, DEFAULT_EXPIRY_YEAR)
     }
 
-    /// `last_year` in the past makes an expired certificate.
+    /// Like [`Self::identity`], but the certificate expires on January 1 of `expiry_year`.
+    #[deprecated(note = "identity_expiring")]
     pub fn identity_until(
         &self,
         common_name: &str,
-        organisation: Option<&str>,
-        last_year: i32,
+        organization: Option<&str>,
+        expiry_year: i32,
     ) -> Identity {
         let names = ["127.0.0.1", "localhost", "kubernetes.default.svc"].map(String::from);
-        self.issue(&names, common_name, organisation, last_year)
+        self.issue(&names, common_name, organization, expiry_year)
     }
 
-    /// A certificate for a Service, without IP addresses. `localhost` lets tests connect by name
-    /// without a DNS server.
+    /// Issues a certificate for a single DNS name or IP address.
+    pub fn identity_for(&self, host: &str) -> Identity {
+        self.issue(&[host.to_owned()], host, None, DEFAULT_EXPIRY_YEAR)
+    }
+
+    /// Issues a certificate for a Service, without IP addresses. It includes `localhost` so that
+    /// tests can connect by name without a DNS server.
     pub fn service_identity(&self, service: &str, namespace: &str) -> Identity {
         let names = [
             format!("{service}.{namespace}.svc.cluster.local"),
             "localhost".to_owned(),
         ];
-        self.issue(&names, service, None, 2100)
+        self.issue(&names, service, None, DEFAULT_EXPIRY_YEAR)
     }
 
     fn issue(
         &self,
         names: &[String],
         common_name: &str,
-        organisation: Option<&str>,
-        last_year: i32,
+        organization: Option<&str>,
+        expiry_year: i32,
     ) -> Identity {
-        let mut params = CertificateParams::new(names).expect("valid names");
+        let mut params = CertificateParams::new(names).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params
             .distinguished_name
             .push(DnType::CommonName, common_name);
-        if let Some(organisation) = organisation {
+        if let Some(organization) = organization {
             params
                 .distinguished_name
-                .push(DnType::OrganizationName, organisation);
+                .push(DnType::OrganizationName, organization);
         }
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
-        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params
-            .signed_by(&key, &self.issuer)
-            .expect("a certificate")
-            .pem();
+
+        let key = KeyPair::generate().unwrap();
+        let certificate = params.signed_by(&key, &self.issuer).unwrap().pem();
         Identity {
             certificate,
             key: key.serialize_pem(),
         }
     }
 
-    pub fn write(&self, folder: &Path, name: &str, identity: &Identity) -> Files {
+    /// Writes `NAME.crt`, `NAME.key` and `ca.crt` to `directory`.
+    pub fn write(&self, directory: &Path, name: &str, identity: &Identity) -> Files {
         let files = Files {
-            certificate: folder.join(format!("{name}.crt")),
-            key: folder.join(format!("{name}.key")),
-            authority: folder.join("ca.crt"),
+            certificate: directory.join(format!("{name}.crt")),
+            key: directory.join(format!("{name}.key")),
+            authority: directory.join("ca.crt"),
         };
-        std::fs::write(&files.certificate, &identity.certificate).expect("certificate file");
-        std::fs::write(&files.key, &identity.key).expect("key file");
-        std::fs::write(&files.authority, &self.certificate).expect("authority file");
+        std::fs::write(&files.certificate, &identity.certificate).unwrap();
+        std::fs::write(&files.key, &identity.key).unwrap();
+        std::fs::write(&files.authority, &self.certificate).unwrap();
         files
     }
 }
 
 impl Files {
-    /// The three TLS options that every OVS and OVN program shares.
+    /// Returns the TLS options that all OVS and OVN binaries accept.
     pub fn ovs_arguments(&self) -> [String; 3] {
         [
             format!("--private-key={}", self.key.display()),
@@ -135,8 +149,8 @@ impl Files {
     }
 }
 
-/// The key pair that signs ServiceAccount tokens: (private PEM, public PEM).
+/// Generates the private and the public key for ServiceAccount tokens, in PEM.
 pub fn token_signing_keys() -> (String, String) {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate().unwrap();
     (key.serialize_pem(), key.public_key_pem())
 }

@@ -1,68 +1,118 @@
-//! A TCP proxy on loopback that can be cut (connections closed, new ones refused at once) or stalled (open, but no byte passes), and counts what goes through.
+//! A TCP proxy that injects network failures and observes the traffic it forwards.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
+const BUFFER_SIZE: usize = 64 << 10;
+const MAX_RECORDED_BYTES: usize = 1 << 20;
+const MAX_BIND_ATTEMPTS: usize = 20;
+
+/// How a [`Proxy`] treats its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated(note = "ProxyMode")]
 pub enum Line {
+    /// Traffic is forwarded.
     Open,
+    /// Existing connections are closed, and new ones are closed as soon as they are accepted.
     Cut,
+    /// Connections stay open, but nothing is forwarded.
     Stalled,
 }
 
+/// A proxy to one server. Dropping it closes all connections.
 pub struct Proxy {
     pub port: u16,
-    line: watch::Sender<Line>,
-    pub bytes: Arc<AtomicU64>,
-    accepted: Arc<AtomicU64>,
-    task: tokio::task::JoinHandle<()>,
+    ip: IpAddr,
+    shared: Arc<Shared>,
+    task: JoinHandle<()>,
 }
 
-/// A port that was free when it was looked for may be somebody's by now: the next one is tried.
-fn listen() -> (u16, TcpListener) {
-    for _ in 0..20 {
-        let port = super::scratch::free_port();
-        if let Ok(listener) = super::runtime().block_on(TcpListener::bind(("127.0.0.1", port))) {
-            return (port, listener);
-        }
-    }
-    panic!("twenty free ports were taken before they could be used");
+/// The state shared between a proxy and its connections.
+struct Shared {
+    target: SocketAddr,
+    mode: watch::Sender<Line>,
+    bytes: AtomicU64,
+    connections: AtomicU64,
+    server_output: watch::Sender<Vec<u8>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    ToServer,
+    ToClient,
 }
 
 impl Proxy {
-    pub fn to(target: u16) -> Self {
-        let (port, listener) = listen();
-        let (line, state) = watch::channel(Line::Open);
-        let (bytes, accepted) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (count, connections) = (bytes.clone(), accepted.clone());
-        let task = super::runtime().spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                if *state.borrow() == Line::Cut {
-                    continue;
-                }
-                connections.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(pass(client, target, state.clone(), count.clone()));
+    /// Starts a proxy on 127.0.0.1 that forwards to `target_port` on the same address.
+    #[deprecated(note = "for_port")]
+    pub fn to(target_port: u16) -> Self {
+        let target = SocketAddr::from((Ipv4Addr::LOCALHOST, target_port));
+        // Another process may take a free port before it is bound here.
+        for _ in 0..MAX_BIND_ATTEMPTS {
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, crate::scratch::free_port()));
+            if let Ok(proxy) = Self::bind(address, target) {
+                return proxy;
             }
-        });
-        Self {
-            port,
-            line,
-            bytes,
-            accepted,
-            task,
         }
+        panic!("failed to bind a free port after {MAX_BIND_ATTEMPTS} attempts");
     }
 
-    pub fn set(&self, line: Line) {
-        self.line.send_replace(line);
+    /// Starts a proxy on `address` that forwards to `target`. Port 0 selects an ephemeral port.
+    ///
+    /// The proxy runs on the shared runtime, so it works in both sync and async tests.
+    pub fn bind(address: SocketAddr, target: SocketAddr) -> io::Result<Self> {
+        let _guard = crate::runtime().enter();
+        let listener = std::net::TcpListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
+
+        let shared = Arc::new(Shared {
+            target,
+            mode: watch::Sender::new(Line::Open),
+            bytes: AtomicU64::new(0),
+            connections: AtomicU64::new(0),
+            server_output: watch::Sender::new(Vec::new()),
+        });
+        Ok(Self {
+            port: listener.local_addr()?.port(),
+            ip: address.ip(),
+            shared: shared.clone(),
+            task: tokio::spawn(shared.accept_connections(listener)),
+        })
     }
 
-    /// How many connections were let through so far.
+    /// Returns the address that the proxy listens on.
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.ip, self.port)
+    }
+
+    /// Changes the mode of existing and future connections.
+    #[deprecated(note = "set_mode")]
+    pub fn set(&self, mode: Line) {
+        self.shared.mode.send_replace(mode);
+    }
+
+    /// Returns the number of connections forwarded so far.
     pub fn connections(&self) -> u64 {
-        self.accepted.load(Ordering::Relaxed)
+        self.shared.connections.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of bytes forwarded so far, in both directions.
+    pub fn total_bytes(&self) -> u64 {
+        self.shared.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Subscribes to the bytes that the server has sent on all connections, up to 1 MiB.
+    pub fn server_output(&self) -> watch::Receiver<Vec<u8>> {
+        self.shared.server_output.subscribe()
     }
 }
 
@@ -73,36 +123,74 @@ impl Drop for Proxy {
     }
 }
 
-async fn pass(client: TcpStream, target: u16, line: watch::Receiver<Line>, bytes: Arc<AtomicU64>) {
-    let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else {
-        return;
-    };
-    let (_, _) = (client.set_nodelay(true), server.set_nodelay(true));
-    let ((from_client, to_client), (from_server, to_server)) =
-        (client.into_split(), server.into_split());
-    tokio::select! {
-        () = copy(from_client, to_server, line.clone(), bytes.clone()) => {}
-        () = copy(from_server, to_client, line, bytes) => {}
-    }
-}
-
-async fn copy(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: tokio::net::tcp::OwnedWriteHalf,
-    mut line: watch::Receiver<Line>,
-    bytes: Arc<AtomicU64>,
-) {
-    let mut buffer = vec![0; 64 * 1024];
-    loop {
-        let read = tokio::select! {
-            read = from.read(&mut buffer) => read,
-            cut = line.wait_for(|l| *l == Line::Cut) => { drop(cut); return }
-        };
-        let Ok(size @ 1..) = read else { return };
-        let state = line.wait_for(|l| *l != Line::Stalled).await.map(|l| *l);
-        if !matches!(state, Ok(Line::Open)) || to.write_all(&buffer[..size]).await.is_err() {
-            return;
+impl Shared {
+    async fn accept_connections(self: Arc<Self>, listener: TcpListener) {
+        while let Ok((client, _)) = listener.accept().await {
+            if *self.mode.borrow() == Line::Cut {
+                continue;
+            }
+            self.connections.fetch_add(1, Ordering::Relaxed);
+            tokio::spawn(self.clone().serve(client));
         }
-        bytes.fetch_add(size as u64, Ordering::Relaxed);
+    }
+
+    async fn serve(self: Arc<Self>, client: TcpStream) {
+        let Ok(server) = TcpStream::connect(self.target).await else {
+            return;
+        };
+        let _ = client.set_nodelay(true);
+        let _ = server.set_nodelay(true);
+
+        let (client_reader, client_writer) = client.into_split();
+        let (server_reader, server_writer) = server.into_split();
+        tokio::select! {
+            () = self.forward(client_reader, server_writer, Direction::ToServer) => {}
+            () = self.forward(server_reader, client_writer, Direction::ToClient) => {}
+        }
+    }
+
+    async fn forward(
+        &self,
+        mut reader: OwnedReadHalf,
+        mut writer: OwnedWriteHalf,
+        direction: Direction,
+    ) {
+        let mut mode = self.mode.subscribe();
+        let mut buffer = vec![0; BUFFER_SIZE];
+        loop {
+            let result = tokio::select! {
+                result = reader.read(&mut buffer) => result,
+                _ = mode.wait_for(|mode| *mode == Line::Cut) => return,
+            };
+            let Ok(length @ 1..) = result else { return };
+            let chunk = &buffer[..length];
+
+            let is_open = mode
+                .wait_for(|mode| *mode != Line::Stalled)
+                .await
+                .is_ok_and(|mode| *mode == Line::Open);
+            if !is_open {
+                return;
+            }
+
+            // Count before writing, so that the totals include everything a peer has received.
+            self.bytes.fetch_add(length as u64, Ordering::Relaxed);
+            if direction == Direction::ToClient {
+                self.record(chunk);
+            }
+            if writer.write_all(chunk).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn record(&self, chunk: &[u8]) {
+        self.server_output.send_if_modified(|output| {
+            let fits = output.len() + chunk.len() <= MAX_RECORDED_BYTES;
+            if fits {
+                output.extend_from_slice(chunk);
+            }
+            fits
+        });
     }
 }
