@@ -12,7 +12,9 @@ use std::time::Duration;
 use thiserror::Error;
 
 use self::indexed::NotSynced;
-use crate::ovsdb::{Client, ClientError, Operation, Outcome, ValueError};
+use crate::ovsdb::{
+    Client, ClientError, Operation, Outcome, ServerError, ServerErrorKind, ValueError,
+};
 
 /// A failed query or transaction.
 #[derive(Debug, Error)]
@@ -81,17 +83,19 @@ async fn fetch_if_supported(
 /// Whether a `wait` operation failed or a deleted row is still referenced.
 fn is_conflict(error: &ClientError) -> bool {
     matches!(
-        error_code(error),
-        Some("timed out" | "referential integrity violation")
+        server_error_kind(error),
+        Some(ServerErrorKind::TimedOut | ServerErrorKind::ReferentialIntegrityViolation)
     )
 }
 
 /// Whether the request names a column or table that is not in the server's schema.
 fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error_code(error), Some("unknown column" | "syntax error"))
+    matches!(
+        server_error_kind(error),
+        Some(ServerErrorKind::UnknownColumn | ServerErrorKind::SyntaxError)
+    )
 }
 
-/// The `error` member of the server's error object (RFC 7047, section 3.1).
-fn error_code(error: &ClientError) -> Option<&str> {
-    error.server_error().map(|error| error.name.as_str())
+fn server_error_kind(error: &ClientError) -> Option<ServerErrorKind> {
+    error.server_error().map(ServerError::kind)
 }
