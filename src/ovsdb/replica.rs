@@ -270,7 +270,7 @@ impl Monitor {
             let name: Arc<str> = name.into();
             let table = Arc::make_mut(self.replica.tables.entry(name.clone()).or_default());
 
-            // Deletions go first: one update may delete a row and insert another with the same name.
+            // Delete first: one update may replace a row with another of the same name.
             let (deletions, others): (Vec<_>, Vec<_>) = rows
                 .into_iter()
                 .partition(|(_, change)| change.get("delete").is_some());

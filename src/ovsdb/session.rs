@@ -1,6 +1,6 @@
 //! The protocol state of a database connection. It does no I/O.
 //!
-//! The session first monitors the `_Server` database to check_server that the server is usable. Then it
+//! The session first monitors the `_Server` database to check that the server is usable. Then it
 //! fetches the schema and starts or resumes the monitors. If the server becomes unusable, for
 //! example by losing leadership, [`Session::receive`] returns an error.
 
