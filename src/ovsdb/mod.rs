@@ -16,7 +16,7 @@ pub mod value;
 
 pub use client::{Client, ClientError, View};
 pub use connection::{Settings, Status};
-pub use endpoint::Endpoints;
+pub use endpoint::{Endpoints, ParseEndpointError};
 pub use error::{Fault, ServerError, ServerErrorKind, UnusableReason};
 pub use operation::{Condition, Mutation, Operation, Outcome, TransactError};
 pub use replica::{Change, Followed, Observer, Replica};

@@ -13,7 +13,7 @@ use crate::model::lists::some_of;
 use crate::model::service_names::canonical_service_name;
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
 use crate::ovsdb::endpoint::Endpoint;
-use crate::ovsdb::{Endpoints, ValueError};
+use crate::ovsdb::{Endpoints, ParseEndpointError};
 
 /// A setting that cannot be applied. What the CRD validates is not checked again.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +34,10 @@ pub enum InvalidSetting {
         addresses: Vec<String>,
     },
     #[error("spec.ovnRemote: found {remote:?}, expected ssl:IP:PORT[,…] ({source})")]
-    Remote { remote: String, source: ValueError },
+    Remote {
+        remote: String,
+        source: ParseEndpointError,
+    },
 }
 
 /// The desired value of each managed setting. `None` means that it must be absent.
