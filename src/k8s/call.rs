@@ -37,6 +37,9 @@ pub enum ClusterError {
     /// Status 401 or 403, or an admission webhook that cannot be called.
     #[error("{what}: not allowed: {message}")]
     Forbidden { what: String, message: String },
+    /// Status 403 with the cause `NamespaceTerminating`: the namespace accepts no new objects.
+    #[error("{what}: not allowed: {message}")]
+    NamespaceTerminating { what: String, message: String },
     /// Status 400, 413 or 422.
     #[error("{what}: rejected: {message}")]
     Invalid { what: String, message: String },
@@ -69,7 +72,10 @@ impl ClusterError {
     /// Whether authorization, admission or validation rejected the request.
     #[deprecated(note = "is_rejection")]
     pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Forbidden { .. } | Self::Invalid { .. })
+        matches!(
+            self,
+            Self::Forbidden { .. } | Self::NamespaceTerminating { .. } | Self::Invalid { .. }
+        )
     }
 
     /// Whether retries will keep failing until an administrator intervenes.
@@ -100,10 +106,17 @@ impl ClusterError {
             None => status.message.clone(),
         };
 
+        let is_namespace_terminating = status
+            .details
+            .iter()
+            .flat_map(|details| &details.causes)
+            .any(|cause| cause.reason == "NamespaceTerminating");
+
         match (status.code, status.reason.as_str()) {
             (404, _) => Self::NotFound { what },
             (409, "AlreadyExists") => Self::AlreadyExists { what },
             (409, _) => Self::Conflict { what },
+            (403, _) if is_namespace_terminating => Self::NamespaceTerminating { what, message },
             (401 | 403, _) => Self::Forbidden { what, message },
             // An administrator has to fix or remove an unavailable webhook. The API server reports
             // it as a generic internal error, so only the message identifies it.

@@ -239,6 +239,9 @@ const PURE: &[&str] = &[
     "chassis/status.rs",
     "node/jobs.rs",
     "node/report.rs",
+    "node/messages.rs",
+    "node/port_move.rs",
+    "node/row_backoff.rs",
 ];
 
 #[test]

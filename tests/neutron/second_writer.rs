@@ -277,7 +277,7 @@ fn field24_a_gateway_drains_returns_and_leaves_beside_a_real_neutron() {
     }
     until("the node's message to say so", SOON, || {
         let message = world.record(names[0]).unwrap_or_default()["message"].to_string();
-        if message.contains("gateway rows that somebody put back were removed") {
+        if message.contains("recreated gateway rows were removed") {
             Ok(())
         } else {
             Err(message)

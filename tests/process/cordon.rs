@@ -441,7 +441,7 @@ fn a_deletion_waits_for_the_northbound_to_restore_a_priority() {
         "MaintenanceReady",
         "True",
         "MaintenanceDeferred",
-        &["restored-a", "waits for the Northbound"],
+        &["restored-a", "waiting for the Northbound"],
     );
     world.central.northbound.set_lines(Line::Open);
     wait_deleted(&world);

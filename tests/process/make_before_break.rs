@@ -315,9 +315,12 @@ fn who_holds_a_drain_up_by_a_drain_of_its_own_is_named() {
     world.label("mbb-behind-a", &[(GATEWAY_LABEL, None)]);
     until("the message to name port and chassis", SOON, || {
         let message = world.record("mbb-behind-a").unwrap_or_default()["message"].to_string();
-        let named = ["lr0-p0", &format!("the drain or roll of chassis {b} comes")]
-            .iter()
-            .all(|w| message.contains(w));
+        let named = [
+            "lr0-p0",
+            &format!("the drain or rollout of chassis {b} must"),
+        ]
+        .iter()
+        .all(|w| message.contains(w));
         if named { Ok(()) } else { Err(message) }
     });
     // The other one keeps its role after all: nothing holds this one up any more.
@@ -424,7 +427,10 @@ fn no_port_moves_to_a_gateway_whose_pods_are_being_replaced() {
     crate::gateways::wait_said(
         &world,
         NODES[0],
-        &["lr0-p0", &format!("the drain or roll of chassis {b} comes")],
+        &[
+            "lr0-p0",
+            &format!("the drain or rollout of chassis {b} must"),
+        ],
     );
 
     world.kubelet_says(&new, "True", json!({"running": {}}));
@@ -501,10 +507,10 @@ fn field20_a_new_leader_calls_nothing_evacuated_before_it_has_seen_the_southboun
     crate::gateways::wait_said(
         &world,
         NODE,
-        &["waits for the Southbound", "Southbound database"],
+        &["waiting for the Southbound", "Southbound database"],
     );
     world.central.southbound.set_lines(Line::Open);
-    crate::gateways::wait_said(&world, NODE, &["waits for the Southbound", "lr0-p0"]);
+    crate::gateways::wait_said(&world, NODE, &["waiting for the Southbound", "lr0-p0"]);
     assert_eq!(world.record(NODE).unwrap()["gatewayEvacuated"], Value::Null);
     bind(&world, "lr0-p0", "other");
     world.wait_evacuated(NODE);

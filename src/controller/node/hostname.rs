@@ -1,4 +1,4 @@
-//! The hostname of a chassis, as far as the controller is concerned with it. Pure.
+//! Determines the hostname of a chassis. This module is pure.
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -11,12 +11,13 @@ use crate::model::names::HOSTNAME_ANNOTATION;
 /// Longer than any valid hostname. The agent reports an invalid one.
 const MAX_ANNOTATION_BYTES: usize = 300;
 
-/// The hostname from the Node's annotation, or else from `spec.hostnameTemplate`. Only an
+/// Returns the hostname from the Node's annotation, or else from `spec.hostnameTemplate`. Only an
 /// administrator can set either.
 pub fn configured(chassis: &OVNChassis, node: &Node) -> Option<String> {
     if let Some(name) = node.annotations().get(HOSTNAME_ANNOTATION) {
         return Some(cut(name, MAX_ANNOTATION_BYTES));
     }
+
     let template = chassis.spec.hostname_template.as_ref()?;
     let name = node.name_any();
     let short_name = name.split('.').next().unwrap_or_default();
@@ -27,16 +28,17 @@ pub fn configured(chassis: &OVNChassis, node: &Node) -> Option<String> {
     )
 }
 
-/// The hostname that the controller has to keep in the node's Southbound `Chassis` row, if any.
+/// Returns the hostname that the controller must maintain in the Southbound `Chassis` row, if any.
 ///
 /// OVN's RBAC lets a node with its own certificate create that row with any hostname, but not
 /// update the column. After a change, all transactions of ovn-controller would be rejected.
 pub fn to_register(chassis_node: &OVNChassisNode) -> Option<&str> {
     let may_use_rbac = chassis_node.spec.certificate.is_some();
-    if !may_use_rbac || !chassis_node.has_settings() || chassis_node.phase() >= NodePhase::Stopping
-    {
+    let is_stopping = chassis_node.phase() >= NodePhase::Stopping;
+    if !may_use_rbac || !chassis_node.has_settings() || is_stopping {
         return None;
     }
+
     let applied = chassis_node.observed()?.hostname.as_deref();
     let hostname = chassis_node.spec.hostname.as_deref().or(applied)?;
     is_hostname(hostname).then_some(hostname)

@@ -1,7 +1,8 @@
-//! Decides the system-id of a node. Pure.
+//! Chooses the system-id of a node. This module is pure.
 //!
-//! A node may claim an id, in its database or in the annotation on its Node. The controller deletes the rows of that id when the
-//! node leaves. So a claim counts only if no other host is registered with the id, or an administrator confirms it.
+//! A node may claim a system-id, in its Open vSwitch database or in an annotation on its Node. The
+//! controller deletes the rows of that system-id when the node leaves. A claim is therefore only
+//! accepted if no other host is registered with it, or if an administrator confirms it.
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -11,144 +12,188 @@ use crate::model::ids::SystemId;
 use crate::model::names::{ADOPT_ANNOTATION, SYSTEM_ID_ANNOTATION};
 use crate::model::reason::Reason;
 
-/// Who has an id already.
+/// What else uses a system-id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// Nobody else: at most a node that was the same machine and is gone.
-    Nobody,
+    /// Nothing, except possibly a deleted Node of the same machine.
+    Unused,
+    /// The node with this name.
     Node(String),
-    /// The host that is registered under it.
+    /// The Southbound `Chassis` row with this hostname.
     Host(String),
     /// The Southbound database cannot be read.
     Unknown,
 }
 
-/// The id of a node, or why it gets none yet: reason and message.
-pub type Identity = Result<SystemId, (Reason, String)>;
+/// Why a node cannot be assigned a system-id yet.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IdentityError {
+    #[error("the node's agent has not reported yet")]
+    AgentNotReported,
+    #[error("Open_vSwitch.external_ids of node {node}: {cause}; correct or remove it")]
+    Invalid { node: String, cause: String },
+    #[error(
+        "nodes {node} and {other} both have the system-id {id}; give one of them a new one: on \
+         that node, delete any system-id.conf next to conf.db, then run \
+         ovs-vsctl remove Open_vSwitch . external_ids system-id"
+    )]
+    Duplicate {
+        node: String,
+        other: String,
+        id: SystemId,
+    },
+    #[error(
+        "the node has an existing system-id; the controller cannot check whether another host is \
+         registered with it until it can read the Southbound database"
+    )]
+    SouthboundNotSynced,
+    #[error(
+        "node {node} has the existing system-id {id}, with which host {host:?} is registered, so \
+         no settings are applied. If that registration belongs to this node, confirm it: \
+         kubectl annotate node {node} {annotation}={id}; otherwise delete any system-id.conf next \
+         to conf.db on the node, then remove external_ids:system-id to get a new one",
+        annotation = ADOPT_ANNOTATION
+    )]
+    Foreign {
+        node: String,
+        host: String,
+        id: SystemId,
+    },
+}
 
-/// Decides the id of a node that has none recorded. `observed` is what its database holds; None before the first report.
-pub fn identity(
-    node: &Node,
-    observed: Option<&ObservedSettings>,
-    holder: &dyn Fn(&SystemId) -> Holder,
-) -> Identity {
-    let annotation = |key: &str| node.annotations().get(key).map(String::as_str);
-    let noted = annotation(SYSTEM_ID_ANNOTATION).filter(|text| SystemId::parse(text).is_ok());
-    let Some(text) = noted.or(observed.and_then(|observed| observed.system_id.as_deref())) else {
-        return match observed {
-            Some(_) => Ok(SystemId::from_node_uid(&node.uid().unwrap_or_default())),
-            // Only its agent can say that the node brings none along.
-            None => Err((
-                Reason::WaitingForAgent,
-                "the node's agent has not reported yet".to_owned(),
-            )),
-        };
-    };
-    let node = node.name_any();
-    let id = SystemId::parse(text).map_err(|error| {
-        let message =
-            format!("Open_vSwitch.external_ids of node {node}: {error}; correct or remove it");
-        (Reason::InvalidSystemID, message)
-    })?;
-    match holder(&id) {
-        Holder::Node(other) => {
-            let message = format!(
-                "nodes {node} and {other} both have the system-id {id}; give one of them a new one: on that node, delete \
-                 any system-id.conf beside conf.db, then ovs-vsctl remove Open_vSwitch . external_ids system-id"
-            );
-            Err((Reason::DuplicateSystemID, message))
+impl IdentityError {
+    /// Returns the value for `status.drain.reason`.
+    pub fn reason(&self) -> Reason {
+        match self {
+            Self::AgentNotReported => Reason::WaitingForAgent,
+            Self::Invalid { .. } => Reason::InvalidSystemID,
+            Self::Duplicate { .. } => Reason::DuplicateSystemID,
+            Self::SouthboundNotSynced => Reason::DatabaseNotSynced,
+            Self::Foreign { .. } => Reason::ForeignSystemID,
         }
-        _ if annotation(ADOPT_ANNOTATION) == Some(text) => Ok(id),
-        Holder::Unknown => {
-            let message = "the node brings a system-id along; the controller cannot check whether another host is registered under it \
-                           until it can read the Southbound database";
-            Err((Reason::DatabaseNotSynced, message.to_owned()))
-        }
-        Holder::Host(host) if !is_same_host(&host, &node) => {
-            let message = format!(
-                "node {node} brings the system-id {id} along, under which host {host:?} is registered: nothing is written. If \
-                 that registration is this node's, confirm it: kubectl annotate node {node} {ADOPT_ANNOTATION}={id}; else \
-                 delete any system-id.conf beside conf.db on the node, then remove external_ids:system-id, to get a new one"
-            );
-            Err((Reason::ForeignSystemID, message))
-        }
-        Holder::Host(_) | Holder::Nobody => Ok(id),
     }
 }
 
-/// Either may have a domain behind it.
-fn is_same_host(one: &str, other: &str) -> bool {
-    let is_short_for = |short: &str, long: &str| {
-        long.strip_prefix(short)
-            .is_some_and(|rest| rest.starts_with('.'))
+/// Chooses the system-id of a node that has none in its spec.
+///
+/// `observed` holds the contents of the node's database, and is `None` before the agent's first
+/// report.
+///
+/// # Errors
+///
+/// Fails if the node's claim is not known yet, is invalid, or cannot be accepted.
+pub fn choose_system_id(
+    node: &Node,
+    observed: Option<&ObservedSettings>,
+    find_holder: impl Fn(&SystemId) -> Holder,
+) -> Result<SystemId, IdentityError> {
+    let annotated = annotation(node, SYSTEM_ID_ANNOTATION).filter(|id| SystemId::parse(id).is_ok());
+    let reported = observed.and_then(|observed| observed.system_id.as_deref());
+    let Some(claimed) = annotated.or(reported) else {
+        // Only the agent can confirm that the node has no existing system-id.
+        if observed.is_none() {
+            return Err(IdentityError::AgentNotReported);
+        }
+        return Ok(SystemId::from_node_uid(&node.uid().unwrap_or_default()));
     };
-    one == other || is_short_for(one, other) || is_short_for(other, one)
+
+    let is_confirmed = annotation(node, ADOPT_ANNOTATION) == Some(claimed);
+    let node = node.name_any();
+    let id = SystemId::parse(claimed).map_err(|error| IdentityError::Invalid {
+        node: node.clone(),
+        cause: error.to_string(),
+    })?;
+
+    match find_holder(&id) {
+        Holder::Node(other) => Err(IdentityError::Duplicate { node, other, id }),
+        _ if is_confirmed => Ok(id),
+        Holder::Unknown => Err(IdentityError::SouthboundNotSynced),
+        Holder::Host(host) if !is_same_host(&host, &node) => {
+            Err(IdentityError::Foreign { node, host, id })
+        }
+        Holder::Host(_) | Holder::Unused => Ok(id),
+    }
+}
+
+fn annotation<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.annotations().get(key).map(String::as_str)
+}
+
+/// Compares two hostnames, either of which may have a domain suffix.
+fn is_same_host(a: &str, b: &str) -> bool {
+    a == b || is_short_name(a, b) || is_short_name(b, a)
+}
+
+fn is_short_name(short: &str, qualified: &str) -> bool {
+    qualified
+        .strip_prefix(short)
+        .is_some_and(|domain| domain.starts_with('.'))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use Reason::{
         DatabaseNotSynced, DuplicateSystemID, ForeignSystemID, InvalidSystemID, WaitingForAgent,
     };
     use rstest::rstest;
 
-    /// `noted` and `confirmed` stand on the Node, `reported` in the node's database, once its agent has reported. `known` is registered by `host`.
+    use super::*;
+
+    fn holder(id: &SystemId, host: &str) -> Holder {
+        match id.as_str() {
+            "known" => Holder::Host(host.into()),
+            "unread" => Holder::Unknown,
+            "dup" => Holder::Node("node-b".into()),
+            _ => Holder::Unused,
+        }
+    }
+
+    /// `annotated` and `confirmed` are annotations on the Node. `reported` is the system-id in the
+    /// node's database, once its agent has reported. `host` is registered with the ID `known`.
     #[rstest]
-    #[case::foreign_by_our_note(Some("known"), None, None, "bare-metal", Err(ForeignSystemID))]
-    #[case::foreign_by_its_database(None, None, Some(Some("known")), "", Err(ForeignSystemID))]
-    #[case::another_one_is_confirmed(Some("known"), Some("other"), None, "x", Err(ForeignSystemID))]
-    #[case::confirmed_by_an_administrator(Some("known"), Some("known"), None, "bare-metal", Ok("known".into()))]
-    #[case::nobody_can_tell(Some("dark"), None, None, "", Err(DatabaseNotSynced))]
-    #[case::its_own_registration(None, None, Some(Some("known")), "node-a", Ok("known".into()))]
-    #[case::its_own_with_a_domain(None, None, Some(Some("known")), "node-a.example", Ok("known".into()))]
-    #[case::its_agent_is_silent(None, None, None, "", Err(WaitingForAgent))]
-    #[case::it_brings_none_along(None, None, Some(None), "", Ok(SystemId::from_node_uid("u")))]
-    #[case::it_cannot_be_one(None, None, Some(Some("a,b")), "", Err(InvalidSystemID))]
-    #[case::another_node_has_it(None, None, Some(Some("twin")), "", Err(DuplicateSystemID))]
-    #[case::not_even_if_confirmed(
-        None,
-        Some("twin"),
-        Some(Some("twin")),
-        "",
-        Err(DuplicateSystemID)
-    )]
-    fn an_id_that_a_node_brings_along_counts_if_nobody_else_has_it(
-        #[case] noted: Option<&str>,
+    #[case::foreign_annotation(Some("known"), None, None, "bare-metal", Err(ForeignSystemID))]
+    #[case::foreign_in_database(None, None, Some(Some("known")), "", Err(ForeignSystemID))]
+    #[case::other_id_confirmed(Some("known"), Some("other"), None, "x", Err(ForeignSystemID))]
+    #[case::confirmed(Some("known"), Some("known"), None, "bare-metal", Ok("known".into()))]
+    #[case::southbound_not_synced(Some("unread"), None, None, "", Err(DatabaseNotSynced))]
+    #[case::own_registration(None, None, Some(Some("known")), "node-a", Ok("known".into()))]
+    #[case::own_fqdn(None, None, Some(Some("known")), "node-a.example", Ok("known".into()))]
+    #[case::no_report(None, None, None, "", Err(WaitingForAgent))]
+    #[case::no_existing_id(None, None, Some(None), "", Ok(SystemId::from_node_uid("u")))]
+    #[case::invalid(None, None, Some(Some("a,b")), "", Err(InvalidSystemID))]
+    #[case::duplicate(None, None, Some(Some("dup")), "", Err(DuplicateSystemID))]
+    #[case::confirmed_duplicate(None, Some("dup"), Some(Some("dup")), "", Err(DuplicateSystemID))]
+    fn verifies_claimed_id(
+        #[case] annotated: Option<&str>,
         #[case] confirmed: Option<&str>,
         #[case] reported: Option<Option<&str>>,
         #[case] host: &str,
-        #[case] wanted: Result<SystemId, Reason>,
+        #[case] expected: Result<SystemId, Reason>,
     ) {
-        let holder = |id: &SystemId| match id.as_str() {
-            "known" => Holder::Host(host.into()),
-            "dark" => Holder::Unknown,
-            "twin" => Holder::Node("node-b".into()),
-            _ => Holder::Nobody,
-        };
         let mut node = Node::default();
-        (node.metadata.name, node.metadata.uid) = (Some("node-a".into()), Some("u".into()));
-        let annotations = [(SYSTEM_ID_ANNOTATION, noted), (ADOPT_ANNOTATION, confirmed)];
-        let set = annotations
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned())));
-        node.annotations_mut().extend(set);
+        node.metadata.name = Some("node-a".into());
+        node.metadata.uid = Some("u".into());
+        for (key, value) in [
+            (SYSTEM_ID_ANNOTATION, annotated),
+            (ADOPT_ANNOTATION, confirmed),
+        ] {
+            if let Some(value) = value {
+                node.annotations_mut().insert(key.into(), value.into());
+            }
+        }
         let observed = reported.map(|id| ObservedSettings {
             system_id: id.map(str::to_owned),
             ..ObservedSettings::default()
         });
-        assert_eq!(
-            identity(&node, observed.as_ref(), &holder).map_err(|(reason, _)| reason),
-            wanted
-        );
+
+        let actual = choose_system_id(&node, observed.as_ref(), |id| holder(id, host));
+        assert_eq!(actual.map_err(|error| error.reason()), expected);
     }
 
     #[test]
-    fn a_host_has_one_name_with_or_without_its_domain() {
-        assert!(
-            is_same_host("a.example", "a")
-                && !is_same_host("a", "ab")
-                && !is_same_host("a.b", "a.c")
-        );
+    fn hostname_domain_is_optional() {
+        assert!(is_same_host("a.example", "a"));
+        assert!(!is_same_host("a", "ab"));
+        assert!(!is_same_host("a.b", "a.c"));
     }
 }

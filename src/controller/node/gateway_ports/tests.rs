@@ -1,0 +1,152 @@
+use rstest::rstest;
+
+use super::*;
+use crate::ovn::northbound::view::tests::view;
+
+/// Derives the state of a peer from its name. `unmapped` has no bridge mapping for the physical
+/// network of the ports.
+fn peer(id: &SystemId) -> Peer {
+    let availability = match id.as_str() {
+        "dead" => Availability::Down,
+        "cordoned" => Availability::LastResort,
+        "busy" => Availability::Busy,
+        _ => Availability::Available,
+    };
+    let networks = match id.as_str() {
+        "unmapped" => BTreeSet::new(),
+        _ => BTreeSet::from(["physnet1".to_owned()]),
+    };
+    Peer {
+        availability,
+        networks,
+    }
+}
+
+/// Plans the failover of `gw1`. Each entry of `ports` lists the candidates of one port with their
+/// priorities. The ports are named `lrp-0`, `lrp-1` and so on.
+pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> PortsAround {
+    let northbound = view(ports);
+    let peers = northbound
+        .other_chassis()
+        .into_iter()
+        .map(|id| (id.clone(), peer(id)))
+        .collect();
+    let routed = northbound
+        .ports
+        .iter()
+        .map(|port| (port.name.clone(), "physnet1".to_owned()))
+        .collect();
+    let networks = PhysicalNetworks {
+        routed,
+        ..PhysicalNetworks::default()
+    };
+    let bound = bound.iter().map(ToString::to_string).collect();
+
+    plan_failover(&northbound, &networks, &bound, &peers, wants_parking)
+}
+
+/// Summarizes a plan in one line.
+fn summarize(plan: &PortsAround) -> String {
+    let mut parts = Vec::new();
+    if !plan.stranded.is_empty() {
+        parts.push(plan.format_stranded());
+    }
+    if !plan.bound.is_empty() {
+        parts.push(format_waiting(&plan.bound, &plan.busy));
+    }
+    for id in &plan.last_resort {
+        parts.push(format!("last resort {id}"));
+    }
+    if let Some(lowering) = &plan.lowering {
+        parts.push("lowered".to_owned());
+        for (candidate, priority) in lowering.raised() {
+            parts.push(format!("{} raised to {priority}", candidate.chassis));
+        }
+    }
+    if plan.would_fail_back {
+        parts.push("fails back".to_owned());
+    }
+    parts.join("; ")
+}
+
+#[rstest]
+#[case::bound_port(
+    &["gw1 2, gw2 1", "gw1 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; fails back"
+)]
+#[case::unregistered_peer(
+    &["gw1 2, dead 1", "gw1 2"],
+    &["lrp-0", "lrp-1"],
+    "1 port will be left without a gateway that is registered: lrp-0; \
+     1 port will be left without any gateway: lrp-1"
+)]
+#[case::peer_without_network(
+    &["gw1 2, unmapped 1"],
+    &["lrp-0"],
+    "1 port will be left without a gateway that reaches physical network physnet1: lrp-0"
+)]
+#[case::skips_peer_without_network(
+    &["gw1 3, unmapped 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; gw2 raised to 3; fails back"
+)]
+#[case::waits_for_busy_peer(
+    &["gw1 3, unmapped 2, busy 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; the drain or rollout of chassis busy must finish first"
+)]
+#[case::skips_cordoned_peer(
+    &["gw1 3, cordoned 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; gw2 raised to 3; fails back"
+)]
+#[case::cordoned_peer_as_last_resort(
+    &["gw1 3, cordoned 2"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; last resort cordoned; lowered; fails back"
+)]
+#[case::busy_peer_of_unbound_port(
+    &["gw1 2, gw2 1", "gw1 2, busy 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; fails back"
+)]
+#[case::binding_without_row(&["gw2 1"], &["lrp-0"], "1 gateway port: lrp-0")]
+#[case::highest_priority_fails_back(&["gw1 2, gw2 1"], &[], "lowered; fails back")]
+#[case::equal_priority_fails_back(&["gw1 1, gw2 1"], &[], "lowered; fails back")]
+#[case::standby_does_not_fail_back(&["gw2 2, gw1 1"], &[], "lowered")]
+#[case::only_busy_peer(&["gw1 2, busy 1"], &[], "")]
+#[case::no_peer(&["gw1 2"], &[], "1 port will be left without any gateway: lrp-0")]
+fn plans_failover(#[case] ports: &[&str], #[case] bound: &[&str], #[case] expected: &str) {
+    assert_eq!(summarize(&plan_for(ports, bound, false)), expected);
+}
+
+#[test]
+fn parking_skips_cordoned_peers() {
+    let ports = ["gw1 2, cordoned 1", "gw1 3, cordoned 2, gw2 1"];
+
+    let parking = plan_for(&ports, &["lrp-0", "lrp-1"], true);
+    assert_eq!(parking.bound, ["lrp-1"]);
+    assert_eq!(
+        parking.successors,
+        BTreeMap::from([("lrp-1".to_owned(), vec!["gw2".into()])])
+    );
+    assert_eq!(parking.stranded_names(), ["lrp-0"]);
+
+    let drain = plan_for(&ports, &[], false);
+    assert_eq!(drain.successors["lrp-1"], ["gw2".into(), "cordoned".into()]);
+}
+
+#[test]
+fn lost_node_strands_bound_ports() {
+    let mut plan = PortsAround {
+        bound: vec!["a".to_owned()],
+        ..PortsAround::default()
+    };
+    plan.strand_bound_ports();
+
+    assert_eq!(
+        plan.format_stranded(),
+        "1 port will be left on a node that is gone, because no other gateway has taken over: a"
+    );
+}

@@ -1,0 +1,288 @@
+//! Explains why a node is in its phase, for `status.drain`. This module is pure.
+
+use super::facts::AddressConflict;
+use super::gateway_ports::{PortsAround, format_waiting};
+use super::observation::Observation;
+use super::phase::GatewayRows;
+use super::row_backoff::RowBackoff;
+use super::state::NodeState;
+use crate::api::NodePhase::{self, *};
+use crate::api::Role;
+use crate::controller::chassis::budget::Hold;
+use crate::model::lists::{count, some_of};
+use crate::model::names::ALLOW_LEAVING_ANNOTATION;
+use crate::model::reason::Reason;
+use crate::ops::chain;
+
+/// Splits the message of `Evacuated`. The part before it is written once, when the phase begins.
+const SINCE_DRAIN: &str = "since the drain: ";
+
+/// The values of `reason`, `message` and `ports` in `status.drain`.
+pub struct Explanation {
+    pub reason: Reason,
+    pub message: String,
+    /// The ports that the message is about. `None` keeps the stored list.
+    pub ports: Option<Vec<String>>,
+}
+
+impl Explanation {
+    /// Creates an explanation that is not about specific ports.
+    pub fn new(reason: Reason, message: impl Into<String>) -> Self {
+        Self {
+            reason,
+            message: message.into(),
+            ports: None,
+        }
+    }
+
+    fn with_ports(mut self, ports: Vec<String>) -> Self {
+        self.ports = Some(ports);
+        self
+    }
+}
+
+/// Returns the reason for a phase in which nothing is wrong.
+pub fn default_reason(phase: NodePhase, observed: &Observation) -> Reason {
+    match phase {
+        Pending => Reason::SettingsChanged,
+        Active => Reason::AsDesired,
+        MovingTraffic | Parked if observed.wants_parking => Reason::Parked,
+        MovingTraffic if observed.facts.role != Role::Gateway => Reason::MovingTraffic,
+        MovingTraffic | Parked => Reason::RollingGateway,
+        ClearingFlag => Reason::GatewayFlag,
+        RemovingRows => Reason::MovingGateways,
+        Evacuated => Reason::NorthboundConfirmed,
+        Stopping => Reason::PodsEnding,
+        Deregistering | Gone => Reason::DeletingRows,
+    }
+}
+
+/// Explains what the node is waiting for in its current phase.
+pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
+    let reason = default_reason(observed.phase, observed);
+    let last_error = format_last_error(state);
+    let database_error = observed.database_error.as_deref().unwrap_or_default();
+    let are_rows_handled = matches!(
+        observed.facts.gateway_rows,
+        GatewayRows::Absent | GatewayRows::BackingOff
+    );
+
+    let message = match observed.phase {
+        Pending | Active => {
+            let settings = explain_settings(observed);
+            let pod_failure = observed.pod_failure.as_deref().unwrap_or_default();
+            return Explanation::new(settings.reason, join(&[pod_failure, &settings.message]));
+        }
+        MovingTraffic => {
+            if let Some(plan) = &observed.failover {
+                return explain_move(reason, plan, &last_error);
+            }
+            let unknown = format_list(
+                "cannot determine yet which gateway ports have to move",
+                observed.database_error.as_slice(),
+            );
+            join(&[&unknown, &last_error])
+        }
+        Parked if observed.wants_parking => return explain_parked_by_user(observed),
+        Parked if observed.facts.must_park && observed.chassis_node.spec.handover.is_some() => {
+            "its pods are being replaced; the gateway priority is restored once it has settled"
+                .into()
+        }
+        Parked if observed.facts.must_park => {
+            let message = "gateway traffic returns once the node has been healthy for a while";
+            return Explanation::new(Reason::Parked, message);
+        }
+        Parked => join(&["restoring the gateway priority", &last_error]),
+        ClearingFlag => "waiting for the node's agent to remove the gateway flag".into(),
+        RemovingRows if are_rows_handled => {
+            let pending = match &observed.failover {
+                Some(plan) => some_of(&plan.bound),
+                None => database_error.to_owned(),
+            };
+            format!("the Northbound database confirmed; waiting for the Southbound: {pending}")
+        }
+        Evacuated => return explain_evacuated(observed, &state.row_backoff),
+        Stopping => format_list("waiting for the node's pods to terminate", &observed.pods),
+        RemovingRows | Deregistering | Gone => join(&[database_error, &last_error]),
+    };
+    Explanation::new(reason, message)
+}
+
+fn explain_move(reason: Reason, plan: &PortsAround, last_error: &str) -> Explanation {
+    let subject = match reason {
+        Reason::Parked => "parking is waiting",
+        Reason::RollingGateway => "the rollout is waiting",
+        _ => "waiting",
+    };
+    let progress = if plan.bound.is_empty() {
+        format!("{subject} until the move of the gateway ports has settled")
+    } else {
+        let ports = format_waiting(&plan.bound, &plan.busy);
+        format!("{subject} until other chassis have taken over {ports}")
+    };
+
+    let last_resort: Vec<_> = plan.last_resort.iter().map(ToString::to_string).collect();
+    let last_resort = format_list(
+        "some ports can only move to chassis that are cordoned or drained",
+        &last_resort,
+    );
+
+    Explanation::new(reason, join(&[&progress, &last_resort, last_error]))
+        .with_ports(plan.bound.clone())
+}
+
+fn explain_parked_by_user(observed: &Observation) -> Explanation {
+    let database_error = observed.database_error.as_deref().unwrap_or_default();
+    let stranded = match &observed.failover {
+        Some(plan) => plan.stranded_names(),
+        None if database_error.is_empty() => Vec::new(),
+        None => {
+            let message =
+                format!("cannot determine which gateway ports are still here: {database_error}");
+            return Explanation::new(Reason::DatabaseNotSynced, message);
+        }
+    };
+
+    let summary =
+        "its gateway traffic is on other chassis until it is uncordoned, or unparked, and healthy";
+    if stranded.is_empty() {
+        return Explanation::new(Reason::Parked, summary).with_ports(stranded);
+    }
+
+    let message = format!(
+        "{summary}, except for {} that no other gateway can take: {}",
+        count(stranded.len(), "port"),
+        some_of(&stranded),
+    );
+    Explanation::new(Reason::PortsStay, message).with_ports(stranded)
+}
+
+/// Explains what keeps the node's settings from taking effect, if anything does.
+fn explain_settings(observed: &Observation) -> Explanation {
+    if let Some(AddressConflict { address, holder }) = &observed.address_conflict {
+        let message = format!(
+            "node {} has the tunnel address {address}, with which chassis {holder} is already \
+             registered, so it gets no tunnels. Give one of them another address (spec.encapCIDRs \
+             selects the networks); if that registration is stale, run: \
+             ovn-sbctl chassis-del {holder}",
+            observed.name
+        );
+        return Explanation::new(Reason::TunnelAddressTaken, message);
+    }
+    if let Err(error) = &observed.identity {
+        return Explanation::new(error.reason(), error.to_string());
+    }
+
+    if observed.facts.is_applied {
+        match &observed.certificate_error {
+            Some(error) => Explanation::new(Reason::CertificateNotSigned, error),
+            None => Explanation::new(Reason::AsDesired, ""),
+        }
+    } else if observed.chassis_node.observed().is_some() {
+        Explanation::new(
+            Reason::SettingsChanged,
+            "the agent has not applied the settings yet",
+        )
+    } else {
+        Explanation::new(
+            Reason::WaitingForAgent,
+            "the node's agent has not reported yet",
+        )
+    }
+}
+
+/// Keeps the message that `Evacuated` began with, and appends what has gone wrong since.
+fn explain_evacuated(observed: &Observation, backoff: &RowBackoff) -> Explanation {
+    let stored = observed
+        .chassis_node
+        .drain()
+        .message
+        .as_deref()
+        .unwrap_or_default();
+    let initial = stored.split(SINCE_DRAIN).next().unwrap_or_default();
+    let initial = initial.trim_end_matches("; ");
+
+    let settings = explain_settings(observed);
+    let removals = count(backoff.removals(), "time");
+    let removed = format!("recreated gateway rows were removed {removals}");
+
+    let mut explanation = if backoff.is_exhausted() {
+        let message = format!(
+            "{removed} and are now left in place; stop the client that recreates them, then add \
+             the node's gateway label and remove it again"
+        );
+        Explanation::new(Reason::RowsComeBack, message)
+    } else if matches!(
+        settings.reason,
+        Reason::TunnelAddressTaken | Reason::CertificateNotSigned
+    ) {
+        settings
+    } else if backoff.removals() > 0 {
+        Explanation::new(Reason::NorthboundConfirmed, removed)
+    } else {
+        return Explanation::new(Reason::NorthboundConfirmed, initial);
+    };
+
+    explanation.message = join(&[initial, &format!("{SINCE_DRAIN}{}", explanation.message)]);
+    explanation
+}
+
+/// Explains why a node keeps a role whose label was removed.
+pub fn explain_hold(hold: &Hold) -> Explanation {
+    match hold {
+        Hold::LastGateway(ports) => {
+            let problem = if ports.is_empty() {
+                "whether ports would be left without a gateway is not known until both databases \
+                 can be read"
+                    .to_owned()
+            } else {
+                let number = count(ports.len(), "port");
+                format!(
+                    "{number} would be left without a gateway: {}",
+                    some_of(ports)
+                )
+            };
+            let message = format!(
+                "{problem}; add a gateway to them, or set spec.drain.lastGateway to Proceed"
+            );
+            Explanation::new(Reason::LastGateway, message).with_ports(ports.clone())
+        }
+        Hold::Successors(ports, successors) => {
+            let waiting = format_waiting(ports, successors);
+            let message = format!("waiting until other chassis have taken over {waiting}");
+            Explanation::new(Reason::SuccessorBusy, message).with_ports(ports.clone())
+        }
+        Hold::TooManyLeave => {
+            let message = format!(
+                "more than a quarter of the nodes would leave within an hour, which looks like a \
+                 mistake, so this node stays. If it is intended, set how many may leave, including \
+                 those that already left: \
+                 kubectl annotate ovnchassis NAME {ALLOW_LEAVING_ANNOTATION}=N"
+            );
+            Explanation::new(Reason::TooManyLeave, message).with_ports(Vec::new())
+        }
+    }
+}
+
+/// Formats the error of the last transaction. Returns an empty string if there is none.
+pub fn format_last_error(state: &NodeState) -> String {
+    match &state.phase.last_error {
+        Some(error) => format!("last error: {}", chain(error)),
+        None => String::new(),
+    }
+}
+
+/// Formats `label: a, b`. Returns an empty string if there are no items.
+pub fn format_list(label: &str, items: &[String]) -> String {
+    if items.is_empty() {
+        return String::new();
+    }
+    format!("{label}: {}", some_of(items))
+}
+
+/// Joins the non-empty parts of a message with semicolons.
+pub fn join(parts: &[&str]) -> String {
+    let mut parts = parts.to_vec();
+    parts.retain(|part| !part.is_empty());
+    parts.join("; ")
+}

@@ -1,0 +1,89 @@
+//! Writes to a node's OVNChassisNode and Node objects.
+
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::observation::Observation;
+use super::report;
+use crate::api::{DrainReport, NodePhase, OVNChassisNode};
+use crate::controller::context::Context;
+use crate::k8s::{Result, difference};
+use crate::model::names::{
+    FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL, SYSTEM_ID_ANNOTATION,
+};
+
+/// Writes `status.drain`.
+///
+/// # Errors
+///
+/// Fails with a conflict if the object has changed since `chassis_node` was read.
+pub async fn patch_drain_status(
+    ctx: &Context,
+    chassis_node: &OVNChassisNode,
+    drain: DrainReport,
+) -> Result<()> {
+    let Some(drain) = difference(chassis_node.drain(), &report::truncate(drain)) else {
+        return Ok(());
+    };
+    let patch = json!({ "status": { "drain": drain } });
+    ctx.api.patch(&ctx.objects, chassis_node, patch).await
+}
+
+/// Removes the finalizers of an OVNChassisNode and deletes it.
+pub async fn delete_chassis_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
+    let patch = json!({ "metadata": { "finalizers": null } });
+    ctx.api.patch(&ctx.objects, chassis_node, patch).await?;
+    ctx.api.delete(&ctx.objects, chassis_node).await
+}
+
+/// Keeps the owner label and the system-id on the Node for as long as its pods are needed. Returns
+/// whether the Node was patched.
+pub async fn sync_node_metadata(ctx: &Context, observed: &Observation) -> Result<bool> {
+    let chassis_node = &observed.chassis_node;
+    let Some(node) = &observed.node else {
+        return Ok(false);
+    };
+    if observed.phase >= NodePhase::Stopping {
+        return release_node(ctx, chassis_node).await;
+    }
+
+    let owner = chassis_node.owner();
+    let label = owner.owner_label_value();
+    let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
+    let id = chassis_node.spec.system_id.as_ref().or(annotated_id);
+    // `force-drain` applies to one drain. It stays if the labels already request the next step.
+    let is_drained = observed.phase == NodePhase::Evacuated
+        && observed.chassis.role_of(node) == chassis_node.spec.role;
+
+    let metadata = if is_drained && node.annotations().contains_key(FORCE_DRAIN_ANNOTATION) {
+        json!({ "annotations": { FORCE_DRAIN_ANNOTATION: null } })
+    } else if node.labels().get(OWNER_LABEL) != Some(&label) || annotated_id != id {
+        json!({
+            "labels": { OWNER_LABEL: label },
+            "annotations": { OWNER_ANNOTATION: owner.to_string(), SYSTEM_ID_ANNOTATION: id },
+        })
+    } else {
+        return Ok(false);
+    };
+
+    ctx.api.patch_node(&ctx.nodes, node, metadata).await?;
+    Ok(true)
+}
+
+/// Removes the owner label from the Node, which terminates its pods. The system-id annotation stays
+/// in case the node returns. Returns whether the Node was patched.
+pub async fn release_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<bool> {
+    let Some(node) = ctx.node_of(chassis_node) else {
+        return Ok(false);
+    };
+    if node.labels().get(OWNER_LABEL) != Some(&chassis_node.owner().owner_label_value()) {
+        return Ok(false);
+    }
+
+    let metadata = json!({
+        "labels": { OWNER_LABEL: null },
+        "annotations": { OWNER_ANNOTATION: null, FORCE_DRAIN_ANNOTATION: null },
+    });
+    ctx.api.patch_node(&ctx.nodes, &node, metadata).await?;
+    Ok(true)
+}

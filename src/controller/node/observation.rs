@@ -1,0 +1,322 @@
+//! Collects everything that one reconcile knows about a node. Nothing here blocks or writes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::facts::{self, ADDRESSES_UNKNOWN, AddressConflict};
+use super::gateway_ports::PortsAround;
+use super::identity::IdentityError;
+use super::jobs::Jobs;
+use super::phase::{Facts, GatewayRows, PortStatus};
+use super::port_move::{self, PortMove, Tracking};
+use super::row_backoff::RowBackoff;
+use super::state::NodeState;
+use crate::api::{LastGateway, NodePhase, OVNChassis, OVNChassisNode, Role};
+use crate::controller::chassis::budget::Hold;
+use crate::controller::chassis::status::is_shown;
+use crate::controller::context::Context;
+use crate::controller::databases::Link;
+use crate::k8s::nodes::is_annotated;
+use crate::k8s::{NEVER, call, pods};
+use crate::model::conditions::node::APPLIED;
+use crate::model::ids::{NodeName, SystemId};
+use crate::model::names::FORCE_DRAIN_ANNOTATION;
+
+/// A snapshot of one node, taken at the start of a reconcile.
+pub struct Observation {
+    /// The input of [`super::phase::next`].
+    pub facts: Facts,
+    pub name: NodeName,
+    pub chassis_node: Arc<OVNChassisNode>,
+    pub chassis: Arc<OVNChassis>,
+    /// `None` once the Node is deleted.
+    pub node: Option<Arc<Node>>,
+    pub jobs: Jobs,
+    /// The names of the DaemonSet pods that are still on the node.
+    pub pods: Vec<String>,
+    /// Why pods cannot start on the node.
+    pub pod_failure: Option<String>,
+    pub now: Timestamp,
+    pub phase: NodePhase,
+    /// How long the node has been in its phase.
+    pub phase_age: Duration,
+    /// The system-id that the node has or may be assigned.
+    pub identity: Result<SystemId, IdentityError>,
+    /// The system-id whose database rows belong to the node: see [`facts::owned_system_id`].
+    pub id: Option<SystemId>,
+    pub link: Option<Arc<Link>>,
+    /// `None` while the ports do not have to move, or the databases cannot be read.
+    pub failover: Option<PortsAround>,
+    /// The number of gateway ports that are bound to the node.
+    pub bindings: Option<usize>,
+    /// The number of ports that have moved, by the node that hosts them now.
+    pub moved_ports: BTreeMap<String, usize>,
+    /// Why the databases cannot be read.
+    pub database_error: Option<String>,
+    /// Why the node keeps a role whose label was removed.
+    pub hold: Option<Hold>,
+    /// Whether this leader has evaluated the disruption budget. Until then, `hold` is unknown.
+    pub is_budget_evaluated: bool,
+    pub address_conflict: Option<AddressConflict>,
+    /// Why the node's certificate is not signed.
+    pub certificate_error: Option<String>,
+    /// The user has cordoned or parked the gateway.
+    pub wants_parking: bool,
+    /// The node is waiting for the central or another gateway, so its timeout does not run.
+    is_blocked: bool,
+    /// The delay until the next reconcile, unless an event triggers one earlier.
+    pub requeue_after: Duration,
+}
+
+impl Observation {
+    /// Observes a node, and advances the timers in `state`.
+    pub fn read(
+        ctx: &Context,
+        chassis: Arc<OVNChassis>,
+        chassis_node: Arc<OVNChassisNode>,
+        state: &mut NodeState,
+    ) -> Self {
+        let now = call::now();
+        let shared = ctx.shared(&chassis_node.owner());
+        let node = ctx.node_of(&chassis_node);
+        let node_name = &chassis_node.spec.node_name;
+
+        let pods = ctx
+            .pods_on(&chassis_node)
+            .iter()
+            .filter(|pod| !pods::is_over(pod))
+            .map(|pod| pod.name_any())
+            .collect();
+        let database_error = match &shared.link {
+            Some(_) => shared.central.problem.clone(),
+            None => Some(ADDRESSES_UNKNOWN.to_owned()),
+        };
+        let is_link_unusable = match &shared.link {
+            Some(link) => link.northbound.is_unfit() || link.southbound.is_unfit(),
+            None => true,
+        };
+
+        let mut observation = Self {
+            facts: Facts::default(),
+            name: NodeName::new(node_name),
+            jobs: facts::find_jobs(ctx, &chassis_node),
+            pods,
+            pod_failure: shared.pod_failures.get(node_name).cloned(),
+            phase: chassis_node.phase(),
+            phase_age: state.phase.sync(&chassis_node, now),
+            identity: facts::resolve_system_id(ctx, &chassis, &chassis_node, node.as_deref()),
+            id: facts::own_id(ctx, &chassis_node),
+            link: shared.link.clone(),
+            failover: None,
+            bindings: None,
+            moved_ports: BTreeMap::new(),
+            database_error,
+            is_budget_evaluated: shared.held.is_some(),
+            hold: shared
+                .held
+                .as_ref()
+                .and_then(|held| held.get(node_name).cloned()),
+            address_conflict: facts::address_taken(ctx, &chassis_node),
+            certificate_error: None,
+            wants_parking: facts::gateway_wants_parking(ctx, &chassis_node),
+            is_blocked: shared.central.problem.is_some() || is_link_unusable,
+            requeue_after: NEVER,
+            now,
+            node,
+            chassis,
+            chassis_node,
+        };
+        observation.facts.is_confirmed = state.phase.is_confirmed || observation.id.is_none();
+
+        // Each of these uses facts that the previous ones have set.
+        observation.read_rows(&mut state.row_backoff);
+        observation.read_objects(Duration::from_secs(ctx.settings.dead_agent_wait_seconds));
+        observation.read_ports(ctx, &mut state.port_move);
+
+        state.phase.set_blocked(observation.is_blocked);
+        observation
+    }
+
+    /// Requests another reconcile after `delay` at the latest.
+    pub fn requeue(&mut self, delay: Duration) {
+        self.requeue_after = self.requeue_after.min(delay);
+    }
+
+    /// Returns whether `elapsed` has reached `period`. If not, requests a reconcile for that time.
+    pub fn is_due_or_requeue(&mut self, elapsed: Duration, period: Duration) -> bool {
+        if elapsed >= period {
+            return true;
+        }
+        self.requeue(period - elapsed);
+        false
+    }
+
+    /// Sets the facts about the node's rows in both databases.
+    fn read_rows(&mut self, backoff: &mut RowBackoff) {
+        let Some(id) = &self.id else {
+            // A node without a system-id has no rows, unless it claims an unverified one.
+            if !matches!(self.identity, Err(IdentityError::SouthboundNotSynced)) {
+                self.facts.gateway_rows = GatewayRows::Absent;
+                self.facts.registration_rows = Some(0);
+            }
+            self.facts.is_lowered = Some(false);
+            self.facts.ports = PortStatus::Vacated;
+            self.bindings = Some(0);
+            return;
+        };
+        let Some(link) = &self.link else {
+            return;
+        };
+
+        let northbound = link
+            .northbound
+            .read(|index| (index.count(id), index.is_lowered(id)));
+        if let Some((rows, is_lowered)) = northbound {
+            self.facts.gateway_rows = match rows {
+                0 => GatewayRows::Absent,
+                _ => GatewayRows::Present,
+            };
+            self.facts.is_lowered = Some(is_lowered);
+        }
+
+        let southbound = link
+            .southbound
+            .read(|index| (index.count(id), index.ports_on(id).len()));
+        if let Some((rows, bindings)) = southbound {
+            self.facts.registration_rows = Some(rows);
+            self.bindings = Some(bindings);
+        }
+
+        let now = Instant::now();
+        backoff.reset_if_expired(now);
+        if self.facts.gateway_rows == GatewayRows::Present
+            && let Some(delay) = backoff.remaining_delay(self.phase, now)
+        {
+            self.facts.gateway_rows = GatewayRows::BackingOff;
+            self.requeue(delay);
+        }
+    }
+
+    /// Sets the facts that come from Kubernetes objects. A leaving node that does not respond
+    /// counts as lost after `agent_timeout`.
+    fn read_objects(&mut self, agent_timeout: Duration) {
+        let chassis_node = &self.chassis_node;
+        let spec = &chassis_node.spec;
+        let entry = self.chassis.entry(&spec.node_name);
+        let leaves = spec.role == Role::None;
+        let is_clearing_flag = self.phase == NodePhase::ClearingFlag;
+
+        // The node was a gateway before this controller adopted it, and never had the gateway
+        // label. Its traffic has to move first, too.
+        let is_adopted_gateway = self.phase <= NodePhase::Active
+            && chassis_node.has_gateway_flag()
+            && self.facts.gateway_rows == GatewayRows::Present;
+        let is_reported_gateway = entry.is_some_and(|entry| entry.gateway);
+
+        let facts = &mut self.facts;
+        facts.role = spec.role;
+        facts.must_park = spec.park;
+        facts.pods = self.pods.len();
+        facts.is_gateway = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
+        facts.is_applied =
+            is_applied(chassis_node) || (is_clearing_flag && has_cleared_flag(chassis_node));
+        facts.is_status_current = is_shown(chassis_node, entry);
+        facts.is_reported_evacuated = entry.is_some_and(|entry| entry.gateway_evacuated);
+
+        let is_unresponsive = self.node.is_none() || (is_clearing_flag && !facts.is_applied);
+        if leaves && is_unresponsive {
+            self.facts.is_lost = self.is_due_or_requeue(self.phase_age, agent_timeout);
+        }
+    }
+
+    /// Sets the facts about the gateway ports, in the phases in which they have to move.
+    fn read_ports(&mut self, ctx: &Context, port_move: &mut PortMove) {
+        let (Some(link), Some(id)) = (&self.link, &self.id) else {
+            return;
+        };
+        let spec = &self.chassis_node.spec;
+        match Tracking::for_node(self.phase, spec.role, spec.park, spec.handover.is_some()) {
+            Tracking::Update => {}
+            Tracking::Suspend => return port_move.suspend(),
+            Tracking::Reset => return port_move.reset(),
+        }
+
+        for port in port_move.ports() {
+            let host = link.southbound.read(|index| index.carrier(port).cloned());
+            if let Some(host) = host.flatten() {
+                *self
+                    .moved_ports
+                    .entry(facts::display_name(ctx, &host))
+                    .or_default() += 1;
+            }
+        }
+
+        let mut plan =
+            match facts::ports_around(ctx, link, id, port_move.ports(), self.wants_parking) {
+                Ok(plan) => plan,
+                Err(error) => {
+                    self.database_error = Some(error.to_string());
+                    return;
+                }
+            };
+
+        let stays_gateway = spec.role == Role::Gateway;
+        if self.phase == NodePhase::MovingTraffic && !stays_gateway && self.holds_last_gateway() {
+            // The successor of these ports went down after the drain was allowed to start. They
+            // wait for another one.
+            plan.bound.extend(plan.stranded_names());
+        }
+
+        let input = port_move::Input {
+            plan: &plan,
+            stays_gateway,
+            is_lowered: self.facts.is_lowered == Some(true),
+            wants_parking: self.wants_parking,
+        };
+        let progress = port_move.update(input, Instant::now());
+
+        self.facts.ports = progress.status;
+        self.facts.should_lower = progress.should_lower;
+        if let Some(delay) = progress.requeue_after {
+            self.requeue(delay);
+        }
+        self.is_blocked |= !plan.busy.is_empty();
+        self.failover = Some(plan);
+    }
+
+    /// Returns whether a drain must wait rather than leave ports without a gateway.
+    fn holds_last_gateway(&self) -> bool {
+        let Some(node) = &self.node else {
+            return false;
+        };
+        self.chassis.last_gateway() == Some(LastGateway::Hold)
+            && !is_annotated(node, FORCE_DRAIN_ANNOTATION)
+    }
+}
+
+/// Returns whether the agent has applied the current generation of the spec.
+fn is_applied(chassis_node: &OVNChassisNode) -> bool {
+    let status = chassis_node.status.as_ref();
+    let Some(generation) = status.and_then(|status| status.observed_generation) else {
+        return false;
+    };
+    chassis_node.has_settings() && chassis_node.metadata.generation == Some(generation)
+}
+
+/// Returns whether the agent has removed the gateway flag. A drain does not wait for other
+/// settings that the agent cannot apply.
+fn has_cleared_flag(chassis_node: &OVNChassisNode) -> bool {
+    let is_current = chassis_node
+        .condition(APPLIED)
+        .is_some_and(|applied| applied.observed_generation == chassis_node.metadata.generation);
+    let is_cleared = chassis_node
+        .observed()
+        .is_some_and(|observed| !observed.gateway);
+
+    is_current && !chassis_node.spec.gateway && is_cleared
+}

@@ -1,0 +1,150 @@
+//! Runs the OVSDB transactions of the node reconciler.
+
+use std::time::{Duration, Instant};
+
+use super::facts::{self, ADDRESSES_UNKNOWN};
+use super::hostname;
+use super::observation::Observation;
+use super::phase::Work;
+use super::state::NodeState;
+use crate::api::{LastGateway, NodePhase, OVNChassisNode};
+use crate::controller::context::Context;
+use crate::k8s::Result;
+use crate::k8s::events::{normal, reference};
+use crate::ops::{chain, step};
+use crate::ovn::OvnError;
+use crate::ovn::southbound::commit_hostname;
+
+/// The maximum duration of one transaction.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a transaction gets even if its phase is about to time out.
+const MIN_TRANSACTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// The minimum interval between two updates of one chassis' hostname.
+const HOSTNAME_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs the transaction for `work`. `time_left` is the time until the phase times out.
+pub async fn run(
+    ctx: &Context,
+    observed: &Observation,
+    state: &mut NodeState,
+    work: Work,
+    time_left: Duration,
+) -> Result<(), OvnError> {
+    // `phase::next` only requests work after the rows were read, so both are set.
+    let (Some(link), Some(id)) = (&observed.link, &observed.id) else {
+        return Ok(());
+    };
+    let name = &observed.name;
+    let timeout = time_left.clamp(MIN_TRANSACTION_TIMEOUT, TRANSACTION_TIMEOUT);
+
+    let event = match work {
+        Work::LowerPriority => {
+            let failover = observed.failover.as_ref();
+            let Some(lowering) = failover.and_then(|plan| plan.lowering.as_ref()) else {
+                return Ok(());
+            };
+            step("before-lowering");
+            link.lower_priority(lowering, timeout).await?;
+            step("priority-lowered");
+
+            let note = format!("lowered the gateway priority of node {name} to move its ports");
+            normal("GatewayPriorityLowered", &note)
+        }
+        Work::RestorePriority => {
+            link.restore_priority(id, timeout).await?;
+            step("priority-restored");
+
+            let note = format!("restored the gateway priority of node {name}");
+            normal("GatewayPriorityRestored", &note)
+        }
+        Work::RemoveGatewayRows => {
+            let is_evacuation = observed.phase == NodePhase::RemovingRows;
+            let hold = is_evacuation && observed.chassis.last_gateway() == Some(LastGateway::Hold);
+            step("before-evacuation");
+            let rows = link.remove_gateway_rows(id, hold, timeout).await?;
+            step("evacuated");
+
+            // `Deregistering` needs a confirmation from the Southbound database instead.
+            state.phase.is_confirmed = is_evacuation;
+            if rows > 0 {
+                tracing::info!(node = %name, %id, rows, "gateway rows removed");
+                state.phase.deleted_rows += rows;
+                state.row_backoff.record_removal(Instant::now());
+            }
+            return Ok(());
+        }
+        Work::DeleteRegistration => {
+            let rows = link.delete_registration(id, timeout).await?;
+            step("deregistered");
+
+            state.phase.is_confirmed = true;
+            state.phase.deleted_rows += rows;
+            let note = format!("{rows} Southbound rows of node {name} ({id}) deleted");
+            normal("ChassisDeregistered", &note)
+        }
+    };
+
+    ctx.events
+        .publish_later(reference(&*observed.chassis), event);
+    Ok(())
+}
+
+/// Restores the gateway priority of an orphaned node.
+///
+/// # Errors
+///
+/// Nothing else would restore the priority later, so this fails if it may be lowered and the
+/// Northbound database is unreachable.
+pub async fn restore_orphan_priority(
+    ctx: &Context,
+    chassis_node: &OVNChassisNode,
+) -> Result<(), OvnError> {
+    let Some(id) = facts::own_id(ctx, chassis_node) else {
+        return Ok(());
+    };
+    let phase = chassis_node.phase();
+    let may_be_lowered = phase.is_evacuating() || phase == NodePhase::Parked;
+
+    let Some(link) = ctx.link(&chassis_node.owner()) else {
+        if may_be_lowered {
+            return Err(OvnError::Unread(ADDRESSES_UNKNOWN.into()));
+        }
+        return Ok(());
+    };
+
+    let is_lowered = link.northbound.read(|index| index.is_lowered(&id));
+    if is_lowered.unwrap_or(may_be_lowered) {
+        link.restore_priority(&id, TRANSACTION_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// Updates the hostname in the Southbound database: see [`hostname::to_register`].
+pub async fn sync_hostname(
+    ctx: &Context,
+    observed: &mut Observation,
+    state: &mut NodeState,
+) -> Result<()> {
+    let desired = hostname::to_register(&observed.chassis_node);
+    let (Some(link), Some(id), Some(desired)) = (&observed.link, &observed.id, desired) else {
+        return Ok(());
+    };
+    let row = link.southbound.read(|index| index.registered(id).cloned());
+    let Some(row) = row.flatten().filter(|row| row.hostname != desired) else {
+        return Ok(());
+    };
+
+    let last_update = state.hostname_updated_at;
+    if last_update.is_none_or(|at| at.elapsed() >= HOSTNAME_UPDATE_INTERVAL) {
+        ctx.api.claim.check("update the hostname of a chassis")?;
+        state.hostname_updated_at = Some(Instant::now());
+
+        let client = &link.southbound.client;
+        if let Err(error) = commit_hostname(client, &row, desired, TRANSACTION_TIMEOUT).await {
+            tracing::warn!(node = %observed.name, error = %chain(&error), "cannot update hostname");
+        }
+    }
+
+    observed.requeue(HOSTNAME_UPDATE_INTERVAL);
+    Ok(())
+}
