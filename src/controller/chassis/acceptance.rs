@@ -153,7 +153,7 @@ pub fn suspended_status(
             type_: READY,
             status: false,
             reason: "NotAllReady",
-            message: format!("not true: {SPEC_ACCEPTED}"),
+            message: format!("unmet conditions: {SPEC_ACCEPTED}"),
         };
         set_condition(&mut status.conditions, &not_ready, generation, &Time(now));
     }

@@ -1,6 +1,8 @@
-//! Writes the output of an OVNChassis: the ConfigMap, the status, the agents' account and the DaemonSets.
+//! Writes the output of an OVNChassis: the nodes ConfigMap, the status, the agents' ServiceAccount
+//! and the DaemonSets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -9,7 +11,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::acceptance::accepted_status;
-use super::status::{self, ChassisFacts, Faults, drain_state};
+use super::status::{self, ChassisFacts, DrainState, WriteErrors};
 use crate::api::{OVNChassis, OVNChassisStatus, Role};
 use crate::controller::context::Context;
 use crate::controller::node::facts::is_replaced;
@@ -23,166 +25,172 @@ use crate::model::ids::SystemId;
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 use crate::ops::step;
 
-/// Least time between two writes of the status, for a change that somebody may wait for.
-const SOON: Duration = Duration::from_millis(200);
-/// Least delay of any other change. Many changes then share one write.
-const LATER: Duration = Duration::from_secs(1);
-/// How often a refused write is repeated, and how often the events of a DaemonSet are read.
-const WHILE_REFUSED: Duration = Duration::from_secs(5);
+/// The minimum time between status writes for a change that a client may be waiting for.
+const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(200);
+/// The minimum delay of any other change, so that many of them share one write.
+const STATUS_BATCH_DELAY: Duration = Duration::from_secs(1);
+/// How often a rejected write is retried, and how often the Events of a DaemonSet are read.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// What [`write()`] keeps between reconciles.
 #[derive(Default)]
-pub struct Memory {
-    /// The next status shows them.
-    pub faults: Faults,
-    /// What was applied last, by kind and name: the manifest and the resulting [`revision`].
-    applied: BTreeMap<String, (String, Value)>,
-    /// When the last write of ConfigMap and status began, and how long it took.
-    pub written: Option<(Instant, Duration)>,
-    /// Since when they are out of date.
+pub struct State {
+    /// Reported by the next status.
+    pub errors: WriteErrors,
+    /// By kind and name.
+    applied: BTreeMap<String, AppliedObject>,
+    last_write: Option<StatusWrite>,
+    /// When the ConfigMap or the status became outdated.
     stale_since: Option<Instant>,
     events_read_at: Option<Instant>,
 }
 
-/// Writes what has changed. Returns the time until the next pass.
-pub async fn render(
+impl State {
+    /// Whether a write of the ConfigMap and the status has started at or after `time`.
+    pub fn has_written_since(&self, time: Instant) -> bool {
+        self.last_write.is_some_and(|write| write.started >= time)
+    }
+}
+
+struct AppliedObject {
+    manifest: String,
+    /// The [`revision`] that applying the manifest produced.
+    revision: Value,
+}
+
+/// The timing of a write of the ConfigMap and the status.
+#[derive(Clone, Copy)]
+struct StatusWrite {
+    started: Instant,
+    duration: Duration,
+}
+
+/// Writes whatever has changed, and returns when to requeue the OVNChassis.
+///
+/// The DaemonSets are skipped if `render_context` is `None`.
+pub async fn write(
     ctx: &Context,
     chassis: &OVNChassis,
     facts: &ChassisFacts,
-    daemon_sets: Option<RenderContext>,
-    memory: &mut Memory,
+    render_context: Option<RenderContext>,
+    state: &mut State,
 ) -> Result<Duration> {
-    let before = memory.faults.clone();
-    let mut output = Output {
+    let previous_errors = state.errors.clone();
+    let mut writer = Writer {
         ctx,
         chassis,
         key: ObjectKey::of(chassis),
         facts,
-        memory,
+        state,
     };
-    let again = output.write_status().await?;
+
+    let requeue_after = writer.write_status().await?;
     if chassis.orphans_nodes() {
         // Do not restore what the garbage collector deletes or orphans.
-        return Ok(again);
+        return Ok(requeue_after);
     }
-    let account = refusal(
-        output
-            .apply(&ctx.service_accounts, &rbac::agent_service_account(chassis))
-            .await,
-    )?;
-    let binding = refusal(
-        output
-            .apply(&ctx.role_bindings, &rbac::agent_role_binding(chassis))
-            .await,
-    )?;
-    // The text of a refusal may differ each time. The first one stays.
-    output.memory.faults.account = account
-        .or(binding)
-        .map(|text| before.account.clone().unwrap_or(text));
-    if let Some(sets) = daemon_sets {
-        output
-            .apply_daemon_set(OVS_READY, daemon_sets::ovs_daemon_set(chassis, &sets))
-            .await?;
-        output
-            .apply_daemon_set(
-                CONTROLLER_READY,
-                daemon_sets::ovn_controller_daemon_set(chassis, &sets),
-            )
+
+    writer.apply_rbac().await?;
+    if let Some(context) = render_context {
+        let ovs = daemon_sets::ovs_daemon_set(chassis, &context);
+        writer.apply_daemon_set(OVS_READY, ovs).await?;
+        let controller = daemon_sets::ovn_controller_daemon_set(chassis, &context);
+        writer
+            .apply_daemon_set(CONTROLLER_READY, controller)
             .await?;
     }
-    let lacks_pods = output.read_refused_pods().await;
-    Ok(match &memory.faults {
-        faults if *faults != before => again.min(SOON),
-        faults if *faults != Faults::default() || lacks_pods => again.min(WHILE_REFUSED),
-        _ => again,
-    })
+    let pods_are_missing = writer.check_missing_pods().await;
+
+    if state.errors != previous_errors {
+        Ok(requeue_after.min(MIN_STATUS_INTERVAL))
+    } else if state.errors != WriteErrors::default() || pods_are_missing {
+        Ok(requeue_after.min(RETRY_INTERVAL))
+    } else {
+        Ok(requeue_after)
+    }
 }
 
-/// Turns a refusal of the API server into a text for the status. A refused request must not stop the rest of a pass.
-pub fn refusal<T>(result: Result<T>) -> Result<Option<String>> {
-    result.map(|_| None).or_else(|error| {
-        if error.is_refusal() {
-            Ok(Some(error.to_string()))
-        } else {
-            Err(error)
-        }
-    })
+/// Turns a rejection by the API server into a message for the status, so that it does not abort
+/// the reconcile. Other errors are passed on.
+pub fn rejection_message(result: Result<()>) -> Result<Option<String>> {
+    match result {
+        Ok(()) => Ok(None),
+        Err(error) if error.is_refusal() => Ok(Some(error.to_string())),
+        Err(error) => Err(error),
+    }
 }
 
-struct Output<'a> {
+struct Writer<'a> {
     ctx: &'a Context,
     chassis: &'a OVNChassis,
     key: ObjectKey,
     facts: &'a ChassisFacts,
-    memory: &'a mut Memory,
+    state: &'a mut State,
 }
 
-impl Output<'_> {
-    /// Writes the ConfigMap and then the status, because whoever waits for the status may read the ConfigMap next.
+impl Writer<'_> {
+    fn child_key(&self, suffix: &str) -> ObjectKey {
+        ObjectKey::new(&self.key.namespace, self.key.named(suffix))
+    }
+
+    /// Writes the ConfigMap and then the status, because a client that waits for the status may
+    /// read the ConfigMap next. Returns when to try again if the write was postponed.
     async fn write_status(&mut self) -> Result<Duration> {
-        let (ctx, before, status) = (self.ctx, self.chassis.shown(), self.status());
-        let live = ctx.config_maps.get(&ObjectKey::new(
-            &self.key.namespace,
-            self.key.named("nodes"),
-        ));
-        // A map that has lost its owner is adopted again.
-        let live = live.filter(|live| !live.owner_references().is_empty());
-        let map = || {
-            config_map::nodes_config_map(
-                self.chassis,
-                self.facts.nodes.iter().map(|node| &node.spec),
-            )
-            .map_err(|error| error.to_string())
-        };
-        let is_map_due = || match self.memory.faults.config_map {
-            Some(_) => self
-                .memory
-                .written
-                .is_none_or(|(at, _)| at.elapsed() >= WHILE_REFUSED),
-            None => live.as_ref().zip(map().ok()).is_none_or(|(live, map)| {
-                !has_same_data(live, &self.with_inherited_entries(map, live))
-            }),
-        };
-        if status == *before && !is_map_due() {
-            self.memory.stale_since = None;
+        let ctx = self.ctx;
+        let current = self.chassis.shown();
+        let desired = self.desired_status();
+        // A ConfigMap that has lost its owner counts as missing, so it is adopted again.
+        let live_map = ctx.config_maps.get(&self.child_key("nodes"));
+        let live_map = live_map.filter(|map| !map.owner_references().is_empty());
+
+        if desired == *current && !self.config_map_needs_write(live_map.as_deref()) {
+            self.state.stale_since = None;
             return Ok(NEVER);
         }
-        let delay = self.delay(before, &status);
+        let delay = self.write_delay(current, &desired);
         if !delay.is_zero() {
             return Ok(delay);
         }
-        let begun = Instant::now();
-        let fault = self
-            .write_config_map(live.as_deref(), map())
-            .await
-            .or_else(|error| refusal::<()>(Err(error)))?;
-        if fault.is_some() != std::mem::replace(&mut self.memory.faults.config_map, fault).is_some()
-        {
-            // The status has to be rendered again.
+
+        let started = Instant::now();
+        let had_error = self.state.errors.config_map.is_some();
+        self.state.errors.config_map = match self.write_config_map(live_map.as_deref()).await {
+            Ok(message) => message,
+            Err(error) => rejection_message(Err(error))?,
+        };
+        if self.state.errors.config_map.is_some() != had_error {
+            // The status must be rendered again to reflect this.
             return Ok(NOW);
         }
-        if let Some(patch) = difference(before, &status) {
+
+        if let Some(patch) = difference(current, &desired) {
             step("before-status");
-            ctx.api
-                .patch(&ctx.chassis, self.chassis, json!({ "status": patch }))
-                .await?;
+            let patch = json!({ "status": patch });
+            ctx.api.patch(&ctx.chassis, self.chassis, patch).await?;
             step("status-written");
         }
-        for node in status
-            .departed
-            .iter()
-            .filter(|node| node.returned && !before.departed.contains(node))
-        {
-            let event = warning("DepartedChassisReturned", &status::say_returned(node));
-            ctx.events.publish_later(reference(self.chassis), event);
+        for node in &desired.departed {
+            if node.returned && !current.departed.contains(node) {
+                let event = warning("DepartedChassisReturned", &status::format_returned(node));
+                ctx.events.publish_later(reference(self.chassis), event);
+            }
         }
-        (self.memory.written, self.memory.stale_since) = (Some((begun, begun.elapsed())), None);
+
+        self.state.last_write = Some(StatusWrite {
+            started,
+            duration: started.elapsed(),
+        });
+        self.state.stale_since = None;
         Ok(NEVER)
     }
 
-    fn status(&self) -> OVNChassisStatus {
-        let (ctx, link, now) = (self.ctx, self.ctx.link(&self.key), call::now());
+    fn desired_status(&self) -> OVNChassisStatus {
+        let ctx = self.ctx;
+        let link = ctx.link(&self.key);
+        let now = call::now();
+
         let mut departed =
-            status::departed(self.chassis, self.facts, |node| is_replaced(ctx, node), now);
+            status::departed_nodes(self.chassis, self.facts, |node| is_replaced(ctx, node), now);
         for node in &mut departed {
             let id = SystemId::new(&node.system_id);
             let is_registered = link
@@ -191,88 +199,89 @@ impl Output<'_> {
             node.returned =
                 is_registered.unwrap_or(node.returned) && ctx.objects_with_id(&id).is_empty();
         }
-        let status = status::status(self.chassis, self.facts, &self.memory.faults, departed, now);
+
+        let status = status::render(self.chassis, self.facts, &self.state.errors, departed, now);
         accepted_status(self.chassis, status, now)
     }
 
-    /// How long a write waits, by the number of nodes whose drain state changed. `took * 3` keeps two thirds of the time free of writes.
-    fn delay(&mut self, old: &OVNChassisStatus, new: &OVNChassisStatus) -> Duration {
-        let [old, new] = [old, new].map(|status| {
-            status
-                .nodes
-                .iter()
-                .map(drain_state)
-                .collect::<BTreeSet<_>>()
-        });
-        let stale = self
-            .memory
-            .stale_since
-            .get_or_insert_with(Instant::now)
-            .elapsed();
-        let (since, took) = self
-            .memory
-            .written
-            .map_or((NEVER, NOW), |(at, took)| (at.elapsed(), took));
-        match old
-            .difference(&new)
-            .count()
-            .max(new.difference(&old).count())
-        {
-            0 => (took * 5)
-                .saturating_sub(since)
-                .max(LATER.saturating_sub(stale)),
-            1 => SOON.saturating_sub(since),
-            _ => SOON.max(took * 3).saturating_sub(since),
+    /// Returns how long to postpone a write, depending on how many nodes changed their drain state.
+    fn write_delay(&mut self, old: &OVNChassisStatus, new: &OVNChassisStatus) -> Duration {
+        let stale_since = self.state.stale_since.get_or_insert_with(Instant::now);
+        let batch_delay = STATUS_BATCH_DELAY.saturating_sub(stale_since.elapsed());
+        let (elapsed, write_duration) = match self.state.last_write {
+            Some(write) => (write.started.elapsed(), write.duration),
+            None => (NEVER, NOW),
+        };
+
+        // The factors limit the share of time spent writing to a fifth and a third.
+        match count_drain_changes(old, new) {
+            0 => (write_duration * 5)
+                .saturating_sub(elapsed)
+                .max(batch_delay),
+            1 => MIN_STATUS_INTERVAL.saturating_sub(elapsed),
+            _ => (write_duration * 3)
+                .max(MIN_STATUS_INTERVAL)
+                .saturating_sub(elapsed),
         }
     }
 
-    /// Writes the keys that changed. Returns why the ConfigMap cannot be written, if it cannot.
-    async fn write_config_map(
-        &self,
-        live: Option<&ConfigMap>,
-        map: Result<ConfigMap, String>,
-    ) -> Result<Option<String>> {
-        let Context {
-            api, config_maps, ..
-        } = self.ctx;
-        let Ok(map) = map else { return Ok(map.err()) };
-        let key = ObjectKey::of(&map);
+    fn config_map_needs_write(&self, live: Option<&ConfigMap>) -> bool {
+        if self.state.errors.config_map.is_some() {
+            let last_write = self.state.last_write;
+            return last_write.is_none_or(|write| write.started.elapsed() >= RETRY_INTERVAL);
+        }
+
+        let specs = self.facts.nodes.iter().map(|node| &node.spec);
+        match (live, config_map::nodes_config_map(self.chassis, specs)) {
+            (Some(live), Ok(map)) => !has_same_data(live, &self.with_inherited_entries(map, live)),
+            _ => true,
+        }
+    }
+
+    /// Writes the keys that changed. Returns a message for the status if the ConfigMap cannot be
+    /// rendered or belongs to another application.
+    async fn write_config_map(&self, live: Option<&ConfigMap>) -> Result<Option<String>> {
+        let api = &self.ctx.api;
+        let cache = &self.ctx.config_maps;
+        let specs = self.facts.nodes.iter().map(|node| &node.spec);
+        let desired = match config_map::nodes_config_map(self.chassis, specs) {
+            Ok(map) => map,
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+        let key = ObjectKey::of(&desired);
+
         if live.is_none() {
-            // A map without our label may come from a backup or from a previous operator. It is
-            // ours if it holds only nodes.
-            let found = api.get::<ConfigMap>(&key).await?.unwrap_or_default();
-            let mut entries = found.data.iter().flatten();
-            if entries.any(|(_, text)| !text.starts_with("SYSTEM_ID=")) {
-                let advice = "rename or delete it; it is left untouched";
+            // A ConfigMap without our label may come from a backup or from a previous operator.
+            // It is adopted if it holds only node entries.
+            let existing = api.get::<ConfigMap>(&key).await?.unwrap_or_default();
+            let mut entries = existing.data.iter().flatten();
+            if entries.any(|(_, value)| !value.starts_with("SYSTEM_ID=")) {
                 return Ok(Some(format!(
-                    "ConfigMap {key} exists and is not ours: {advice}"
+                    "ConfigMap {key} exists and is not managed by ovn-chassis: rename or delete it"
                 )));
             }
-            let map = self.with_inherited_entries(map.clone(), &found);
-            config_maps.put(api.apply(&map).await?);
+            let adopted = self.with_inherited_entries(desired.clone(), &existing);
+            cache.put(api.apply(&adopted).await?);
         }
-        let Some(live) = config_maps.get(&key) else {
+
+        let Some(live) = cache.get(&key) else {
             return Ok(None);
         };
-        let map = self.with_inherited_entries(map, &live);
-        if !has_same_data(&live, &map) {
-            api.patch(
-                config_maps,
-                &live,
-                json!({ "data": difference(&live.data, &map.data) }),
-            )
-            .await?;
+        let desired = self.with_inherited_entries(desired, &live);
+        if !has_same_data(&live, &desired) {
+            let patch = json!({ "data": difference(&live.data, &desired.data) });
+            api.patch(cache, &live, patch).await?;
             step("nodes-view-written");
         }
         Ok(None)
     }
 
     fn with_inherited_entries(&self, map: ConfigMap, live: &ConfigMap) -> ConfigMap {
-        config_map::with_inherited_entries(map, live, |name| self.awaits_object(name))
+        config_map::with_inherited_entries(map, live, |name| self.awaits_chassis_node(name))
     }
 
     /// Whether a node is selected but has no OVNChassisNode yet. They are created in batches.
-    fn awaits_object(&self, name: &str) -> bool {
+    fn awaits_chassis_node(&self, name: &str) -> bool {
         let node = self.ctx.nodes.get(&ObjectKey::new("", name));
         node.is_some_and(|node| self.chassis.role_of(&node) != Role::None)
             && self.ctx.objects.keys(&By::Node(name.into())).is_empty()
@@ -282,104 +291,132 @@ impl Output<'_> {
     async fn apply<K: Namespaced>(&mut self, cache: &Cache<K>, object: &K) -> Result<()> {
         let key = format!("{} {}", K::kind(&()), object.name_any());
         let manifest = json!(object).to_string();
-        if let Some((last_manifest, last_revision)) = self.memory.applied.get(&key)
+        if let Some(last) = self.state.applied.get(&key)
             && let Some(live) = cache.get(&ObjectKey::of(object))
-            && *last_manifest == manifest
-            && *last_revision == revision(&*live)
+            && last.manifest == manifest
+            && last.revision == revision(&*live)
         {
             return Ok(());
         }
 
         let applied = self.ctx.api.apply(object).await?;
-        self.memory
-            .applied
-            .insert(key, (manifest, revision(&applied)));
+        let last = AppliedObject {
+            manifest,
+            revision: revision(&applied),
+        };
+        self.state.applied.insert(key, last);
         cache.put(applied);
         step("object-applied");
         Ok(())
     }
 
-    /// `condition` shows a refusal of the API server.
-    async fn apply_daemon_set(&mut self, condition: &'static str, set: DaemonSet) -> Result<()> {
-        let key @ ObjectKey { namespace, name } = &ObjectKey::of(&set);
-        let live = self.ctx.daemon_sets.get(key);
-        let fault = match self.apply(&self.ctx.daemon_sets, &set).await {
-            // The cache holds only our DaemonSets. Another operator's refuses our selector.
-            Err(error @ ClusterError::Invalid { .. }) if live.is_none() => format!(
-                "{error}. If it is another operator's, it is left alone: stop that operator, delete the DaemonSet without its pods (kubectl -n \
-                 {namespace} delete daemonset {name} --cascade=orphan), then delete the pods node by node: ours start where they have ended"
-            ),
-            Err(error) if error.is_refusal() => error.to_string(),
-            applied => {
-                applied?;
-                self.memory.faults.daemon_sets.remove(condition);
-                return Ok(());
-            }
-        };
-        // The text of a refusal may differ each time. The first one stays.
-        self.memory
-            .faults
-            .daemon_sets
-            .entry(condition)
-            .or_insert(fault);
+    async fn apply_rbac(&mut self) -> Result<()> {
+        let ctx = self.ctx;
+        let account = rbac::agent_service_account(self.chassis);
+        let account_error = rejection_message(self.apply(&ctx.service_accounts, &account).await)?;
+        let binding = rbac::agent_role_binding(self.chassis);
+        let binding_error = rejection_message(self.apply(&ctx.role_bindings, &binding).await)?;
+
+        // The message may differ on each attempt. Keeping the first avoids status churn.
+        match account_error.or(binding_error) {
+            Some(message) => _ = self.state.errors.rbac.get_or_insert(message),
+            None => self.state.errors.rbac = None,
+        }
         Ok(())
     }
 
-    /// Reads why Kubernetes creates no pods (a quota, a webhook). Only the DaemonSet's events say it. Returns whether pods are missing.
-    async fn read_refused_pods(&mut self) -> bool {
-        let lacking = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].map(|component| {
-            let set = self.ctx.daemon_sets.get(&ObjectKey::new(
-                &self.key.namespace,
-                self.key.named(component),
-            ))?;
-            let status = set.status.as_ref()?;
-            (status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled)
-                .then_some(set)
-        });
-        let lacks_pods = lacking.iter().any(Option::is_some);
-        if lacks_pods
-            && self
-                .memory
-                .events_read_at
-                .is_some_and(|at| at.elapsed() < WHILE_REFUSED)
-        {
+    /// Applies a DaemonSet. A rejection is reported in the condition of type `condition`.
+    async fn apply_daemon_set(&mut self, condition: &'static str, set: DaemonSet) -> Result<()> {
+        let key = ObjectKey::of(&set);
+        let is_ours = self.ctx.daemon_sets.get(&key).is_some();
+
+        let message = match self.apply(&self.ctx.daemon_sets, &set).await {
+            Ok(()) => {
+                self.state.errors.daemon_sets.remove(condition);
+                return Ok(());
+            }
+            // The selector is immutable, so applying over another operator's DaemonSet fails.
+            Err(error @ ClusterError::Invalid { .. }) if !is_ours => format!(
+                "{error}. If the DaemonSet belongs to another operator, stop that operator, run \
+                 kubectl -n {} delete daemonset {} --cascade=orphan, and then delete its pods \
+                 node by node. The new pods start once the old ones have terminated",
+                key.namespace, key.name
+            ),
+            Err(error) if error.is_refusal() => error.to_string(),
+            Err(error) => return Err(error),
+        };
+
+        // The message may differ on each attempt. Keeping the first avoids status churn.
+        let errors = &mut self.state.errors.daemon_sets;
+        errors.entry(condition).or_insert(message);
+        Ok(())
+    }
+
+    /// Returns whether pods are missing, and records why Kubernetes does not create them. Causes
+    /// such as a quota or an admission webhook appear only in the Events of the DaemonSet.
+    async fn check_missing_pods(&mut self) -> bool {
+        let incomplete: Vec<Arc<DaemonSet>> = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER]
+            .into_iter()
+            .filter_map(|component| self.ctx.daemon_sets.get(&self.child_key(component)))
+            .filter(|set| has_missing_pods(set))
+            .collect();
+        if incomplete.is_empty() {
+            self.state.errors.pods.clear();
+            return false;
+        }
+        let read_at = self.state.events_read_at;
+        if read_at.is_some_and(|time| time.elapsed() < RETRY_INTERVAL) {
             return true;
         }
-        let mut refused = Vec::new();
-        for set in lacking.iter().flatten() {
-            self.memory.events_read_at = Some(Instant::now());
-            let (key, uid) = (ObjectKey::of(&**set), set.uid().unwrap_or_default());
-            let events = self
-                .ctx
-                .api
-                .list(
-                    &key,
-                    &format!("involvedObject.uid={uid},reason=FailedCreate"),
-                )
-                .await;
-            let events = events
-                .inspect_err(|error| tracing::warn!(%error, "cannot tell why pods are missing"));
-            let Ok(events) = events else { return true };
-            let last = events
-                .into_iter()
-                .max_by_key(|event: &Event| event.last_timestamp.clone());
-            // A newer pod shows that the cause is gone.
-            let pods = self
-                .facts
-                .pods
-                .iter()
-                .filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid));
-            let last = last.filter(|last| {
-                last.last_timestamp >= pods.filter_map(|pod| pod.creation_timestamp()).max()
-            });
-            refused.extend(
-                last.and_then(|event| event.message)
-                    .map(|why| format!("DaemonSet {}: {why}", key.name)),
-            );
+
+        let mut failures = Vec::new();
+        for set in &incomplete {
+            self.state.events_read_at = Some(Instant::now());
+            match self.fetch_create_failure(set).await {
+                Ok(failure) => failures.extend(failure),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot list the Events of a DaemonSet");
+                    return true;
+                }
+            }
         }
-        self.memory.faults.pods = refused;
-        lacks_pods
+        self.state.errors.pods = failures;
+        true
     }
+
+    /// Returns the latest `FailedCreate` message, unless a pod has been created since.
+    async fn fetch_create_failure(&self, set: &DaemonSet) -> Result<Option<String>> {
+        let key = ObjectKey::of(set);
+        let uid = set.uid().unwrap_or_default();
+        let selector = format!("involvedObject.uid={uid},reason=FailedCreate");
+        let events: Vec<Event> = self.ctx.api.list(&key, &selector).await?;
+
+        let pods = self.facts.pods.iter();
+        let last_pod_created = pods
+            .filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid))
+            .filter_map(|pod| pod.creation_timestamp())
+            .max();
+        let message = events
+            .into_iter()
+            .filter(|event| event.last_timestamp >= last_pod_created)
+            .max_by_key(|event| event.last_timestamp.clone())
+            .and_then(|event| event.message);
+        Ok(message.map(|message| format!("DaemonSet {}: {message}", key.name)))
+    }
+}
+
+fn has_missing_pods(set: &DaemonSet) -> bool {
+    set.status.as_ref().is_some_and(|status| {
+        status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled
+    })
+}
+
+fn count_drain_changes(old: &OVNChassisStatus, new: &OVNChassisStatus) -> usize {
+    let old: BTreeSet<_> = old.nodes.iter().map(DrainState::from).collect();
+    let new: BTreeSet<_> = new.nodes.iter().map(DrainState::from).collect();
+    let removed = old.difference(&new).count();
+    let added = new.difference(&old).count();
+    removed.max(added)
 }
 
 /// A value that changes when an object is edited or recreated, but not when only its status does.
@@ -391,7 +428,7 @@ fn revision<K: Namespaced>(object: &K) -> Value {
     }
 }
 
-/// The API server leaves out empty data.
-fn has_same_data(one: &ConfigMap, other: &ConfigMap) -> bool {
-    one.data.iter().flatten().eq(other.data.iter().flatten())
+/// Treats missing and empty data as equal, because the API server omits an empty map.
+fn has_same_data(a: &ConfigMap, b: &ConfigMap) -> bool {
+    a.data.iter().flatten().eq(b.data.iter().flatten())
 }

@@ -38,7 +38,7 @@ const FAILURE_REASONS: [&str; 5] = [
 /// Reasons that show that an earlier failure is over.
 const PROGRESS_REASONS: [&str; 4] = ["Pulling", "Pulled", "Created", "Started"];
 
-/// What the Events say about the late pods of one OVNChassis.
+/// What the Events report about the late pods of one OVNChassis.
 #[derive(Default)]
 pub struct PodFailures {
     by_uid: BTreeMap<String, PolledPod>,
@@ -110,10 +110,11 @@ impl PodFailures {
         due.sort_by_key(|(uid, _)| self.by_uid.get(uid).and_then(|pod| pod.polled_at));
         due.truncate(MAX_PODS_PER_POLL);
         self.polled_at = (!due.is_empty()).then(Instant::now);
-        let answers = join_all(due.iter().map(|(uid, key)| fetch_pod_events(ctx, key, uid))).await;
+        let responses =
+            join_all(due.iter().map(|(uid, key)| fetch_pod_events(ctx, key, uid))).await;
 
         let mut changed = false;
-        for ((uid, _), events) in due.into_iter().zip(answers) {
+        for ((uid, _), events) in due.into_iter().zip(responses) {
             let polled = self.by_uid.entry(uid).or_default();
             polled.polled_at = self.polled_at;
             if let Some(events) = events {
@@ -126,7 +127,7 @@ impl PodFailures {
     }
 }
 
-/// Whether the pod is late, and its status does not say why.
+/// Whether the pod is late, and its status does not show why.
 fn needs_events(pod: &Pod, now: Timestamp) -> bool {
     let is_late = pod
         .creation_timestamp()

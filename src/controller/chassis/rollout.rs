@@ -1,8 +1,9 @@
 //! Decides how far a node is in a rollout, and which of its new pods may take over. Pure.
 //!
-//! A *standby* is a new pod that waits beside the old one. Kubernetes deletes the old pod as soon as the standby is Ready. So
-//! a standby becomes Ready only with a *grant*: its uid in `spec.handover.grants`. A node gets grants during its *turn*, and
-//! [`super::budget`] decides whose turn it is. On one node the DaemonSets go one after the other, `ovs` first.
+//! A *standby* is a new pod that runs beside the old one. Kubernetes deletes the old pod as soon
+//! as the standby is Ready, so a standby only becomes Ready with a *grant*: its UID in
+//! `spec.handover.grants`. A node gets grants while it holds a *rollout slot*, which
+//! [`super::budget`] assigns. On each node, the DaemonSets hand over one at a time, `ovs` first.
 
 use std::collections::BTreeSet;
 
@@ -14,644 +15,305 @@ use crate::k8s::pods::{PodView, older_than, standbys};
 use crate::model::conditions::node::FLOW_RESTORE_OVERDUE;
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 
-/// How long a daemon may be not ready before it is called sick. It is shorter than the minute for which the agent waits for flows,
-/// so that a new ovn-controller can still help.
-const PATIENCE: SignedDuration = SignedDuration::from_secs(15);
+/// How long a daemon may be not ready before it counts as unhealthy. This is shorter than the
+/// minute that the agent waits for flows, so that a new ovn-controller can still help.
+const UNHEALTHY_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(15);
+/// Limit for the length of `spec.handover.grants`.
+const MAX_GRANTS: usize = 8;
 
-/// How far the node is in a roll.
+/// How far a node is in a rollout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// No new pod can take over now. Without a rollout this is every node.
+    /// No new pod can take over now. Outside a rollout, every node is in this stage.
     #[default]
     Old,
-    /// New pods run beside the old ones and wait for their turn.
+    /// Standbys are running and wait for a rollout slot.
     Waiting,
-    /// It is their turn, and the node is not healthy again yet.
+    /// The node holds a rollout slot and has not yet become healthy again.
     TakingOver,
-    /// The new pods run, and the node is healthy.
+    /// The new pods are running, and the node is healthy.
     New,
 }
 
-/// What the agent says of the datapath, or of ovn-controller.
+/// The health of the datapath or of ovn-controller, as the agent reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     Ready,
     #[default]
     NotReady,
-    /// It has not been ready for [`PATIENCE`]. Only another new pod may help.
-    Sick,
+    /// Not ready for [`UNHEALTHY_GRACE_PERIOD`]. Only another new pod may fix it.
+    Unhealthy,
 }
 
 impl Health {
-    /// Reads a condition. `read_since`: since when the Southbound can be read. Without it no daemon is ready, so none counts as sick.
-    pub fn of(
+    /// Derives the health from a condition of the OVNChassisNode.
+    ///
+    /// No daemon can be ready without the Southbound database, so the grace period only runs from
+    /// `southbound_since`, the time when the database became readable.
+    pub fn from_condition(
         condition: Option<&Condition>,
-        read_since: Option<Timestamp>,
+        southbound_since: Option<Timestamp>,
         now: Timestamp,
     ) -> Self {
-        let is_long_ago = |since: Timestamp| now.duration_since(since) >= PATIENCE;
-        match condition {
-            Some(said) if said.status == "True" => Self::Ready,
-            // The agent has waited for the flows already.
-            Some(said) if said.reason == FLOW_RESTORE_OVERDUE && read_since.is_some() => Self::Sick,
-            Some(said)
-                if is_long_ago(said.last_transition_time.0)
-                    && read_since.is_some_and(is_long_ago) =>
-            {
-                Self::Sick
-            }
-            _ => Self::NotReady,
+        let Some(condition) = condition else {
+            return Self::NotReady;
+        };
+        if condition.status == "True" {
+            return Self::Ready;
+        }
+        let Some(southbound_since) = southbound_since else {
+            return Self::NotReady;
+        };
+
+        let failing_since = condition.last_transition_time.0.max(southbound_since);
+        let agent_timed_out = condition.reason == FLOW_RESTORE_OVERDUE;
+        if agent_timed_out || now.duration_since(failing_since) >= UNHEALTHY_GRACE_PERIOD {
+            Self::Unhealthy
+        } else {
+            Self::NotReady
         }
     }
 }
 
-/// One node of an OVNChassis.
+/// The rollout's view of one node.
 #[derive(Clone, Debug, Default)]
 pub struct RollingNode {
     pub name: String,
     pub pods: Vec<PodView>,
     pub phase: NodePhase,
-    /// It announces itself as a gateway.
+    /// It advertises itself as a gateway.
     pub is_gateway: bool,
-    /// It is the node's turn, and its gateway traffic is elsewhere for that, or moves there.
-    pub parked_for_roll: bool,
-    /// It has been healthy for long enough to get its gateway traffic back, or has none.
-    pub has_rested: bool,
-    /// The datapath runs, and its flows are in.
+    /// It holds a rollout slot, for which its gateway traffic has moved or is moving.
+    pub parked_for_rollout: bool,
+    /// It is not parked, or has been healthy long enough to be unparked.
+    pub may_unpark: bool,
+    /// Ready if the datapath is running and its flows are installed.
     pub ovs: Health,
-    /// ovn-controller is connected.
+    /// Ready if ovn-controller is connected.
     pub controller: Health,
-    /// The uid of the pod whose agent reported both. None for an agent outside a pod.
+    /// The UID of the pod whose agent reported the health. `None` for an agent outside a pod.
     pub reported_by: Option<String>,
-    /// Grants that its object carries now.
+    /// The current `spec.handover.grants`.
     pub granted: Vec<String>,
     /// See [`super::budget::Limits::gateways_paused`].
     pub gateways_paused: bool,
 }
 
-/// The versions of the DaemonSets that the standbys of all nodes were made from.
-pub fn revisions<'a>(nodes: impl Iterator<Item = &'a RollingNode>) -> BTreeSet<&'a str> {
-    nodes
-        .flat_map(RollingNode::standbys)
-        .map(|pod| pod.revision.as_str())
-        .collect()
-}
-
 impl RollingNode {
-    /// How far it is. `southbound`: it can be read. `newest`: see [`revisions`].
-    pub fn stage(&self, southbound: bool, newest: &BTreeSet<&str>) -> Stage {
-        if self.has_turn() && !(self.is_settled() && self.has_rested) {
+    /// Returns the node's stage. `new_revisions` comes from [`standby_revisions`].
+    pub fn stage(&self, southbound_available: bool, new_revisions: &BTreeSet<&str>) -> Stage {
+        if self.has_slot() && !(self.is_settled() && self.may_unpark) {
             return Stage::TakingOver;
         }
-        if self.may_begin() && self.next(southbound).next().is_some() {
+
+        let has_eligible_standby = self
+            .standbys()
+            .any(|pod| self.is_granted(pod) || self.can_take_over(pod, southbound_available));
+        if self.may_get_slot() && has_eligible_standby {
             return Stage::Waiting;
         }
-        let is_new = |pod: &PodView| newest.contains(pod.revision.as_str());
-        if self.standbys().next().is_none() && self.pods.iter().any(is_new) {
+
+        let has_new_pod = self.pods.iter().any(|pod| has_revision(pod, new_revisions));
+        if has_new_pod && self.standbys().next().is_none() {
             Stage::New
         } else {
             Stage::Old
         }
     }
 
-    fn has_turn(&self) -> bool {
-        !self.granted.is_empty() || self.parked_for_roll
+    /// Returns the UIDs of the pods that may take over, given that the node holds a rollout slot.
+    pub fn grants(&self, southbound_available: bool) -> Vec<String> {
+        let mut grants = self.granted.clone();
+        grants.retain(|uid| self.pods.iter().any(|pod| pod.uid == *uid));
+
+        for pod in self.standbys() {
+            // Replacing the datapath interrupts forwarding, so gateway traffic must move first.
+            if pod.is_ovs() && self.is_waiting_for_parking() {
+                continue;
+            }
+            if !self.is_granted(pod) && self.can_take_over(pod, southbound_available) {
+                grants.push(pod.uid.clone());
+            }
+        }
+        grants.truncate(MAX_GRANTS);
+
+        // If the granted pod is gone while the node is unhealthy, the stale grant keeps the slot
+        // occupied. Otherwise the rollout would continue on another node.
+        if grants.is_empty() {
+            return self.granted.clone();
+        }
+        grants
     }
 
-    /// No turn begins on a node that is on its way to another role.
-    fn may_begin(&self) -> bool {
-        matches!(
-            self.phase,
-            NodePhase::Pending | NodePhase::Active | NodePhase::Evacuated
-        ) || self.phase == NodePhase::Parked && !self.parked_for_roll
-    }
-
-    /// Whether its gateway traffic has to be elsewhere for the turn that it has or gets.
+    /// Whether its gateway traffic must be elsewhere for its current or next handover.
     pub fn needs_parking(&self) -> bool {
         // A gateway that cannot be parked still counts, so that gateways go one at a time.
-        let is_under_way = self.parked_for_roll || self.gateways_paused && self.has_turn();
-        self.is_gateway && (is_under_way || self.standbys().any(PodView::is_ovs))
+        let in_progress = self.parked_for_rollout || (self.gateways_paused && self.has_slot());
+        self.is_gateway && (in_progress || self.has_standby(COMPONENT_OVS))
     }
 
-    /// Which pods may take over on a node whose turn it is.
-    pub fn grants(&self, southbound: bool) -> Vec<String> {
-        // The datapath stops for a moment: not before its gateway traffic has left.
-        let must_wait =
-            self.needs_parking() && !self.gateways_paused && self.phase != NodePhase::Parked;
-        let is_there = |uid: &&String| self.pods.iter().any(|pod| pod.uid == **uid);
-        let next = self
-            .next(southbound)
-            .filter(|pod| !(self.is_granted(pod) || must_wait && pod.is_ovs()));
-        let uids = self
-            .granted
+    /// Whether the agent reports both daemons as ready.
+    pub fn is_healthy(&self) -> bool {
+        self.ovs == Health::Ready && self.controller == Health::Ready
+    }
+
+    /// Whether the node is healthy and runs one ready pod of each DaemonSet. Standbys are ignored
+    /// until the node holds a rollout slot.
+    pub fn is_settled(&self) -> bool {
+        let pods_are_settled = self
+            .pods
             .iter()
-            .filter(is_there)
-            .chain(next.map(|pod| &pod.uid));
-        let uids: Vec<String> = uids.take(8).cloned().collect();
-        // The pod that had the grant is gone and the node is not healthy: it keeps the turn, so that no other begins.
-        if uids.is_empty() {
-            self.granted.clone()
-        } else {
-            uids
+            .all(|pod| self.is_waiting_for_slot(pod) || self.has_taken_over(pod));
+        self.report_is_current() && self.is_healthy() && pods_are_settled
+    }
+
+    fn has_slot(&self) -> bool {
+        !self.granted.is_empty() || self.parked_for_rollout
+    }
+
+    /// A node that is changing its role gets no rollout slot.
+    fn may_get_slot(&self) -> bool {
+        match self.phase {
+            NodePhase::Pending | NodePhase::Active | NodePhase::Evacuated => true,
+            NodePhase::Parked => !self.parked_for_rollout,
+            _ => false,
         }
+    }
+
+    fn is_waiting_for_parking(&self) -> bool {
+        self.needs_parking() && !self.gateways_paused && self.phase != NodePhase::Parked
     }
 
     fn standbys(&self) -> impl Iterator<Item = &PodView> {
         standbys(&self.pods)
     }
 
+    fn has_standby(&self, component: &str) -> bool {
+        self.standbys().any(|pod| pod.component == component)
+    }
+
     fn is_granted(&self, pod: &PodView) -> bool {
         self.granted.contains(&pod.uid)
     }
 
-    /// The standbys whose turn it is on this node. `southbound`: it can be read.
-    fn next(&self, southbound: bool) -> impl Iterator<Item = &PodView> {
-        let is_ready = move |pod: &PodView| match pod.is_ovs() {
-            // A hand-over of ovn-controller that has begun ends first.
-            true => !self.is_under_way(COMPONENT_OVN_CONTROLLER),
-            // An ovn-controller that starts without the Southbound clears the flows when it connects, and that loses packets.
-            false => {
-                southbound
-                    && !self.standbys().any(PodView::is_ovs)
-                    && !self.is_under_way(COMPONENT_OVS)
-            }
-        };
-        // The standby must run. Otherwise a gateway would be parked for an image that cannot be pulled.
-        self.standbys()
-            .filter(move |pod| self.is_granted(pod) || pod.running && is_ready(pod))
+    fn is_waiting_for_slot(&self, pod: &PodView) -> bool {
+        !self.has_slot() && self.standbys().any(|standby| standby.uid == pod.uid)
     }
 
-    /// Whether a hand-over of this DaemonSet goes on: an old pod ends, or a granted pod waits for it or is not healthy yet. A sick
-    /// daemon is not waited for if a new pod may be the cure.
-    fn is_under_way(&self, component: &str) -> bool {
-        let reported = if component == COMPONENT_OVS {
+    fn has_predecessor(&self, pod: &PodView) -> bool {
+        older_than(&self.pods, pod).next().is_some()
+    }
+
+    fn has_taken_over(&self, pod: &PodView) -> bool {
+        pod.ready && !pod.ending && !self.has_predecessor(pod)
+    }
+
+    /// Whether a standby is next in line on this node.
+    fn can_take_over(&self, standby: &PodView, southbound_available: bool) -> bool {
+        // Without this check, a gateway would be parked for an image that cannot be pulled.
+        if !standby.running {
+            return false;
+        }
+        if standby.is_ovs() {
+            return !self.is_handing_over(COMPONENT_OVN_CONTROLLER);
+        }
+        // An ovn-controller that starts without the Southbound database clears the flows when it
+        // connects, which drops packets.
+        southbound_available
+            && !self.has_standby(COMPONENT_OVS)
+            && !self.is_handing_over(COMPONENT_OVS)
+    }
+
+    /// Whether a handover of this DaemonSet is in progress: an old pod is terminating, or a granted
+    /// pod still has a predecessor or is not healthy yet.
+    fn is_handing_over(&self, component: &str) -> bool {
+        let daemon_is_up = self.need_not_wait_for(component);
+        // A pod that has a standby of its own is not awaited: that standby may be the fix.
+        let is_superseded = self.has_standby(component);
+
+        let mut pods = self.pods.iter().filter(|pod| pod.component == component);
+        pods.any(|pod| {
+            let has_settled = (pod.ready && daemon_is_up) || is_superseded;
+            let is_taking_over = !has_settled || self.has_predecessor(pod);
+            pod.ending || (self.is_granted(pod) && is_taking_over)
+        })
+    }
+
+    /// Whether a daemon is ready, or unhealthy in a way that another new pod may fix.
+    fn need_not_wait_for(&self, component: &str) -> bool {
+        let health = if component == COMPONENT_OVS {
             self.ovs
         } else {
             self.controller
         };
-        // A sick datapath may need the new ovn-controller. The old one installs no flows while northd is newer
-        // (`ovn-match-northd-version`).
-        let may_be_cured = self.ovs == Health::Sick && reported != Health::NotReady;
-        let is_well = (reported == Health::Ready || may_be_cured) && self.report_is_current();
-        // A pod that has a standby of its own is not waited for. The standby may be the corrected version.
-        let is_replaced = self
-            .standbys()
-            .any(|standby| standby.component == component);
+        // An unhealthy datapath may need the new ovn-controller: the old one installs no flows
+        // while northd is newer (`ovn-match-northd-version`).
+        let needs_new_pod = self.ovs == Health::Unhealthy && health != Health::NotReady;
+        (health == Health::Ready || needs_new_pod) && self.report_is_current()
+    }
+
+    /// Whether the health was reported by a pod that is not terminating. The old pod's report does
+    /// not apply to the new one.
+    fn report_is_current(&self) -> bool {
+        let Some(uid) = &self.reported_by else {
+            return true;
+        };
+        self.pods.iter().any(|pod| pod.uid == *uid && !pod.ending)
+    }
+
+    /// Whether the node holds a slot, is unhealthy, and lacks the standby that may fix it.
+    fn needs_standby(&self, component: &str, new_revisions: &BTreeSet<&str>) -> bool {
+        let is_unhealthy = self.ovs == Health::Unhealthy || self.controller == Health::Unhealthy;
+        if !is_unhealthy || self.granted.is_empty() || self.has_standby(component) {
+            return false;
+        }
         self.pods
             .iter()
-            .filter(|pod| pod.component == component)
-            .any(|pod| {
-                let has_settled = pod.ready && is_well || is_replaced;
-                pod.ending
-                    || self.is_granted(pod)
-                        && (!has_settled || older_than(&self.pods, pod).next().is_some())
-            })
+            .any(|pod| pod.component == component && !has_revision(pod, new_revisions))
     }
 
-    /// Whether the agent says that both daemons are ready.
-    pub fn is_healthy(&self) -> bool {
-        [self.ovs, self.controller] == [Health::Ready; 2]
-    }
-
-    /// One pod of each DaemonSet runs, and the agent says so too. Pods that wait for the node's turn do not count before it.
-    pub fn is_settled(&self) -> bool {
-        let waits = |pod: &PodView| {
-            !self.has_turn() && self.standbys().any(|standby| standby.uid == pod.uid)
-        };
-        let is_alone = |pod: &PodView| {
-            pod.ready && !pod.ending && older_than(&self.pods, pod).next().is_none()
-        };
-        self.report_is_current()
-            && self.is_healthy()
-            && self.pods.iter().all(|pod| waits(pod) || is_alone(pod))
-    }
-
-    /// Whether the agent's report comes from a pod that stays. The old pod's report says nothing about the new one.
-    fn report_is_current(&self) -> bool {
-        let speaks = |uid: &String| self.pods.iter().any(|pod| pod.uid == *uid && !pod.ending);
-        self.reported_by.as_ref().is_none_or(speaks)
+    fn has_pending_controller_standby(&self) -> bool {
+        self.standbys()
+            .any(|pod| pod.running && !self.is_granted(pod) && !pod.is_ovs())
     }
 }
 
-/// Nodes whose standby of ovn-controller gets no grant before the Southbound can be read.
-pub fn wait_for_southbound<'a>(nodes: impl Iterator<Item = &'a RollingNode>) -> Vec<String> {
-    let waits = |node: &&RollingNode| {
-        node.standbys()
-            .any(|pod| pod.running && !node.is_granted(pod) && !pod.is_ovs())
-    };
-    nodes.filter(waits).map(|node| node.name.clone()).collect()
+fn has_revision(pod: &PodView, revisions: &BTreeSet<&str>) -> bool {
+    revisions.contains(pod.revision.as_str())
 }
 
-/// Counts the standbys of a DaemonSet that cannot get a turn now. `maxSurge` grows by this number, so that Kubernetes creates
-/// standbys on other nodes.
-pub fn held_up(nodes: &[&RollingNode], component: &str) -> usize {
-    let of_set = |pod: &&PodView| pod.component == component;
-    let newest = revisions(nodes.iter().copied());
-    let has_standby = |node: &RollingNode| node.standbys().any(|pod| of_set(&pod));
-    // A sick node keeps its turn, so it needs the standby that may repair it.
-    let lacks_cure = |node: &&RollingNode| {
-        let is_old = |pod: &PodView| !newest.contains(pod.revision.as_str());
-        let is_sick = [node.ovs, node.controller].contains(&Health::Sick);
-        is_sick
-            && !node.granted.is_empty()
-            && !has_standby(node)
-            && node.pods.iter().filter(of_set).any(is_old)
-    };
-    let is_needed_elsewhere = nodes.iter().any(lacks_cure);
-    let is_stuck = |node: &RollingNode| !node.may_begin() && !node.has_turn();
+/// Returns the DaemonSet revisions of all standbys, which are the revisions being rolled out.
+pub fn standby_revisions<'a>(nodes: impl Iterator<Item = &'a RollingNode>) -> BTreeSet<&'a str> {
+    nodes
+        .flat_map(RollingNode::standbys)
+        .map(|pod| pod.revision.as_str())
+        .collect()
+}
+
+/// Returns the nodes whose ovn-controller standby needs the Southbound database to get a grant.
+pub fn nodes_needing_southbound<'a>(nodes: impl Iterator<Item = &'a RollingNode>) -> Vec<String> {
+    nodes
+        .filter(|node| node.has_pending_controller_standby())
+        .map(|node| node.name.clone())
+        .collect()
+}
+
+/// Counts the standbys of a DaemonSet that cannot get a rollout slot now.
+///
+/// `maxSurge` is raised by this number, so that Kubernetes creates standbys on other nodes.
+pub fn count_blocked_standbys(nodes: &[&RollingNode], component: &str) -> usize {
+    // An unhealthy node keeps its slot, so all standbys are blocked until it gets its own.
+    let new_revisions = standby_revisions(nodes.iter().copied());
+    let all_blocked = nodes
+        .iter()
+        .any(|node| node.needs_standby(component, &new_revisions));
+
     nodes
         .iter()
-        .filter(|node| has_standby(node) && (is_stuck(node) || is_needed_elsewhere))
+        .filter(|node| node.has_standby(component))
+        .filter(|node| all_blocked || !(node.has_slot() || node.may_get_slot()))
         .count()
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::budget::{self, Limits, admit};
-    use super::*;
-    use crate::api::Role;
-    use crate::controller::node::gateway_ports::PortsAround;
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-
-    fn pod(uid: &str, component: &str, ready: bool, at: i64) -> PodView {
-        let (uid, component, created) = (uid.into(), component.into(), Timestamp::new(at, 0).ok());
-        PodView {
-            uid,
-            component,
-            running: true,
-            ready,
-            ending: false,
-            created,
-            revision: String::new(),
-        }
-    }
-
-    fn node(name: &str, pods: Vec<PodView>, granted: &[&str]) -> RollingNode {
-        RollingNode {
-            name: name.into(),
-            pods,
-            phase: NodePhase::Active,
-            has_rested: true,
-            ovs: Health::Ready,
-            controller: Health::Ready,
-            granted: granted.iter().map(|g| (*g).to_owned()).collect(),
-            ..RollingNode::default()
-        }
-    }
-
-    /// A new pod of the datapath waits beside the old one.
-    fn rolling(name: &str, granted: &[&str]) -> RollingNode {
-        let uid = |kind: &str| format!("{name}-{kind}");
-        node(
-            name,
-            vec![
-                pod(&uid("old"), "ovs", true, 1),
-                pod(&uid("new"), "ovs", false, 2),
-            ],
-            granted,
-        )
-    }
-
-    /// A node on which both sets are rolled, some of it granted.
-    fn rolling_both(ovs: Vec<PodView>, granted: &[&str]) -> RollingNode {
-        let mut pods = vec![
-            pod("c-old", "ovn-controller", true, 1),
-            pod("c-new", "ovn-controller", false, 2),
-        ];
-        pods.extend(ovs);
-        node("a", pods, granted)
-    }
-
-    /// Who has grants once [`admit`] has said whose turn it is, with one node at a time: `a: a-new`.
-    fn granted(nodes: &[RollingNode], southbound: bool) -> String {
-        let newest = revisions(nodes.iter());
-        let for_admission = |node: &RollingNode| budget::Node {
-            must_park_first: node.needs_parking(),
-            is_healthy: node.is_healthy(),
-            stage: node.stage(southbound, &newest),
-            ..budget::tests::node(Role::Chassis)
-        };
-        let all: Vec<_> = nodes.iter().map(for_admission).collect();
-        let limits = Limits {
-            most_rolling: 1,
-            ..budget::tests::limits()
-        };
-        let admitted = admit(&all, &limits, &|_| Some(PortsAround::default()));
-        let has_turn = nodes
-            .iter()
-            .zip(admitted)
-            .filter(|(_, admitted)| admitted.may_take_over);
-        let grants = has_turn
-            .map(|(node, _)| (&node.name, node.grants(southbound)))
-            .filter(|(_, uids)| !uids.is_empty());
-        grants
-            .map(|(name, uids)| format!("{name}: {}", uids.join(" ")))
-            .collect::<Vec<_>>()
-            .join(", ")
-    }
-
-    #[test]
-    fn the_second_daemon_set_of_a_node_begins_when_the_first_is_well() {
-        let [old, waits, new] = [("o-old", true, 1), ("o-new", false, 2), ("o-new", true, 2)]
-            .map(|(uid, ready, at)| pod(uid, "ovs", ready, at));
-        let standby = || vec![old.clone(), waits.clone()];
-        let taken_over = || rolling_both(vec![new.clone()], &["o-new"]);
-        let said_by = |pod: &str| RollingNode {
-            reported_by: Some(pod.into()),
-            ..taken_over()
-        };
-        let ending = PodView {
-            ending: true,
-            ..old.clone()
-        };
-        let of_controller = vec![
-            old.clone(),
-            waits.clone(),
-            pod("c-new", "ovn-controller", true, 2),
-        ];
-        let mended = |of: &str, set| {
-            [
-                pod(&format!("{of}-new"), set, true, 1),
-                pod(&format!("{of}-fix"), set, false, 2),
-            ]
-        };
-        let mended = [mended("o", "ovs"), mended("c", "ovn-controller")].concat();
-        for (node, wanted, why) in [
-            (
-                rolling_both(standby(), &[]),
-                "o-new",
-                "the datapath goes first",
-            ),
-            (
-                rolling_both(standby(), &["o-new"]),
-                "o-new",
-                "it waits for the old one",
-            ),
-            (
-                rolling_both(vec![ending, new.clone()], &["o-new"]),
-                "o-new",
-                "the old one ends",
-            ),
-            (
-                rolling_both(vec![waits.clone()], &["o-new"]),
-                "o-new",
-                "it is not ready",
-            ),
-            (
-                RollingNode {
-                    ovs: Health::NotReady,
-                    ..taken_over()
-                },
-                "o-new",
-                "its flows are on their way",
-            ),
-            (
-                said_by("o-old"),
-                "o-new",
-                "what the pod before said is no word about its successor",
-            ),
-            (said_by("o-new"), "o-new c-new", "it is well"),
-            (
-                RollingNode {
-                    controller: Health::NotReady,
-                    ..taken_over()
-                },
-                "o-new c-new",
-                "this may be the cure",
-            ),
-            (
-                RollingNode {
-                    ovs: Health::Sick,
-                    ..taken_over()
-                },
-                "o-new c-new",
-                "its flows may need another one",
-            ),
-            (
-                RollingNode {
-                    ovs: Health::NotReady,
-                    ..rolling_both(vec![pod("o", "ovs", false, 1)], &[])
-                },
-                "c-new",
-                "a datapath that is not rolled holds up nobody",
-            ),
-            (
-                rolling_both(standby(), &["c-new"]),
-                "c-new",
-                "what has begun comes to its end first",
-            ),
-            (
-                node("a", of_controller, &["c-new"]),
-                "c-new o-new",
-                "then the datapath goes",
-            ),
-            (
-                RollingNode {
-                    controller: Health::NotReady,
-                    ..node("a", mended, &["o-new", "c-new"])
-                },
-                "o-new c-new o-fix",
-                "an image that mends ovn-controller gives both sets a standby",
-            ),
-        ] {
-            assert_eq!(granted(&[node], true), format!("a: {wanted}"), "{why}");
-        }
-    }
-
-    fn gateway(node: RollingNode, phase: NodePhase, parked_for_roll: bool) -> RollingNode {
-        RollingNode {
-            is_gateway: true,
-            phase,
-            parked_for_roll,
-            ..node
-        }
-    }
-
-    #[test]
-    fn the_next_node_waits_until_the_one_before_is_healthy_again() {
-        let new = || node("a", vec![pod("a-new", "ovs", true, 2)], &["a-new"]);
-        let said_by = |pod: &str| RollingNode {
-            reported_by: Some(pod.into()),
-            ..new()
-        };
-        let parked = || gateway(new(), NodePhase::Parked, true);
-        let mut no_image = rolling("a", &[]);
-        no_image.pods[1].running = false;
-        // A new ovn-controller took over, too, and the flows are still not in.
-        let mut pods = vec![
-            pod("a-new", "ovs", true, 2),
-            pod("c-new", "ovn-controller", true, 2),
-        ];
-        let sick = |pods| RollingNode {
-            ovs: Health::Sick,
-            ..node("a", pods, &["a-new", "c-new"])
-        };
-        let still_sick = sick(pods.clone());
-        pods.push(pod("a-newer", "ovs", false, 3));
-        for (before, wanted, why) in [
-            (
-                RollingNode {
-                    controller: Health::NotReady,
-                    ..new()
-                },
-                "a: a-new",
-                "it is not healthy",
-            ),
-            (new(), "b: b-new", "it is"),
-            (said_by("a-old"), "a: a-new", "nobody has said so since"),
-            (said_by("a-new"), "b: b-new", "its new agent says so"),
-            (still_sick, "a: a-new c-new", "it is sick"),
-            (
-                sick(pods),
-                "a: a-new c-new a-newer",
-                "the cure may come with the datapath's own pod",
-            ),
-            (
-                node("a", vec![pod("a-old", "ovs", false, 1)], &["a-new"]),
-                "a: a-new",
-                "the pod that had the grant vanished",
-            ),
-            (
-                RollingNode {
-                    has_rested: false,
-                    ..parked()
-                },
-                "a: a-new",
-                "a gateway has to be well for a while",
-            ),
-            (parked(), "b: b-new", "it has been"),
-            (
-                gateway(rolling("a", &[]), NodePhase::Parked, false),
-                "a: a-new",
-                "whom a person parked waits as any other",
-            ),
-            (
-                gateway(rolling("a", &[]), NodePhase::MovingTraffic, false),
-                "b: b-new",
-                "who is drained gets no turn",
-            ),
-            (
-                no_image,
-                "b: b-new",
-                "a standby whose containers do not run gets no grant",
-            ),
-        ] {
-            assert_eq!(granted(&[before, rolling("b", &[])], true), wanted, "{why}");
-        }
-    }
-
-    #[test]
-    fn an_unparked_gateway_gets_its_traffic_back_while_its_new_pod_waits() {
-        assert!(gateway(rolling("a", &[]), NodePhase::Parked, false).is_settled());
-        assert!(
-            !gateway(rolling("a", &[]), NodePhase::Parked, true).is_settled(),
-            "it is its turn"
-        );
-    }
-
-    #[test]
-    fn a_pod_that_cannot_take_over_or_need_not_gets_no_grant() {
-        let mut no_image = rolling("a", &[]);
-        no_image.pods[1].running = false;
-        assert_eq!(granted(&[no_image.clone()], true), "");
-        no_image.granted = vec!["a-new".into()];
-        assert_eq!(
-            granted(&[no_image], true),
-            "a: a-new",
-            "what was granted stays"
-        );
-        assert_eq!(
-            granted(&[node("a", vec![pod("p", "ovs", false, 1)], &[])], true),
-            "",
-            "it is the first one"
-        );
-    }
-
-    #[test]
-    fn a_daemon_is_sick_once_it_had_time_to_find_a_southbound_that_can_be_read() {
-        let at = |second: i64| Timestamp::new(second, 0).unwrap();
-        let health = |status: &str, read_since: Option<i64>, now| {
-            let (type_, status, reason) = ("OVSReady".into(), status.into(), "NotConnected".into());
-            let (message, last_transition_time) = (String::new(), Time(at(100)));
-            let said = Condition {
-                type_,
-                status,
-                reason,
-                message,
-                observed_generation: None,
-                last_transition_time,
-            };
-            Health::of(Some(&said), read_since.map(at), at(now))
-        };
-        assert_eq!(
-            [health("False", Some(0), 114), health("False", Some(0), 115)],
-            [Health::NotReady, Health::Sick]
-        );
-        assert_eq!(health("True", Some(0), 115), Health::Ready);
-        assert_eq!(
-            health("False", None, 400),
-            Health::NotReady,
-            "nobody can be well"
-        );
-        assert_eq!(
-            [
-                health("False", Some(400), 414),
-                health("False", Some(400), 415)
-            ],
-            [Health::NotReady, Health::Sick]
-        );
-    }
-
-    #[test]
-    fn without_the_southbound_no_hand_over_of_ovn_controller_begins() {
-        let ovs = |uid, ready, at| pod(uid, "ovs", ready, at);
-        let waits = rolling_both(vec![ovs("o", true, 1)], &[]);
-        assert_eq!(wait_for_southbound([&waits].into_iter()), ["a"]);
-        let begun = RollingNode {
-            granted: vec!["c-new".into()],
-            ..waits.clone()
-        };
-        assert!(wait_for_southbound([&begun].into_iter()).is_empty());
-        let both = rolling_both(vec![ovs("o-old", true, 1), ovs("o-new", false, 2)], &[]);
-        for (node, wanted, why) in [
-            (waits, "", "it would start without its flows"),
-            (begun, "a: c-new", "what has begun goes on"),
-            (
-                both,
-                "a: o-new",
-                "ovn-controller keeps the flows in its memory",
-            ),
-            (
-                rolling_both(vec![ovs("o-new", true, 2)], &["o-new"]),
-                "a: o-new",
-                "its turn is not over",
-            ),
-        ] {
-            assert_eq!(granted(&[node], false), wanted, "{why}");
-        }
-    }
-
-    #[test]
-    fn the_standby_that_may_cure_a_node_is_made_there_too_when_kubernetes_chose_another_one() {
-        let mut elsewhere = rolling_both(vec![pod("o", "ovs", true, 1)], &[]);
-        elsewhere.pods[1].revision = "fix".into();
-        let mut sick = node(
-            "b",
-            vec![
-                pod("o-new", "ovs", true, 2),
-                pod("c", "ovn-controller", true, 1),
-            ],
-            &["o-new"],
-        );
-        sick.ovs = Health::NotReady;
-        let held_up = |sick: &RollingNode| held_up(&[&elsewhere, sick], "ovn-controller");
-        assert_eq!(held_up(&sick), 0, "it may get well by itself");
-        sick.ovs = Health::Sick;
-        assert_eq!(held_up(&sick), 1);
-        let mut has_it = sick.clone();
-        has_it.pods[1].revision = "fix".into();
-        assert_eq!(held_up(&has_it), 0, "no cure");
-        sick.pods.push(pod("c-fix", "ovn-controller", false, 2));
-        assert_eq!(held_up(&sick), 0, "it is there");
-    }
-}
+mod tests;

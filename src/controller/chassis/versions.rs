@@ -7,8 +7,8 @@ use crate::model::conditions::versions::{COMPATIBLE, DOWNGRADE, OLDER_THAN_NORTH
 use crate::model::conditions::{ConditionSpec, chassis, node};
 use crate::model::lists::{cut, some_of};
 
-/// The longest message, in bytes, that is copied from an agent.
-const MAX_NODE_MESSAGE: usize = 512;
+/// Limit for a message that is copied from an agent.
+const MAX_MESSAGE_BYTES: usize = 512;
 
 /// Reports the most urgent reason, with the nodes grouped by message. None if no node reports.
 pub fn summarize(nodes: &[&OVNChassisNode]) -> Option<ConditionSpec> {
@@ -45,7 +45,11 @@ fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<C
         .iter()
         .filter(|_| !status)
         .map(|(message, names)| {
-            format!("{} (on {})", cut(message, MAX_NODE_MESSAGE), some_of(names))
+            format!(
+                "{} (on {})",
+                cut(message, MAX_MESSAGE_BYTES),
+                some_of(names)
+            )
         })
         .collect();
     Some(ConditionSpec {

@@ -1,0 +1,291 @@
+use rstest::rstest;
+
+use super::Stage::{New, TakingOver, Waiting};
+use super::*;
+
+/// A healthy node that has the role its labels select.
+pub fn node(role: Role) -> Node {
+    Node {
+        desired_role: role,
+        role,
+        must_park_first: role == Role::Gateway,
+        is_healthy: true,
+        ..Node::default()
+    }
+}
+
+pub fn limits() -> Limits {
+    Limits {
+        recent_departures: 0,
+        recent_evacuations: 0,
+        allow_leaving: 0,
+        may_drain_last_gateway: None,
+        max_unavailable: 4,
+        gateways_paused: false,
+    }
+}
+
+fn unlabeled_gateway(id: &str) -> Node {
+    Node {
+        id: Some(id.into()),
+        desired_role: Role::Chassis,
+        ..node(Role::Gateway)
+    }
+}
+
+fn unlabeled_chassis() -> Node {
+    Node {
+        desired_role: Role::None,
+        ..node(Role::Chassis)
+    }
+}
+
+pub fn no_ports(_: &SystemId) -> Option<PortsAround> {
+    Some(PortsAround::default())
+}
+
+fn unknown_ports(_: &SystemId) -> Option<PortsAround> {
+    None
+}
+
+/// One port with these successors. Without any, the port is stranded.
+fn port_with(successors: Vec<SystemId>) -> Option<PortsAround> {
+    let mut ports = PortsAround::default();
+    if successors.is_empty() {
+        let stranded = vec!["port".into()];
+        ports
+            .stranded
+            .insert("without any gateway".into(), stranded);
+    } else {
+        ports.successors.insert("port".into(), successors);
+    }
+    Some(ports)
+}
+
+/// `a` and `b` are each other's only successor.
+fn mutual_successors(id: &SystemId) -> Option<PortsAround> {
+    let other = if id.as_str() == "a" { "b" } else { "a" };
+    port_with(vec![other.into()])
+}
+
+fn planned_roles(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Role> {
+    let decisions = plan(nodes, limits, lookup);
+    decisions.iter().map(|decision| decision.role).collect()
+}
+
+#[rstest]
+#[case::a_quarter(100, 0, 75)]
+#[case::at_least_three(5, 0, 2)]
+#[case::all_of_three(3, 0, 0)]
+#[case::raised_by_annotation(100, 90, 10)]
+fn limits_departures(#[case] total: usize, #[case] allow_leaving: usize, #[case] expected: usize) {
+    let mut nodes = vec![unlabeled_chassis(); total];
+    let mut limits = Limits {
+        allow_leaving,
+        ..limits()
+    };
+
+    // Every node that may leave is gone by the next reconcile.
+    for _ in 0..100 {
+        let mut roles = planned_roles(&nodes, &limits, &no_ports).into_iter();
+        nodes.retain(|_| roles.next().unwrap() != Role::None);
+        limits.recent_departures = total - nodes.len();
+    }
+    assert_eq!(nodes.len(), expected);
+}
+
+#[test]
+fn leaving_nodes_use_the_budget() {
+    let mut nodes = vec![unlabeled_chassis(); 8];
+    for node in &mut nodes[..3] {
+        node.role = Role::None;
+    }
+
+    let roles = planned_roles(&nodes, &limits(), &no_ports);
+    assert_eq!(roles[..3], [Role::None; 3]);
+    assert_eq!(roles[3..], [Role::Chassis; 5]);
+}
+
+#[test]
+fn replaced_node_is_not_counted() {
+    let mut nodes = vec![unlabeled_chassis(); 5];
+    nodes[4].is_deleted = true;
+    nodes[4].is_replaced = true;
+
+    let roles = planned_roles(&nodes, &limits(), &no_ports);
+    assert_eq!(roles[..3], [Role::None; 3]);
+    assert_eq!(roles[3..], [Role::Chassis, Role::None]);
+}
+
+#[rstest]
+#[case::one_by_default(1, None, false, Role::Chassis)]
+#[case::one_with_hold(1, Some(false), false, Role::Gateway)]
+#[case::two_by_default(2, None, false, Role::Gateway)]
+#[case::two_with_proceed(2, Some(true), false, Role::Chassis)]
+#[case::deleted_with_hold(2, Some(false), true, Role::Chassis)]
+fn follows_last_gateway_policy(
+    #[case] count: usize,
+    #[case] policy: Option<bool>,
+    #[case] is_deleted: bool,
+    #[case] expected: Role,
+) {
+    let nodes = ["a", "b"].map(|id| Node {
+        is_deleted,
+        ..unlabeled_gateway(id)
+    });
+    let limits = Limits {
+        may_drain_last_gateway: policy,
+        ..limits()
+    };
+
+    let roles = planned_roles(&nodes[..count], &limits, &unknown_ports);
+    assert_eq!(roles[0], expected);
+}
+
+#[test]
+fn drains_mutual_successors_in_order() {
+    let mut nodes = ["a", "b"].map(unlabeled_gateway);
+    let decisions = plan(&nodes, &limits(), &mutual_successors);
+    assert_eq!(decisions[0].role, Role::Chassis);
+    assert_eq!(decisions[1].role, Role::Gateway);
+    let hold = Hold::Successors(vec!["port".into()], ["a".into()].into());
+    assert_eq!(decisions[1].hold, Some(hold));
+
+    nodes[0].role = Role::Chassis;
+    nodes[0].is_busy = true;
+    let roles = planned_roles(&nodes, &limits(), &mutual_successors);
+    assert_eq!(roles, [Role::Chassis, Role::Gateway]);
+
+    // Once the first is evacuated, the second has no successor to wait for.
+    let roles = planned_roles(&nodes, &limits(), &no_ports);
+    assert_eq!(roles, [Role::Chassis, Role::Chassis]);
+}
+
+#[test]
+fn rollout_waits_for_busy_successor() {
+    let waiting = Node {
+        desired_role: Role::Gateway,
+        stage: Waiting,
+        ..unlabeled_gateway("b")
+    };
+    let draining = unlabeled_gateway("a");
+    let rolling = Node {
+        desired_role: Role::Gateway,
+        stage: TakingOver,
+        ..draining.clone()
+    };
+
+    for successor in [draining, rolling] {
+        let decisions = plan(&[successor, waiting.clone()], &limits(), &mutual_successors);
+        assert!(!decisions[1].has_rollout_slot);
+    }
+}
+
+#[test]
+fn parks_without_a_rollout() {
+    let parked = Node {
+        stays_parked: true,
+        ..node(Role::Gateway)
+    };
+    assert!(plan(&[parked], &limits(), &no_ports)[0].must_park);
+}
+
+#[test]
+fn force_overrides_both_limits() {
+    let gateway = Node {
+        is_forced: true,
+        ..unlabeled_gateway("a")
+    };
+    let hold = Limits {
+        may_drain_last_gateway: Some(false),
+        ..limits()
+    };
+    let roles = planned_roles(&[gateway], &hold, &unknown_ports);
+    assert_eq!(roles, [Role::Chassis]);
+
+    let chassis = Node {
+        is_forced: true,
+        ..unlabeled_chassis()
+    };
+    let roles = planned_roles(&vec![chassis; 9], &limits(), &no_ports);
+    assert_eq!(roles, [Role::None; 9]);
+}
+
+/// Runs a whole rollout and returns how many nodes hand over in each wave.
+fn wave_sizes(mut nodes: Vec<Node>) -> Vec<usize> {
+    for node in &mut nodes {
+        node.stage = Waiting;
+    }
+
+    let mut sizes = Vec::new();
+    while nodes.iter().any(|node| node.stage == Waiting) {
+        let decisions = plan(&nodes, &limits(), &no_ports);
+        let wave: Vec<_> = (0..nodes.len())
+            .filter(|&index| decisions[index].has_rollout_slot)
+            .collect();
+        for &index in &wave {
+            nodes[index].stage = TakingOver;
+        }
+
+        let repeated = plan(&nodes, &limits(), &no_ports);
+        let slots = repeated.iter().filter(|decision| decision.has_rollout_slot);
+        assert_eq!(slots.count(), wave.len(), "planning again adds no node");
+
+        for &index in &wave {
+            nodes[index].stage = New;
+        }
+        sizes.push(wave.len());
+    }
+    sizes
+}
+
+#[test]
+fn rollout_starts_slowly() {
+    let chassis = vec![node(Role::Chassis); 16];
+    assert_eq!(wave_sizes(chassis), [1, 1, 2, 4, 4, 4]);
+    assert_eq!(wave_sizes(vec![node(Role::Gateway); 4]), [1, 1, 1, 1]);
+}
+
+#[rstest]
+#[case::early_failure_blocks(&[TakingOver, Waiting, Waiting], true, [true, false])]
+#[case::late_failure_does_not(&[TakingOver, Waiting, New, New, New, New], true, [true, true])]
+#[case::unhealthy_goes_last(&[Waiting, Waiting], false, [false, true])]
+#[case::unhealthy_is_not_skipped(&[Waiting, New], false, [true, false])]
+fn assigns_slots_around_failures(
+    #[case] stages: &[Stage],
+    #[case] first_is_healthy: bool,
+    #[case] expected: [bool; 2],
+) {
+    let mut nodes = vec![node(Role::Chassis); stages.len()];
+    for (node, stage) in nodes.iter_mut().zip(stages) {
+        node.stage = *stage;
+    }
+    nodes[0].is_healthy = first_is_healthy;
+
+    let decisions = plan(&nodes, &limits(), &no_ports);
+    let slots = [0, 1].map(|index| decisions[index].has_rollout_slot);
+    assert_eq!(slots, expected);
+}
+
+#[test]
+fn mass_unlabeling_keeps_a_gateway() {
+    let mut nodes = ["a", "b", "c"].map(unlabeled_gateway);
+    let mut limits = limits();
+
+    for _ in 0..10 {
+        let gateways = system_ids(&nodes, |node| node.role == Role::Gateway);
+        let roles = planned_roles(&nodes, &limits, &|id| {
+            let others = gateways.iter().copied().filter(|other| *other != id);
+            port_with(others.cloned().collect())
+        });
+        for (node, role) in nodes.iter_mut().zip(roles) {
+            if node.role == Role::Gateway && role < Role::Gateway {
+                limits.recent_evacuations += 1;
+            }
+            node.role = role;
+        }
+    }
+
+    let gateways = nodes.iter().filter(|node| node.role == Role::Gateway);
+    assert_eq!(gateways.count(), 1);
+}

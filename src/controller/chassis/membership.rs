@@ -1,0 +1,272 @@
+//! Reads which nodes belong to an OVNChassis, and their rollout state, from the caches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::rollout::{self, Health, RollingNode};
+use super::versions;
+use crate::api::{OVNChassis, OVNChassisNode, Role};
+use crate::controller::central::CONNECT_TIME;
+use crate::controller::context::Context;
+use crate::controller::node::facts;
+use crate::controller::resources::daemon_sets;
+use crate::k8s::pods::{self, PodView};
+use crate::k8s::{By, ObjectKey, call};
+use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
+use crate::model::names::OWNER_LABEL;
+use crate::model::reason::Reason;
+
+/// How long a parked gateway must be healthy before it is unparked. Unparking it earlier drops
+/// more packets.
+const UNPARK_DELAY: Duration = Duration::from_secs(15);
+/// The time between reconciles while a daemon that has taken over is not ready.
+const NOT_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The start times of the periods that span several reconciles.
+#[derive(Default)]
+pub struct HealthTimers {
+    /// When each parked gateway became healthy, by node name.
+    healthy_since: BTreeMap<String, Instant>,
+    /// When the Southbound database became readable.
+    southbound_since: Option<Timestamp>,
+}
+
+/// A node that has an OVNChassisNode in this OVNChassis.
+pub struct Member {
+    pub chassis_node: Arc<OVNChassisNode>,
+    /// `None` if the Node was deleted.
+    pub node: Option<Arc<Node>>,
+    pub rolling: RollingNode,
+}
+
+/// The nodes of an OVNChassis during one reconcile.
+pub struct Membership<'a> {
+    pub ctx: &'a Context,
+    pub chassis: &'a OVNChassis,
+    pub key: ObjectKey,
+    /// Sorted by name.
+    pub members: Vec<Member>,
+    /// Nodes that need an OVNChassisNode.
+    pub new_nodes: Vec<Arc<Node>>,
+    /// False while new ovn-controller pods must wait for the Southbound database.
+    pub southbound_available: bool,
+    /// The time until the next reconcile, unless a change triggers one earlier.
+    pub requeue_after: Duration,
+}
+
+impl<'a> Membership<'a> {
+    /// Creates an empty membership, which [`Self::read_members`] fills.
+    pub fn new(ctx: &'a Context, chassis: &'a OVNChassis, requeue_after: Duration) -> Self {
+        Self {
+            ctx,
+            chassis,
+            key: ObjectKey::of(chassis),
+            members: Vec::new(),
+            new_nodes: Vec::new(),
+            southbound_available: true,
+            requeue_after,
+        }
+    }
+
+    /// Schedules the next reconcile no later than `delay` from now.
+    pub fn requeue_within(&mut self, delay: Duration) {
+        self.requeue_after = self.requeue_after.min(delay);
+    }
+
+    /// Whether the node has an OVNChassisNode in this OVNChassis.
+    pub fn contains(&self, name: &str) -> bool {
+        self.members
+            .binary_search_by(|member| member.rolling.name.as_str().cmp(name))
+            .is_ok()
+    }
+
+    /// Iterates over the rollout state of the members.
+    pub fn rolling_nodes(&self) -> impl Iterator<Item = &RollingNode> {
+        self.members.iter().map(|member| &member.rolling)
+    }
+
+    /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
+    pub fn max_unavailable(&self) -> usize {
+        daemon_sets::most_rolling(self.chassis, self.members.len() + self.new_nodes.len())
+    }
+
+    /// Reads the members and updates `timers`.
+    pub fn read_members(&mut self, pods: &[Arc<Pod>], timers: &mut HealthTimers) {
+        let now = call::now();
+        let is_synced = self
+            .ctx
+            .link(&self.key)
+            .is_some_and(|link| link.southbound.is_synced());
+        timers.southbound_since = is_synced.then(|| timers.southbound_since.unwrap_or(now));
+        let healthy_since = std::mem::take(&mut timers.healthy_since);
+
+        let mut pods_by_node = group_by_node(pods);
+        let chassis_nodes = self.ctx.objects_of(&self.key);
+        let gateways_paused = chassis_nodes
+            .iter()
+            .any(|node| is_paused_gateway(node, &pods_by_node));
+
+        for chassis_node in chassis_nodes {
+            let name = chassis_node.spec.node_name.as_str();
+            let mut rolling = RollingNode {
+                pods: pods_by_node.remove(name).unwrap_or_default(),
+                gateways_paused,
+                ..rolling_node(&chassis_node, timers.southbound_since, now)
+            };
+
+            if chassis_node.spec.park && rolling.is_settled() {
+                let since = healthy_since.get(name).copied();
+                let since = since.unwrap_or_else(Instant::now);
+                timers.healthy_since.insert(name.to_owned(), since);
+                match UNPARK_DELAY.checked_sub(since.elapsed()) {
+                    Some(remaining) => self.requeue_within(remaining),
+                    None => rolling.may_unpark = true,
+                }
+            }
+
+            // No watch event signals that a daemon's grace period has expired.
+            let is_not_ready = [rolling.ovs, rolling.controller].contains(&Health::NotReady);
+            if is_not_ready && is_synced && !rolling.granted.is_empty() {
+                self.requeue_within(NOT_READY_POLL_INTERVAL);
+            }
+
+            self.check_tunnel_address(&chassis_node);
+            self.members.push(Member {
+                node: self.ctx.node_of(&chassis_node),
+                chassis_node,
+                rolling,
+            });
+        }
+    }
+
+    /// Triggers the node reconciler if another chassis has taken or released the node's tunnel
+    /// address. No watch event does that.
+    fn check_tunnel_address(&self, chassis_node: &Arc<OVNChassisNode>) {
+        let is_taken = facts::address_taken(self.ctx, chassis_node).is_some();
+        let is_reported = chassis_node.reason() == Some(Reason::TunnelAddressTaken);
+        if is_taken != is_reported {
+            let key = ObjectKey::of(&**chassis_node);
+            self.ctx.node_reconciler.wake([key]);
+        }
+    }
+
+    /// Finds the selected nodes that are not members yet. Returns those that another OVNChassis
+    /// owns, formatted with their owner.
+    pub fn find_new_nodes(&mut self) -> Vec<String> {
+        let mut oldest_first = self.ctx.chassis.all();
+        // With `targetClusterRef`, the selector refers to the nodes of another cluster.
+        oldest_first.retain(|chassis| chassis.spec.target_cluster_ref.is_none());
+        oldest_first
+            .sort_by_key(|chassis| (chassis.creation_timestamp(), ObjectKey::of(&**chassis)));
+
+        let owner_label = self.key.owner_label_value();
+        let mut owned_elsewhere = Vec::new();
+        for node in self.ctx.nodes.all() {
+            let name = node.metadata.name.as_deref().unwrap_or_default();
+            if self.contains(name) || !self.needs_chassis_node(&node, &owner_label) {
+                continue;
+            }
+            match self.find_owner(&node, &oldest_first) {
+                Some(owner) if owner != self.key => {
+                    owned_elsewhere.push(format!("{name} (OVNChassis {owner})"));
+                }
+                _ => self.new_nodes.push(node),
+            }
+        }
+        owned_elsewhere.sort();
+        owned_elsewhere
+    }
+
+    fn needs_chassis_node(&self, node: &Node, owner_label: &String) -> bool {
+        if self.chassis.role_of(node) != Role::None {
+            return true;
+        }
+        // A node that has our label but lost its OVNChassisNode needs a new one in order to leave.
+        !self.chassis.is_deleted() && node.labels().get(OWNER_LABEL) == Some(owner_label)
+    }
+
+    /// Returns the OVNChassis that has an OVNChassisNode for the node, or else the oldest one that
+    /// selects it.
+    fn find_owner(&self, node: &Node, oldest_first: &[Arc<OVNChassis>]) -> Option<ObjectKey> {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        if let Some(chassis_node) = self.ctx.objects.find(&By::Node(name.into())).first() {
+            return Some(chassis_node.owner());
+        }
+        oldest_first
+            .iter()
+            .find(|chassis| chassis.role_of(node) != Role::None)
+            .map(|chassis| ObjectKey::of(&**chassis))
+    }
+
+    /// Probes the Southbound database if an ovn-controller standby is waiting for a grant. Returns
+    /// the waiting nodes if the probe failed.
+    pub fn probe_southbound(&mut self) -> Vec<String> {
+        let waiting = rollout::nodes_needing_southbound(self.rolling_nodes());
+        if waiting.is_empty() {
+            return Vec::new();
+        }
+
+        // `None` while the probe has no result yet.
+        let is_reachable = match self.ctx.link(&self.key) {
+            Some(link) => link.southbound_answers(),
+            None => Some(false),
+        };
+        if is_reachable != Some(true) {
+            self.southbound_available = false;
+            self.requeue_within(CONNECT_TIME);
+        }
+
+        if is_reachable == Some(false) {
+            waiting
+        } else {
+            Vec::new()
+        }
+    }
+}
+
+type PodsByNode<'a> = BTreeMap<&'a str, Vec<PodView>>;
+
+fn group_by_node(pods: &[Arc<Pod>]) -> PodsByNode<'_> {
+    let mut by_node = PodsByNode::new();
+    for pod in pods {
+        if let Some(node) = pods::node_name(pod) {
+            by_node.entry(node).or_default().push(PodView::of(pod));
+        }
+    }
+    by_node
+}
+
+fn is_paused_gateway(node: &OVNChassisNode, pods_by_node: &PodsByNode<'_>) -> bool {
+    // The last report of a dead node must not disable parking for all others.
+    let is_alive = pods_by_node
+        .get(node.spec.node_name.as_str())
+        .is_some_and(|pods| pods.iter().any(|pod| pod.ready));
+    node.spec.gateway && is_alive && versions::is_paused(node)
+}
+
+/// Returns the part of the rollout state that the OVNChassisNode holds.
+fn rolling_node(
+    node: &OVNChassisNode,
+    southbound_since: Option<Timestamp>,
+    now: Timestamp,
+) -> RollingNode {
+    let spec = &node.spec;
+    let status = node.status.as_ref();
+    RollingNode {
+        name: spec.node_name.clone(),
+        phase: node.phase(),
+        is_gateway: spec.gateway,
+        parked_for_rollout: spec.park && spec.handover.is_some(),
+        may_unpark: !spec.park,
+        ovs: Health::from_condition(node.condition(OVS_READY), southbound_since, now),
+        controller: Health::from_condition(node.condition(CONTROLLER_READY), southbound_since, now),
+        reported_by: status.and_then(|status| status.reported_by.clone()),
+        granted: spec.handover.clone().unwrap_or_default().grants,
+        ..RollingNode::default()
+    }
+}

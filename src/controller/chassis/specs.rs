@@ -1,0 +1,291 @@
+//! Applies the disruption budget to the specs of the OVNChassisNodes, and creates missing ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{FutureExt, StreamExt, stream};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+use serde_json::Value;
+
+use super::budget::{self, Decision, Limits};
+use super::membership::{Member, Membership};
+use super::rollout::{self, Stage};
+use crate::api::{
+    Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
+};
+use crate::controller::context::Context;
+use crate::controller::node::facts;
+use crate::controller::resources::node::chassis_node;
+use crate::k8s::nodes::{is_annotated, machine_of};
+use crate::k8s::{ClusterError, NOW, ObjectKey, Result, call, difference};
+use crate::model::ids::NodeName;
+use crate::model::names::{ALLOW_LEAVING_ANNOTATION, FORCE_DRAIN_ANNOTATION, SYSTEM_ID_ANNOTATION};
+use crate::model::reason::Reason;
+use crate::ops::step;
+
+/// How long a node counts against the budget after it left or gave up the gateway role.
+const BUDGET_PERIOD: SignedDuration = SignedDuration::from_hours(1);
+/// Keeps a large change from delaying the status.
+const MAX_WRITES_PER_RECONCILE: usize = 200;
+const MAX_CONCURRENT_WRITES: usize = 16;
+
+/// Writes `role`, `park` and `handover` of each member, and creates the missing OVNChassisNodes.
+///
+/// # Errors
+///
+/// Returns the first error in node order, so that every reconcile reports the same one.
+pub async fn write(membership: &mut Membership<'_>) -> Result<()> {
+    let ctx = membership.ctx;
+    let chassis = membership.chassis;
+    if chassis.orphans_nodes() {
+        return Ok(());
+    }
+
+    let members: Vec<_> = membership
+        .members
+        .iter()
+        .filter(|member| member.rolling.phase != NodePhase::Gone)
+        .collect();
+    let decisions = apply_budget(membership, &members);
+
+    let patches = members
+        .iter()
+        .zip(decisions)
+        .filter_map(|(member, decision)| {
+            let spec = desired_spec(member, &decision, membership.southbound_available);
+            let patch = difference(&member.chassis_node.spec, &spec)?;
+            Some(patch_spec(ctx, &member.chassis_node, patch).boxed())
+        });
+    let creations = membership
+        .new_nodes
+        .iter()
+        .map(|node| create_chassis_node(ctx, chassis, node).boxed());
+    let writes: Vec<_> = patches
+        .chain(creations)
+        .take(MAX_WRITES_PER_RECONCILE)
+        .collect();
+    if writes.is_empty() {
+        return Ok(());
+    }
+
+    let results: Vec<_> = stream::iter(writes)
+        .buffered(MAX_CONCURRENT_WRITES)
+        .collect()
+        .await;
+    results.into_iter().collect::<Result<()>>()?;
+    membership.requeue_within(NOW);
+    Ok(())
+}
+
+fn desired_spec(
+    member: &Member,
+    decision: &Decision,
+    southbound_available: bool,
+) -> OVNChassisNodeSpec {
+    let current = &member.chassis_node.spec;
+    let machine = member.node.as_deref().and_then(machine_of);
+    // A gateway's handover starts without grants, because its traffic must move first.
+    let handover = decision.has_rollout_slot.then(|| Handover {
+        grants: member.rolling.grants(southbound_available),
+    });
+
+    OVNChassisNodeSpec {
+        role: decision.role,
+        park: decision.must_park,
+        handover,
+        machine: machine.or_else(|| current.machine.clone()),
+        ..current.clone()
+    }
+}
+
+async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Result<()> {
+    let completes_handover = patch.get("handover").is_some_and(Value::is_null);
+    match ctx.patch_spec(node, patch).await {
+        Ok(()) => {
+            if completes_handover {
+                ctx.counters.handovers.inc();
+            }
+            Ok(())
+        }
+        // The next reconcile sees the newer version.
+        Err(error) if error.is_outdated() => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Creates the OVNChassisNode of a node.
+///
+/// If an earlier one was deleted by hand, the node starts with its previous role and system-id.
+/// Only the disruption budget removes a role.
+async fn create_chassis_node(ctx: &Context, chassis: &OVNChassis, node: &Node) -> Result<()> {
+    let name = node.name_any();
+    let previous = chassis.entry(&name).cloned().unwrap_or_default();
+    let previous_role = if previous.gateway {
+        Role::Gateway
+    } else {
+        Role::Chassis
+    };
+    let role = chassis.role_of(node).max(previous_role);
+
+    let mut desired = chassis_node(chassis, &NodeName::new(name), role, machine_of(node));
+    let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
+    desired.spec.system_id = previous.system_id.filter(|id| annotated_id == Some(id));
+
+    match ctx.api.create(&desired).await {
+        Ok(created) => ctx.objects.put(created),
+        // Another OVNChassis in the namespace created it first.
+        Err(ClusterError::AlreadyExists { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    step("node-object-created");
+    Ok(())
+}
+
+/// Plans the disruption budget and passes the resulting holds to the node reconciler.
+fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decision> {
+    let ctx = membership.ctx;
+    let key = &membership.key;
+    let previous = ctx.shared(key);
+
+    let new_revisions = rollout::standby_revisions(members.iter().map(|member| &member.rolling));
+    let nodes: Vec<_> = members
+        .iter()
+        .map(|member| budget_node(membership, member, &new_revisions))
+        .collect();
+    let decisions = budget::plan(&nodes, &read_limits(membership), &|id| {
+        facts::ports_around(ctx, previous.link.as_ref()?, id, &BTreeSet::new(), false).ok()
+    });
+
+    let previous_holds = previous.held.as_ref();
+    let mut holds = BTreeMap::new();
+    let mut changed = Vec::new();
+    for (member, decision) in members.iter().zip(&decisions) {
+        let name = &member.rolling.name;
+        if let Some(hold) = &decision.hold {
+            holds.insert(name.clone(), hold.clone());
+        }
+        if previous_holds.is_none_or(|holds| holds.get(name) != decision.hold.as_ref()) {
+            changed.push(ObjectKey::new(&key.namespace, name));
+        }
+    }
+
+    let is_rolling_out = nodes
+        .iter()
+        .any(|node| matches!(node.stage, Stage::Waiting | Stage::TakingOver));
+    ctx.share(key, |shared| {
+        shared.depends_on_databases = is_rolling_out || !holds.is_empty();
+        shared.held = Some(holds);
+    });
+    ctx.node_reconciler.wake(changed);
+    decisions
+}
+
+fn budget_node(
+    membership: &Membership<'_>,
+    member: &Member,
+    new_revisions: &BTreeSet<&str>,
+) -> budget::Node {
+    let chassis = membership.chassis;
+    let spec = &member.chassis_node.spec;
+    let rolling = &member.rolling;
+    let node = member.node.as_deref();
+
+    let is_in_transition =
+        rolling.phase != NodePhase::Parked && (spec.park || !rolling.phase.is_steady());
+    let is_losing_gateway_role = spec.gateway && spec.role < Role::Gateway;
+    let parking_requested = node.is_some_and(|node| facts::wants_parking(chassis, node));
+    let is_recovering = spec.role == Role::Gateway && !rolling.may_unpark;
+
+    budget::Node {
+        id: facts::own_id(membership.ctx, &member.chassis_node),
+        desired_role: node.map_or(Role::None, |node| chassis.role_of(node)),
+        role: spec.role,
+        is_deleted: node.is_none(),
+        is_replaced: node.is_none() && facts::is_replaced(membership.ctx, &member.chassis_node),
+        is_busy: is_in_transition || is_losing_gateway_role,
+        stays_parked: parking_requested || is_recovering,
+        is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
+        must_park_first: rolling.needs_parking(),
+        is_healthy: rolling.is_healthy(),
+        stage: rolling.stage(membership.southbound_available, new_revisions),
+    }
+}
+
+fn read_limits(membership: &Membership<'_>) -> Limits {
+    let chassis = membership.chassis;
+    let departures_since = period_start(membership, Reason::TooManyLeave);
+    let evacuations_since = period_start(membership, Reason::LastGateway);
+    let mut recent_departures = 0;
+    let mut recent_evacuations = 0;
+
+    for member in &membership.members {
+        let node = &member.chassis_node;
+        if node.phase() == NodePhase::Gone && !facts::is_replaced(membership.ctx, node) {
+            recent_departures += 1;
+        }
+        if gave_up_gateway_role(node, evacuations_since) {
+            recent_evacuations += 1;
+        }
+    }
+
+    let new_nodes = membership.new_nodes.iter();
+    let joining: BTreeSet<_> = new_nodes.map(|node| node.name_any()).collect();
+    for departed in &chassis.shown().departed {
+        if membership.contains(&departed.name) || joining.contains(&departed.name) {
+            continue;
+        }
+        if !departed.replaced && departed.time.0 > departures_since {
+            recent_departures += 1;
+        }
+        if departed.gateway && departed.time.0 > evacuations_since {
+            recent_evacuations += 1;
+        }
+    }
+
+    Limits {
+        recent_departures,
+        recent_evacuations,
+        allow_leaving: allowed_departures(chassis),
+        may_drain_last_gateway: chassis
+            .last_gateway()
+            .map(|policy| policy == LastGateway::Proceed),
+        max_unavailable: membership.max_unavailable(),
+        gateways_paused: membership.rolling_nodes().any(|node| node.gateways_paused),
+    }
+}
+
+/// Returns the time from which disruptions count against the limit that reports `hold`.
+///
+/// Nothing expires while that limit holds a node. Otherwise a wrong selector would remove more
+/// nodes every hour.
+fn period_start(membership: &Membership<'_>, hold: Reason) -> Timestamp {
+    let mut members = membership.members.iter();
+    if members.any(|member| member.chassis_node.reason() == Some(hold)) {
+        Timestamp::MIN
+    } else {
+        call::now() - BUDGET_PERIOD
+    }
+}
+
+/// Whether the node is giving up the gateway role, or did so after `since`.
+fn gave_up_gateway_role(node: &OVNChassisNode, since: Timestamp) -> bool {
+    if node.spec.role == Role::Gateway {
+        return false;
+    }
+    if node.phase().is_evacuating() || node.phase() == NodePhase::Parked {
+        return true;
+    }
+    let drain = node.drain();
+    let transition = drain.last_transition_time.as_ref();
+    drain.gateway_evacuated && transition.is_none_or(|time| time.0 > since)
+}
+
+fn allowed_departures(chassis: &OVNChassis) -> usize {
+    // Deleting the OVNChassis is a request to remove all of its nodes.
+    if chassis.is_deleted() {
+        return usize::MAX;
+    }
+    let annotation = chassis.annotations().get(ALLOW_LEAVING_ANNOTATION);
+    annotation.and_then(|value| value.parse().ok()).unwrap_or(0)
+}

@@ -1,0 +1,141 @@
+use rstest::rstest;
+use serde_json::json;
+
+use super::*;
+
+fn chassis_node(reason: Reason) -> OVNChassisNode {
+    let conditions = [node::OVS_READY, node::CONTROLLER_READY].map(|type_| {
+        json!({
+            "type": type_,
+            "status": "True",
+            "reason": "R",
+            "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        })
+    });
+    serde_json::from_value(json!({
+        "metadata": {"name": "a"},
+        "spec": {"chassisName": "c", "nodeName": "a"},
+        "status": {
+            "conditions": conditions,
+            "drain": {"phase": "Active", "reason": reason.as_str()},
+        },
+    }))
+    .unwrap()
+}
+
+fn facts_with(node: OVNChassisNode) -> ChassisFacts {
+    ChassisFacts {
+        nodes: vec![node.into()],
+        ..ChassisFacts::default()
+    }
+}
+
+fn healthy_facts() -> ChassisFacts {
+    facts_with(chassis_node(Reason::AsDesired))
+}
+
+fn forbidden() -> String {
+    "configmaps is forbidden".to_owned()
+}
+
+/// Formats the conditions as `Type=Reason`, with a `!` before those that are not True.
+fn summarize(facts: &ChassisFacts, errors: &WriteErrors) -> Vec<String> {
+    let conditions = facts.conditions(errors, &[]);
+    conditions
+        .iter()
+        .map(|condition| {
+            let prefix = if condition.status { "" } else { "!" };
+            format!("{prefix}{}={}", condition.type_, condition.reason)
+        })
+        .collect()
+}
+
+/// Checks one condition, and that `Ready` follows it. The reasons are part of the API.
+#[track_caller]
+fn assert_condition(facts: &ChassisFacts, errors: &WriteErrors, expected: &str) {
+    let summary = summarize(facts, errors);
+    assert!(summary.iter().any(|c| c == expected), "{summary:?}");
+
+    let is_not_ready = summary.iter().any(|c| c == "!Ready=NotAllReady");
+    assert_eq!(is_not_ready, expected.starts_with('!'), "{summary:?}");
+}
+
+#[test]
+fn healthy_chassis_is_ready() {
+    let expected = [
+        "CentralReady=CentralResolved",
+        "NodesReady=NodesRendered",
+        "OVSReady=DaemonSetReady",
+        "ControllerReady=DaemonSetReady",
+        "MaintenanceReady=MaintenanceIdle",
+        "Ready=AllReady",
+    ];
+    let errors = WriteErrors::default();
+    assert_eq!(summarize(&healthy_facts(), &errors), expected);
+}
+
+#[test]
+fn reports_observed_problems() {
+    let errors = WriteErrors::default();
+
+    let mut facts = healthy_facts();
+    facts.central_error = Some(("CentralUpgrading", String::new()));
+    assert_condition(&facts, &errors, "!CentralReady=CentralUpgrading");
+
+    let mut facts = healthy_facts();
+    facts.node_list_error = Some(forbidden());
+    assert_condition(&facts, &errors, "!NodesReady=NodeListError");
+
+    let mut facts = healthy_facts();
+    facts.unready_pods.insert("a".into(), forbidden());
+    assert_condition(&facts, &errors, "!OVSReady=DaemonSetProgressing");
+
+    let facts = ChassisFacts::default();
+    assert_condition(&facts, &errors, "!NodesReady=NoMatchingNodes");
+}
+
+#[test]
+fn reports_write_errors() {
+    let facts = healthy_facts();
+
+    let errors = WriteErrors {
+        config_map: Some(forbidden()),
+        ..WriteErrors::default()
+    };
+    assert_condition(&facts, &errors, "!NodesReady=NodesError");
+
+    let errors = WriteErrors {
+        daemon_sets: [(chassis::CONTROLLER_READY, forbidden())].into(),
+        ..WriteErrors::default()
+    };
+    assert_condition(&facts, &errors, "!ControllerReady=DaemonSetError");
+
+    let errors = WriteErrors {
+        pods: vec![forbidden()],
+        ..WriteErrors::default()
+    };
+    assert_condition(&facts, &errors, "!MaintenanceReady=MaintenanceError");
+}
+
+#[rstest]
+#[case(Reason::MovingTraffic, "MaintenanceReady=MaintenanceRunning")]
+#[case(Reason::LastGateway, "MaintenanceReady=MaintenanceDeferred")]
+#[case(Reason::JobFailed, "!MaintenanceReady=MaintenanceJobFailed")]
+fn reports_maintenance(#[case] reason: Reason, #[case] expected: &str) {
+    let facts = facts_with(chassis_node(reason));
+    assert_condition(&facts, &WriteErrors::default(), expected);
+}
+
+#[test]
+fn rollout_names_unready_node() {
+    let mut node = chassis_node(Reason::AsDesired);
+    node.spec.handover = Some(Default::default());
+    let controller = &mut node.status.as_mut().unwrap().conditions[1];
+    controller.status = "False".into();
+    controller.message = "not connected".into();
+
+    let outcome = facts_with(node).maintenance_ready(&WriteErrors::default(), &[]);
+    let (_, message) = outcome.unwrap();
+    assert_eq!(message, "a: the new pods are not ready yet: not connected");
+}
