@@ -4,258 +4,289 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::{Result, ensure};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::follow::Work;
-use super::output::{Stop, tell};
-use super::progress::{Goal, View, cut_off, goes_to, moves, plan, take};
+use super::output::{CommandError, print_line};
+use super::plan::{self, Step, describe_disruptions, fails_over_to, plan_drain};
+use super::progress::Goal;
+use super::runner::{Runner, print_progress};
 use super::target::NodeArgs;
+use super::view::NodeView;
 use crate::api::{GatewayPorts, NodePhase, Role};
 use crate::k8s::call::now;
 
 /// The controller reports a change of a gateway's ports within 30 seconds.
-const WRITTEN: Duration = Duration::from_secs(35);
+const PORT_REPORT_DELAY: Duration = Duration::from_secs(35);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Flags of `drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
     #[command(flatten)]
     pub nodes: NodeArgs,
-    /// Take the gateway role only; the node stays a chassis.
+    /// Remove only the gateway role. The node remains a chassis.
     #[arg(long)]
     pub gateway_only: bool,
-    /// Change nothing: say what would move, and what would be cut off. Ends with 0 in both cases.
+    /// Only print what would be moved or disconnected. Exits with status 0 in both cases.
     #[arg(long)]
     pub dry_run: bool,
-    /// Go on although gateway ports, virtual machines or internal ports are cut off, whichever they are, on any of these nodes.
+    /// Continue even if gateway ports, virtual machines or internal ports are disconnected.
     #[arg(long)]
     pub force: bool,
-    /// How many nodes are drained at the same time.
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    /// Number of nodes to drain at the same time.
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub parallel: u16,
-    /// Which label to remove, when a selector holds several. May be given twice: gateway's and chassis'.
+    /// Label to remove if a selector has several. May be given once for each role.
     #[arg(long)]
     pub label: Vec<String>,
 }
 
-/// The drains of other gateways. A node's status shows their effect on its ports with a delay.
-struct Others {
-    /// The time when every status reflects all finished drains.
-    told_at: Instant,
-    /// The ports of gateways whose drain is under way.
-    under_way: BTreeMap<String, Vec<GatewayPorts>>,
+/// Recent and running gateway drains, whose effect on other nodes is reported with a delay.
+struct GatewayDrains {
+    /// When the status of every node will reflect all finished drains.
+    reported_at: Instant,
+    /// The ports of the gateways that are being drained, by node name.
+    running: BTreeMap<String, Vec<GatewayPorts>>,
 }
 
-impl Others {
-    /// Whether ports would move between this node and one of them, or one of them ended a moment ago.
-    fn concern(&self, view: &View) -> bool {
+impl GatewayDrains {
+    /// Accounts for gateways that departed shortly before this command started.
+    fn new(views: &[NodeView]) -> Self {
+        let age_of_latest = views
+            .iter()
+            .filter_map(|view| view.chassis.status.as_ref())
+            .flat_map(|status| &status.departed)
+            .filter(|node| node.gateway)
+            .map(|node| now().duration_since(node.time.0))
+            .min();
+        let delay = match age_of_latest {
+            Some(age) => PORT_REPORT_DELAY.saturating_sub(age.try_into().unwrap_or_default()),
+            None => Duration::ZERO,
+        };
+
+        Self {
+            reported_at: Instant::now() + delay,
+            running: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the node's reported ports may be outdated: a drain has just finished, or ports can
+    /// move between this node and one that is being drained.
+    fn affects(&self, view: &NodeView) -> bool {
+        if Instant::now() < self.reported_at {
+            return true;
+        }
         let ports = view.drain().gateway_ports;
-        let mut under_way = self.under_way.iter();
-        Instant::now() < self.told_at
-            || under_way.any(|(name, theirs)| goes_to(&ports, name) || goes_to(theirs, &view.name))
+        self.running.iter().any(|(other, other_ports)| {
+            fails_over_to(&ports, other) || fails_over_to(other_ports, &view.name)
+        })
+    }
+
+    fn start(&mut self, view: &NodeView) {
+        let ports = view.drain().gateway_ports;
+        self.running.insert(view.name.clone(), ports);
+    }
+
+    fn finish(&mut self, node: &str) {
+        if self.running.remove(node).is_some() {
+            self.reported_at = Instant::now() + PORT_REPORT_DELAY;
+        }
     }
 }
 
-/// Takes the gateway role, then the chassis role, from one node after the other.
-pub async fn run(args: DrainArgs) -> anyhow::Result<()> {
-    let (work, views) = Work::find(&args.nodes).await?;
+/// Removes the gateway role and then the chassis role from each node.
+pub async fn run(args: DrainArgs) -> Result<()> {
+    let (runner, views) = Runner::connect(&args.nodes).await?;
+    // Validate every node before changing the first.
     for view in &views {
-        let is_drained = plan(view, &args.label, args.gateway_only)?.is_empty();
+        let steps = plan_drain(view, &args.label, args.gateway_only)?;
         if args.dry_run {
-            let (moves, cut_off) = (
-                moves(view, args.gateway_only, &views),
-                cut_off(view, args.gateway_only),
-            );
-            let nothing = is_drained || moves.is_empty() && cut_off.is_empty();
-            tell(&format!(
-                "{}:{}",
-                view.name,
-                if nothing {
-                    " nothing to move, nothing to cut off"
-                } else {
-                    ""
-                }
-            ));
-            moves
-                .iter()
-                .for_each(|line| tell(&format!("  moves: {line}")));
-            cut_off
-                .iter()
-                .for_each(|line| tell(&format!("  cut off: {line}")));
+            print_dry_run(view, &views, &steps, args.gateway_only);
         }
     }
     if args.dry_run {
         return Ok(());
     }
-    check(&views, &args)?;
-    let departed = views.iter().flat_map(|view| {
-        view.chassis
-            .status
-            .iter()
-            .flat_map(|status| &status.departed)
-    });
-    let ages = departed
-        .filter(|node| node.gateway)
-        .map(|node| now().duration_since(node.time.0));
-    let left = ages
-        .min()
-        .map(|age| WRITTEN.saturating_sub(age.try_into().unwrap_or_default()))
-        .unwrap_or_default();
-    let others = RefCell::new(Others {
-        told_at: Instant::now() + left,
-        under_way: BTreeMap::new(),
-    });
-    work.run(&views, args.parallel.into(), "undrain", |view: View| {
-        drain(&work, &args, &others, view.name)
-    })
-    .await
+    check_disruptions(&views, &args)?;
+
+    let drains = RefCell::new(GatewayDrains::new(&views));
+    runner
+        .run(&views, args.parallel.into(), "undrain", |view: NodeView| {
+            drain_node(&runner, &args, &drains, view.name)
+        })
+        .await
 }
 
-/// Fails if the drain would cut something off. With `--force`, it prints what is cut off.
-fn check(views: &[View], args: &DrainArgs) -> Result<(), Stop> {
-    let lines = |view| {
-        cut_off(view, args.gateway_only)
-            .into_iter()
-            .map(move |line| format!("{}: {line}", view.name))
-    };
-    let cut_off: Vec<String> = views.iter().flat_map(lines).collect();
-    if args.force {
-        cut_off
-            .iter()
-            .for_each(|line| tell(&format!("cut off: {line}")));
-    } else if !cut_off.is_empty() {
-        let lines = cut_off.join("\n  ");
-        return Err(Stop::Refused(format!(
-            "this would be cut off:\n  {lines}\nMove these to other nodes in the CMS first, or go on with --force"
+fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only: bool) {
+    let mut details = Vec::new();
+    for ports in plan::describe_moves(view, all) {
+        details.push(format!("would move {ports}"));
+    }
+    for disruption in describe_disruptions(view, gateway_only) {
+        details.push(format!("would disconnect {disruption}"));
+    }
+    if !gateway_only && plan::has_unknown_workloads(view) {
+        details.push("may disconnect virtual machines: the agent has not reported a count".into());
+    }
+
+    let name = &view.name;
+    if steps.is_empty() || details.is_empty() {
+        print_line(&format!(
+            "node/{name} (dry run): nothing to move or disconnect"
+        ));
+    } else {
+        print_line(&format!("node/{name} (dry run):"));
+    }
+    for detail in details {
+        print_line(&format!("  {detail}"));
+    }
+}
+
+/// Fails if the drain would disconnect anything. With `--force`, prints warnings instead.
+fn check_disruptions(views: &[NodeView], args: &DrainArgs) -> Result<(), CommandError> {
+    let mut lines = Vec::new();
+    for view in views {
+        for disruption in describe_disruptions(view, args.gateway_only) {
+            lines.push(format!("node/{}: {disruption}", view.name));
+        }
+    }
+
+    if !lines.is_empty() && !args.force {
+        return Err(CommandError::Rejected(format!(
+            "the drain would disconnect:\n  {}\nMove them to other nodes in the CMS first, or use \
+             --force",
+            lines.join("\n  ")
         )));
+    }
+    for line in lines {
+        print_line(&format!("Warning: disconnecting from {line}"));
     }
     Ok(())
 }
 
-async fn drain(
-    work: &Work,
+async fn drain_node(
+    runner: &Runner,
     args: &DrainArgs,
-    others: &RefCell<Others>,
+    drains: &RefCell<GatewayDrains>,
     name: String,
-) -> anyhow::Result<()> {
-    let mut view = work.cluster.look(&name).await?;
+) -> Result<()> {
+    let mut view = runner.cluster.fetch_view(&name).await?;
     let is_gateway = view.role() == Role::Gateway;
-    if is_gateway && !args.force && others.borrow().concern(&view) {
-        work.show(
-            &name,
-            "waits until it is known who would take its gateway ports over now",
-        );
-    }
-    while is_gateway && !args.force && others.borrow().concern(&view) {
-        if work.has_failed() {
-            // Nothing was done to this node yet.
-            return Ok(());
+
+    if is_gateway && !args.force && drains.borrow().affects(&view) {
+        print_progress(&name, "waiting for the successors of its gateway ports");
+        while drains.borrow().affects(&view) {
+            if runner.has_failed() {
+                // This node has not been changed yet.
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+            view = runner.cluster.fetch_view(&name).await?;
         }
-        sleep(Duration::from_secs(1)).await;
-        view = work.cluster.look(&name).await?;
     }
-    let steps = plan(&view, &args.label, args.gateway_only)?;
+
+    let steps = plan_drain(&view, &args.label, args.gateway_only)?;
     if steps.is_empty() {
-        tell(&format!(
-            "{name}: {}",
-            nothing_to_do(&view, args.gateway_only)?
-        ));
+        let explanation = explain_no_op(&view, args.gateway_only)?;
+        print_line(&format!("node/{name} {explanation}"));
         return Ok(());
     }
     if !args.force {
-        check(std::slice::from_ref(&view), args)?;
+        check_disruptions(std::slice::from_ref(&view), args)?;
     }
+
     if is_gateway {
-        others
-            .borrow_mut()
-            .under_way
-            .insert(name.clone(), view.drain().gateway_ports);
+        drains.borrow_mut().start(&view);
     }
     for step in steps {
-        let (taken, back) = take(&view, &step.labels, args.force);
-        if !step.labels.is_empty() || args.force {
-            work.mark(
-                &mut view,
-                taken,
-                &format!("labels taken away: {}", step.labels.join(", ")),
-            )
-            .await?;
-        }
-        if let Err(error) = work.follow(&mut view, step.goal, args.force).await {
-            if matches!(error.downcast_ref(), Some(Stop::Refused(_))) {
-                // Restore the labels. Otherwise the controller drains the node as soon as it can.
-                work.cluster.mark(&mut view, back).await?;
-                match step.goal {
-                    Goal::Evacuated => work.forget(&name),
-                    _ => work.progress(&name, "its chassis label is back"),
-                }
-            }
-            return Err(error);
-        }
-        work.say(&name, &done(step.goal, &view));
+        run_step(runner, &mut view, &step, args.force).await?;
     }
-    let mut others = others.borrow_mut();
-    if others.under_way.remove(&name).is_some() {
-        others.told_at = Instant::now() + WRITTEN;
-    }
+    drains.borrow_mut().finish(&name);
     Ok(())
 }
 
-/// Returns the message for a finished step.
-fn done(goal: Goal, view: &View) -> String {
-    if goal == Goal::Evacuated {
-        let drain = view.drain();
-        // Ports that have no gateway now, and what else was left alone.
-        let left = drain
-            .message
-            .filter(|_| drain.phase == Some(NodePhase::Evacuated));
-        let left = left.map(|left| format!(". {left}")).unwrap_or_default();
-        return with_result("gateway duties are evacuated", drain.result) + &left;
+async fn run_step(runner: &Runner, view: &mut NodeView, step: &Step, force: bool) -> Result<()> {
+    let removal = plan::plan_removal(view, &step.labels, force);
+    if !step.labels.is_empty() || force {
+        let message = format!("labels removed: {}", step.labels.join(", "));
+        runner.patch_node(view, removal.patch, &message).await?;
     }
-    let gone = with_result(
-        "deregistered and forgotten",
-        view.departed().and_then(|node| node.result.clone()),
-    );
-    let bridges = view
-        .chassis
-        .spec
-        .bridge_mappings
-        .iter()
-        .map(|mapping| format!(", {}", mapping.bridge));
+
+    if let Err(error) = runner.wait_for(view, step.goal, force).await {
+        if matches!(error.downcast_ref(), Some(CommandError::Rejected(_))) {
+            // Otherwise the controller would drain the node as soon as it can.
+            runner.cluster.patch_node(view, removal.revert).await?;
+            match step.goal {
+                Goal::Evacuated => runner.mark_unchanged(&view.name),
+                _ => runner.report_progress(&view.name, "chassis label restored"),
+            }
+        }
+        return Err(error);
+    }
+
+    let result = match step.goal {
+        Goal::Evacuated => format_evacuated(view),
+        _ => format_drained(view),
+    };
+    runner.report_result(&view.name, &result);
+    Ok(())
+}
+
+fn format_evacuated(view: &NodeView) -> String {
+    let drain = view.drain();
+    let summary = with_result("evacuated", drain.result.as_deref());
+    match (drain.phase, drain.message) {
+        // The message lists the ports that have no gateway now, and anything left in place.
+        (Some(NodePhase::Evacuated), Some(message)) => format!("{summary}. {message}"),
+        _ => summary,
+    }
+}
+
+fn format_drained(view: &NodeView) -> String {
+    let spec = &view.chassis.spec;
+    let result = view.departed().and_then(|node| node.result.as_deref());
+    let mut bridges = vec!["br-int".to_owned()];
+    bridges.extend(spec.bridge_mappings.iter().map(|m| m.bridge.to_string()));
+
     format!(
-        "{gone}. On the host stay {}/conf.db and the bridges br-int{}",
-        view.chassis.spec.database_directory(),
-        bridges.collect::<String>()
+        "{}. The host keeps {}/conf.db and the bridges {}",
+        with_result("drained", result),
+        spec.database_directory(),
+        bridges.join(", ")
     )
 }
 
-/// Explains why a node needs no drain.
-fn nothing_to_do(view: &View, gateway_only: bool) -> anyhow::Result<String> {
+/// Explains why a node needs no drain. Fails if its chassis has registered again since it left.
+fn explain_no_op(view: &NodeView, gateway_only: bool) -> Result<String> {
     let owner = view.owner();
-    if let Some(gone) = view.departed() {
-        let (time, id) = (gone.time.0, &gone.system_id);
-        anyhow::ensure!(
-            !gone.returned,
-            "{} left at {time}, and its chassis {id} is registered again. If that is a leftover, end its ovn-controller, then run \
-             ovn-sbctl chassis-del {id}",
+    if let Some(departed) = view.departed() {
+        let time = departed.time.0;
+        let id = &departed.system_id;
+        ensure!(
+            !departed.returned,
+            "node/{} left at {time}, but its chassis {id} is registered again. If the registration \
+             is stale, stop its ovn-controller, then run ovn-sbctl chassis-del {id}",
             view.name
         );
-        let said = format!("is no chassis of OVNChassis {owner}, nothing to do. It left at {time}");
-        return Ok(with_result(&said, gone.result.clone()));
+        let summary = format!("already drained from OVNChassis {owner} at {time}");
+        return Ok(with_result(&summary, departed.result.as_deref()));
     }
+
     let drain = view.drain();
     if gateway_only && drain.gateway_evacuated {
-        return Ok(with_result(
-            "its gateway duties are evacuated already",
-            drain.result,
-        ));
+        return Ok(with_result("already evacuated", drain.result.as_deref()));
     }
     let role = if gateway_only { "gateway" } else { "chassis" };
-    Ok(format!("is no {role} of OVNChassis {owner}, nothing to do"))
+    Ok(format!("skipped: not a {role} of OVNChassis {owner}"))
 }
 
-/// Adds what a drain did, if it is known.
-fn with_result(said: &str, result: Option<String>) -> String {
-    result.map_or_else(|| said.to_owned(), |result| format!("{said}: {result}"))
+/// Appends the controller's summary of a drain, if there is one.
+fn with_result(summary: &str, result: Option<&str>) -> String {
+    match result {
+        Some(result) => format!("{summary}: {result}"),
+        None => summary.to_owned(),
+    }
 }

@@ -1,14 +1,16 @@
 //! The subcommands and their flags.
 
 mod drain;
-mod follow;
 mod output;
 mod park;
+mod plan;
 mod ports;
 mod progress;
+mod runner;
 mod status;
 mod target;
 mod undrain;
+mod view;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -26,93 +28,104 @@ pub struct Cli {
     pub command: Command,
 }
 
+/// The subcommands. Those that only our own pods and scripts run are hidden from `--help`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Take the roles away from nodes, one node after the other, and follow each until it is forgotten.
+    /// Remove the gateway and chassis roles from nodes, and wait until they are deregistered.
     ///
-    /// Removes the gateway label, waits until the databases confirm that no gateway duty is left, removes the chassis
-    /// label and waits until the node's registration is deleted. Stops before it changes anything if gateway ports or
-    /// virtual machines would be cut off.
+    /// For one node at a time: removes the gateway label, waits until the databases confirm that
+    /// the gateway is evacuated, removes the chassis label, and waits until the chassis is deleted
+    /// from the Southbound database. Changes nothing if gateway ports or virtual machines would be
+    /// disconnected.
     ///
-    /// Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused because of what would be cut off, 124 the time is over,
-    /// 130 interrupted. They are those of `undrain`, `park` and `unpark`, too.
+    /// Exit status, also of `undrain`, `park` and `unpark`: 0 success, 1 failure, 2 usage error,
+    /// 3 rejected because something would be disconnected, 124 timed out, 130 interrupted.
     Drain(drain::DrainArgs),
-    /// Give nodes the roles back that `drain` took, and wait until each is ready.
+    /// Restore the roles that `drain` removed, and wait until the nodes are ready.
     Undrain(undrain::UndrainArgs),
-    /// Move the gateway traffic of nodes away for a while, for example for a reboot. Their rows and registrations stay.
+    /// Move gateway traffic off nodes temporarily, for example for a reboot.
+    ///
+    /// The nodes stay registered and keep their gateway rows.
     Park(target::NodeArgs),
     /// Let parked nodes take gateway traffic again.
     Unpark(target::NodeArgs),
-    /// Show which node carries each gateway port, and who takes over if that one dies.
+    /// Show the active node of each gateway port, and the node that it fails over to.
     Ports(ports::PortsArgs),
-    /// Show every chassis node, and for each that is not fine the reason and the way out.
+    /// Show the chassis nodes, with the cause and a hint for each problem.
     ///
-    /// Exits with 1 if a node is not ready.
+    /// Exits with status 1 if a node is not ready.
     Status(status::StatusArgs),
-    /// Print the completion for a shell: `source <(ovn-chassis completion bash)`.
-    Completion {
-        shell: clap_complete::Shell,
-    },
+    /// Print a shell completion script: `source <(ovn-chassis completion bash)`.
+    Completion { shell: clap_complete::Shell },
+    #[command(hide = true)]
     Agent(crate::agent::AgentArgs),
-    /// Turn node labels into settings, evacuate, deregister and keep status: runs on the control plane.
+    /// Run the controller, which reconciles OVNChassis objects and their nodes.
+    #[command(hide = true)]
     Controller(crate::controller::ControllerArgs),
-    /// What runs around one daemon in its container: entrypoint, pre-stop hook, readiness probe.
+    /// Run the entrypoint, preStop hook or readiness probe of a daemon's container.
+    #[command(hide = true)]
     Hook(crate::hook::HookArgs),
-    /// Copy this binary to DIR/ovn-chassis, for containers of another image.
+    /// Copy this binary to DIR/ovn-chassis, for containers that use another image.
+    #[command(hide = true)]
     Install(crate::hook::install::InstallArgs),
-    /// Print the CustomResourceDefinitions as YAML, ready for `kubectl apply -f -`.
+    /// Print the CustomResourceDefinitions as YAML, for `kubectl apply -f -`.
+    #[command(hide = true)]
     Crd,
-    /// Print a text and end: how the pod of a failed Job tells `kubectl logs job/…` the cause.
+    /// Print a message and exit. A failed Job uses this to show the cause in `kubectl logs`.
+    #[command(hide = true)]
     Say {
-        /// The text; put `--` before one that starts with a dash.
+        /// The message. Put `--` before one that starts with a dash.
         #[arg(required = true, value_name = "TEXT")]
         text: Vec<String>,
     },
 }
 
-/// Runs what was asked for.
+/// Runs a subcommand. Use [`exit_code`] to map an error to the exit status.
 pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
         Command::Agent(args) => return Ok(crate::agent::run(args)),
         Command::Hook(args) => return Ok(crate::hook::run(args)),
-        Command::Install(args) => crate::hook::install::run(&args),
-        Command::Controller(args) => wait_for(crate::controller::run(args)),
-        Command::Drain(args) => wait_for(drain::run(args)),
-        Command::Undrain(args) => wait_for(undrain::run(args)),
-        Command::Park(args) => wait_for(park::run(args, true)),
-        Command::Unpark(args) => wait_for(park::run(args, false)),
-        Command::Ports(args) => wait_for(ports::run(args)),
-        Command::Status(args) => wait_for(status::run(args)),
-        Command::Completion { shell } => print(&completion(shell)),
-        Command::Crd => print(crds()?.as_bytes()),
-        Command::Say { text } => print(format!("{}\n", text.join(" ")).as_bytes()),
+        Command::Install(args) => crate::hook::install::run(&args)?,
+        Command::Controller(args) => block_on(crate::controller::run(args))?,
+        Command::Drain(args) => block_on(drain::run(args))?,
+        Command::Undrain(args) => block_on(undrain::run(args))?,
+        Command::Park(args) => block_on(park::park(args))?,
+        Command::Unpark(args) => block_on(park::unpark(args))?,
+        Command::Ports(args) => block_on(ports::run(args))?,
+        Command::Status(args) => block_on(status::run(args))?,
+        Command::Completion { shell } => write_stdout(&completion_script(shell))?,
+        Command::Crd => write_stdout(crd_yaml()?.as_bytes())?,
+        Command::Say { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,
     }
-    .map(|()| ExitCode::SUCCESS)
+    Ok(ExitCode::SUCCESS)
 }
 
-fn wait_for(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::runtime::Runtime::new()
-        .context("cannot start the asynchronous runtime")?
+        .context("cannot start the async runtime")?
         .block_on(command)
 }
 
-fn print(text: &[u8]) -> anyhow::Result<()> {
+fn write_stdout(bytes: &[u8]) -> anyhow::Result<()> {
     std::io::stdout()
-        .write_all(text)
+        .write_all(bytes)
         .context("cannot write to standard output")
 }
 
-fn completion(shell: clap_complete::Shell) -> Vec<u8> {
+fn completion_script(shell: clap_complete::Shell) -> Vec<u8> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "ovn-chassis", &mut script);
     script
 }
 
-/// The CustomResourceDefinitions as a YAML stream.
-fn crds() -> anyhow::Result<String> {
-    let documents =
-        crate::api::crds().map(|crd| Ok(format!("---\n{}", serde_saphyr::to_string(&crd)?)));
-    documents.into_iter().collect()
+/// Returns the CustomResourceDefinitions as a YAML stream.
+fn crd_yaml() -> anyhow::Result<String> {
+    let mut yaml = String::new();
+    for crd in crate::api::crds() {
+        yaml.push_str("---\n");
+        yaml.push_str(&serde_saphyr::to_string(&crd)?);
+    }
+    Ok(yaml)
 }
 
 #[cfg(test)]
@@ -120,11 +133,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_to_say_may_begin_with_a_dash() {
-        let typed =
-            Cli::try_parse_from(["ovn-chassis", "say", "--", "--evil $(x)\nsecond line"]).unwrap();
-        assert!(
-            matches!(typed.command, Command::Say { text } if text == ["--evil $(x)\nsecond line"])
-        );
+    fn say_accepts_a_leading_dash() {
+        let message = "--evil $(x)\nsecond line";
+        let cli = Cli::try_parse_from(["ovn-chassis", "say", "--", message]).unwrap();
+        assert!(matches!(cli.command, Command::Say { text } if text == [message]));
     }
 }

@@ -1,56 +1,60 @@
-//! What a command prints, and its exit code.
+//! The output and the exit status of the commands.
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::time::Duration;
 
-/// Prints a line. A closed pipe does not end a drain half-way.
-pub fn tell(line: &str) {
+/// Prints a line. Write errors are ignored, so that a closed pipe does not abort a drain halfway.
+pub fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Aligns rows in columns. It omits cells that have no header.
-pub fn table<'a>(header: impl IntoIterator<Item = &'a str>, rows: &[Vec<String>]) -> Vec<String> {
-    let header: Vec<String> = header.into_iter().map(str::to_owned).collect();
-    let all = || std::iter::once(&header).chain(rows);
-    let width = |column: usize| {
-        all()
-            .filter_map(|row| row.get(column))
-            .map(|cell| cell.chars().count())
-            .max()
-    };
-    let widths: Vec<usize> = (0..header.len()).filter_map(width).collect();
-    let line = |row: &Vec<String>| {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}  "));
-        cells.collect::<String>().trim_end().to_owned()
-    };
-    all().map(line).collect()
+/// Aligns a header and rows in columns. Cells without a header are omitted.
+pub fn format_table(header: &[&str], rows: &[Vec<String>]) -> Vec<String> {
+    let mut widths: Vec<_> = header.iter().map(|title| title.chars().count()).collect();
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
+
+    let mut lines = vec![format_row(header, &widths)];
+    lines.extend(rows.iter().map(|row| format_row(row, &widths)));
+    lines
 }
 
-/// Why a command ended early, where the exit code tells it apart from other failures.
+fn format_row(cells: &[impl AsRef<str>], widths: &[usize]) -> String {
+    let padded: Vec<_> = cells
+        .iter()
+        .zip(widths)
+        .map(|(cell, width)| format!("{:width$}", cell.as_ref()))
+        .collect();
+    padded.join("  ").trim_end().to_owned()
+}
+
+/// The failures that have an exit status of their own.
 #[derive(Debug, thiserror::Error)]
-pub enum Stop {
+pub enum CommandError {
+    /// The flags do not fit the OVNChassis.
     #[error("{0}")]
-    WrongUsage(String),
-    /// Something would be cut off.
+    Usage(String),
+    /// Something would be disconnected.
     #[error("{0}")]
-    Refused(String),
-    #[error("{0}")]
-    TimeOver(String),
+    Rejected(String),
+    #[error("node/{node}: timed out after {}s", timeout.as_secs())]
+    TimedOut { node: String, timeout: Duration },
     #[error("interrupted")]
     Interrupted,
 }
 
-/// The exit code of a command that failed.
+/// Returns the exit status of a command that failed with `error`.
 pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     ExitCode::from(match error.downcast_ref() {
         None => 1,
-        Some(Stop::WrongUsage(_)) => 2,
-        Some(Stop::Refused(_)) => 3,
-        // `timeout` and shells use the same codes.
-        Some(Stop::TimeOver(_)) => 124,
-        Some(Stop::Interrupted) => 130,
+        Some(CommandError::Usage(_)) => 2,
+        Some(CommandError::Rejected(_)) => 3,
+        // These match timeout(1) and the shell's status for SIGINT.
+        Some(CommandError::TimedOut { .. }) => 124,
+        Some(CommandError::Interrupted) => 130,
     })
 }

@@ -1,53 +1,73 @@
-//! `ovn-chassis park` and `unpark`.
+//! `ovn-chassis park` and `ovn-chassis unpark`.
 
-use serde_json::json;
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
 
-use super::follow::Work;
-use super::output::tell;
-use super::progress::{Goal, View};
+use super::output::print_line;
+use super::progress::Goal;
+use super::runner::Runner;
 use super::target::NodeArgs;
+use super::view::NodeView;
 use crate::api::Role;
 use crate::model::names::PARK_ANNOTATION;
 
-/// Parks or unparks nodes. All start at once, so none takes over the traffic of another.
-pub async fn run(args: NodeArgs, is_parked: bool) -> anyhow::Result<()> {
-    let (work, views) = Work::find(&args).await?;
-    let back = if is_parked { "unpark" } else { "park" };
-    work.run(&views, views.len(), back, |view| {
-        park(&work, view, is_parked)
-    })
-    .await
+/// Parks all nodes at once, so that none takes over the traffic of another.
+pub async fn park(args: NodeArgs) -> Result<()> {
+    let (runner, views) = Runner::connect(&args).await?;
+    runner
+        .run(&views, views.len(), "unpark", |view| {
+            park_node(&runner, view)
+        })
+        .await
 }
 
-async fn park(work: &Work, mut view: View, is_parked: bool) -> anyhow::Result<()> {
-    let name = view.name.clone();
-    let annotation = json!({ "annotations": { PARK_ANNOTATION: is_parked.then_some("true") } });
+/// Unparks all nodes at once.
+pub async fn unpark(args: NodeArgs) -> Result<()> {
+    let (runner, views) = Runner::connect(&args).await?;
+    runner
+        .run(&views, views.len(), "park", |view| {
+            unpark_node(&runner, view)
+        })
+        .await
+}
+
+async fn park_node(runner: &Runner, mut view: NodeView) -> Result<()> {
     if view.role() != Role::Gateway {
-        anyhow::ensure!(
-            !is_parked || !view.record().is_some_and(|record| record.gateway),
-            "{name}: it gives up the gateway role, but may still carry gateway traffic. To move that away: ovn-chassis drain \
-             {name} --gateway-only"
+        let name = &view.name;
+        ensure!(
+            !view.is_recorded_as_gateway(),
+            "node/{name} is giving up the gateway role but may still host gateway ports. To move \
+             them, run: ovn-chassis drain {name} --gateway-only"
         );
-        if !is_parked {
-            work.cluster.mark(&mut view, annotation).await?;
-        }
-        tell(&format!("{name}: is no gateway, nothing to move"));
+        print_skipped(&view);
         return Ok(());
     }
-    let (goal, begun, done) = match is_parked {
-        true => (
-            Goal::Parked,
-            "its gateway traffic moves away",
-            "its gateway traffic is on other gateways",
-        ),
-        false => (
-            Goal::Unparked,
-            "its gateway traffic comes back",
-            "it is the gateway that it was before",
-        ),
-    };
-    work.mark(&mut view, annotation, begun).await?;
-    work.follow(&mut view, goal, false).await?;
-    work.say(&name, done);
+
+    let patch = annotation_patch(Some("true"));
+    runner.patch_node(&mut view, patch, "parking").await?;
+    runner.wait_for(&mut view, Goal::Parked, false).await?;
+    runner.report_result(&view.name, "parked");
     Ok(())
+}
+
+async fn unpark_node(runner: &Runner, mut view: NodeView) -> Result<()> {
+    let patch = annotation_patch(None);
+    if view.role() != Role::Gateway {
+        runner.cluster.patch_node(&mut view, patch).await?;
+        print_skipped(&view);
+        return Ok(());
+    }
+
+    runner.patch_node(&mut view, patch, "unparking").await?;
+    runner.wait_for(&mut view, Goal::Unparked, false).await?;
+    runner.report_result(&view.name, "unparked");
+    Ok(())
+}
+
+fn annotation_patch(value: Option<&str>) -> Value {
+    json!({ "annotations": { PARK_ANNOTATION: value } })
+}
+
+fn print_skipped(view: &NodeView) {
+    print_line(&format!("node/{} skipped: not a gateway", view.name));
 }

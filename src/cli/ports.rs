@@ -3,55 +3,56 @@
 use anyhow::bail;
 use clap::Args;
 
-use super::output::{table, tell};
+use super::output::{format_table, print_line};
 use super::target::{Cluster, Target};
 
 /// Flags of `ports`.
 #[derive(Debug, Args)]
 pub struct PortsArgs {
-    /// Only this port, by its name in the Northbound database.
+    /// Show only the port with this name in the Northbound database.
     port: Option<String>,
     #[command(flatten)]
     target: Target,
 }
 
-/// Prints one line for each gateway port that a node carries.
+/// Prints one line for each gateway port that is active on a node.
 pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
+    let chassis = cluster.list_chassis().await?;
+
     let mut rows = Vec::new();
-    let mut unnamed = 0;
-    for object in cluster.objects(&cluster.chassis().await?, &[]).await? {
-        for group in &object.drain().gateway_ports {
-            let next = group.next.as_deref().unwrap_or("nobody");
-            unnamed += (group.count.unsigned_abs() as usize).saturating_sub(group.ports.len());
-            let ports = group
-                .ports
-                .iter()
-                .filter(|port| args.port.as_ref().is_none_or(|wanted| wanted == *port));
-            rows.extend(ports.map(|port| {
-                [port, &object.spec.node_name, next]
-                    .map(str::to_owned)
-                    .to_vec()
-            }));
+    let mut unlisted = 0;
+    for node in cluster.list_chassis_nodes(&chassis, &[]).await? {
+        let active = &node.spec.node_name;
+        for group in &node.drain().gateway_ports {
+            let successor = group.next.as_deref().unwrap_or("<none>");
+            unlisted += (group.count.unsigned_abs() as usize).saturating_sub(group.ports.len());
+            for port in &group.ports {
+                if args.port.as_ref().is_none_or(|wanted| wanted == port) {
+                    rows.push(vec![port.clone(), active.clone(), successor.to_owned()]);
+                }
+            }
         }
     }
-    let more = format!("{unnamed} more ports have no name here: a node names at most 1,000");
-    if let Some(port) = args.port.filter(|_| rows.is_empty()) {
-        let more = if unnamed > 0 {
-            format!("; {more}")
-        } else {
-            String::new()
-        };
+    let unlisted_note = (unlisted > 0)
+        .then(|| format!("{unlisted} more ports are not shown: each node lists at most 1,000"));
+
+    if let Some(port) = &args.port
+        && rows.is_empty()
+    {
+        let note = unlisted_note.map_or_else(String::new, |note| format!("; {note}"));
         bail!(
-            "no node is known to carry the gateway port {port}: it has no gateway, or got one less than 30 s ago{more}"
+            "gateway port {port} not found on any node: it has no gateway, or was bound less than \
+             30s ago{note}"
         );
     }
+
     rows.sort();
-    table(["PORT", "CARRIED BY", "TAKES OVER"], &rows)
-        .iter()
-        .for_each(|line| tell(line));
-    if unnamed > 0 {
-        eprintln!("{more}");
+    for line in format_table(&["PORT", "NODE", "SUCCESSOR"], &rows) {
+        print_line(&line);
+    }
+    if let Some(note) = unlisted_note {
+        eprintln!("{note}");
     }
     Ok(())
 }

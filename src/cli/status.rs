@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
@@ -13,27 +13,45 @@ use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use serde::Serialize;
 
-use super::output::table;
-use super::progress::describe;
+use super::output::format_table;
+use super::progress::format_drain;
 use super::target::{Cluster, Target, list};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
-use crate::k8s::ObjectKey;
 use crate::k8s::call::now;
-use crate::k8s::pods::silent;
+use crate::k8s::{ObjectKey, pods};
 use crate::model::conditions::chassis::{CENTRAL_READY, MAINTENANCE_READY, SPEC_ACCEPTED};
 use crate::model::lists::count;
 use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 use crate::model::reason::Reason;
 
+/// How long `--watch` collects related changes before it prints them.
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
+
+const COLUMNS: [&str; 11] = [
+    "NODE",
+    "ROLE",
+    "PHASE",
+    "READY",
+    "PORTS",
+    "VMS",
+    "TUNNEL ADDRESS",
+    "OVS",
+    "OVN",
+    "SYSTEM-ID",
+    "CHASSIS",
+];
+/// How many of [`COLUMNS`] are shown without `-o wide`.
+const DEFAULT_COLUMNS: usize = 4;
+
 /// Flags of `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Only these nodes.
+    /// Show only these nodes.
     nodes: Vec<String>,
-    /// More columns, or JSON.
+    /// Output format.
     #[arg(short, long)]
     output: Option<Output>,
-    /// Go on, and print each node that changes.
+    /// After listing the nodes, watch for changes.
     #[arg(short, long)]
     watch: bool,
     #[command(flatten)]
@@ -46,12 +64,12 @@ enum Output {
     Json,
 }
 
-/// One node.
+/// The status of one node. This is also the schema of `-o json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Row {
     node: String,
-    /// `namespace/name`.
+    /// `namespace/name` of the OVNChassis.
     chassis: String,
     role: Role,
     phase: NodePhase,
@@ -63,228 +81,257 @@ struct Row {
     ovn_version: Option<String>,
     gateway_ports: i32,
     workloads: Option<i32>,
-    /// What is not fine, and the way out.
     problems: Vec<String>,
 }
 
-/// Prints every node, and fails if one is not ready.
-pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
+impl Row {
+    /// `pod_problem` is set if the agent's pod is not ready, so that its report may be stale.
+    fn new(node: &OVNChassisNode, pod_problem: Option<&String>) -> Self {
+        let status = node.status.clone().unwrap_or_default();
+        let versions = status.versions.unwrap_or_default();
+        let drain = node.drain();
+        let mut problems = Vec::from_iter(pod_problem.cloned());
+        problems.extend(describe_problems(node));
+
+        Self {
+            node: node.spec.node_name.clone(),
+            chassis: node.owner().to_string(),
+            role: node.spec.role,
+            phase: drain.phase.unwrap_or_default(),
+            ready: pod_problem.is_none() && node.is_ready(),
+            system_id: node.spec.system_id.clone(),
+            tunnel_address: status.observed.and_then(|observed| observed.encap_ip),
+            ovs_version: versions.ovs,
+            ovn_version: versions.ovn,
+            gateway_ports: drain.gateway_ports.iter().map(|group| group.count).sum(),
+            workloads: status.workloads,
+            problems,
+        }
+    }
+
+    /// Returns one cell for each of [`COLUMNS`].
+    fn cells(&self) -> Vec<String> {
+        let role = match self.role {
+            Role::None => "leaving",
+            Role::Chassis => "chassis",
+            Role::Gateway => "gateway",
+        };
+        let ready = if self.ready { "yes" } else { "no" };
+        vec![
+            self.node.clone(),
+            role.to_owned(),
+            self.phase.to_string(),
+            ready.to_owned(),
+            self.gateway_ports.to_string(),
+            format_optional(self.workloads),
+            format_optional(self.tunnel_address.as_ref()),
+            format_optional(self.ovs_version.as_ref()),
+            format_optional(self.ovn_version.as_ref()),
+            format_optional(self.system_id.as_ref()),
+            self.chassis.clone(),
+        ]
+    }
+}
+
+fn format_optional(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Prints the nodes. Without `--watch`, fails if one is not ready.
+pub async fn run(args: StatusArgs) -> Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
-    let changes =
-        watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default()).default_backoff();
-    let mut changes = pin!(changes.touched_objects());
+    let events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
+    let mut changes = pin!(events.default_backoff().touched_objects());
     let mut printed = BTreeSet::new();
+
     loop {
-        let chassis = cluster.chassis().await?;
-        let objects = cluster.objects(&chassis, &args.nodes).await?;
-        // A user who may not list pods sees the agents' last reports.
-        let pods = ListParams::default().labels(&format!("{COMPONENT_LABEL}={COMPONENT_OVS}"));
-        let pods: Vec<Pod> = list(&cluster.api(), &pods).await.unwrap_or_default();
-        let silent = silent(&pods, now());
-        let rows: Vec<Row> = objects
-            .iter()
-            .map(|object| row(object, silent.get(&object.spec.node_name)))
-            .collect();
+        let chassis = cluster.list_chassis().await?;
+        let rows = fetch_rows(&cluster, &chassis, &args.nodes).await?;
         let lines = match args.output {
             Some(Output::Json) => vec![serde_json::to_string_pretty(&rows)?],
-            other => render(&chassis, &rows, other.is_some()),
+            Some(Output::Wide) => format_report(&chassis, &rows, &COLUMNS),
+            None => format_report(&chassis, &rows, &COLUMNS[..DEFAULT_COLUMNS]),
         };
         for line in lines.iter().filter(|line| !printed.contains(*line)) {
             writeln!(std::io::stdout(), "{line}")?;
         }
         printed = lines.into_iter().collect();
+
         if !args.watch {
-            let broken = rows
-                .iter()
-                .filter(|row| !row.ready && row.role != Role::None)
-                .count();
-            ensure!(broken == 0, "{} not ready", count(broken, "node"));
-            return Ok(());
+            return ensure_ready(&rows);
         }
         changes.next().await;
-        // Wait a moment, to print related changes together.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(DEBOUNCE_DELAY).await;
         while let Some(Some(_)) = changes.next().now_or_never() {}
     }
 }
 
-fn row(object: &OVNChassisNode, silent: Option<&String>) -> Row {
-    let (spec, status, drain) = (
-        &object.spec,
-        object.status.clone().unwrap_or_default(),
-        object.drain(),
-    );
-    let mut problems: Vec<String> = silent.cloned().into_iter().collect();
-    let conditions = object
-        .conditions()
+async fn fetch_rows(
+    cluster: &Cluster,
+    chassis: &[OVNChassis],
+    names: &[String],
+) -> Result<Vec<Row>> {
+    let nodes = cluster.list_chassis_nodes(chassis, names).await?;
+    // A user who may not list pods still sees the agents' last reports.
+    let params = ListParams::default().labels(&format!("{COMPONENT_LABEL}={COMPONENT_OVS}"));
+    let pods: Vec<Pod> = list(&cluster.api(), &params).await.unwrap_or_default();
+    let pod_problems = pods::silent(&pods, now());
+
+    Ok(nodes
         .iter()
-        .filter(|condition| condition.status != "True");
-    problems
-        .extend(conditions.map(|condition| format!("{}: {}", condition.reason, condition.message)));
-    let reason = object.reason();
-    if !matches!(
-        reason,
-        Some(Reason::AsDesired | Reason::NorthboundConfirmed)
-    ) {
-        // A parked gateway needs no advice: no other gateway can take its remaining ports.
-        let way_out = reason
-            .filter(|_| drain.phase != Some(NodePhase::Parked))
-            .and_then(way_out);
-        problems.push(
-            describe(drain)
-                + &way_out
-                    .map(|way_out| format!("; {way_out}"))
-                    .unwrap_or_default(),
-        );
-    }
-    if reason == Some(Reason::AsDesired) {
-        // The settings are applied, but a pod may be unable to start.
-        problems.extend(drain.message.clone());
-    }
-    let versions = status.versions.unwrap_or_default();
-    Row {
-        node: spec.node_name.clone(),
-        chassis: object.owner().to_string(),
-        role: spec.role,
-        phase: drain.phase.unwrap_or_default(),
-        ready: silent.is_none() && object.is_ready(),
-        system_id: spec.system_id.clone(),
-        tunnel_address: status.observed.and_then(|observed| observed.encap_ip),
-        ovs_version: versions.ovs,
-        ovn_version: versions.ovn,
-        gateway_ports: drain.gateway_ports.iter().map(|group| group.count).sum(),
-        workloads: status.workloads,
-        problems,
-    }
+        .map(|node| Row::new(node, pod_problems.get(&node.spec.node_name)))
+        .collect())
 }
 
-/// Returns advice for a reason whose message has none.
-fn way_out(reason: Reason) -> Option<&'static str> {
+fn ensure_ready(rows: &[Row]) -> Result<()> {
+    let not_ready = rows
+        .iter()
+        .filter(|row| !row.ready && row.role != Role::None)
+        .count();
+    ensure!(not_ready == 0, "{} not ready", count(not_ready, "node"));
+    Ok(())
+}
+
+fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
+    let mut problems: Vec<_> = node
+        .conditions()
+        .iter()
+        .filter(|condition| condition.status != "True")
+        .map(|condition| format!("{}: {}", condition.reason, condition.message))
+        .collect();
+
+    let drain = node.drain();
+    match node.reason() {
+        Some(Reason::NorthboundConfirmed) => {}
+        // The settings are applied, but a pod may be unable to start.
+        Some(Reason::AsDesired) => problems.extend(drain.message.clone()),
+        reason => {
+            // A parked gateway needs no hint: no other gateway can take its remaining ports.
+            let is_parked = drain.phase == Some(NodePhase::Parked);
+            let description = format_drain(drain);
+            problems.push(match reason.and_then(hint) {
+                Some(hint) if !is_parked => format!("{description}; {hint}"),
+                _ => description,
+            });
+        }
+    }
+    problems
+}
+
+/// Suggests a fix for the reasons whose message does not.
+fn hint(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::WaitingForAgent | Reason::SettingsChanged => {
-            "if it lasts, read the log of the container agent in its ovs pod"
+            "if this persists, check the logs of the agent container in the node's ovs pod"
         }
         Reason::MovingTraffic | Reason::RollingGateway | Reason::MovingGateways => {
-            "if it lasts, see whether the other gateways run and are reached over their tunnels"
+            "if this persists, check that the other gateways are up and their tunnels work"
         }
         Reason::LastGateway => "or drain it with --force",
-        Reason::DatabaseNotSynced => "mend the database's cluster",
-        Reason::PodsEnding => "where no kubelet is left to end them, delete the pods or the Node",
-        Reason::NotAllowed => "give the controller this right",
+        Reason::DatabaseNotSynced => "check the database's Raft cluster",
+        Reason::PodsEnding => "if the kubelet is down, delete the pods or the Node",
+        Reason::NotAllowed => "grant the controller this permission",
         _ => return None,
     })
 }
 
-fn render(chassis: &[OVNChassis], rows: &[Row], is_wide: bool) -> Vec<String> {
-    let mut lines = Vec::new();
-    for chassis in chassis {
-        let status = chassis.status.clone().unwrap_or_default();
-        let (ready, all) = (status.number_ready, status.desired_number_scheduled);
-        lines.push(format!(
-            "OVNChassis {}: {ready} of {all} nodes ready",
-            ObjectKey::of(chassis)
-        ));
-        // The other conditions sum up what is said of the nodes.
-        let own = status.conditions.iter().filter(|c| {
-            [SPEC_ACCEPTED, CENTRAL_READY, MAINTENANCE_READY].contains(&c.type_.as_str())
-        });
-        let own = own.filter(|condition| !condition.message.is_empty());
-        lines.extend(own.map(|condition| format!("  {}: {}", condition.reason, condition.message)));
-    }
-    let cells = rows.iter().map(|row| {
-        let role = match row.role {
-            Role::None => "leaves",
-            Role::Chassis => "chassis",
-            Role::Gateway => "gateway",
-        };
-        let ready = if row.ready { "yes" } else { "no" };
-        let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
-        vec![
-            row.node.clone(),
-            role.to_owned(),
-            row.phase.to_string(),
-            ready.to_owned(),
-            row.gateway_ports.to_string(),
-            text(&row.workloads.map(|workloads| workloads.to_string())),
-            text(&row.tunnel_address),
-            text(&row.ovs_version),
-            text(&row.ovn_version),
-            text(&row.system_id),
-            row.chassis.clone(),
-        ]
-    });
-    let header = [
-        "NODE",
-        "ROLE",
-        "PHASE",
-        "READY",
-        "PORTS",
-        "VMS",
-        "TUNNEL ADDRESS",
-        "OVS",
-        "OVN",
-        "SYSTEM-ID",
-        "CHASSIS",
-    ];
-    let shown = if is_wide { header.len() } else { 4 };
-    let mut table = table(header.into_iter().take(shown), &cells.collect::<Vec<_>>()).into_iter();
+/// Formats a summary of each OVNChassis, the table of nodes, and their problems.
+fn format_report(chassis: &[OVNChassis], rows: &[Row], columns: &[&str]) -> Vec<String> {
+    let mut lines: Vec<_> = chassis.iter().flat_map(format_chassis).collect();
+
+    let cells: Vec<_> = rows.iter().map(Row::cells).collect();
+    let mut table = format_table(columns, &cells).into_iter();
     lines.extend(table.next());
-    let is_coloured = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let is_red = |row: &Row| is_coloured && !row.ready;
-    lines.extend(table.zip(rows).map(|(line, row)| {
-        if is_red(row) {
-            format!("\x1b[31m{line}\x1b[0m")
+    let use_color = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    for (line, row) in table.zip(rows) {
+        if use_color && !row.ready {
+            lines.push(format!("\x1b[31m{line}\x1b[0m"));
         } else {
-            line
+            lines.push(line);
         }
-    }));
-    lines.extend(rows.iter().flat_map(|row| {
-        row.problems
-            .iter()
-            .map(|problem| format!("{}: {problem}", row.node))
-    }));
+    }
+
+    for row in rows {
+        for problem in &row.problems {
+            lines.push(format!("node/{}: {problem}", row.node));
+        }
+    }
+    lines
+}
+
+fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
+    let status = chassis.shown();
+    let mut lines = vec![format!(
+        "OVNChassis {}: {} of {} nodes ready",
+        ObjectKey::of(chassis),
+        status.number_ready,
+        status.desired_number_scheduled
+    )];
+
+    // The other conditions only aggregate what the table shows.
+    let types = [SPEC_ACCEPTED, CENTRAL_READY, MAINTENANCE_READY];
+    for condition in &status.conditions {
+        if types.contains(&condition.type_.as_str()) && !condition.message.is_empty() {
+            lines.push(format!("  {}: {}", condition.reason, condition.message));
+        }
+    }
     lines
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::progress::tests::view;
+    use serde_json::{Value, json};
+
     use super::*;
-    use serde_json::json;
+    use crate::cli::view::NodeView;
+
+    fn condition(type_: &str, status: &str) -> Value {
+        json!({
+            "type": type_,
+            "status": status,
+            "reason": "Stopped",
+            "message": "start it",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        })
+    }
+
+    fn chassis_node(controller_ready: &str, reason: Reason) -> OVNChassisNode {
+        let view = NodeView::labeled(&[]).with_status(json!({
+            "appliedHash": "",
+            "conditions": [
+                condition("OVSReady", "True"),
+                condition("ControllerReady", controller_ready),
+            ],
+            "drain": {"phase": "Active", "reason": reason.as_str()},
+        }));
+        view.chassis_node.unwrap()
+    }
 
     #[test]
-    fn a_node_that_is_not_fine_says_why_and_the_way_out() {
-        let condition = |kind: &str, status: &str| json!({"type": kind, "status": status, "reason": "Stopped", "message": "start it", "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        let object = |controller: &str, reason: &str| {
-            let conditions = [
-                condition("OVSReady", "True"),
-                condition("ControllerReady", controller),
-            ];
-            let drain = json!({"phase": "Active", "reason": reason});
-            let status = json!({"appliedHash": "", "conditions": conditions, "drain": drain});
-            view(&[], json!({}), status).object.unwrap()
-        };
-        let fine = row(&object("True", "AsDesired"), None);
-        assert!(fine.ready && fine.problems.is_empty(), "{fine:?}");
-        let broken = row(&object("False", "DatabaseNotSynced"), None);
+    fn shows_problems_with_hints() {
+        let healthy = Row::new(&chassis_node("True", Reason::AsDesired), None);
+        assert!(healthy.ready);
+        assert!(healthy.problems.is_empty(), "{healthy:?}");
+
+        let broken = Row::new(&chassis_node("False", Reason::DatabaseNotSynced), None);
         assert!(!broken.ready);
-        assert_eq!(
-            broken.problems,
-            ["Stopped: start it", "Active; mend the database's cluster"]
-        );
-        let off = row(
-            &object("True", "AsDesired"),
-            Some(&"pod p has not been ready".to_owned()),
-        );
-        assert_eq!((off.ready, off.problems.len()), (false, 1));
-        let lines = render(&[], &[fine, broken], false);
-        assert_eq!(
-            lines[..3],
-            [
-                "NODE  ROLE     PHASE   READY",
-                "a     chassis  Active  yes",
-                "a     chassis  Active  no"
-            ]
-        );
+        let hint = "Active; check the database's Raft cluster";
+        assert_eq!(broken.problems, ["Stopped: start it", hint]);
+
+        let lines = format_report(&[], &[healthy, broken], &COLUMNS[..DEFAULT_COLUMNS]);
+        let table = [
+            "NODE  ROLE     PHASE   READY",
+            "a     chassis  Active  yes",
+            "a     chassis  Active  no",
+        ];
+        assert_eq!(lines[..3], table);
+    }
+
+    #[test]
+    fn unready_pod_overrides_report() {
+        let problem = "pod p is not ready".to_owned();
+        let row = Row::new(&chassis_node("True", Reason::AsDesired), Some(&problem));
+        assert!(!row.ready);
+        assert_eq!(row.problems, [problem]);
     }
 }

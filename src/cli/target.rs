@@ -1,10 +1,12 @@
-//! Which cluster, which OVNChassis and which nodes a person means.
+//! Resolves the flags that select a cluster, an OVNChassis and its nodes.
 
+use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::SignedDuration;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -12,45 +14,42 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::output::{Stop, tell};
-use super::progress::View;
+use super::output::{CommandError, print_line};
+use super::view::NodeView;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
 use crate::k8s::{ClusterError, ObjectKey, call_within, connect_to};
 use crate::model::conditions::chassis::SPEC_ACCEPTED;
 use crate::model::names::DRAINED_LABELS_ANNOTATION;
 
-/// How long one call to the API server may take.
-const CALL: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Which cluster and which OVNChassis is meant.
+/// Flags that select a cluster and an OVNChassis.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Target {
-    /// Namespace of the OVNChassis. Default: every namespace is searched.
+    /// Namespace of the OVNChassis. Default: all namespaces.
     #[arg(short, long)]
     pub namespace: Option<String>,
-    /// Name of the OVNChassis. Default: the one that has the node.
+    /// Name of the OVNChassis. Default: the one that owns the node.
     #[arg(short, long)]
     pub chassis: Option<String>,
-    /// Context of the kubeconfig. Default: the current one.
+    /// Name of the kubeconfig context to use. Default: the current context.
     #[arg(long)]
     pub context: Option<String>,
-    /// Path of the kubeconfig. Default: the one that kubectl uses.
+    /// Path to the kubeconfig file. Default: the same as for kubectl.
     #[arg(long, value_name = "PATH")]
     pub kubeconfig: Option<PathBuf>,
 }
 
 impl Target {
-    /// The flags that name the same again.
-    pub fn flags(&self) -> String {
-        let path = self
-            .kubeconfig
-            .as_ref()
-            .map(|path| path.display().to_string());
+    /// Formats the flags for a suggested command, each with a leading space.
+    pub fn format_flags(&self) -> String {
+        let kubeconfig = self.kubeconfig.as_ref();
+        let kubeconfig = kubeconfig.map(|path| path.display().to_string());
         let flags = [
             ("-n", &self.namespace),
             ("-c", &self.chassis),
             ("--context", &self.context),
-            ("--kubeconfig", &path),
+            ("--kubeconfig", &kubeconfig),
         ];
         flags
             .iter()
@@ -59,7 +58,7 @@ impl Target {
     }
 }
 
-/// Which nodes are meant, and how long each may take.
+/// Flags of the commands that change nodes.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
     /// Names of the nodes.
@@ -69,43 +68,56 @@ pub struct NodeArgs {
         conflicts_with = "selector"
     )]
     pub nodes: Vec<String>,
-    /// Labels of the nodes, as `kubectl get nodes -l` takes them.
+    /// Label selector for the nodes, as in `kubectl get nodes -l`.
     #[arg(short = 'l', long, value_parser = parse_selector)]
     pub selector: Option<String>,
-    /// How long each node may take, as 90s, 5m or 1h30m; 0 is no limit.
-    #[arg(long, default_value = "10m", value_parser = parse_duration)]
+    /// How long to wait for each node, such as 90s, 5m or 1h30m. Zero means no limit.
+    #[arg(long, default_value = "10m", value_parser = parse_timeout)]
     pub timeout: Duration,
     #[command(flatten)]
     pub target: Target,
 }
 
-/// Rejects a blank selector, for example from an unset variable. It would match every Node.
-fn parse_selector(text: &str) -> Result<String, String> {
+#[derive(Debug, thiserror::Error)]
+enum FlagError {
+    #[error("an empty selector would match every Node")]
+    EmptySelector,
+    #[error("expected a duration such as 90s, 5m or 1h30m")]
+    InvalidDuration,
+}
+
+/// Rejects a blank selector, which typically comes from an unset shell variable.
+fn parse_selector(text: &str) -> Result<String, FlagError> {
     if text.trim().is_empty() {
-        Err("it is blank, which means every Node".to_owned())
-    } else {
-        Ok(text.to_owned())
+        return Err(FlagError::EmptySelector);
     }
+    Ok(text.to_owned())
 }
 
-/// `90s`, `5m`, `1h30m`, or plain seconds; 0 is no limit.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().map(Duration::from_secs).ok();
-    let written = || Duration::try_from(text.parse::<SignedDuration>().ok()?).ok();
-    let time = seconds
-        .or_else(written)
-        .ok_or("a time is written as 90s, 5m or 1h30m")?;
-    Ok(if time.is_zero() { Duration::MAX } else { time })
+/// Parses `90s`, `5m`, `1h30m` or a number of seconds. Zero means no limit.
+fn parse_timeout(text: &str) -> Result<Duration, FlagError> {
+    let timeout = match text.parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => text
+            .parse::<SignedDuration>()
+            .and_then(Duration::try_from)
+            .map_err(|_| FlagError::InvalidDuration)?,
+    };
+    if timeout.is_zero() {
+        return Ok(Duration::MAX);
+    }
+    Ok(timeout)
 }
 
-/// The API server, for one command.
+/// An API client that is scoped to a [`Target`].
 pub struct Cluster {
     pub client: Client,
     pub target: Target,
 }
 
 impl Cluster {
-    pub async fn connect(target: &Target) -> anyhow::Result<Self> {
+    /// Creates a client from the kubeconfig.
+    pub async fn connect(target: &Target) -> Result<Self> {
         let client = connect_to(target.kubeconfig.as_deref(), target.context.clone()).await?;
         Ok(Self {
             client,
@@ -113,240 +125,259 @@ impl Cluster {
         })
     }
 
-    pub fn api<K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>>(
-        &self,
-    ) -> Api<K> {
+    /// Returns the API for the selected namespace, or for all namespaces.
+    pub fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self) -> Api<K> {
         match &self.target.namespace {
             Some(namespace) => Api::namespaced(self.client.clone(), namespace),
             None => Api::all(self.client.clone()),
         }
     }
 
-    /// Lists the OVNChassis that match the flags. Fails if there is none.
-    pub async fn chassis(&self) -> anyhow::Result<Vec<OVNChassis>> {
+    fn nodes(&self) -> Api<Node> {
+        Api::all(self.client.clone())
+    }
+
+    /// Lists the OVNChassis objects that match the flags. Fails if there are none.
+    pub async fn list_chassis(&self) -> Result<Vec<OVNChassis>> {
         let mut all = match list(&self.api(), &ListParams::default()).await {
             Err(error @ ClusterError::Forbidden { .. }) if self.target.namespace.is_none() => {
-                bail!("{error}. If you have rights in one namespace only, name it with -n")
+                bail!("{error}. If you have access to only one namespace, specify it with -n")
             }
-            other => other?,
+            result => result?,
         };
-        let place = self
-            .target
-            .namespace
-            .as_ref()
-            .map_or("any namespace".into(), |n| format!("namespace {n}"));
+
+        let scope = match &self.target.namespace {
+            Some(namespace) => format!("namespace {namespace}"),
+            None => "any namespace".to_owned(),
+        };
         ensure!(
             !all.is_empty(),
-            "there is no OVNChassis in {place}: kubectl get ovnchassis -A lists all there are"
+            "no OVNChassis found in {scope}. To list all, run: kubectl get ovnchassis -A"
         );
+
         if let Some(name) = &self.target.chassis {
-            let there = names(&all);
+            let available = format_keys(&all);
             all.retain(|chassis| chassis.name_any() == *name);
             ensure!(
                 !all.is_empty(),
-                "there is no OVNChassis {name} in {place}, only {there}"
+                "OVNChassis {name} not found in {scope}; available: {available}"
             );
         }
         Ok(all)
     }
 
-    /// Lists their OVNChassisNodes by name. A non-empty `nodes` filters them, and each name must exist.
-    pub async fn objects(
+    /// Lists the OVNChassisNodes of `chassis`, sorted by name. If `names` is not empty, returns
+    /// only those nodes and fails if one is missing.
+    pub async fn list_chassis_nodes(
         &self,
         chassis: &[OVNChassis],
-        nodes: &[String],
-    ) -> anyhow::Result<Vec<OVNChassisNode>> {
-        let mut all: Vec<OVNChassisNode> = list(&self.api(), &ListParams::default()).await?;
-        all.retain(|object| {
-            chassis
-                .iter()
-                .any(|chassis| ObjectKey::of(chassis) == object.owner())
-        });
-        if let Some(node) = nodes
-            .iter()
-            .find(|node| !all.iter().any(|object| object.spec.node_name == **node))
-        {
-            bail!("node {node} is no chassis of {}", names(chassis));
+        names: &[String],
+    ) -> Result<Vec<OVNChassisNode>> {
+        let owners: Vec<_> = chassis.iter().map(ObjectKey::of).collect();
+        let mut nodes: Vec<OVNChassisNode> = list(&self.api(), &ListParams::default()).await?;
+        nodes.retain(|node| owners.contains(&node.owner()));
+
+        for name in names {
+            ensure!(
+                nodes.iter().any(|node| node.spec.node_name == *name),
+                "node/{name} is not a chassis of {}",
+                format_keys(chassis)
+            );
         }
-        all.retain(|object| nodes.is_empty() || nodes.contains(&object.spec.node_name));
-        all.sort_by_key(ResourceExt::name_any);
-        Ok(all)
+        nodes.retain(|node| names.is_empty() || names.contains(&node.spec.node_name));
+        nodes.sort_by_key(ResourceExt::name_any);
+        Ok(nodes)
     }
 
-    /// Reads each selected node once. A wrong name fails here, before any change.
-    pub async fn views(&self, args: &NodeArgs) -> anyhow::Result<Vec<View>> {
-        let mut names = args.nodes.clone();
-        if let Some(selector) = &args.selector {
-            let nodes: Vec<Node> = list(
-                &Api::all(self.client.clone()),
-                &ListParams::default().labels(selector),
-            )
-            .await?;
-            ensure!(!nodes.is_empty(), "no Node has the labels {selector}");
-            let all = self.chassis().await?;
-            // With several OVNChassis, a plain worker has no obvious owner.
-            let is_meant = |node: &Node| {
-                let is_known = all
-                    .iter()
-                    .any(|chassis| distance(chassis, &node.name_any(), Some(node)) < 3);
-                all.len() == 1
-                    || is_known
-                    || node.annotations().contains_key(DRAINED_LABELS_ANNOTATION)
-            };
-            let (meant, others): (Vec<Node>, Vec<Node>) = nodes.into_iter().partition(is_meant);
-            for node in others {
-                tell(&format!(
-                    "{}: skipped, it is no chassis. To make it one, give its name",
-                    node.name_any()
-                ));
-            }
-            names = meant.iter().map(ResourceExt::name_any).collect();
-        }
-        let mut views: Vec<View> = Vec::new();
+    /// Reads each selected node once, so that a wrong name fails before anything is changed.
+    pub async fn fetch_views(&self, args: &NodeArgs) -> Result<Vec<NodeView>> {
+        let names = match &args.selector {
+            Some(selector) => self.resolve_selector(selector).await?,
+            None => args.nodes.clone(),
+        };
+
+        let mut views: Vec<NodeView> = Vec::new();
         for name in names {
-            if !views.iter().any(|view| view.name == name) {
-                let view = self.look(&name).await?;
-                ensure_not_suspended(&view.chassis)?;
-                views.push(view);
+            if views.iter().any(|view| view.name == name) {
+                continue;
             }
+            let view = self.fetch_view(&name).await?;
+            ensure_not_suspended(&view.chassis)?;
+            views.push(view);
         }
         Ok(views)
     }
 
+    async fn resolve_selector(&self, selector: &str) -> Result<Vec<String>> {
+        let nodes = list(&self.nodes(), &ListParams::default().labels(selector)).await?;
+        ensure!(!nodes.is_empty(), "no Node matches the selector {selector}");
+        let all_chassis = self.list_chassis().await?;
+
+        let mut names = Vec::new();
+        for node in nodes {
+            let name = node.name_any();
+            let is_related = all_chassis
+                .iter()
+                .any(|chassis| relation(chassis, &name, Some(&node)) < Relation::Unrelated);
+            let was_drained = node.annotations().contains_key(DRAINED_LABELS_ANNOTATION);
+
+            // With several OVNChassis objects, a plain worker has no obvious owner.
+            if all_chassis.len() == 1 || is_related || was_drained {
+                names.push(name);
+            } else {
+                print_line(&format!(
+                    "node/{name} skipped: not a chassis. To add it, specify it by name"
+                ));
+            }
+        }
+        Ok(names)
+    }
+
     /// Reads the current state of a node.
-    pub async fn look(&self, name: &str) -> anyhow::Result<View> {
-        let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = call_within(
-            CALL,
-            format!("cannot read node {name}"),
-            nodes.get_opt(name),
-        )
-        .await?;
-        let chassis = choose(self.chassis().await?, name, node.as_ref())?;
-        let objects: Api<OVNChassisNode> = Api::namespaced(
-            self.client.clone(),
-            &chassis.namespace().unwrap_or_default(),
-        );
-        let object = call_within(
-            CALL,
-            format!("cannot read OVNChassisNode {name}"),
-            objects.get_opt(name),
-        )
-        .await?;
-        let mut view = View {
+    pub async fn fetch_view(&self, name: &str) -> Result<NodeView> {
+        let context = format!("cannot get Node {name}");
+        let node = call_within(REQUEST_TIMEOUT, context, self.nodes().get_opt(name)).await?;
+        let chassis = choose_chassis(self.list_chassis().await?, name, node.as_ref())?;
+
+        let namespace = chassis.namespace().unwrap_or_default();
+        let api = Api::<OVNChassisNode>::namespaced(self.client.clone(), &namespace);
+        let context = format!("cannot get OVNChassisNode {name}");
+        let chassis_node = call_within(REQUEST_TIMEOUT, context, api.get_opt(name)).await?;
+
+        let mut view = NodeView {
             name: name.to_owned(),
             chassis,
             is_chassis_gone: false,
-            object: None,
+            chassis_node: None,
             node,
         };
-        view.see(object);
-        let is_known = view.node.is_some() || view.object.is_some() || view.departed().is_some();
+        view.set_chassis_node(chassis_node);
         ensure!(
-            is_known,
-            "there is no Node {name}: kubectl get nodes lists them"
+            view.node.is_some() || view.chassis_node.is_some() || view.departed().is_some(),
+            "node/{name} not found"
         );
         Ok(view)
     }
 
-    /// Patches the labels and annotations of the Node, if it still exists.
-    pub async fn mark(&self, view: &mut View, metadata: Value) -> Result<(), ClusterError> {
-        if view.node.is_some() {
-            let (nodes, patch) = (
-                Api::<Node>::all(self.client.clone()),
-                json!({ "metadata": metadata }),
-            );
-            let (params, patch) = (PatchParams::default(), Patch::Merge(&patch));
-            let what = format!(
-                "cannot change the labels and annotations of node {}",
-                view.name
-            );
-            view.node =
-                Some(call_within(CALL, what, nodes.patch(&view.name, &params, &patch)).await?);
+    /// Applies a merge patch to the `metadata` of the Node, if it still exists.
+    pub async fn patch_node(
+        &self,
+        view: &mut NodeView,
+        metadata: Value,
+    ) -> Result<(), ClusterError> {
+        if view.node.is_none() {
+            return Ok(());
         }
+
+        let api = self.nodes();
+        let params = PatchParams::default();
+        let patch = Patch::Merge(json!({ "metadata": metadata }));
+        let context = format!("cannot patch Node {}", view.name);
+        let request = api.patch(&view.name, &params, &patch);
+        view.node = Some(call_within(REQUEST_TIMEOUT, context, request).await?);
         Ok(())
     }
 }
 
 /// Fails if the controller would not act on a changed label or annotation.
-fn ensure_not_suspended(chassis: &OVNChassis) -> anyhow::Result<()> {
-    let mut conditions = chassis.shown().conditions.iter();
-    if let Some(condition) = conditions.find(|c| c.type_ == SPEC_ACCEPTED && c.status == "False") {
-        bail!(
-            "OVNChassis {} is suspended ({}): {}",
-            ObjectKey::of(chassis),
-            condition.reason,
-            condition.message
-        );
+fn ensure_not_suspended(chassis: &OVNChassis) -> Result<()> {
+    for condition in &chassis.shown().conditions {
+        if condition.type_ == SPEC_ACCEPTED && condition.status == "False" {
+            bail!(
+                "OVNChassis {} is suspended ({}): {}",
+                ObjectKey::of(chassis),
+                condition.reason,
+                condition.message
+            );
+        }
     }
     Ok(())
 }
 
+/// Lists objects, with a timeout.
 pub async fn list<K>(api: &Api<K>, params: &ListParams) -> Result<Vec<K>, ClusterError>
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
-    Ok(call_within(
-        CALL,
-        format!("cannot list {}", K::plural(&())),
-        api.list(params),
-    )
-    .await?
-    .items)
+    let context = format!("cannot list {}", K::plural(&()));
+    let list = call_within(REQUEST_TIMEOUT, context, api.list(params)).await?;
+    Ok(list.items)
 }
 
-/// `namespace/name, …`
-fn names(all: &[OVNChassis]) -> String {
-    all.iter()
-        .map(|chassis| ObjectKey::of(chassis).to_string())
-        .collect::<Vec<_>>()
-        .join(", ")
-}
-
-/// How far a node is from an OVNChassis: 0 it has the node, 1 selects it, 2 had it, 3 does not know it.
-fn distance(chassis: &OVNChassis, name: &str, node: Option<&Node>) -> usize {
-    // Its selector and its status refer to the nodes of another cluster.
-    if chassis.spec.target_cluster_ref.is_some() {
-        return usize::MAX;
-    }
-    let status = chassis.status.as_ref();
-    let ties = [
-        status.is_some_and(|status| status.nodes.iter().any(|node| node.name == name)),
-        node.is_some_and(|node| chassis.role_of(node) != Role::None),
-        status.is_some_and(|status| status.departed.iter().any(|node| node.name == name)),
-    ];
-    ties.iter()
-        .position(|is_tied| *is_tied)
-        .unwrap_or(ties.len())
-}
-
-/// Returns the OVNChassis nearest to the node. Fails on a tie.
-fn choose(mut all: Vec<OVNChassis>, name: &str, node: Option<&Node>) -> Result<OVNChassis, Stop> {
-    let nearest = all
+/// Formats a comma-separated list of `namespace/name`.
+fn format_keys(all: &[OVNChassis]) -> String {
+    let keys: Vec<_> = all
         .iter()
-        .map(|chassis| distance(chassis, name, node))
+        .map(|chassis| ObjectKey::of(chassis).to_string())
+        .collect();
+    keys.join(", ")
+}
+
+/// How a node relates to an OVNChassis, from closest to most distant.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Relation {
+    Member,
+    Selected,
+    Departed,
+    Unrelated,
+    /// The selector and the status refer to the nodes of another cluster.
+    OtherCluster,
+}
+
+fn relation(chassis: &OVNChassis, name: &str, node: Option<&Node>) -> Relation {
+    let status = chassis.shown();
+    if chassis.spec.target_cluster_ref.is_some() {
+        Relation::OtherCluster
+    } else if status.nodes.iter().any(|node| node.name == name) {
+        Relation::Member
+    } else if node.is_some_and(|node| chassis.role_of(node) != Role::None) {
+        Relation::Selected
+    } else if status.departed.iter().any(|node| node.name == name) {
+        Relation::Departed
+    } else {
+        Relation::Unrelated
+    }
+}
+
+/// Returns the OVNChassis that is most closely related to the node. Fails on a tie.
+fn choose_chassis(
+    mut candidates: Vec<OVNChassis>,
+    name: &str,
+    node: Option<&Node>,
+) -> Result<OVNChassis, CommandError> {
+    let closest = candidates
+        .iter()
+        .map(|chassis| relation(chassis, name, node))
         .min();
-    all.retain(|chassis| Some(distance(chassis, name, node)) == nearest);
-    let there = names(&all);
-    match all.pop() {
-        Some(only) if all.is_empty() => Ok(only),
-        _ => Err(Stop::WrongUsage(format!(
-            "which OVNChassis is meant for node {name}: {there}? Name it with --chassis and --namespace"
+    candidates.retain(|chassis| Some(relation(chassis, name, node)) == closest);
+
+    match <[OVNChassis; 1]>::try_from(candidates) {
+        Ok([chassis]) => Ok(chassis),
+        Err(candidates) => Err(CommandError::Usage(format!(
+            "node/{name} could belong to any of {}: specify one with --chassis and --namespace",
+            format_keys(&candidates)
         ))),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rstest::rstest;
+
     use super::*;
 
-    #[test]
-    fn a_time_is_written_as_for_kubectl() {
-        let seconds = |text| parse_duration(text).map(|time| time.as_secs()).ok();
-        assert_eq!(
-            ["5m", "90s", "1h30m", "45", "0"].map(seconds),
-            [300, 90, 5400, 45, u64::MAX].map(Some)
-        );
-        assert_eq!(["", "-5m", "soon", "5 apples"].map(seconds), [None; 4]);
+    #[rstest]
+    #[case("5m", Some(300))]
+    #[case("90s", Some(90))]
+    #[case("1h30m", Some(5400))]
+    #[case("45", Some(45))]
+    #[case("0", Some(u64::MAX))]
+    #[case("", None)]
+    #[case("-5m", None)]
+    #[case("soon", None)]
+    #[case("5 apples", None)]
+    fn parses_timeouts(#[case] text: &str, #[case] seconds: Option<u64>) {
+        let timeout = parse_timeout(text).ok();
+        assert_eq!(timeout.map(|timeout| timeout.as_secs()), seconds);
     }
 }

@@ -2,48 +2,86 @@
 
 use clap::Args;
 
-use super::follow::Work;
-use super::output::tell;
-use super::progress::{Goal, View, give_back, traffic};
+use super::output::print_line;
+use super::plan::restore_patch;
+use super::progress::Goal;
+use super::runner::Runner;
 use super::target::NodeArgs;
+use super::view::NodeView;
+use crate::api::Role;
 
 /// Flags of `undrain`.
 #[derive(Debug, Args)]
 pub struct UndrainArgs {
     #[command(flatten)]
     pub nodes: NodeArgs,
-    /// Make them gateways, too, if they were drained by hand or are new.
+    /// Also add the gateway role, for nodes that are new or were drained by hand.
     #[arg(long)]
     pub gateway: bool,
 }
 
-/// Gives the roles back.
+/// Restores the roles of all nodes at once.
 pub async fn run(args: UndrainArgs) -> anyhow::Result<()> {
-    let (work, mut views) = Work::find(&args.nodes).await?;
+    let (runner, mut views) = Runner::connect(&args.nodes).await?;
     if args.nodes.selector.is_some() {
-        for View { name, .. } in views.extract_if(.., |view| !view.is_selected_or_drained()) {
-            tell(&format!(
-                "{name}: skipped, it is no chassis and was not drained. To make it one, give its name"
+        for view in views.extract_if(.., |view| !view.is_selected_or_drained()) {
+            print_line(&format!(
+                "node/{} skipped: not a chassis and not drained. To add it, specify it by name",
+                view.name
             ));
         }
     }
+
+    // Validate every node before changing the first.
     for view in &views {
-        give_back(view, args.gateway)?;
+        restore_patch(view, args.gateway)?;
     }
-    work.run(&views, views.len(), "drain", |view| {
-        undrain(&work, view, args.gateway)
-    })
-    .await
+    runner
+        .run(&views, views.len(), "drain", |view| {
+            undrain_node(&runner, view, args.gateway)
+        })
+        .await
 }
 
-async fn undrain(work: &Work, mut view: View, is_gateway: bool) -> anyhow::Result<()> {
-    let labels = give_back(&view, is_gateway)?;
-    work.mark(&mut view, labels, "its labels are back").await?;
-    let role = view.role();
-    work.follow(&mut view, Goal::Ready(role), false).await?;
-    work.say(
-        &view.name,
-        &format!("is ready, and its settings are applied{}", traffic(&view)),
-    );
+async fn undrain_node(runner: &Runner, mut view: NodeView, gateway: bool) -> anyhow::Result<()> {
+    let patch = restore_patch(&view, gateway)?;
+    runner
+        .patch_node(&mut view, patch, "labels restored")
+        .await?;
+
+    let goal = Goal::Ready(view.role());
+    runner.wait_for(&mut view, goal, false).await?;
+    runner.report_result(&view.name, &format_result(&view));
     Ok(())
+}
+
+/// Formats the result. For a gateway, it includes what it still needs to receive traffic.
+fn format_result(view: &NodeView) -> String {
+    let name = &view.name;
+    if view.role() != Role::Gateway {
+        "undrained".to_owned()
+    } else if view.has_park_annotation() {
+        format!("undrained, but still parked. To unpark it, run: ovn-chassis unpark {name}")
+    } else if view.is_parked_by_cordon() {
+        format!("undrained, but parked while cordoned. To unpark it, run: kubectl uncordon {name}")
+    } else {
+        "undrained. It receives gateway traffic once the CMS assigns ports to it (Neutron does so \
+         automatically)"
+            .to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::names::PARK_ANNOTATION;
+
+    #[test]
+    fn result_mentions_parking() {
+        let mut view = NodeView::labeled(&["n", "g"]);
+        assert!(format_result(&view).contains("once the CMS"));
+
+        view.annotate(PARK_ANNOTATION, "true");
+        assert!(format_result(&view).contains("ovn-chassis unpark a"));
+    }
 }

@@ -224,7 +224,11 @@ fn collect_help(path: &[String], into: &mut String) {
 fn help_of_every_subcommand() {
     let mut text = "# Commands\n\nGenerated from the binary's own `--help`.\n\n".to_owned();
     collect_help(&[], &mut text);
-    for expected in ["ovn-chassis crd --help", "ovn-chassis say --help"] {
+    // These are hidden from the top-level help.
+    for name in ["agent", "controller", "hook", "install", "crd", "say"] {
+        collect_help(&[name.to_owned()], &mut text);
+    }
+    for expected in ["ovn-chassis drain --help", "ovn-chassis status --help"] {
         assert!(
             text.contains(expected),
             "{expected} was not found: the reader of subcommands is broken"

@@ -1,4 +1,5 @@
-//! `ovn-chassis drain` and its kind, as a person types them.
+//! The user-facing subcommands: their output and exit status.
+
 use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
@@ -14,11 +15,11 @@ use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::until;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 
-/// Starts the command. A machine of a developer: backtraces are asked for.
-fn start(world: &World, words: &str) -> Child {
+/// Starts the binary. Backtraces are enabled to check that errors still take one line.
+fn spawn(world: &World, args: &str) -> Child {
     let mut command = Command::new(ovn_chassis());
     command
-        .args(words.split(' '))
+        .args(args.split(' '))
         .env("KUBECONFIG", &world.lane.admin_kubeconfig)
         .env("RUST_BACKTRACE", "1");
     command
@@ -28,8 +29,8 @@ fn start(world: &World, words: &str) -> Child {
         .unwrap()
 }
 
-/// The exit code, and all that it printed.
-fn end(child: Child) -> (i32, String) {
+/// Returns the exit status, and standard output followed by standard error.
+fn wait_for_output(child: Child) -> (i32, String) {
     let output = child.wait_with_output().unwrap();
     let text = [output.stdout, output.stderr]
         .map(|bytes| String::from_utf8(bytes).unwrap())
@@ -37,32 +38,40 @@ fn end(child: Child) -> (i32, String) {
     (output.status.code().unwrap(), text)
 }
 
-/// Runs the command in the world's namespace, and checks its exit code and what it says.
+/// Runs the command in the world's namespace, and checks its exit status and output.
 #[track_caller]
-fn typed(world: &World, words: &str, code: i32, expected: &[&str]) -> String {
-    ended(
-        start(world, &format!("{words} -n {}", world.namespace)),
+fn assert_command(world: &World, args: &str, code: i32, expected: &[&str]) -> String {
+    assert_exit(
+        spawn(world, &format!("{args} -n {}", world.namespace)),
         code,
         expected,
     )
 }
 
 #[track_caller]
-fn ended(child: Child, code: i32, expected: &[&str]) -> String {
-    let (ended, said) = end(child);
-    assert!(
-        ended == code && expected.iter().all(|words| said.contains(words)),
-        "{ended} is not {code}, or {expected:?}: {said}"
-    );
-    said
+fn assert_exit(child: Child, code: i32, expected: &[&str]) -> String {
+    let (status, output) = wait_for_output(child);
+    assert_eq!(status, code, "{output}");
+    for fragment in expected {
+        assert!(output.contains(fragment), "{fragment:?} not in {output}");
+    }
+    output
 }
 
-/// The daemons of a node whose settings are applied run. The agent ends: it finds no datapath here.
+/// Reports a node's daemons as ready. The agent is killed first, because it has no datapath here
+/// and would overwrite the conditions.
 fn make_ready(world: &mut World, node: &str) {
     world.wait_applied(node);
     world.node_mut(node).agent.as_mut().unwrap().kill();
-    let condition = |kind| json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
-    let conditions = ["Applied", "OVSReady", "ControllerReady"].map(condition);
+    let conditions = ["Applied", "OVSReady", "ControllerReady"].map(|type_| {
+        json!({
+            "type": type_,
+            "status": "True",
+            "reason": "Test",
+            "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        })
+    });
     world.kube.merge_status(
         OVN_CHASSIS_NODE,
         &world.namespace,
@@ -71,22 +80,22 @@ fn make_ready(world: &mut World, node: &str) {
     );
 }
 
-/// Waits until the node's object tells which ports it carries, by who would take them over.
-fn wait_ports(world: &World, node: &str, wanted: Value) {
+/// Waits until the OVNChassisNode reports these gateway ports, grouped by successor.
+fn wait_for_ports(world: &World, node: &str, wanted: Value) {
     // They are written at most twice a minute.
     until(&format!("the ports of {node}"), SOON * 2, || {
-        let told =
+        let reported =
             world.chassis_node(node).unwrap_or_default()["status"]["drain"]["gatewayPorts"].clone();
-        if told == wanted {
+        if reported == wanted {
             Ok(())
         } else {
-            Err(told.to_string())
+            Err(reported.to_string())
         }
     });
 }
 
-/// Two gateways. The port `lr0-p0` is on the first one, and the second one is next.
-fn pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
+/// Creates two gateways. The first hosts the port `lr0-p0`, and the second is its successor.
+fn gateway_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
     let world = World::ready(test, Shape::default().without_northd(), &nodes, &nodes);
     let ids = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&ids[0], &ids[1]]);
@@ -100,7 +109,7 @@ fn label(world: &World, node: &str, label: &str) -> Value {
 }
 
 #[test]
-fn a_node_is_drained_and_put_back_by_one_command_each() {
+fn drain_and_undrain() {
     let mut world = World::ready(
         "by-command",
         Shape::default().without_northd(),
@@ -111,44 +120,41 @@ fn a_node_is_drained_and_put_back_by_one_command_each() {
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2), ("foreign", 1)]);
 
-    typed(
+    assert_command(
         &world,
         "drain command-a --gateway-only",
         0,
-        &["gateway duties are evacuated: 2 Northbound rows removed"],
+        &["node/command-a evacuated: 2 Northbound rows removed"],
     );
     assert_eq!(
         world.record("command-a").unwrap()["gatewayEvacuated"],
         json!(true)
     );
     assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
-    typed(
+    assert_command(
         &world,
         "drain command-a --gateway-only",
         0,
-        &["gateway duties are evacuated already"],
+        &["node/command-a already evacuated"],
     );
-    typed(
+    assert_command(
         &world,
         "drain command-a",
         0,
-        &[
-            "deregistered and forgotten",
-            "conf.db and the bridges br-int",
-        ],
+        &["node/command-a drained", "conf.db and the bridges br-int"],
     );
     assert!(world.record("command-a").is_none());
     assert_eq!(world.central.chassis_names(), ["foreign"]);
 
     let expected = [
-        "command-a: is no chassis of",
-        "nothing to do. It left at 20",
+        "node/command-a already drained from",
+        " at 20",
         "2 Northbound rows removed",
     ];
-    typed(&world, "drain command-a", 0, &expected);
+    assert_command(&world, "drain command-a", 0, &expected);
 
-    // Both roles come back, because a drain took both.
-    let undrain = start(&world, &format!("undrain command-a -n {}", world.namespace));
+    // Both roles are restored, because the drain removed both.
+    let undrain = spawn(&world, &format!("undrain command-a -n {}", world.namespace));
     until("the gateway label", SOON, || {
         if label(&world, "command-a", GATEWAY_LABEL) == "true" {
             Ok(())
@@ -157,40 +163,34 @@ fn a_node_is_drained_and_put_back_by_one_command_each() {
         }
     });
     world.wait_gateway("command-a");
-    typed(
+    assert_command(
         &world,
         "status",
         1,
         &["command-a  gateway", "1 node not ready", "command-a: "],
     );
     make_ready(&mut world, "command-a");
-    ended(
+    assert_exit(
         undrain,
         0,
-        &[
-            "is ready, and its settings are applied",
-            "once the CMS has given it rows",
-        ],
+        &["node/command-a undrained", "once the CMS assigns ports"],
     );
-    typed(
+    assert_command(
         &world,
         "status command-a",
         0,
         &["command-a  gateway  Active  yes"],
     );
-    typed(&world, "status -o wide", 0, &["SYSTEM-ID", &id]);
-    let (_, said) = end(start(
+    assert_command(&world, "status -o wide", 0, &["SYSTEM-ID", &id]);
+    let (_, output) = wait_for_output(spawn(
         &world,
         &format!("status -o json -n {}", world.namespace),
     ));
-    let told: Value = serde_json::from_str(&said).unwrap();
-    assert_eq!(
-        (&told[0]["systemID"], &told[0]["ready"]),
-        (&json!(id), &json!(true)),
-        "{told}"
-    );
+    let reported: Value = serde_json::from_str(&output).unwrap();
+    assert_eq!(reported[0]["systemID"], json!(id), "{reported}");
+    assert_eq!(reported[0]["ready"], true, "{reported}");
 
-    // Nobody reads what it says.
+    // A closed pipe does not abort the drain.
     world.start_agent("command-a");
     let line = format!(
         "set -o pipefail; '{}' drain command-a -n {} | true",
@@ -206,14 +206,14 @@ fn a_node_is_drained_and_put_back_by_one_command_each() {
 }
 
 #[test]
-fn a_drain_ends_with_a_word_when_somebody_puts_the_label_back() {
-    let (world, _) = pair("called-off", ["called-off-a", "called-off-b"]);
-    // Nobody takes the port over.
-    let drain = start(
+fn drain_fails_if_label_is_restored() {
+    let (world, _) = gateway_pair("called-off", ["called-off-a", "called-off-b"]);
+    // The port never fails over, so the drain keeps waiting.
+    let drain = spawn(
         &world,
         &format!("drain called-off-a -n {}", world.namespace),
     );
-    until("the drain to be under way", SOON, || {
+    until("the drain to start", SOON, || {
         let record = world.record("called-off-a").unwrap_or_default();
         if record["reason"] == "MovingTraffic" {
             Ok(())
@@ -221,22 +221,22 @@ fn a_drain_ends_with_a_word_when_somebody_puts_the_label_back() {
             Err(record.to_string())
         }
     });
-    typed(
+    assert_command(
         &world,
         "park called-off-a",
         1,
         &["ovn-chassis drain called-off-a --gateway-only"],
     );
     world.label("called-off-a", &[(GATEWAY_LABEL, Some("true"))]);
-    ended(
+    assert_exit(
         drain,
         1,
-        &["called-off-a: its gateway label was put back meanwhile"],
+        &["called-off-a: another client restored its gateway label"],
     );
 }
 
 #[test]
-fn a_name_that_is_wrong_gets_one_line_that_says_so() {
+fn wrong_arguments_print_one_line() {
     let world = World::ready(
         "mistyped",
         Shape::default().without_northd(),
@@ -244,34 +244,34 @@ fn a_name_that_is_wrong_gets_one_line_that_says_so() {
         &[],
     );
     let namespace = &world.namespace;
-    // No chassis, and never drained.
+    // This node is not a chassis and was never drained.
     world.create_node_object("mistyped-c", false, false);
     world.label("mistyped-c", &[("rack", Some("c"))]);
-    for (words, code, expected) in [
+    for (args, code, expected) in [
         (
             format!("undrain -l rack=c -n {namespace}"),
             0,
-            "mistyped-c: skipped, it is no chassis",
+            "node/mistyped-c skipped: not a chassis",
         ),
         (
             format!("drain mistyped-b -n {namespace}"),
             1,
-            "there is no Node mistyped-b",
+            "node/mistyped-b not found",
         ),
         (
             format!("undrain mistyped-b -n {namespace}"),
             1,
-            "there is no Node mistyped-b",
+            "node/mistyped-b not found",
         ),
         (
             format!("drain -l x=y -n {namespace}"),
             1,
-            "no Node has the labels x=y",
+            "no Node matches the selector x=y",
         ),
         (
             format!("drain mistyped-a -n {namespace} -c none"),
             1,
-            &format!("none in namespace {namespace}, only {namespace}/"),
+            &format!("none not found in namespace {namespace}; available: {namespace}/"),
         ),
         (
             format!("undrain mistyped-a -n {namespace}-b"),
@@ -281,12 +281,12 @@ fn a_name_that_is_wrong_gets_one_line_that_says_so() {
         (
             format!("status mistyped-b -n {namespace}"),
             1,
-            "node mistyped-b is no chassis of",
+            "node/mistyped-b is not a chassis of",
         ),
         (
             format!("ports lr9 -n {namespace}"),
             1,
-            "no node is known to carry the gateway port lr9",
+            "gateway port lr9 not found",
         ),
         (
             format!("drain mistyped-a -n {namespace} --label x"),
@@ -296,18 +296,18 @@ fn a_name_that_is_wrong_gets_one_line_that_says_so() {
         (
             format!("drain mistyped-a -n {namespace} --gateway-only"),
             0,
-            "is no gateway of",
+            "not a gateway of",
         ),
         (
             format!("park mistyped-a -n {namespace}"),
             0,
-            "is no gateway",
+            "not a gateway",
         ),
     ] {
-        let said = ended(start(&world, &words), code, &[expected]);
-        assert_eq!(said.lines().count(), 1, "{words}: {said}");
+        let output = assert_exit(spawn(&world, &args), code, &[expected]);
+        assert_eq!(output.lines().count(), 1, "{args}: {output}");
     }
-    // Another OVNChassis is no reason to ask which one is meant for a plain worker.
+    // A second OVNChassis does not make a plain worker ambiguous.
     let mut other = world.chassis_object()["spec"].clone();
     other["nodeSelector"] = json!({"pool": "other"});
     world.kube.create(
@@ -315,24 +315,24 @@ fn a_name_that_is_wrong_gets_one_line_that_says_so() {
         namespace,
         json!({"metadata": {"name": "other"}, "spec": other}),
     );
-    ended(
-        start(&world, "undrain -l rack=c"),
+    assert_exit(
+        spawn(&world, "undrain -l rack=c"),
         0,
-        &["mistyped-c: skipped, it is no chassis"],
+        &["node/mistyped-c skipped: not a chassis"],
     );
-    for words in [
+    for args in [
         "drain",
         "drain a -l b=c",
         "drain a --timeout soon",
         "park",
         "undrain -l ",
     ] {
-        ended(start(&world, words), 2, &["error: ", "--help"]);
+        assert_exit(spawn(&world, args), 2, &["error: ", "--help"]);
     }
 }
 
 #[test]
-fn field41_what_would_be_cut_off_is_said_first_and_stays_unless_forced() {
+fn disruptive_drain_needs_force() {
     let mut world = World::ready(
         "cut-off",
         Shape::default().without_northd(),
@@ -346,8 +346,8 @@ fn field41_what_would_be_cut_off_is_said_first_and_stays_unless_forced() {
     let id = world.recorded_system_id("cut-a");
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9)]);
-    // The port is on nobody yet, so it is the controller that finds it.
-    typed(
+    // The port is not bound yet, so only the controller can detect the disruption.
+    assert_command(
         &world,
         "drain cut-a",
         3,
@@ -356,10 +356,10 @@ fn field41_what_would_be_cut_off_is_said_first_and_stays_unless_forced() {
     assert_eq!(
         label(&world, "cut-a", GATEWAY_LABEL),
         "true",
-        "what was refused is not done later"
+        "a rejected drain must not proceed later"
     );
     bind(&world, "lr0-p0", &id);
-    wait_ports(&world, "cut-a", json!([{"count": 1, "ports": ["lr0-p0"]}]));
+    wait_for_ports(&world, "cut-a", json!([{"count": 1, "ports": ["lr0-p0"]}]));
     world.node_mut("cut-a").agent.as_mut().unwrap().kill();
     world.kube.merge_status(
         OVN_CHASSIS_NODE,
@@ -367,84 +367,80 @@ fn field41_what_would_be_cut_off_is_said_first_and_stays_unless_forced() {
         "cut-a",
         json!({"workloads": 2, "workloadPorts": ["tap1", "tap2"], "internalPorts": ["o-hm0"]}),
     );
-    let cut_off = [
+    let disruptions = [
         "1 gateway port that no other gateway can take: lr0-p0",
         "2 virtual machines (tap1, tap2)",
         "1 internal port (o-hm0)",
     ];
-    typed(&world, "drain cut-a --dry-run", 0, &cut_off);
-    typed(&world, "ports lr0-p0", 0, &["lr0-p0  cut-a       nobody"]);
-    typed(&world, "drain cut-a", 3, &cut_off);
-    assert!(
-        priorities(&world, &id) == [9] && label(&world, "cut-a", CHASSIS_LABEL) == "true",
-        "nothing was changed"
-    );
+    assert_command(&world, "drain cut-a --dry-run", 0, &disruptions);
+    assert_command(&world, "ports lr0-p0", 0, &["lr0-p0  cut-a  <none>"]);
+    assert_command(&world, "drain cut-a", 3, &disruptions);
+    assert_eq!(priorities(&world, &id), [9]);
+    assert_eq!(label(&world, "cut-a", CHASSIS_LABEL), "true");
+
     world.start_agent("cut-a");
-    let said = [
-        "cut off: cut-a: 1 gateway port",
+    let expected = [
+        "disconnecting from node/cut-a: 1 gateway port",
         "1 port without a working gateway now: lr0-p0",
-        "and forgotten",
+        "node/cut-a drained",
     ];
-    typed(&world, "drain cut-a --force", 0, &said);
+    assert_command(&world, "drain cut-a --force", 0, &expected);
     assert!(world.central.gateway_rows().is_empty());
 }
 
 #[test]
-fn several_nodes_go_one_after_the_other_and_the_last_gateway_stays() {
-    let (world, [a, b]) = pair("several", ["several-a", "several-b"]);
-    wait_ports(
+fn drain_stops_at_last_gateway() {
+    let (world, [a, b]) = gateway_pair("several", ["several-a", "several-b"]);
+    wait_for_ports(
         &world,
         "several-a",
         json!([{"next": "several-b", "count": 1, "ports": ["lr0-p0"]}]),
     );
-    typed(
+    assert_command(
         &world,
         "drain several-a several-b --dry-run",
         0,
         &[
-            "moves: 1 gateway port: to several-b, which is drained, too",
-            "moves: what it takes over from several-a",
+            "would move 1 gateway port to several-b, which is also drained",
+            "would move the ports it takes over from several-a",
         ],
     );
-    let drain = start(
+    let drain = spawn(
         &world,
         &format!("drain -l {GATEWAY_LABEL}=true -n {}", world.namespace),
     );
     wait_lowered(&world, &a);
     bind(&world, "lr0-p0", &b);
-    let said = [
-        "several-a: deregistered and forgotten: 1 port moved to several-b",
+    let expected = [
+        "node/several-a drained: 1 port moved to several-b",
         "several-b: 1 gateway port that no other",
         "undrain several-a",
     ];
-    ended(drain, 3, &said);
+    assert_exit(drain, 3, &expected);
     assert_eq!(world.central.gateway_rows(), [b]);
     assert_eq!(label(&world, "several-b", GATEWAY_LABEL), "true");
 }
 
 #[test]
-fn a_gateway_is_parked_and_a_command_that_ends_early_says_where_it_stands() {
-    let (mut world, [a, b]) = pair("parked", ["parked-a", "parked-b"]);
-    wait_ports(
+fn park_survives_interruptions() {
+    let (mut world, [a, b]) = gateway_pair("parked", ["parked-a", "parked-b"]);
+    wait_for_ports(
         &world,
         "parked-a",
         json!([{"next": "parked-b", "count": 1, "ports": ["lr0-p0"]}]),
     );
-    typed(
+    assert_command(
         &world,
         "ports",
         0,
-        &[
-            "PORT    CARRIED BY  TAKES OVER",
-            "lr0-p0  parked-a    parked-b",
-        ],
+        &["PORT    NODE      SUCCESSOR", "lr0-p0  parked-a  parked-b"],
     );
 
-    let stands = [
+    let expected = [
         "parked-a: MovingTraffic",
-        "To go back: ovn-chassis unpark parked-a -n ",
+        "To undo, run: ovn-chassis unpark parked-a -n ",
     ];
-    typed(&world, "park parked-a --timeout 2s", 124, &stands);
+    assert_command(&world, "park parked-a --timeout 2s", 124, &expected);
     let annotation = "ovn.openstack.c5c3.io/park";
     world.kube.merge(
         NODE,
@@ -452,7 +448,7 @@ fn a_gateway_is_parked_and_a_command_that_ends_early_says_where_it_stands() {
         "parked-a",
         json!({"metadata": {"annotations": {annotation: null}}}),
     );
-    let park = start(&world, &format!("park parked-a -n {}", world.namespace));
+    let park = spawn(&world, &format!("park parked-a -n {}", world.namespace));
     until("the annotation", SOON, || {
         let annotations =
             world.kube.get(NODE, "", "parked-a").unwrap()["metadata"]["annotations"].clone();
@@ -463,54 +459,48 @@ fn a_gateway_is_parked_and_a_command_that_ends_early_says_where_it_stands() {
         }
     });
     kill(Pid::from_raw(park.id() as i32), Signal::SIGINT).unwrap();
-    ended(
+    assert_exit(
         park,
         130,
-        &["interrupted", "To go back: ovn-chassis unpark parked-a"],
+        &["interrupted", "To undo, run: ovn-chassis unpark parked-a"],
     );
 
     bind(&world, "lr0-p0", &b);
-    typed(
-        &world,
-        "park parked-a",
-        0,
-        &["its gateway traffic is on other gateways"],
-    );
-    // Whoever reboots this one now cuts the port off.
-    typed(
+    assert_command(&world, "park parked-a", 0, &["node/parked-a parked"]);
+    // Rebooting the second gateway now would disconnect the port.
+    assert_command(
         &world,
         "park parked-b",
         3,
         &["parked-b: Parked", "no other gateway can take: lr0-p0"],
     );
-    ["parked-a", "parked-b"]
-        .iter()
-        .for_each(|node| get_well(&mut world, node));
-    typed(
+
+    for node in ["parked-a", "parked-b"] {
+        get_well(&mut world, node);
+    }
+    assert_command(
         &world,
         "unpark parked-a parked-b",
         0,
-        &["parked-a: it is the gateway", "parked-b: it is the gateway"],
+        &["node/parked-a unparked", "node/parked-b unparked"],
     );
-    assert_eq!(
-        (priorities(&world, &a), priorities(&world, &b)),
-        (vec![9], vec![3])
-    );
+    assert_eq!(priorities(&world, &a), [9]);
+    assert_eq!(priorities(&world, &b), [3]);
 }
 
 #[test]
-fn field40_a_drain_whose_chassis_is_deleted_says_what_is_left() {
-    let (world, [a, _]) = pair("orphaned", ["orphaned-a", "orphaned-b"]);
-    let drain = start(&world, &format!("drain orphaned-a -n {}", world.namespace));
+fn drain_reports_orphaned_node() {
+    let (world, [a, _]) = gateway_pair("orphaned", ["orphaned-a", "orphaned-b"]);
+    let drain = spawn(&world, &format!("drain orphaned-a -n {}", world.namespace));
     wait_lowered(&world, &a);
     world
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
-    ended(
+    assert_exit(
         drain,
         1,
         &[
-            "was deleted before this was done",
+            "was deleted with deletionPolicy Orphan",
             &format!("ovn-sbctl chassis-del {a}"),
         ],
     );
@@ -518,24 +508,40 @@ fn field40_a_drain_whose_chassis_is_deleted_says_what_is_left() {
 }
 
 #[test]
-fn a_drain_whose_chassis_is_deleted_with_its_nodes_ends_well() {
-    let (world, [a, b]) = pair("leaves-all", ["leaves-a", "leaves-b"]);
+fn drain_survives_chassis_deletion() {
+    let (world, [a, b]) = gateway_pair("leaves-all", ["leaves-a", "leaves-b"]);
     let policy = json!({"spec": {"deletionPolicy": "Drain"}});
     world
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, policy);
-    let drain = start(&world, &format!("drain leaves-a -n {}", world.namespace));
+    let drain = spawn(&world, &format!("drain leaves-a -n {}", world.namespace));
     wait_lowered(&world, &a);
     world
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
     bind(&world, "lr0-p0", &b);
-    ended(drain, 0, &["deregistered and forgotten"]);
+    assert_exit(drain, 0, &["node/leaves-a drained"]);
     assert!(!world.central.chassis_names().contains(&a));
 }
 
+/// Starts `kubectl ovn-chassis` with the world's directory on the `PATH`, and no kubeconfig.
+fn spawn_plugin(world: &World, args: &[&str]) -> Child {
+    let directory = world.folder.path();
+    let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
+    Command::new(tool("kubectl"))
+        .arg("ovn-chassis")
+        .args(args)
+        .env("PATH", path)
+        .env("HOME", directory)
+        .env_remove("KUBECONFIG")
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap()
+}
+
 #[test]
-fn kubectl_finds_the_command_and_it_takes_kubectls_flags() {
+fn works_as_kubectl_plugin() {
     let world = World::ready(
         "plugin",
         Shape::default().without_northd(),
@@ -543,45 +549,36 @@ fn kubectl_finds_the_command_and_it_takes_kubectls_flags() {
         &[],
     );
     std::os::unix::fs::symlink(ovn_chassis(), world.folder.join("kubectl-ovn_chassis")).unwrap();
-    let path = format!(
-        "{}:{}",
-        world.folder.path().display(),
-        std::env::var("PATH").unwrap()
-    );
     let config = world.lane.admin_kubeconfig.display().to_string();
-    let plugin = |arguments: &[&str]| {
-        let mut command = Command::new(tool("kubectl"));
-        command
-            .args(["ovn-chassis"])
-            .args(arguments)
-            .env("PATH", &path)
-            .env("HOME", world.folder.path())
-            .env_remove("KUBECONFIG");
-        command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap()
-    };
-    ended(
-        plugin(&["status", "--kubeconfig", &config, "--context", "test"]),
+
+    assert_exit(
+        spawn_plugin(
+            &world,
+            &["status", "--kubeconfig", &config, "--context", "test"],
+        ),
         1,
         &["plugin-a"],
     );
-    ended(
-        plugin(&["status", "--kubeconfig", &config, "--context", "other"]),
+    assert_exit(
+        spawn_plugin(
+            &world,
+            &["status", "--kubeconfig", &config, "--context", "other"],
+        ),
         1,
         &["other"],
     );
     let other = world.folder.join("other.kubeconfig");
-    world.lane.kubeconfig_as(&other, "somebody", &[]);
-    ended(
-        plugin(&["status", "--kubeconfig", &other.display().to_string()]),
+    world.lane.kubeconfig_as(&other, "unprivileged", &[]);
+    assert_exit(
+        spawn_plugin(
+            &world,
+            &["status", "--kubeconfig", &other.display().to_string()],
+        ),
         1,
-        &["name it with -n"],
+        &["specify it with -n"],
     );
-    ended(
-        plugin(&["completion", "bash"]),
+    assert_exit(
+        spawn_plugin(&world, &["completion", "bash"]),
         0,
         &["complete -F", "--gateway-only"],
     );

@@ -235,8 +235,8 @@ fn the_commands_of_all_pages_work_one_after_the_other() {
     assert!(failed.is_empty(), "{}", failed.join("\n"));
     let all = results.into_iter().flatten().collect::<Vec<_>>().join("\n");
     for words in [
-        "node-a: deregistered and forgotten",
-        "node-a: is ready",
+        "node/node-a drained",
+        "node/node-a undrained",
         "2 of 2 nodes ready",
     ] {
         assert!(all.contains(words), "{words:?} is not in {all}");

@@ -46,14 +46,14 @@ fn the_commands_of_the_maintenance_page_do_what_it_says() {
     agents.abort();
     let all = said.join("\n");
     for words in [
-        "node-a: its gateway traffic is on other gateways",
-        "node-a: it is the gateway that it was before",
-        "node-a: deregistered and forgotten",
-        "node-a: is ready",
-        "node-b: deregistered and forgotten",
+        "node/node-a parked",
+        "node/node-a unparked",
+        "node/node-a drained",
+        "node/node-a undrained",
+        "node/node-b drained",
         "exit code 3",
-        "cut off: node-c: 2 gateway ports that no other gateway can take: lr0-p0, lr1-p0",
-        "node-c: deregistered and forgotten",
+        "disconnecting from node/node-c: 2 gateway ports that no other gateway can take: lr0-p0, lr1-p0",
+        "node/node-c drained",
     ] {
         assert!(all.contains(words), "{words:?} is not in {all}");
     }

@@ -1,0 +1,426 @@
+//! Plans the label changes of `drain` and `undrain`, and predicts their effect. Pure.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+
+use super::output::CommandError;
+use super::progress::Goal;
+use super::view::{Labels, NodeView};
+use crate::api::GatewayPorts;
+use crate::model::lists::{count, some_of};
+use crate::model::names::{DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION};
+
+/// One step of a drain: remove labels, then wait for a goal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub goal: Goal,
+    /// The labels to remove. Empty if they have been removed already.
+    pub labels: Vec<String>,
+}
+
+/// Plans the steps of a drain. `requested` holds the values of `--label`.
+///
+/// # Errors
+///
+/// Returns [`CommandError::Usage`] if it is unclear which labels to remove. All labels are chosen
+/// up front, so that this cannot happen halfway through a drain.
+pub fn plan_drain(
+    view: &NodeView,
+    requested: &[String],
+    gateway_only: bool,
+) -> Result<Vec<Step>, CommandError> {
+    let owner = view.owner().to_string();
+    let annotated_owner = view.annotation(OWNER_ANNOTATION);
+    if annotated_owner.is_some_and(|other| *other != owner) {
+        // Another OVNChassis owns the node and may use the same labels.
+        return Ok(Vec::new());
+    }
+
+    let no_labels = Labels::new();
+    let chassis_selector = &view.chassis.spec.node_selector;
+    let gateway_selector = gateway_selector(view).unwrap_or(&no_labels);
+    let known: Vec<_> = chassis_selector
+        .keys()
+        .chain(gateway_selector.keys())
+        .cloned()
+        .collect();
+    if let Some(label) = requested.iter().find(|label| !known.contains(label)) {
+        return Err(CommandError::Usage(format!(
+            "label {label} is not in the gateway or chassis selector of OVNChassis {owner} ({})",
+            known.join(", ")
+        )));
+    }
+
+    // Removing a label that both selectors contain would remove both roles at once.
+    let gateway_key = choose_key(
+        view,
+        "gateway",
+        gateway_selector,
+        chassis_selector,
+        requested,
+    )?;
+    if gateway_only && gateway_key.is_none() {
+        let cause = if gateway_selector.is_empty() {
+            "has no spec.gateway"
+        } else {
+            "selects gateways by its chassis labels"
+        };
+        return Err(CommandError::Usage(format!(
+            "cannot use --gateway-only: OVNChassis {owner} {cause}"
+        )));
+    }
+
+    let mut steps = Vec::new();
+    let labels = labels_to_remove(view, gateway_selector, gateway_key);
+    if !labels.is_empty() || (gateway_key.is_some() && view.is_recorded_as_gateway()) {
+        let goal = Goal::Evacuated;
+        steps.push(Step { goal, labels });
+    }
+
+    let chassis_key = choose_key(view, "chassis", chassis_selector, &no_labels, requested)?;
+    let mut labels = labels_to_remove(view, chassis_selector, chassis_key);
+    let is_chassis = !labels.is_empty() || view.is_member();
+    if is_chassis && !gateway_only {
+        if view.is_down() {
+            // The controller waits for the agent of a gateway, but not of a node that is leaving.
+            labels.extend(steps.drain(..).flat_map(|step| step.labels));
+        }
+        let goal = Goal::Gone;
+        steps.push(Step { goal, labels });
+    }
+    Ok(steps)
+}
+
+fn gateway_selector(view: &NodeView) -> Option<&Labels> {
+    let gateway = view.chassis.spec.gateway.as_ref()?;
+    Some(&gateway.node_selector)
+}
+
+/// Chooses the key of `selector` whose removal ends `role`. Keys in `excluded` do not qualify.
+fn choose_key<'a>(
+    view: &NodeView,
+    role: &str,
+    selector: &'a Labels,
+    excluded: &Labels,
+    requested: &[String],
+) -> Result<Option<&'a String>, CommandError> {
+    let mut candidates: Vec<_> = selector
+        .keys()
+        .filter(|key| !excluded.contains_key(*key))
+        .collect();
+    if candidates.iter().any(|key| requested.contains(key)) {
+        candidates.retain(|key| requested.contains(key));
+    }
+
+    if candidates.len() > 1 {
+        let keys: Vec<_> = selector.keys().cloned().collect();
+        return Err(CommandError::Usage(format!(
+            "the {role} selector of OVNChassis {} has several labels ({}): specify which one to \
+             remove with --label",
+            view.owner(),
+            keys.join(", ")
+        )));
+    }
+    Ok(candidates.pop())
+}
+
+/// Returns `key` if the Node has that label with the selector's value.
+fn labels_to_remove(view: &NodeView, selector: &Labels, key: Option<&String>) -> Vec<String> {
+    match key {
+        Some(key) if view.labels().get(key) == selector.get(key) => vec![key.clone()],
+        _ => Vec::new(),
+    }
+}
+
+/// Whether any of these gateway ports fails over to `node`.
+pub fn fails_over_to(ports: &[GatewayPorts], node: &str) -> bool {
+    ports
+        .iter()
+        .any(|group| group.next.as_deref() == Some(node))
+}
+
+/// Describes the gateway ports that a drain moves. `all` holds the nodes to drain, in order.
+pub fn describe_moves(view: &NodeView, all: &[NodeView]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for earlier in all.iter().take_while(|other| other.name != view.name) {
+        if fails_over_to(&earlier.drain().gateway_ports, &view.name) {
+            lines.push(format!("the ports it takes over from {}", earlier.name));
+        }
+    }
+
+    for group in &view.drain().gateway_ports {
+        let Some(successor) = &group.next else {
+            continue;
+        };
+        let mut line = format!("{} to {successor}", format_port_count(group));
+        if all.iter().any(|other| other.name == *successor) {
+            line.push_str(", which is also drained; disconnected if no other gateway is left: ");
+            line.push_str(&some_of(&group.ports));
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+/// Describes what loses its network connectivity when the node is drained.
+pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    for group in &view.drain().gateway_ports {
+        if group.next.is_none() {
+            let ports = format_port_count(group);
+            let names = some_of(&group.ports);
+            lines.push(format!("{ports} that no other gateway can take: {names}"));
+        }
+    }
+
+    if !gateway_only
+        && let Some(chassis_node) = &view.chassis_node
+        && let Some(status) = &chassis_node.status
+    {
+        lines.extend(status.describe_workloads());
+    }
+    lines
+}
+
+/// Whether the node's agent has yet to report how many virtual machines it has.
+pub fn has_unknown_workloads(view: &NodeView) -> bool {
+    view.chassis_node.as_ref().is_some_and(|node| {
+        let status = node.status.as_ref();
+        status.is_none_or(|status| status.workloads.is_none())
+    })
+}
+
+fn format_port_count(group: &GatewayPorts) -> String {
+    count(group.count.unsigned_abs() as usize, "gateway port")
+}
+
+/// Merge patches for the `metadata` of a Node.
+pub struct LabelRemoval {
+    /// Removes the labels and saves them in an annotation for `undrain`.
+    pub patch: Value,
+    /// Restores the labels and that annotation.
+    pub revert: Value,
+}
+
+/// Builds the patches that remove the labels `keys`.
+pub fn plan_removal(view: &NodeView, keys: &[String], force: bool) -> LabelRemoval {
+    let current = view.labels();
+    let mut saved = saved_labels(view);
+    // The annotation is stale if an administrator has restored the labels by hand.
+    if saved.keys().any(|key| current.contains_key(key)) {
+        saved.clear();
+    }
+
+    let mut removed = current;
+    removed.retain(|key, _| keys.contains(key));
+    saved.extend(removed.clone());
+
+    let mut annotations = BTreeMap::from([(DRAINED_LABELS_ANNOTATION, json!(saved).to_string())]);
+    if force {
+        annotations.insert(FORCE_DRAIN_ANNOTATION, "true".to_owned());
+    }
+    let nulls: BTreeMap<_, _> = removed.keys().map(|key| (key, Value::Null)).collect();
+    let previous = view.annotation(DRAINED_LABELS_ANNOTATION);
+
+    LabelRemoval {
+        patch: json!({ "labels": nulls, "annotations": annotations }),
+        revert: json!({
+            "labels": removed,
+            "annotations": { DRAINED_LABELS_ANNOTATION: previous },
+        }),
+    }
+}
+
+/// Returns the labels that a drain removed, limited to those that this OVNChassis selects.
+fn saved_labels(view: &NodeView) -> Labels {
+    let mut saved: Labels = view
+        .annotation(DRAINED_LABELS_ANNOTATION)
+        .and_then(|json| serde_json::from_str(json).ok())
+        .unwrap_or_default();
+
+    let selectors = [
+        gateway_selector(view),
+        Some(&view.chassis.spec.node_selector),
+    ];
+    saved.retain(|key, value| {
+        let mut selectors = selectors.iter().flatten();
+        selectors.any(|selector| selector.get(key) == Some(value))
+    });
+    saved
+}
+
+/// Builds a merge patch for the `metadata` of a Node that adds the chassis labels, the labels that
+/// a drain removed and, with `add_gateway`, the gateway labels.
+pub fn restore_patch(view: &NodeView, add_gateway: bool) -> anyhow::Result<Value> {
+    let name = &view.name;
+    let owner = view.owner();
+    ensure!(
+        view.node.is_some(),
+        "node/{name} not found: it must join the cluster before it can be undrained"
+    );
+    ensure!(
+        view.chassis.metadata.deletion_timestamp.is_none(),
+        "node/{name}: OVNChassis {owner} is being deleted"
+    );
+
+    let mut labels = view.chassis.spec.node_selector.clone();
+    labels.extend(saved_labels(view));
+    if add_gateway {
+        let Some(selector) = gateway_selector(view) else {
+            let message = format!("OVNChassis {owner} has no spec.gateway");
+            return Err(CommandError::Usage(message).into());
+        };
+        labels.extend(selector.clone());
+    }
+
+    Ok(json!({
+        "labels": labels,
+        "annotations": { DRAINED_LABELS_ANNOTATION: null, FORCE_DRAIN_ANNOTATION: null },
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::ResourceExt;
+
+    use super::*;
+
+    fn gateway() -> NodeView {
+        NodeView::labeled(&["n", "g"])
+    }
+
+    fn step(goal: Goal, labels: &[&str]) -> Step {
+        let labels = labels.iter().map(|label| (*label).to_owned()).collect();
+        Step { goal, labels }
+    }
+
+    #[track_caller]
+    fn assert_usage_error(result: Result<Vec<Step>, CommandError>, expected: &str) {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+
+    #[test]
+    fn removes_gateway_role_first() {
+        let steps = [step(Goal::Evacuated, &["g"]), step(Goal::Gone, &["n"])];
+        assert_eq!(plan_drain(&gateway(), &[], false).unwrap(), steps);
+        assert_eq!(plan_drain(&gateway(), &[], true).unwrap(), steps[..1]);
+    }
+
+    #[test]
+    fn unselected_node_needs_no_steps() {
+        assert_eq!(plan_drain(&NodeView::labeled(&[]), &[], false).unwrap(), []);
+    }
+
+    #[test]
+    fn down_node_loses_both_roles_at_once() {
+        let mut view = gateway();
+        let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+        view.node_mut().status = serde_json::from_value(status).unwrap();
+
+        let steps = plan_drain(&view, &[], false).unwrap();
+        assert_eq!(steps, [step(Goal::Gone, &["n", "g"])]);
+    }
+
+    #[test]
+    fn resumes_an_interrupted_drain() {
+        let view = NodeView::labeled(&["n"])
+            .with_record(json!({"name": "a", "gateway": true}))
+            .with_status(json!({}));
+
+        let expected = [step(Goal::Evacuated, &[]), step(Goal::Gone, &["n"])];
+        assert_eq!(plan_drain(&view, &[], false).unwrap(), expected);
+    }
+
+    #[test]
+    fn never_guesses_a_label() {
+        let mut view = gateway();
+        assert_usage_error(plan_drain(&view, &["x".into()], false), "label x is not in");
+
+        let selector = &mut view.chassis.spec.node_selector;
+        selector.insert("zone".into(), "1".into());
+        assert_usage_error(plan_drain(&view, &[], false), "--label");
+    }
+
+    #[test]
+    fn gateway_only_needs_its_own_label() {
+        let mut view = gateway();
+        let selector = &mut view.chassis.spec.node_selector;
+        selector.insert("g".into(), "true".into());
+        let requested = ["n".to_owned()];
+
+        let steps = plan_drain(&view, &requested, false).unwrap();
+        assert_eq!(steps, [step(Goal::Gone, &["n"])]);
+        let result = plan_drain(&view, &requested, true);
+        assert_usage_error(result, "cannot use --gateway-only");
+    }
+
+    #[test]
+    fn ignores_node_of_another_chassis() {
+        let mut view = NodeView::labeled(&["g"]);
+        view.annotate(OWNER_ANNOTATION, "elsewhere/c");
+        assert_eq!(plan_drain(&view, &[], false).unwrap(), []);
+    }
+
+    #[test]
+    fn separates_moves_from_disruptions() {
+        let ports = json!([
+            {"count": 2, "ports": ["p0", "p1"]},
+            {"next": "b", "count": 1, "ports": ["p2"]},
+        ]);
+        let view = gateway().with_status(json!({
+            "workloads": 3,
+            "drain": {"phase": "Active", "gatewayPorts": ports},
+        }));
+
+        assert_eq!(describe_moves(&view, &[]), ["1 gateway port to b"]);
+        assert!(!has_unknown_workloads(&view));
+        let stranded = "2 gateway ports that no other gateway can take: p0, p1";
+        let disruptions = describe_disruptions(&view, false);
+        assert_eq!(disruptions, [stranded, "3 virtual machines"]);
+        assert_eq!(describe_disruptions(&view, true), [stranded]);
+    }
+
+    #[test]
+    fn undrain_needs_the_node() {
+        let mut view = gateway();
+        view.node = None;
+        let error = restore_patch(&view, false).unwrap_err().to_string();
+        assert!(error.contains("node/a not found"), "{error}");
+    }
+
+    #[test]
+    fn undrain_restores_drained_labels() {
+        let mut view = gateway();
+        for key in ["g", "n"] {
+            let removal = plan_removal(&view, &[key.to_owned()], false);
+            assert_eq!(removal.revert["labels"][key], "true");
+
+            let saved = &removal.patch["annotations"][DRAINED_LABELS_ANNOTATION];
+            view.annotate(DRAINED_LABELS_ANNOTATION, saved.as_str().unwrap());
+            view.node_mut().labels_mut().remove(key);
+        }
+        assert!(view.is_selected_or_drained());
+        assert!(!NodeView::labeled(&[]).is_selected_or_drained());
+
+        let both = json!({"g": "true", "n": "true"});
+        assert_eq!(restore_patch(&view, false).unwrap()["labels"], both);
+
+        // The labels of another OVNChassis are not restored.
+        let saved = r#"{"g":"true","n":"true","pool":"other"}"#;
+        view.annotate(DRAINED_LABELS_ANNOTATION, saved);
+        assert_eq!(restore_patch(&view, false).unwrap()["labels"], both);
+    }
+
+    #[test]
+    fn relabeling_discards_saved_labels() {
+        let mut view = NodeView::labeled(&["n"]);
+        view.annotate(DRAINED_LABELS_ANNOTATION, r#"{"g":"true","n":"true"}"#);
+
+        let removal = plan_removal(&view, &["n".to_owned()], false);
+        let saved = &removal.patch["annotations"][DRAINED_LABELS_ANNOTATION];
+        assert_eq!(saved, r#"{"n":"true"}"#);
+    }
+}

@@ -1,0 +1,255 @@
+//! Runs a command on its nodes and reports their progress.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures::future::ready;
+use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Node;
+use kube::runtime::WatchStreamExt;
+use kube::runtime::watcher::watch_object;
+use kube::{Api, ResourceExt};
+use serde_json::Value;
+
+use super::output::{CommandError, print_line};
+use super::progress::{self, Goal, Progress};
+use super::target::{Cluster, NodeArgs};
+use super::view::NodeView;
+use crate::api::{OVNChassis, OVNChassisNode};
+use crate::k8s::ClusterError;
+use crate::ops::{Shutdown, chain};
+
+/// Tracks a command that changes nodes.
+pub struct Runner {
+    pub cluster: Cluster,
+    /// Applies to each node separately.
+    timeout: Duration,
+    /// The latest status line of each node that the command has changed.
+    last_lines: RefCell<BTreeMap<String, String>>,
+    first_error: RefCell<Option<anyhow::Error>>,
+}
+
+impl Runner {
+    /// Connects to the cluster and reads the selected nodes without changing them.
+    pub async fn connect(args: &NodeArgs) -> Result<(Self, Vec<NodeView>)> {
+        let cluster = Cluster::connect(&args.target).await?;
+        let views = cluster.fetch_views(args).await?;
+        Ok((Self::new(cluster, args.timeout), views))
+    }
+
+    fn new(cluster: Cluster, timeout: Duration) -> Self {
+        Self {
+            cluster,
+            timeout,
+            last_lines: RefCell::default(),
+            first_error: RefCell::default(),
+        }
+    }
+
+    /// Records and prints a result, such as `node/a parked`.
+    pub fn report_result(&self, node: &str, result: &str) {
+        let line = format!("node/{node} {result}");
+        print_line(&line);
+        self.record(node, line);
+    }
+
+    /// Records a node's progress, and prints it on a terminal if it has changed.
+    pub fn report_progress(&self, node: &str, message: &str) {
+        let line = format_progress(node, message);
+        if self.record(node, line.clone()) != Some(line) {
+            print_progress(node, message);
+        }
+    }
+
+    /// Records that the command has left a node unchanged.
+    pub fn mark_unchanged(&self, node: &str) {
+        self.last_lines.borrow_mut().remove(node);
+    }
+
+    /// Replaces a node's status line and returns the previous one.
+    fn record(&self, node: &str, line: String) -> Option<String> {
+        self.last_lines.borrow_mut().insert(node.to_owned(), line)
+    }
+
+    /// Patches the `metadata` of the Node and reports `message` as its progress.
+    pub async fn patch_node(
+        &self,
+        view: &mut NodeView,
+        metadata: Value,
+        message: &str,
+    ) -> Result<(), ClusterError> {
+        // This is recorded first, because an interrupted request may have changed the Node.
+        let previous = self.record(&view.name, format_progress(&view.name, message));
+
+        let result = self.cluster.patch_node(view, metadata).await;
+        match &result {
+            Ok(()) => print_progress(&view.name, message),
+            Err(error) if error.is_refusal() => match previous {
+                Some(line) => _ = self.record(&view.name, line),
+                None => self.mark_unchanged(&view.name),
+            },
+            Err(_) => {}
+        }
+        result
+    }
+
+    /// Whether the command has failed on any node.
+    pub fn has_failed(&self) -> bool {
+        self.first_error.borrow().is_some()
+    }
+
+    /// Runs `task` on the nodes in order, `parallel` at a time. `undo` names the subcommand that
+    /// reverts it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error. Tasks that are running by then finish, but no further one starts.
+    pub async fn run(
+        &self,
+        views: &[NodeView],
+        parallel: usize,
+        undo: &str,
+        task: impl AsyncFn(NodeView) -> Result<()>,
+    ) -> Result<()> {
+        let tasks = stream::iter(views)
+            .take_while(|_| ready(!self.has_failed()))
+            .for_each_concurrent(parallel, async |view| {
+                if let Err(error) = self.with_timeout(&view.name, task(view.clone())).await {
+                    if parallel > 1 {
+                        // Other nodes may take minutes longer, and only one error is returned.
+                        print_line(&chain(error.as_ref()));
+                    }
+                    self.first_error.borrow_mut().get_or_insert(error);
+                }
+            });
+
+        let shutdown = Shutdown::on_signals().context("cannot install signal handlers")?;
+        let error = tokio::select! {
+            () = tasks => self.first_error.take(),
+            () = shutdown.requested() => Some(CommandError::Interrupted.into()),
+        };
+        let Some(error) = error else {
+            return Ok(());
+        };
+        self.print_summary(views, undo);
+        Err(error)
+    }
+
+    async fn with_timeout(&self, node: &str, task: impl Future<Output = Result<()>>) -> Result<()> {
+        let result = tokio::time::timeout(self.timeout, task).await;
+        result.map_err(|_| CommandError::TimedOut {
+            node: node.to_owned(),
+            timeout: self.timeout,
+        })?
+    }
+
+    /// Prints the state of each node, and how to resume or undo the command.
+    fn print_summary(&self, views: &[NodeView], undo: &str) {
+        let last_lines = self.last_lines.borrow();
+        let mut changed = Vec::new();
+        for NodeView { name, .. } in views {
+            if let Some(line) = last_lines.get(name) {
+                print_line(line);
+                changed.push(name.as_str());
+            } else {
+                print_line(&format!("node/{name} unchanged"));
+            }
+        }
+
+        if !changed.is_empty() {
+            let nodes = changed.join(" ");
+            let flags = self.cluster.target.format_flags();
+            print_line(&format!(
+                "The controller continues any operation that has started and not failed. To \
+                 resume, run the same command again. To undo, run: ovn-chassis {undo} \
+                 {nodes}{flags}"
+            ));
+        }
+    }
+
+    /// Watches a node until it reaches `goal`, and keeps `view` up to date.
+    pub async fn wait_for(&self, view: &mut NodeView, goal: Goal, force: bool) -> Result<()> {
+        let client = &self.cluster.client;
+        let initial = view.clone();
+        let name = &initial.name;
+        let namespace = view.chassis.namespace().unwrap_or_default();
+
+        let api = Api::<OVNChassis>::namespaced(client.clone(), &namespace);
+        let mut chassis = pin!(watch_object(api, &view.chassis.name_any()).default_backoff());
+        let api = Api::<OVNChassisNode>::namespaced(client.clone(), &namespace);
+        let mut chassis_node = pin!(watch_object(api, name).default_backoff());
+        // A user who may not watch Nodes can still drain, but restored labels go unnoticed.
+        let node = watch_object(Api::<Node>::all(client.clone()), name).default_backoff();
+        let mut node = pin!(node.filter_map(|event| ready(event.ok())));
+
+        loop {
+            let update = tokio::select! {
+                Some(event) = chassis.next() => event.map(|chassis| view.set_chassis(chassis)),
+                Some(event) = chassis_node.next() => event.map(|node| view.set_chassis_node(node)),
+                Some(node) = node.next() => {
+                    view.node = node;
+                    Ok(())
+                }
+                else => bail!("node/{name}: the API server closed the watch"),
+            };
+            if let Err(error) = update {
+                // The watcher retries by itself.
+                self.report_progress(name, &chain(&error));
+                continue;
+            }
+
+            match progress::check(goal, view, &initial, force)? {
+                Progress::Pending(message) => self.report_progress(name, &message),
+                Progress::Done => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Prints a progress message if standard output is a terminal.
+pub fn print_progress(node: &str, message: &str) {
+    if std::io::stdout().is_terminal() {
+        print_line(&format_progress(node, message));
+    }
+}
+
+fn format_progress(node: &str, message: &str) -> String {
+    format!("node/{node}: {message}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn error_stops_only_pending_nodes() {
+        let cluster = Cluster {
+            client: kube::Client::new(axum::Router::new(), "ns"),
+            target: Default::default(),
+        };
+        let runner = Runner::new(cluster, Duration::MAX);
+        let views = ["0", "1", "2"].map(|name| NodeView {
+            name: name.into(),
+            ..NodeView::labeled(&[])
+        });
+
+        let finished = RefCell::new(Vec::new());
+        let result = runner
+            .run(&views, 2, "undo", async |view: NodeView| {
+                // Node 1 is still running when node 0 fails.
+                for _ in 0..=view.name.parse().unwrap() {
+                    tokio::task::yield_now().await;
+                }
+                finished.borrow_mut().push(view.name.clone());
+                bail!(view.name)
+            })
+            .await;
+
+        assert_eq!(result.unwrap_err().to_string(), "0");
+        assert_eq!(*finished.borrow(), ["0", "1"]);
+    }
+}
