@@ -1,9 +1,11 @@
 # One image for the controller, the agent and the three daemons of a chassis node.
 #
-# BUILDER names the stage, or a finished image, that holds the binary at /ovn-chassis. By default it is built here; a pipeline that
-# has built it already puts it into an image of its own and names that one (tests/lab/build-image does). An older buildah (1.28) takes
-# the default for an image's name: tell it --build-arg BUILDER=build.
-# The binary is linked statically: an init container carries it into images of other distributions (spec.image).
+# BUILDER is the stage or image that has the binary at /ovn-chassis. By default the binary is built
+# here. A pipeline that has already built it can pass its own image, as tests/lab/build-image does.
+# buildah 1.28 mistakes the default for an image name and needs --build-arg BUILDER=build.
+#
+# The binary is linked statically because an init container copies it into images of other
+# distributions (spec.image).
 ARG BUILDER=build
 ARG BASE=debian:trixie-slim
 
@@ -11,6 +13,8 @@ FROM rust:1.95-trixie AS build
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
 COPY src src
+# The binary embeds the hook script for `ovn-chassis install`.
+COPY hooks hooks
 # Cargo reads the manifests and targets of the whole workspace.
 COPY benches benches
 COPY tests tests
@@ -21,9 +25,15 @@ RUN target=$(rustc -vV | sed -n 's/^host: //p') \
 FROM ${BUILDER} AS binary
 
 FROM ${BASE}
-# Nothing in a container starts these daemons but our own entrypoint; what the packages would start by themselves is refused.
+# policy-rc.d keeps the packages from starting their services during installation.
 RUN printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d \
- && apt-get -q update && DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends openvswitch-switch ovn-host iproute2 procps \
- && rm -rf /var/lib/apt/lists/* /usr/sbin/policy-rc.d /etc/openvswitch/conf.db /etc/openvswitch/system-id.conf
+ && apt-get -q update \
+ && DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends \
+      openvswitch-switch ovn-host iproute2 procps \
+ && rm -rf /var/lib/apt/lists/* /usr/sbin/policy-rc.d \
+      /etc/openvswitch/conf.db /etc/openvswitch/system-id.conf
+# The same layout as `ovn-chassis install /opt/ovn-chassis` creates.
+RUN mkdir -p /opt/ovn-chassis/hooks && ln -s /usr/local/bin/ovn-chassis /opt/ovn-chassis/ovn-chassis
+COPY hooks/pre-stop /opt/ovn-chassis/hooks/pre-stop
 COPY --from=binary /ovn-chassis /usr/local/bin/ovn-chassis
 ENTRYPOINT ["/usr/local/bin/ovn-chassis"]

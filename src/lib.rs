@@ -1,12 +1,17 @@
 //! Runs, drains and restarts OVN chassis nodes on Kubernetes.
 //!
-//! A label change travels one way: *observe* (watches and databases become plain views), *decide* (a pure function
-//! turns views into a plan), *act* (the plan's steps, each with a deadline), *report* (status, conditions, events).
+//! Every reconcile has four stages:
 //!
-//! Layers, each using only those before it: [`model`], [`api`], [`ovsdb`], [`ovn`] and [`ovs`], [`k8s`] and [`ops`],
-//! [`agent`], [`hook`] and [`controller`], [`cli`]. `tests/layers` holds them to it.
+//! 1. *Observe*: build plain views from Kubernetes watches and OVSDB monitors.
+//! 2. *Decide*: compute a plan from the views, in a pure function.
+//! 3. *Act*: run the steps of the plan, each with a timeout.
+//! 4. *Report*: update status and conditions, and publish events.
+//!
+//! The modules form layers, and each may only use the layers before it: [`model`], [`api`],
+//! [`ovsdb`], [`ovn`] and [`ovs`], [`k8s`] and [`ops`], [`hook`], [`agent`] and [`controller`],
+//! [`cli`]. `tests/layers` enforces this.
 
-// A panic is never the answer to bad input: what ships has no unwrap, expect or indexing.
+// Bad input must never cause a panic.
 #![warn(
     clippy::unwrap_used,
     clippy::expect_used,

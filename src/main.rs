@@ -1,18 +1,26 @@
-//! Runs the command that was typed.
+//! The `ovn-chassis` binary.
+
+use std::io;
+use std::process::ExitCode;
 
 use clap::Parser;
+use ovn_chassis::{cli, ops};
 
-fn main() -> std::process::ExitCode {
-    // One line for a person, whatever RUST_BACKTRACE says.
-    ovn_chassis::cli::run(ovn_chassis::cli::Cli::parse()).unwrap_or_else(|error| {
-        if error
-            .downcast_ref::<std::io::Error>()
-            .is_some_and(|e| e.kind() == std::io::ErrorKind::BrokenPipe)
-        {
-            // The reader closed the pipe, as `head` does.
-            return std::process::ExitCode::SUCCESS;
+fn main() -> ExitCode {
+    match cli::run(cli::Cli::parse()) {
+        Ok(code) => code,
+        // The reader closed the pipe, as `head` does.
+        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            // Print a single line, regardless of RUST_BACKTRACE.
+            eprintln!("error: {}", ops::chain(error.as_ref()));
+            cli::exit_code(&error)
         }
-        eprintln!("error: {}", ovn_chassis::ops::chain(error.as_ref()));
-        ovn_chassis::cli::exit_code(&error)
-    })
+    }
+}
+
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<io::Error>()
+        .is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }

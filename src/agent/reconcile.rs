@@ -189,10 +189,10 @@ impl Reconciler<'_> {
             } else {
                 "not synced yet"
             };
-            self.health.set("spec", Err(reason.to_owned()));
+            self.health.set_not_ready("spec", reason);
             return Ok(None);
         };
-        self.health.set("spec", Ok(()));
+        self.health.set_ready("spec");
 
         let holds_claim = self.claim.is_own()?;
         if holds_claim {
@@ -224,13 +224,13 @@ impl Reconciler<'_> {
     fn observe_database(&mut self, now: Instant) {
         match self.read_database() {
             Ok(database) => {
-                self.health.set("database", Ok(()));
+                self.health.set_ready("database");
                 self.inputs.last_database = Some(database);
                 self.inputs.database_error = None;
                 self.unreachable_since = None;
             }
             Err(error) => {
-                self.health.set("database", Err(error.to_string()));
+                self.health.set_not_ready("database", &error.to_string());
                 self.inputs.database_error = Some(error);
                 self.unreachable_since.get_or_insert(now);
             }

@@ -83,8 +83,8 @@ async fn serve(
     let health = Health::default();
     let registry = Metrics::default();
     let metrics = ControllerMetrics::register(&registry);
-    health.set("api-server", Err("not connected yet".into()));
-    health.set("watches", Err("waiting for caches to sync".into()));
+    health.set_not_ready("api-server", "not connected yet");
+    health.set_not_ready("watches", "waiting for caches to sync");
     let listener = ops::http::bind(args.metrics_addr).await?;
     tasks.spawn(ops::http::serve(listener, health.clone(), registry.clone()).map_into());
 
@@ -95,7 +95,7 @@ async fn serve(
         "this API server drops spec.managedBy from Jobs, so it would start pods for the \
          controller's Jobs. Use Kubernetes 1.32 or later, or enable the JobManagedBy feature gate"
     );
-    health.set("api-server", Ok(()));
+    health.set_ready("api-server");
 
     let (events, publisher) = Events::new(client.clone(), &args.identity);
     let api = ApiServer::new(client.clone(), claim.clone(), metrics.requests.clone());
@@ -165,7 +165,7 @@ async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) 
         .with(&ctx.certificate_requests, &managed, Absent::AssumeEmpty);
 
     let reconcile = async {
-        health.set("watches", Ok(()));
+        health.set_ready("watches");
         ctx.api.claim.wait_until_held().await;
         ctx.leads_since.get_or_init(Instant::now);
 

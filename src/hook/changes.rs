@@ -1,5 +1,4 @@
-//! The one way to wait for a change of the notes in the run folder. Between restarts nobody writes there, and whoever waits
-//! does nothing.
+//! Watches the state directory with inotify, so that waiting for a state file costs no CPU.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -11,98 +10,110 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::lock::{LockError, RunFolder};
 
-/// A waiter looks this often in any case: a note that gets too old changes no file.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// The same where the kernel has no watch left for us.
-const LOOK_EVERY_WITHOUT_WATCH: Duration = Duration::from_secs(1);
+/// State can expire without any file changing, so waiters also wake up periodically.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+/// Used if inotify is unavailable.
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Changes of the notes since this was made.
+/// Notifications of changes to the files in the state directory.
 #[derive(Debug)]
 pub struct Changes(Option<Receiver>);
 
 impl Changes {
-    /// Watches from now on. Make this first and read the notes then: so no change is missed.
-    pub fn of(folder: &RunFolder) -> Self {
-        let watched = watch(&folder.0);
-        if let Err(error) = &watched {
-            // fs.inotify.max_user_instances, as a rule.
-            tracing::debug!(
-                "notes are read once a second, because they cannot be watched: {error}"
-            );
+    /// Starts watching. Call this before reading the files, or a change could be missed.
+    #[deprecated(note = "watch")]
+    pub fn of(state_dir: &RunFolder) -> Self {
+        match open_inotify(state_dir.path()) {
+            Ok(events) => Self(Some(events)),
+            Err(error) => {
+                // Usually fs.inotify.max_user_instances is exhausted.
+                tracing::debug!("cannot watch the state directory, polling instead: {error}");
+                Self(None)
+            }
         }
-        Self(watched.ok())
     }
 
-    /// Returns after the next change, at once if there was one since the last call, and now and then without any.
+    /// Waits for a change since the previous call. May also return without one.
     pub async fn next(&self) {
         match &self.0 {
-            Some(events) => drop(timeout(LOOK_EVERY, next_event(events)).await),
-            None => sleep(LOOK_EVERY_WITHOUT_WATCH).await,
+            Some(events) => {
+                let _ = timeout(RESYNC_INTERVAL, next_event(events)).await;
+            }
+            None => sleep(FALLBACK_POLL_INTERVAL).await,
         }
     }
 
-    /// Waits until `is_so` returns true, for at most `bound`. Returns whether it did.
-    pub(super) async fn until(
+    /// Waits until `condition` holds. Returns `false` on timeout.
+    pub(super) async fn wait_until(
         &self,
-        bound: Duration,
-        mut is_so: impl FnMut() -> Result<bool, LockError>,
+        timeout: Duration,
+        mut condition: impl FnMut() -> Result<bool, LockError>,
     ) -> Result<bool, LockError> {
-        let deadline = Instant::now() + bound;
-        while !is_so()? {
+        let deadline = Instant::now() + timeout;
+        while !condition()? {
             if Instant::now() >= deadline {
                 return Ok(false);
             }
-            // Err: the last look.
+            // On timeout, the condition is checked one last time.
             let _ = timeout_at(deadline, self.next()).await;
         }
         Ok(true)
     }
 }
 
-/// The kernel lets the events be read like a pipe.
-fn watch(folder: &Path) -> std::io::Result<Receiver> {
-    let watch = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-    watch.add_watch(
-        folder,
-        AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_MODIFY,
-    )?;
-    Receiver::from_owned_fd_unchecked(OwnedFd::from(watch))
+/// Returns an inotify descriptor, which can be read like a pipe.
+fn open_inotify(directory: &Path) -> std::io::Result<Receiver> {
+    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+    let events = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_MODIFY;
+    inotify.add_watch(directory, events)?;
+    Receiver::from_owned_fd_unchecked(OwnedFd::from(inotify))
 }
 
 async fn next_event(events: &Receiver) {
-    // Which file it was does not matter: whoever is woken reads what it needs. Err: a wake for nothing.
-    let mut read = [0; 4096];
-    while events.readable().await.is_ok() && events.try_read(&mut read).is_err() {}
+    // The events are discarded, because every waiter rereads the files that it needs.
+    let mut buffer = [0; 4096];
+    while events.readable().await.is_ok() {
+        // The read fails after a spurious wakeup.
+        if events.try_read(&mut buffer).is_ok() {
+            return;
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
-    #[tokio::test]
-    async fn a_note_that_is_replaced_or_written_wakes_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let changes = Changes::of(&RunFolder::at(folder.path()));
-        let quiet = || async {
-            timeout(Duration::from_millis(20), changes.next())
-                .await
-                .is_err()
-        };
-        assert!(quiet().await);
-        std::fs::write(folder.path().join("new"), "held 1\n").unwrap();
-        std::fs::rename(folder.path().join("new"), folder.path().join("note")).unwrap();
-        changes.next().await;
-        assert!(quiet().await);
-        std::fs::write(folder.path().join("note"), "held 2\n").unwrap();
-        changes.next().await;
-        // A look is no change.
-        std::fs::read(folder.path().join("note")).unwrap();
-        assert!(quiet().await);
+    async fn is_idle(changes: &Changes) -> bool {
+        let next = timeout(Duration::from_millis(20), changes.next());
+        next.await.is_err()
     }
 
     #[tokio::test]
-    async fn without_a_watch_the_notes_are_read_all_the_same() {
+    async fn notifies_once_per_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        let changes = Changes::of(&RunFolder::at(dir.path()));
+        assert!(is_idle(&changes).await);
+
+        fs::write(dir.path().join("new"), "held 1\n").unwrap();
+        fs::rename(dir.path().join("new"), &state).unwrap();
+        changes.next().await;
+        assert!(is_idle(&changes).await);
+
+        fs::write(&state, "held 2\n").unwrap();
+        changes.next().await;
+
+        // Reading is not a change.
+        fs::read(&state).unwrap();
+        assert!(is_idle(&changes).await);
+    }
+
+    #[tokio::test]
+    async fn falls_back_to_polling() {
         let changes = Changes::of(&RunFolder::at(Path::new("/nonexistent")));
-        timeout(LOOK_EVERY / 2, changes.next()).await.unwrap();
+        timeout(RESYNC_INTERVAL / 2, changes.next()).await.unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! The three daemons: which claim they run under, which programs they need, where they answer, how they are started.
+//! The three daemons of a chassis: their binaries, files and command lines.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::ovs::appctl::{self, AppctlError};
 use crate::ovs::rundir::RunDirs;
 
-/// A daemon of the chassis. The names are those of the programs, of the containers and of the lock files.
+/// A daemon of the chassis. Its binary, container and lock file share its name.
 #[derive(
     Debug,
     Clone,
@@ -21,32 +21,32 @@ use crate::ovs::rundir::RunDirs;
 )]
 #[strum(serialize_all = "kebab-case")]
 pub enum Daemon {
-    /// The local database.
+    /// The local Open vSwitch database.
     OvsdbServer,
-    /// The datapath.
+    /// The switch.
     OvsVswitchd,
-    /// The chassis' link to the Southbound database.
+    /// The local OVN controller.
     OvnController,
 }
 
 impl Daemon {
+    /// All daemons, in start order.
     pub const ALL: [Daemon; 3] = [
         Daemon::OvsdbServer,
         Daemon::OvsVswitchd,
         Daemon::OvnController,
     ];
 
-    /// The name of the daemon's claim. All daemons of one pod share a claim.
-    pub fn claim(self) -> &'static str {
-        if self == Daemon::OvnController {
-            "ovn-controller"
-        } else {
-            "ovs"
+    /// Returns the name of the daemon's claim. All daemons of one pod share a claim.
+    pub(super) fn claim_name(self) -> &'static str {
+        match self {
+            Daemon::OvsdbServer | Daemon::OvsVswitchd => "ovs",
+            Daemon::OvnController => "ovn-controller",
         }
     }
 
-    /// The programs that must work before this container may take over: the daemon and its tools.
-    pub fn programs(self) -> &'static [&'static str] {
+    /// Returns the binaries that must work before the daemon's container may take over.
+    pub(super) fn required_binaries(self) -> &'static [&'static str] {
         match self {
             Daemon::OvsdbServer => &["ovsdb-server", "ovsdb-tool", "ovs-appctl"],
             Daemon::OvsVswitchd => &["ovs-vswitchd", "ovs-vsctl", "ovs-appctl"],
@@ -54,84 +54,88 @@ impl Daemon {
         }
     }
 
-    /// The folder with its socket and pid file.
-    pub fn folder(self, dirs: &RunDirs) -> &Path {
-        if self == Daemon::OvnController {
-            &dirs.ovn
-        } else {
-            &dirs.ovs
+    /// Returns the directory with the daemon's control socket and pidfile.
+    pub(super) fn run_dir(self, dirs: &RunDirs) -> &Path {
+        match self {
+            Daemon::OvsdbServer | Daemon::OvsVswitchd => &dirs.ovs,
+            Daemon::OvnController => &dirs.ovn,
         }
     }
 
-    /// Its pid file.
+    /// Returns the path of the daemon's pidfile.
     pub fn pid_file(self, dirs: &RunDirs) -> PathBuf {
-        self.folder(dirs).join(format!("{self}.pid"))
+        self.run_dir(dirs).join(format!("{self}.pid"))
     }
 
-    /// The control socket by the name that people use.
-    pub fn plain_socket(self, dirs: &RunDirs) -> PathBuf {
-        self.folder(dirs).join(format!("{self}.ctl"))
+    /// Returns the control socket path that does not contain a PID.
+    pub(super) fn stable_socket(self, dirs: &RunDirs) -> PathBuf {
+        self.run_dir(dirs).join(format!("{self}.ctl"))
     }
 
-    /// The control socket to talk to. `ovn-controller` chooses a name with its process id: older ones take no other.
+    /// Returns the control socket to connect to.
+    ///
+    /// Older versions of `ovn-controller` only support a name that contains their PID.
     pub fn control_socket(self, dirs: &RunDirs) -> PathBuf {
         let pid = std::fs::read_to_string(self.pid_file(dirs)).unwrap_or_default();
-        let numbered = self.folder(dirs).join(format!("{self}.{}.ctl", pid.trim()));
-        if numbered.exists() {
-            numbered
+        let socket = self
+            .run_dir(dirs)
+            .join(format!("{self}.{}.ctl", pid.trim()));
+        if socket.exists() {
+            socket
         } else {
-            self.plain_socket(dirs)
+            self.stable_socket(dirs)
         }
     }
 
-    /// Sends a command without arguments. The socket is looked up for each call, because a restart may change it.
-    pub async fn ask(
+    /// Runs a unixctl command that takes no arguments.
+    ///
+    /// The socket is resolved on every call, because a restart may change it.
+    pub(super) async fn call(
         self,
         dirs: &RunDirs,
         command: &str,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<String, AppctlError> {
-        appctl::ask(&self.control_socket(dirs), command, &[], deadline).await
+        appctl::ask(&self.control_socket(dirs), command, &[], timeout).await
     }
 
-    /// Like [`Self::ask`], but also reaches the `ovn-controller` of a previous installation that
-    /// uses the run directory of Open vSwitch.
+    /// Runs a unixctl command that takes no arguments. Also reaches the `ovn-controller` of a
+    /// previous installation that uses the run directory of Open vSwitch.
+    #[deprecated(note = "call_any_instance")]
     pub async fn ask_any_instance(
         self,
         dirs: &RunDirs,
         command: &str,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<String, AppctlError> {
-        let answer = self.ask(dirs, command, deadline).await;
-        if answer.is_ok() || self != Daemon::OvnController {
-            return answer;
+        let reply = self.call(dirs, command, timeout).await;
+        if reply.is_ok() || self != Daemon::OvnController {
+            return reply;
         }
+
         let shared = dirs.with_shared_run_directory();
-        self.ask(&shared, command, deadline).await.or(answer)
+        self.call(&shared, command, timeout).await.or(reply)
     }
 
-    /// The arguments it is started with, in the foreground and logging to the console. `tls` is the folder with the
-    /// certificate, when there is one.
-    pub fn arguments(self, dirs: &RunDirs, tls: Option<&Path>) -> Vec<String> {
+    /// Returns the arguments that run the daemon in the foreground, logging to the console.
+    pub fn arguments(self, dirs: &RunDirs, tls_dir: Option<&Path>) -> Vec<String> {
         let mut arguments = vec![format!("--pidfile={}", self.pid_file(dirs).display())];
         if self != Daemon::OvnController {
-            arguments.push(format!("--unixctl={}", self.plain_socket(dirs).display()));
-        }
-        if let (Daemon::OvnController, Some(folder)) = (self, tls) {
-            for (option, file) in [
-                ("private-key", "tls.key"),
-                ("certificate", "tls.crt"),
-                ("ca-cert", "ca.crt"),
-            ] {
-                arguments.push(format!("--{option}={}", folder.join(file).display()));
-            }
+            arguments.push(format!("--unixctl={}", self.stable_socket(dirs).display()));
+        } else if let Some(tls_dir) = tls_dir {
+            arguments.extend([
+                format!("--private-key={}", tls_dir.join("tls.key").display()),
+                format!("--certificate={}", tls_dir.join("tls.crt").display()),
+                format!("--ca-cert={}", tls_dir.join("ca.crt").display()),
+            ]);
         }
         arguments.extend(["-vconsole:info", "-vsyslog:off", "-vfile:off"].map(String::from));
+
         match self {
             Daemon::OvsdbServer => arguments.extend([
                 format!("--remote=p{}", dirs.db_remote()),
                 format!("--remote=punix:{}", dirs.public_db_socket().display()),
-                // The `db:` ones keep what a person set with `ovs-vsctl set-manager` and `set-ssl` alive.
+                // The `db:` options honor `ovs-vsctl set-manager` and `ovs-vsctl set-ssl`.
                 "--remote=db:Open_vSwitch,Open_vSwitch,manager_options".to_owned(),
                 "--private-key=db:Open_vSwitch,SSL,private_key".to_owned(),
                 "--certificate=db:Open_vSwitch,SSL,certificate".to_owned(),
@@ -149,18 +153,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_ovn_controller_gets_the_certificate() {
+    fn only_ovn_controller_gets_the_key() {
         let dirs = RunDirs {
-            ovs: "/r".into(),
-            ovn: "/n".into(),
-            database: "/d".into(),
+            ovs: "/run/openvswitch".into(),
+            ovn: "/run/ovn".into(),
+            database: "/var/lib/openvswitch".into(),
         };
-        let key = "--private-key=/t/tls.key".to_owned();
-        let with_key = Daemon::ALL.map(|daemon| {
-            daemon
-                .arguments(&dirs, Some(Path::new("/t")))
-                .contains(&key)
-        });
-        assert_eq!(with_key, [false, false, true]);
+
+        for daemon in Daemon::ALL {
+            let arguments = daemon.arguments(&dirs, Some(Path::new("/tls")));
+            let has_key = arguments.contains(&"--private-key=/tls/tls.key".to_owned());
+            assert_eq!(has_key, daemon == Daemon::OvnController, "{daemon}");
+        }
     }
 }

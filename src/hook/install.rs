@@ -1,6 +1,9 @@
-//! `ovn-chassis install DIR`: leaves a copy of the running binary in a folder that other containers mount.
+//! `ovn-chassis install DIR`: copies the binary and the hook script into a shared volume.
+//!
+//! An init container runs this when the daemons use an image of their own (`spec.image`).
 
-use std::fs::{File, Permissions};
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -8,10 +11,13 @@ use anyhow::Context;
 
 use crate::ops::{LogFormat, telemetry};
 
-/// Copies this binary to DIR/ovn-chassis.
+/// Embedded because the volume is mounted over the image's own copy.
+const PRE_STOP_SCRIPT: &str = include_str!("../../hooks/pre-stop");
+
+/// Copies this binary to DIR/ovn-chassis and the preStop hook to DIR/hooks/pre-stop.
 #[derive(Debug, Clone, clap::Args)]
 pub struct InstallArgs {
-    /// Folder that receives the binary
+    /// Destination directory
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
@@ -19,27 +25,39 @@ pub struct InstallArgs {
 /// Runs the command.
 pub fn run(args: &InstallArgs) -> anyhow::Result<()> {
     telemetry::init(LogFormat::Text);
-    let path = install(Path::new("/proc/self/exe"), &args.dir)?;
-    tracing::info!("installed {}", path.display());
+
+    let binary = File::open("/proc/self/exe").context("cannot open the running binary")?;
+    let hooks_dir = args.dir.join("hooks");
+    install(binary, &args.dir, "ovn-chassis")?;
+    install(PRE_STOP_SCRIPT.as_bytes(), &hooks_dir, "pre-stop")
+}
+
+/// Creates or replaces the executable `dir/name` atomically.
+///
+/// A container that starts concurrently never sees a partial file, and a copy that is being
+/// executed is never written to.
+fn install(content: impl Read, dir: &Path, name: &str) -> anyhow::Result<()> {
+    let target = dir.join(name);
+    let temporary = dir.join(format!(".{name}.{}", std::process::id()));
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+
+    let result =
+        write_executable(content, &temporary).and_then(|()| fs::rename(&temporary, &target));
+    if result.is_err() {
+        // Best effort: the original error is the one to report.
+        let _ = fs::remove_file(&temporary);
+    }
+    result.with_context(|| format!("cannot write {}", target.display()))?;
+
+    tracing::info!("installed {}", target.display());
     Ok(())
 }
 
-/// Copies `binary` into `dir` under a temporary name and renames it: a container that starts at the same moment finds
-/// the whole file or none, and a copy that is being executed is replaced, not written to.
-fn install(binary: &Path, dir: &Path) -> anyhow::Result<PathBuf> {
-    let target = dir.join("ovn-chassis");
-    let fresh = dir.join(format!(".ovn-chassis.{}", std::process::id()));
-    std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    let copied = std::fs::copy(binary, &fresh)
-        .and_then(|_| std::fs::set_permissions(&fresh, Permissions::from_mode(0o755)))
-        .and_then(|()| File::open(&fresh)?.sync_all())
-        .and_then(|()| std::fs::rename(&fresh, &target));
-    if copied.is_err() {
-        // Best effort: the error that matters is the one above.
-        let _ = std::fs::remove_file(&fresh);
-    }
-    copied.with_context(|| format!("cannot write {}", target.display()))?;
-    Ok(target)
+fn write_executable(mut content: impl Read, path: &Path) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    io::copy(&mut content, &mut file)?;
+    file.set_permissions(Permissions::from_mode(0o755))?;
+    file.sync_all()
 }
 
 #[cfg(test)]
@@ -47,26 +65,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_copy_is_whole_executable_and_replaces_an_older_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let source = folder.path().join("source");
-        let dir = folder.path().join("opt");
-        std::fs::write(&source, "one").unwrap();
-        let target = install(&source, &dir).unwrap();
-        std::fs::write(&source, "two").unwrap();
-        assert_eq!(install(&source, &dir).unwrap(), target);
-        assert_eq!(std::fs::read_to_string(&target).unwrap(), "two");
-        assert_eq!(
-            std::fs::metadata(&target).unwrap().permissions().mode() & 0o777,
-            0o755
-        );
-        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);
-        let error = install(&source, &target.join("sub"))
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.starts_with(&format!("cannot create {}", target.join("sub").display())),
-            "{error}"
-        );
+    fn replaces_an_existing_executable() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("opt");
+        install("one".as_bytes(), &dir, "tool").unwrap();
+        install("two".as_bytes(), &dir, "tool").unwrap();
+
+        let target = dir.join("tool");
+        let mode = fs::metadata(&target).unwrap().permissions().mode();
+        assert_eq!(fs::read_to_string(&target).unwrap(), "two");
+        assert_eq!(mode & 0o777, 0o755);
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn error_names_the_directory() {
+        let error = install(io::empty(), Path::new("/dev/null/sub"), "tool").unwrap_err();
+        assert_eq!(error.to_string(), "cannot create /dev/null/sub");
     }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 
 use super::daemon::Daemon;
-use super::lock::{LockError, read, read_uid, replace, write_uid};
+use super::lock::{LockError, read_state, read_uid, replace_state, write_uid};
 use super::pod::{Node, Pod};
 use crate::ovs::datapath::{read_kernel_ports, remove_flow_restore_wait};
 use crate::ovs::schema::{copy_database, read_interface_names};
@@ -61,9 +61,10 @@ impl Candidates {
         }
 
         // The database directory may hold an old file that lists the uplink, but not the VMs.
-        let is_in_own = |port: &String| self.own.as_ref().is_some_and(|own| own.contains(port));
-        let mut ports = Vec::from_iter(kernel_ports.iter().cloned());
-        ports.retain(|port| !is_in_own(port));
+        let ports: Vec<String> = match &self.own {
+            Some(own) => kernel_ports.difference(own).cloned().collect(),
+            None => kernel_ports.iter().cloned().collect(),
+        };
         if is_restart || ports.is_empty() {
             Source::Own
         } else {
@@ -80,7 +81,7 @@ fn count_listed(ports: &BTreeSet<String>, database: Option<&BTreeSet<String>>) -
 pub(super) async fn find_source(node: &Node) -> anyhow::Result<Source> {
     let own = node.dirs.conf_db();
     let kernel_ports = read_kernel_ports().context("cannot list the kernel datapath's ports")?;
-    let is_restart = Path::new(&read(&node.folder.file(ACTIVE_DATABASE))?) == own;
+    let is_restart = Path::new(&read_state(&node.folder.file(ACTIVE_DATABASE))?) == own;
 
     let previous = if has_previous_database(node) {
         read_interface_names(&node.dirs.run_conf_db()).await?
@@ -117,16 +118,16 @@ pub(super) fn adopt(node: &Node, source: &Source) -> anyhow::Result<()> {
             previous.display()
         );
     }
-    replace(&node.folder.file(ACTIVE_DATABASE), &own.to_string_lossy())?;
+    replace_state(&node.folder.file(ACTIVE_DATABASE), &own.to_string_lossy())?;
     Ok(())
 }
 
 /// Records that another installation configures the datapath, so our next start is a first start.
 pub(super) fn disown_datapath(node: &Node) -> Result<(), LockError> {
-    replace(&node.folder.file(ACTIVE_DATABASE), "")
+    replace_state(&node.folder.file(ACTIVE_DATABASE), "")
 }
 
-/// `ovn-chassis hook export`.
+/// Arguments of `ovn-chassis hook export`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ExportArgs {
     #[command(flatten)]

@@ -1,15 +1,17 @@
-//! What runs around one daemon of the chassis: its entrypoint, its pre-stop hook, its readiness probe.
+//! The entrypoint, the preStop hook and the readiness probe of each daemon's container.
 //!
-//! Nothing here needs the API server or the agent. Two pods of one node share the run folder while one hands over to
-//! the other; [`claim`] says which of the two acts, [`lock`] says which daemon is alive, and everything else follows
-//! from these two.
+//! None of them needs the API server or the agent. During a handover, the old and the new pod of a
+//! node share a state directory: [`claim`] decides which pod acts, and [`lock`] tracks which
+//! daemons are running.
 //!
-//! - `start` checks the programs, waits for the node's certificate, and takes the claim. It waits for the settings and takes the
-//!   daemon's lock. Then it removes stale files, prepares the database or the flows, and starts the daemon. It stays until the
-//!   pre-stop hook has ended.
-//! - `pre-stop` does nothing without the claim. It marks the daemon as stopping and lets a warm restart of the other daemon
-//!   finish. Then it sends `exit` and waits for the daemon's lock. The last daemon of the pod gives up the claim.
-//! - `ready` asks the daemons if the pod has the claim. Otherwise it asks for the certificate, the grant and the programs.
+//! - `start` checks the image's binaries, waits for the node's certificate and takes the claim. It
+//!   waits for the node's settings, takes the daemon's lock, removes stale files, prepares the
+//!   database or the flows and starts the daemon. It keeps running until the preStop hook exits.
+//! - `pre-stop` does nothing without the claim. It marks the daemon as stopping, lets a warm
+//!   restart of the other daemon finish, sends `exit` and waits for the daemon's lock. The last
+//!   daemon of the pod releases the claim.
+//! - `ready` queries the daemons if the pod holds the claim. For a standby it checks the
+//!   certificate, the grant and the binaries.
 
 pub mod changes;
 pub mod claim;
@@ -31,7 +33,7 @@ use std::process::ExitCode;
 
 use crate::ops::one_thread;
 
-/// `ovn-chassis hook`: entrypoint, pre-stop hook and readiness probe of the daemons' containers.
+/// Commands that run inside the daemons' containers.
 #[derive(Debug, Clone, clap::Args)]
 pub struct HookArgs {
     #[command(subcommand)]
@@ -40,38 +42,42 @@ pub struct HookArgs {
 
 #[derive(Debug, Clone, clap::Subcommand)]
 enum HookCommand {
-    /// Process 1 of a daemon's container: waits for its turn, prepares, and runs the daemon in the foreground
+    /// Run a daemon in the foreground, as PID 1 of its container
     ///
-    /// Waits until the pod holds the node's claim and the daemon's lock is free; makes or converts the database
-    /// (ovsdb-server) or waits until the database has a system-id and an ovn-remote (the others); removes what a dead
-    /// predecessor left. A daemon that ends by itself after more than a minute is started again; one that ends sooner, or
-    /// twice in ten minutes, ends the container with its exit code. Asked to end, it ends with 0.
+    /// Waits until the pod holds the node's claim and the daemon's lock is free. Then creates or
+    /// converts the database (ovsdb-server), or waits until it has a system-id and an ovn-remote
+    /// (the other daemons). A daemon that crashes after more than a minute is restarted. If it
+    /// crashes sooner, or twice in ten minutes, the container exits with the daemon's status.
+    #[command(hide = true)]
     Start(start::StartArgs),
-    /// Ends the daemon the gentle way, in order, within 40 seconds; does nothing if another pod holds the claim
+    /// Stop a daemon gracefully within 40 seconds, unless another pod holds the claim
     ///
-    /// Exit codes: 0 the daemon is gone, or was not ours to stop; 1 it is still there when the time is over.
+    /// Exits with status 1 if the daemon is still running after the timeout.
+    #[command(hide = true)]
     PreStop(stop::PreStopArgs),
-    /// Readiness probe: the pod's daemon answers, or the pod stands by with working programs and is granted
+    /// Check that the daemon responds, or that a standby is granted and its binaries work
     ///
-    /// Exit codes: 0 ready; 1 not ready, with the reason on stdout. Ends within eight seconds.
+    /// Exits within eight seconds: with status 0 if ready, otherwise with status 1 and the reason
+    /// on stdout.
+    #[command(hide = true)]
     Ready(ready::ReadyArgs),
     /// Copy conf.db to the run directory of Open vSwitch, to roll a migration back
     ///
-    /// Run it in the node's ovs pod. The copy is refreshed when that pod stops, so it includes ports
-    /// that are added in the meantime.
+    /// Run it in the node's ovs pod. The copy is refreshed when that pod stops, so it includes
+    /// ports that are added in the meantime.
     Export(migration::ExportArgs),
 }
 
-/// Runs one hook to its end. The exit code is the hook's.
+/// Runs a hook and returns its exit code.
 pub fn run(args: HookArgs) -> ExitCode {
     one_thread::run(async {
         match args.command {
             HookCommand::Start(args) => start::run(args).await,
             HookCommand::PreStop(args) => stop::run(args).await.map(|()| ExitCode::SUCCESS),
+            HookCommand::Ready(args) => Ok(ready::run(args).await),
             HookCommand::Export(args) => {
                 migration::request_export(&args).map(|()| ExitCode::SUCCESS)
             }
-            HookCommand::Ready(args) => Ok(ready::run(args).await),
         }
     })
 }

@@ -1,4 +1,4 @@
-//! The node and the pod that a hook runs in, as flags and environment name them.
+//! The node and the pod that a hook runs in, parsed from flags and the environment.
 
 use std::path::PathBuf;
 
@@ -9,19 +9,20 @@ use super::daemon::Daemon;
 use super::lock::{LockError, PodUid, RunFolder};
 use crate::ovs::rundir::RunDirs;
 
-/// The folders that all pods of one node share.
+/// The directories that all pods of one node share.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Node {
     #[command(flatten)]
     pub dirs: RunDirs,
-    /// Claims, locks and grants of this node
+    /// Directory with this node's claims, locks and grants
     #[arg(
         long = "run-dir",
         env = "OVN_CHASSIS_RUN_DIR",
         default_value = "/run/ovn-chassis",
         value_name = "DIR"
     )]
-    #[arg(value_parser = PathBufValueParser::new().map(RunFolder))]
+    #[arg(value_parser = PathBufValueParser::new().map(|path| RunFolder::at(&path)))]
+    #[deprecated(note = "state_dir")]
     pub folder: RunFolder,
 }
 
@@ -30,7 +31,7 @@ pub struct Node {
 pub(super) struct Pod {
     #[command(flatten)]
     pub node: Node,
-    /// Where the agent keeps this node's own certificate: ovn-controller waits for it, and --tls-dir is not used
+    /// Directory in which ovn-controller waits for this node's certificate; overrides --tls-dir
     #[arg(long, env = "OVN_CHASSIS_CERTIFICATE_DIR", value_name = "DIR")]
     pub certificate_dir: Option<PathBuf>,
     /// This pod's metadata.uid
@@ -39,18 +40,19 @@ pub(super) struct Pod {
 }
 
 impl Pod {
-    /// Whether this pod's ovn-controller has to wait for the node's own certificate.
+    /// Returns whether this pod's ovn-controller has to wait for the node's own certificate.
     pub fn lacks_certificate(&self) -> bool {
         self.certificate_dir
             .as_ref()
-            .is_some_and(|folder| !folder.join("tls.key").exists())
+            .is_some_and(|dir| !dir.join("tls.key").exists())
     }
 
+    /// Returns this pod's handle to the claim that covers `daemon`.
     pub fn claim(&self, daemon: Daemon) -> Claim {
         Claim::new(self.node.folder.clone(), daemon, self.uid.clone())
     }
 
-    /// Whether this pod's pre-stop hook has told the daemon to end.
+    /// Returns whether this pod's preStop hook has marked the daemon as stopping.
     pub fn is_stopping(&self, daemon: Daemon) -> Result<bool, LockError> {
         self.node.folder.is_stopping(daemon, &self.uid)
     }

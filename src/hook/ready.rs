@@ -1,4 +1,7 @@
-//! The readiness probe of one daemon's container: local health only, or a standby's permission.
+//! The readiness probe of a daemon's container.
+//!
+//! The pod that holds the claim is ready if its daemons respond. A standby is ready once it has
+//! been granted permission to take over.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -14,17 +17,15 @@ use super::pod::Pod;
 use crate::ops::chain;
 use crate::ovs::run::run as run_tool;
 
-/// Timeout of the whole probe.
-const PROBE_BOUND: Duration = Duration::from_secs(8);
-/// Timeout of one call to a daemon.
-const ANSWER_BOUND: Duration = Duration::from_millis(2500);
-/// Timeout of a standby's program check. The node may be busy.
-const PROGRAMS_BOUND: Duration = Duration::from_secs(5);
-/// How long a probe waits for a grant. Kubelet probes a standby every ten seconds: without this wait a rollout
-/// loses five seconds at each pod on average.
-const GRANT_WITHIN: Duration = Duration::from_secs(6);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+const DAEMON_CALL_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Generous, because the node may be busy.
+const BINARY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a probe waits for a grant. The kubelet probes a standby every ten seconds, so without
+/// this wait a rollout would lose five seconds per pod on average.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// `ovn-chassis hook ready`.
+/// Arguments of `ovn-chassis hook ready`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ReadyArgs {
     /// The daemon of this container
@@ -33,53 +34,53 @@ pub struct ReadyArgs {
     pod: Pod,
 }
 
-/// Runs the probe and prints the result. Kubelet copies stdout into its event.
+/// Runs the probe and prints the result, which the kubelet copies into its event.
 pub(super) async fn run(args: ReadyArgs) -> ExitCode {
-    let verdict = timeout(PROBE_BOUND, judge(&args.pod, args.daemon)).await;
-    match verdict.unwrap_or_else(|_| Err(anyhow!("no answer within {} s", PROBE_BOUND.as_secs()))) {
-        Ok(how) => {
-            println!("{}: {how}", args.daemon);
+    let result = timeout(PROBE_TIMEOUT, probe(&args.pod, args.daemon))
+        .await
+        .unwrap_or_else(|_| Err(anyhow!("timed out after {} s", PROBE_TIMEOUT.as_secs())));
+
+    match result {
+        Ok(message) => {
+            println!("{}: {message}", args.daemon);
             ExitCode::SUCCESS
         }
-        Err(why) => {
-            println!("{}: not ready: {}", args.daemon, chain(why.as_ref()));
+        Err(error) => {
+            println!("{}: not ready: {}", args.daemon, chain(error.as_ref()));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Returns the probe's message. An error means not ready.
-async fn judge(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
+/// Returns a status message, or an error if the container is not ready.
+async fn probe(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
+    let daemons = probed_daemons(daemon);
     let holder = pod.claim(daemon).holder()?;
     if holder.as_ref() == Some(&pod.uid) {
-        let answers = try_join_all(answers_for(daemon).iter().map(|one| ask(pod, *one))).await?;
-        return Ok(format!("answers: {}", answers.join(", ")));
+        let calls = daemons.iter().map(|&daemon| fetch_version(pod, daemon));
+        let versions = try_join_all(calls).await?;
+        return Ok(format!("running: {}", versions.join(", ")));
     }
+
     if pod.lacks_certificate() {
-        bail!("waits for this node's own certificate");
+        bail!("waiting for this node's own certificate");
     }
-    let holder = holder.context("nobody holds the claim yet")?;
-    let is_granted = || Ok(pod.node.folder.read_grants()?.contains(&pod.uid));
-    if !Changes::of(&pod.node.folder)
-        .until(GRANT_WITHIN, is_granted)
-        .await?
-    {
-        bail!(
-            "stands by: pod {holder} works, and the controller has not let this pod take over yet"
-        );
+    let holder = holder.context("no pod holds the claim yet")?;
+    if !wait_for_grant(pod).await? {
+        bail!("standing by: pod {holder} is active, and the controller has not granted a handover");
     }
-    try_join_all(
-        answers_for(daemon)
-            .iter()
-            .map(|one| check_programs(*one, PROGRAMS_BOUND)),
-    )
-    .await?;
-    Ok(format!("stands by for pod {holder}, granted"))
+
+    let checks = daemons
+        .iter()
+        .map(|&daemon| check_binaries(daemon, BINARY_CHECK_TIMEOUT));
+    try_join_all(checks).await?;
+    Ok(format!("standing by for pod {holder}, handover granted"))
 }
 
-/// The daemons whose health this container's probe tells. Each probe is a process that kubelet starts in a container, so the
-/// `ovs` pod has one for both of its daemons.
-fn answers_for(daemon: Daemon) -> &'static [Daemon] {
+/// Returns the daemons that a container's probe covers.
+///
+/// Every probe costs a process, so the `ovs` pod has a single probe for both of its daemons.
+fn probed_daemons(daemon: Daemon) -> &'static [Daemon] {
     match daemon {
         Daemon::OvsVswitchd => &[Daemon::OvsdbServer, Daemon::OvsVswitchd],
         Daemon::OvsdbServer => &[Daemon::OvsdbServer],
@@ -87,26 +88,38 @@ fn answers_for(daemon: Daemon) -> &'static [Daemon] {
     }
 }
 
-/// Returns the version line of one of this pod's daemons.
-async fn ask(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
+async fn wait_for_grant(pod: &Pod) -> anyhow::Result<bool> {
+    let state_dir = &pod.node.folder;
+    let is_granted = Changes::of(state_dir)
+        .wait_until(GRANT_TIMEOUT, || {
+            Ok(state_dir.read_grants()?.contains(&pod.uid))
+        })
+        .await?;
+    Ok(is_granted)
+}
+
+async fn fetch_version(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     if let Some(blocker) = pod.node.folder.read_blocker(daemon) {
         bail!("{daemon} is waiting: {blocker}");
     }
     if !pod.node.folder.is_running(daemon)? {
-        bail!(
-            "{daemon} is not started; before its first start it waits for the settings of this node"
-        );
+        bail!("{daemon} is not running; before its first start it waits for the node's settings");
     }
-    let answer = daemon.ask(&pod.node.dirs, "version", ANSWER_BOUND).await;
-    let answer = answer.with_context(|| format!("{daemon} does not answer"))?;
-    Ok(answer.lines().next().unwrap_or_default().to_owned())
+
+    let reply = daemon
+        .call(&pod.node.dirs, "version", DAEMON_CALL_TIMEOUT)
+        .await
+        .with_context(|| format!("{daemon} is not responding"))?;
+    Ok(reply.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Runs all programs that the container needs, in parallel. A broken image fails here, before it takes over.
-pub(super) async fn check_programs(daemon: Daemon, deadline: Duration) -> anyhow::Result<()> {
-    let checks = daemon.programs().iter().map(|program| async move {
-        let answer = run_tool(Command::new(program).arg("--version"), deadline).await;
-        answer.with_context(|| format!("the image cannot run {program}"))
+/// Runs every binary that the container needs, so that a broken image fails before it takes over.
+pub(super) async fn check_binaries(daemon: Daemon, timeout: Duration) -> anyhow::Result<()> {
+    let checks = daemon.required_binaries().iter().map(|binary| async move {
+        run_tool(Command::new(binary).arg("--version"), timeout)
+            .await
+            .with_context(|| format!("the image cannot run {binary}"))
     });
-    try_join_all(checks).await.map(|_| ())
+    try_join_all(checks).await?;
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The entrypoint of one daemon's container.
+//! The entrypoint of a daemon's container.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -14,10 +14,10 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::daemon::Daemon;
-use super::foreign::remove_dead_files;
+use super::foreign::remove_stale_files;
 use super::pod::Pod;
-use super::ready::check_programs;
-use super::supervise::{exit_code, linger, supervise};
+use super::ready::check_binaries;
+use super::supervise::{Exit, exit_code, linger, supervise};
 use super::takeover;
 use super::warm_restart::{FLAG_AT_MOST, uptime};
 use crate::ops::Shutdown;
@@ -26,237 +26,270 @@ use crate::ovs::run::run as run_tool;
 use crate::ovs::rundir::RunDirs;
 use crate::ovs::schema::prepare_database;
 
-/// How often to ask the database for the settings: at first, and when they are missing for long.
-const SETTINGS_POLL: Duration = Duration::from_millis(50);
-const SETTINGS_POLL_AT_LAST: Duration = Duration::from_millis(250);
-const CERTIFICATE_POLL: Duration = Duration::from_millis(500);
-/// A program of a cold image on a busy node may take its time to answer `--version`.
-const PROGRAM_BOUND: Duration = Duration::from_secs(30);
-/// How often to log that the daemon waits for the settings.
-const SAY_EVERY: Duration = Duration::from_secs(60);
-/// OVS 3.1 computes no handler threads on a machine that booted less than ten seconds ago.
-const UPTIME_FOR_VSWITCHD: Duration = Duration::from_secs(11);
-/// A daemon that ran for so long is started again in its container when it crashes: kubelet would take seconds, and without
-/// `ovsdb-server` `ovs-vswitchd` takes no flows. One that crashes sooner ends its container: kubelet counts the restart and makes
-/// growing pauses.
-const STEADY_AFTER: Duration = Duration::from_secs(60);
-/// A second crash within this time ends the container, too.
-const CRASHES_APART: Duration = Duration::from_secs(600);
+const MIN_SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const SETTINGS_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Even `--version` can be slow from a cold image on a busy node.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// OVS 3.1 creates no handler threads on a machine that booted less than ten seconds ago.
+const VSWITCHD_BOOT_DELAY: Duration = Duration::from_secs(11);
+/// A daemon that crashes after running this long is restarted in place. The kubelet would take
+/// seconds, and `ovs-vswitchd` accepts no flows while `ovsdb-server` is down. An earlier crash
+/// terminates the container, so that the kubelet counts the restart and backs off.
+const STABLE_UPTIME_THRESHOLD: Duration = Duration::from_secs(60);
+/// A second crash within this time also terminates the container.
+const CRASH_LOOP_THRESHOLD: Duration = Duration::from_secs(600);
 
-/// `ovn-chassis hook start`.
+/// Arguments of `ovn-chassis hook start`. The hidden flags are for tests.
 #[derive(Debug, Clone, clap::Args)]
 pub struct StartArgs {
     /// The daemon of this container
     daemon: Daemon,
-    /// How long the holder of the claim may be without any process before a standby takes over, in milliseconds
-    #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u64).range(0..=600_000), value_name = "MS")]
-    orphan_grace_ms: u64,
-    /// Another database schema than the image's own (ovsdb-server)
-    #[arg(long, value_name = "FILE")]
-    schema: Option<PathBuf>,
     /// Also listen on this TCP port of 127.0.0.1 (ovsdb-server)
     #[arg(long, value_name = "PORT")]
     local_port: Option<u16>,
-    /// How long flow-restore-wait may be on (ovs-vswitchd), in milliseconds; for tests
-    #[arg(long, hide = true, default_value_t = FLAG_AT_MOST.as_secs() * 1000, value_name = "MS")]
-    flow_restore_wait_at_most_ms: u64,
-    /// Folder with tls.crt, tls.key and ca.crt (ovn-controller); used when it holds them
+    /// Directory with tls.crt, tls.key and ca.crt, used if it has a key (ovn-controller)
     #[arg(long, default_value = "/etc/ovn-chassis/tls", value_name = "DIR")]
     tls_dir: PathBuf,
-    /// How long a daemon has to have run to be started again in its container when it ends by itself, in milliseconds; for tests
-    #[arg(long, hide = true, default_value_t = STEADY_AFTER.as_secs() * 1000, value_name = "MS")]
-    steady_after_ms: u64,
+    /// How long the claim's holder may have no process before a standby takes over
+    #[arg(long, hide = true, default_value_t = 3000, value_name = "MS")]
+    #[arg(value_parser = clap::value_parser!(u64).range(0..=600_000))]
+    orphan_grace_ms: u64,
+    /// Database schema to use instead of the image's (ovsdb-server)
+    #[arg(long, hide = true, value_name = "FILE")]
+    schema: Option<PathBuf>,
+    /// How long flow-restore-wait may stay set (ovs-vswitchd)
+    #[arg(long = "flow-restore-wait-at-most-ms", hide = true, value_name = "MS")]
+    #[arg(default_value_t = FLAG_AT_MOST.as_secs() * 1000)]
+    flow_restore_wait_timeout_ms: u64,
+    /// How long a daemon must have run to be restarted in place after a crash
+    #[arg(long, hide = true, value_name = "MS")]
+    #[arg(default_value_t = STABLE_UPTIME_THRESHOLD.as_secs() * 1000)]
+    stable_uptime_ms: u64,
     #[command(flatten)]
     pod: Pod,
-    /// More arguments for the daemon itself
+    /// Additional arguments for the daemon
     #[arg(last = true, value_name = "DAEMON_ARGS")]
     daemon_arguments: Vec<OsString>,
 }
 
-/// Runs the container.
+/// Starts and supervises the daemon, and returns the container's exit code.
 pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
-    // This comes first. Without a handler, process 1 ignores SIGTERM until the grace period ends.
-    let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
-    let (daemon, pod) = (args.daemon, &args.pod);
+    // This must come first: PID 1 ignores SIGTERM as long as it has no handler.
+    let shutdown = Shutdown::on_signals().context("cannot install signal handlers")?;
+    let daemon = args.daemon;
+    let pod = &args.pod;
+    let watchdog_timeout = Duration::from_millis(args.flow_restore_wait_timeout_ms);
+    let stable_uptime = Duration::from_millis(args.stable_uptime_ms);
+
     let _member = pod.node.folder.join(&pod.uid)?;
     if pod.is_stopping(daemon)? {
-        // The mark is stale: kubelet does not start containers in a terminating pod.
+        // The marker is stale: the kubelet does not start containers in a terminating pod.
         pod.node.folder.set_stopping(daemon, None)?;
     }
+
     let mut last_crash: Option<Instant> = None;
     loop {
-        let started = tokio::select! {
+        let child = tokio::select! {
             biased;
             () = shutdown.requested() => None,
-            started = start(pod, &args, last_crash.is_none()) => started?,
+            child = start(pod, &args, last_crash.is_none()) => child?,
         };
-        let Some(mut child) = started else {
-            tracing::info!("{daemon}: the pod ends before the daemon was started");
-            if daemon == Daemon::OvsVswitchd && pod.claim(daemon).is_own().unwrap_or(false) {
-                pod.node.give_up_flows().await;
-            }
-            linger(pod, daemon, &shutdown).await?;
+        let Some(mut child) = child else {
+            abort_start(pod, daemon, &shutdown).await?;
             return Ok(ExitCode::SUCCESS);
         };
-        let begun = Instant::now();
+
+        let started_at = Instant::now();
         if daemon == Daemon::OvsdbServer {
-            pod.node.tell_tunnels(&mut child).await;
+            pod.node.restore_bfd_status(&mut child).await;
         }
-        let flag_at_most = Duration::from_millis(args.flow_restore_wait_at_most_ms);
-        let Some(status) = supervise(pod, daemon, child, &shutdown, flag_at_most).await? else {
-            return Ok(ExitCode::SUCCESS);
+        let status = match supervise(pod, daemon, child, &shutdown, watchdog_timeout).await? {
+            Exit::Requested => return Ok(ExitCode::SUCCESS),
+            Exit::Unexpected(status) => status,
         };
-        let is_first = last_crash
-            .replace(Instant::now())
-            .is_none_or(|last| last.elapsed() >= CRASHES_APART);
-        if !is_first || begun.elapsed() < Duration::from_millis(args.steady_after_ms) {
+
+        let is_crash_loop = last_crash.is_some_and(|at| at.elapsed() < CRASH_LOOP_THRESHOLD);
+        if is_crash_loop || started_at.elapsed() < stable_uptime {
             return Ok(exit_code(status));
         }
-        tracing::info!("{daemon}: starts again in its container");
+        last_crash = Some(Instant::now());
+        tracing::info!("{daemon}: restarting in place");
     }
 }
 
-/// Prepares and starts the daemon. Returns None if this pod's pre-stop hook runs first. Cancel-safe: the next start repairs any
-/// partial work.
-async fn start(pod: &Pod, args: &StartArgs, is_first: bool) -> anyhow::Result<Option<Child>> {
-    let daemon = args.daemon;
-    if is_first {
-        // The check comes before the claim, so a broken image never takes over from a working pod.
-        check_programs(daemon, PROGRAM_BOUND).await?;
+/// Cleans up in a pod that terminates before its daemon has started.
+async fn abort_start(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> anyhow::Result<()> {
+    tracing::info!("{daemon}: not starting because the pod is terminating");
+    if daemon == Daemon::OvsVswitchd && pod.claim(daemon).is_own().unwrap_or(false) {
+        pod.node.cancel_flow_hold().await;
     }
-    // A pod without a certificate must not take over either.
+    linger(pod, daemon, shutdown).await
+}
+
+/// Prepares and starts the daemon. Returns `None` if this pod's preStop hook runs first.
+///
+/// Cancel-safe: the next start repairs any partial work.
+async fn start(pod: &Pod, args: &StartArgs, is_first_start: bool) -> anyhow::Result<Option<Child>> {
+    let daemon = args.daemon;
+    let orphan_grace = Duration::from_millis(args.orphan_grace_ms);
+
+    // Both steps precede the claim, so that a pod with a broken image or without a certificate
+    // never takes over from a working one.
+    if is_first_start {
+        check_binaries(daemon, COMMAND_TIMEOUT).await?;
+    }
     wait_for_certificate(pod).await;
-    while pod
-        .claim(daemon)
-        .wait(Duration::from_millis(args.orphan_grace_ms))
-        .await?
-    {
+
+    while pod.claim(daemon).wait(orphan_grace).await? {
         if daemon != Daemon::OvsdbServer {
-            wait_until_configured(pod, daemon).await;
+            wait_for_settings(pod, daemon).await;
         }
         let Some(lock) = takeover::acquire(pod, daemon).await? else {
             break;
         };
-        for path in remove_dead_files(daemon, &pod.node.dirs)? {
-            tracing::info!("{daemon}: removed the stale {}", path.display());
-        }
-        match daemon {
-            Daemon::OvsdbServer => {
-                prepare_database(&pod.node.dirs.conf_db(), args.schema.as_deref()).await?
-            }
-            Daemon::OvsVswitchd => before_vswitchd(pod, args).await,
-            Daemon::OvnController => {
-                if let Err(error) = pod.node.expect_flows().await {
-                    tracing::warn!(
-                        "a restart of ovs-vswitchd will not wait for the flows of this ovn-controller: {error}"
-                    );
-                }
-            }
-        }
-        let child = spawn(pod, args, lock).await?;
-        if child.is_some() {
-            return Ok(child);
+
+        prepare(pod, args).await?;
+        if let Some(child) = spawn(pod, args, lock).await? {
+            return Ok(Some(child));
         }
     }
     Ok(None)
 }
 
-/// Only the first start after a boot waits, and one on a node whose system-id has changed.
+/// Only blocks on the first start after a boot, or after the node's system-id has changed.
 async fn wait_for_certificate(pod: &Pod) {
     if pod.lacks_certificate() {
         tracing::info!(
-            "waiting for this node's own certificate: the conditions of its OVNChassisNode say what is missing"
+            "waiting for this node's own certificate; see the conditions of its OVNChassisNode"
         );
     }
     while pod.lacks_certificate() {
-        sleep(CERTIFICATE_POLL).await;
+        sleep(CERTIFICATE_POLL_INTERVAL).await;
     }
 }
 
-/// Waits until the database knows who this node is. Only the first start of a node waits: later ones find what the
-/// database holds, with or without an API server.
-async fn wait_until_configured(pod: &Pod, daemon: Daemon) {
-    let begun = Instant::now();
-    let configured = async || {
-        while !is_configured(&pod.node.dirs).await {
-            // In a hand-over the server is there within a tenth of a second.
-            sleep((begun.elapsed() / 20).clamp(SETTINGS_POLL, SETTINGS_POLL_AT_LAST)).await;
-        }
-    };
-    while timeout(SAY_EVERY, configured()).await.is_err() {
+/// Waits until the database has the node's identity.
+///
+/// Only blocks on a node's first start. Later starts use the stored settings, even if the API
+/// server is unreachable.
+async fn wait_for_settings(pod: &Pod, daemon: Daemon) {
+    let since = Instant::now();
+    while timeout(SETTINGS_LOG_INTERVAL, poll_settings(&pod.node.dirs, since))
+        .await
+        .is_err()
+    {
         tracing::info!("{daemon}: still waiting for system-id and ovn-remote in the database");
     }
 }
 
-/// Loads the kernel module and sets `flow-restore-wait`, right before `ovs-vswitchd` starts.
-async fn before_vswitchd(pod: &Pod, args: &StartArgs) {
-    if let Some(left) = UPTIME_FOR_VSWITCHD.checked_sub(uptime()) {
-        tracing::info!(
-            "the machine booted just now: ovs-vswitchd waits for {:.1} s",
-            left.as_secs_f64()
-        );
-        sleep(left).await;
-    }
-    let asked_without = args
-        .daemon_arguments
-        .iter()
-        .any(|argument| argument == "--disable-system");
-    // A node's first start finds the bridge as well if it is to be in user space: it comes with the settings.
-    let in_user_space = matches!(is_in_kernel(&pod.node.dirs).await, Ok(Some(false)));
-    if !asked_without && !in_user_space && !Path::new("/sys/module/openvswitch").exists() {
-        // The kernel loads it by itself when the datapath is first asked for, unless the host forbids that; a failure
-        // here decides nothing.
-        let mut load = Command::new("modprobe");
-        if let Err(error) = run_tool(
-            load.args(["-a", "openvswitch", "vport-geneve"]),
-            PROGRAM_BOUND,
-        )
-        .await
-        {
-            tracing::warn!("the kernel module openvswitch is not loaded yet: {error}");
-        }
-    }
-    match pod.node.hold_flows().await {
-        Ok(true) => tracing::info!("flow-restore-wait is set until ovn-controller's flows are in"),
-        Ok(false) => tracing::info!("there are no flows in the kernel to keep"),
-        Err(error) => {
-            tracing::warn!("flow-restore-wait is not set, this start loses packets: {error}")
-        }
+async fn poll_settings(dirs: &RunDirs, since: Instant) {
+    while !is_configured(dirs).await {
+        // Poll quickly at first: during a handover, ovsdb-server is back within 100 ms.
+        let interval = since.elapsed() / 20;
+        sleep(interval.clamp(MIN_SETTINGS_POLL_INTERVAL, MAX_SETTINGS_POLL_INTERVAL)).await;
     }
 }
 
-/// Starts the daemon, under the claim's lock: from here on either the hook sees a daemon to stop, or the entrypoint
-/// saw the hook's mark. None: the hook came first, or the claim went to another pod while this one prepared.
-async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option<Child>> {
-    let (daemon, dirs) = (args.daemon, &pod.node.dirs);
+/// Removes stale files and prepares the database or the flows. The daemon's lock must be held.
+async fn prepare(pod: &Pod, args: &StartArgs) -> anyhow::Result<()> {
+    let daemon = args.daemon;
+    for path in remove_stale_files(daemon, &pod.node.dirs)? {
+        tracing::info!("{daemon}: removed stale file {}", path.display());
+    }
+
+    match daemon {
+        Daemon::OvsdbServer => {
+            prepare_database(&pod.node.dirs.conf_db(), args.schema.as_deref()).await?;
+        }
+        Daemon::OvsVswitchd => prepare_vswitchd(pod, args).await,
+        Daemon::OvnController => {
+            if let Err(error) = pod.node.begin_flow_install().await {
+                tracing::warn!(
+                    "a restart of ovs-vswitchd will not wait for ovn-controller's flows: {error}"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Loads the kernel module and sets `flow-restore-wait`.
+async fn prepare_vswitchd(pod: &Pod, args: &StartArgs) {
+    if let Some(delay) = VSWITCHD_BOOT_DELAY.checked_sub(uptime()) {
+        let seconds = delay.as_secs_f64();
+        tracing::info!("the machine has just booted; delaying ovs-vswitchd by {seconds:.1} s");
+        sleep(delay).await;
+    }
+
+    let is_kernel_disabled = args
+        .daemon_arguments
+        .iter()
+        .any(|argument| argument == "--disable-system");
+    // This also works on a node's first start: a userspace bridge is created with the settings.
+    let is_userspace = matches!(is_in_kernel(&pod.node.dirs).await, Ok(Some(false)));
+    if !is_kernel_disabled && !is_userspace {
+        load_kernel_module().await;
+    }
+
+    match pod.node.hold_flows().await {
+        Ok(true) => tracing::info!("set flow-restore-wait until ovn-controller installs its flows"),
+        Ok(false) => tracing::info!("no kernel flows to preserve"),
+        Err(error) => tracing::warn!("cannot set flow-restore-wait, expect packet loss: {error}"),
+    }
+}
+
+/// A failure is not fatal: the kernel loads the module on demand, unless the host forbids that.
+async fn load_kernel_module() {
+    if Path::new("/sys/module/openvswitch").exists() {
+        return;
+    }
+
+    let mut modprobe = Command::new("modprobe");
+    modprobe.args(["-a", "openvswitch", "vport-geneve"]);
+    if let Err(error) = run_tool(&mut modprobe, COMMAND_TIMEOUT).await {
+        tracing::warn!("the kernel module openvswitch is not loaded yet: {error}");
+    }
+}
+
+/// Spawns the daemon. Returns `None` if the preStop hook has run or the claim has been lost.
+///
+/// The claim is locked meanwhile, so either the hook finds a daemon to stop, or this function finds
+/// the hook's marker.
+async fn spawn(pod: &Pod, args: &StartArgs, daemon_lock: File) -> anyhow::Result<Option<Child>> {
+    let daemon = args.daemon;
+    let dirs = &pod.node.dirs;
     let claim = pod.claim(daemon);
-    let _locked = claim.lock().await?;
+
+    let _claim_lock = claim.lock().await?;
     if !claim.is_own()? || pod.is_stopping(daemon)? {
         return Ok(None);
     }
-    let tls = Some(pod.certificate_dir.as_deref().unwrap_or(&args.tls_dir))
-        .filter(|tls| tls.join("tls.key").exists());
-    prepare_process(daemon);
-    let listener = args
+
+    let tls_dir = pod.certificate_dir.as_deref().unwrap_or(&args.tls_dir);
+    let tls_dir = tls_dir.join("tls.key").exists().then_some(tls_dir);
+    let local_remote = args
         .local_port
         .map(|port| format!("--remote=ptcp:{port}:127.0.0.1"));
+
+    set_inherited_attributes(daemon);
     let child = Command::new(daemon.as_ref())
-        .args(daemon.arguments(dirs, tls))
-        .args(listener)
+        .args(daemon.arguments(dirs, tls_dir))
+        .args(local_remote)
         .args(&args.daemon_arguments)
         .env("OVS_RUNDIR", &dirs.ovs)
         .env("OVN_RUNDIR", &dirs.ovn)
         .env("OVS_DBDIR", &dirs.database)
-        // The daemon holds the lock as its standard input, which it never reads. So the lock is released exactly when the daemon
-        // exits, even if this entrypoint dies first.
-        .stdin(lock)
+        // The daemon holds the lock as its standard input, which it never reads. The lock is
+        // therefore released exactly when the daemon exits, even if the entrypoint dies first.
+        .stdin(daemon_lock)
         .spawn()
         .with_context(|| format!("cannot start {daemon}"))?;
-    tracing::info!(
-        "{daemon}: started as process {}",
-        child.id().unwrap_or_default()
-    );
-    if let Err(error) = link_control_socket(daemon, dirs, child.id().unwrap_or_default()) {
+
+    let pid = child.id().unwrap_or_default();
+    tracing::info!("{daemon}: started with PID {pid}");
+    if let Err(error) = link_control_socket(daemon, dirs, pid) {
         tracing::warn!("{daemon}: cannot link its control socket: {error}");
     }
     Ok(Some(child))
@@ -265,24 +298,25 @@ async fn spawn(pod: &Pod, args: &StartArgs, lock: File) -> anyhow::Result<Option
 /// Makes the control socket available as `DAEMON.PID.ctl`, which ovs-appctl(8) derives from the
 /// pidfile, and as `DAEMON.ctl`, which also works from other containers.
 fn link_control_socket(daemon: Daemon, dirs: &RunDirs, pid: u32) -> std::io::Result<()> {
-    let numbered = format!("{daemon}.{pid}.ctl");
+    let name_with_pid = format!("{daemon}.{pid}.ctl");
     if daemon == Daemon::OvnController {
-        symlink(numbered, daemon.plain_socket(dirs))
+        symlink(name_with_pid, daemon.stable_socket(dirs))
     } else {
-        symlink(format!("{daemon}.ctl"), dirs.ovs.join(numbered))
+        symlink(format!("{daemon}.ctl"), dirs.ovs.join(name_with_pid))
     }
 }
 
-/// Sets the file limit and the umask that the daemon inherits.
-fn prepare_process(daemon: Daemon) {
-    // Container runtimes start processes with a soft limit of 1,024 open files; ovs-vswitchd needs three for each bridge.
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+/// Sets the open file limit and the umask that the daemon inherits.
+fn set_inherited_attributes(daemon: Daemon) {
+    // Container runtimes set a soft limit of 1,024 files, and ovs-vswitchd needs three per bridge.
+    let result = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
-    if let Err(error) = raised {
-        tracing::warn!("{daemon}: the limit of open files stays as it is: {error}");
+    if let Err(error) = result {
+        tracing::warn!("{daemon}: cannot raise the open file limit: {error}");
     }
+
     if daemon != Daemon::OvnController {
-        // The sockets of Open vSwitch are for the container's group too: `spec.ovs.socketGroup`.
+        // Give the container's group (`spec.ovs.socketGroup`) access to the sockets.
         umask(Mode::S_IRWXO);
     }
 }

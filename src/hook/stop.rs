@@ -1,4 +1,4 @@
-//! Stops one daemon gracefully. The pre-stop hook uses this, and so does the entrypoint on SIGTERM.
+//! Graceful shutdown of a daemon, used by the preStop hook and by the entrypoint on SIGTERM.
 
 use std::time::Duration;
 
@@ -11,186 +11,205 @@ use super::migration::{export_if_requested, prepare_export};
 use super::pod::Pod;
 use crate::ovs::appctl;
 
-/// Timeout of the hook. The rest of the pod's 60 seconds is for SIGTERM and for the agent, which ends last.
-const HOOK_BOUND: Duration = Duration::from_secs(40);
-/// How long a daemon may take to accept the command. The claim is locked meanwhile, so this also bounds how long the
-/// other hook waits.
-const EXIT_CALL: Duration = Duration::from_secs(3);
-/// How long to wait for the end before the command is sent once more. A daemon that was still starting has not heard
-/// the first one.
-const BEFORE_ASKING_AGAIN: Duration = Duration::from_secs(5);
-/// A daemon that refuses connections is still starting, or just ending: ask again soon.
-const BEFORE_ASKING_A_DEAF_ONE: Duration = Duration::from_millis(100);
-/// Time that `ovsdb-server` reserves for its own stop while it waits for `ovs-vswitchd`.
-const FOR_OVSDB_SERVER: Duration = Duration::from_secs(5);
+/// Leaves the rest of the pod's 60-second grace period for SIGTERM and the agent, which exits last.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(40);
+/// The claim is locked during the `exit` call, so this also limits how long the other hook waits.
+const EXIT_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// An accepted `exit` is repeated, because a daemon that was still starting may have missed it.
+const EXIT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A daemon that refuses connections is still starting or already exiting.
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The part of the timeout that is reserved for `ovsdb-server` while it waits for `ovs-vswitchd`.
+const OVSDB_SERVER_STOP_PERIOD: Duration = Duration::from_secs(5);
 
-/// `ovn-chassis hook pre-stop`.
+/// Arguments of `ovn-chassis hook pre-stop`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct PreStopArgs {
     /// The daemon of this container
     daemon: Daemon,
-    /// Upper bound of the whole hook, in seconds
-    #[arg(long, default_value_t = HOOK_BOUND.as_secs(), value_parser = clap::value_parser!(u64).range(1..=600), value_name = "SECONDS")]
-    within: u64,
+    /// Timeout of the whole hook, for tests
+    #[arg(long, hide = true, default_value_t = HOOK_TIMEOUT.as_secs(), value_name = "SECONDS")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
+    timeout: u64,
     #[command(flatten)]
     pod: Pod,
 }
 
-/// Runs the hook.
+/// Runs the preStop hook.
 pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
-    let PreStopArgs {
-        daemon,
-        within,
-        pod,
-    } = args;
-    let deadline = Instant::now() + Duration::from_secs(within);
-    let (folder, claim) = (&pod.node.folder, pod.claim(daemon));
-    // A standby leaves without a trace: it has nothing to stop, and the sockets it can see are another pod's.
+    let deadline = Instant::now() + Duration::from_secs(args.timeout);
+    let daemon = args.daemon;
+    let pod = &args.pod;
+    let state_dir = &pod.node.folder;
+    let claim = pod.claim(daemon);
+
+    // A standby has nothing to stop: the sockets that it can see belong to another pod.
     if !claim.is_own()? {
         tracing::info!("{daemon}: another pod holds the claim; nothing to stop");
         return Ok(());
     }
-    // The hook is a process of the pod: as long as it works, the pod's claim is no orphan.
-    let _member = folder.join(&pod.uid)?;
-    let _hook = timeout_at(deadline, poll(|| folder.try_lock_hook(daemon)))
+
+    // The hook counts as a process of the pod, so the claim is not orphaned while it runs.
+    let _member = state_dir.join(&pod.uid)?;
+    let _hook_lock = timeout_at(deadline, poll(|| state_dir.try_lock_hook(daemon)))
         .await
-        .with_context(|| {
-            format!("{daemon} is still there: another run of this hook works on it")
-        })??;
-    {
-        // Under the claim's lock, so that the entrypoint has either started the daemon already or will see the mark
-        // and not start it.
-        let _locked = claim.lock().await?;
-        if !claim.is_own()? {
-            return Ok(());
-        }
-        folder.set_stopping(daemon, Some(&pod.uid))?;
+        .with_context(|| format!("timed out waiting for another preStop hook of {daemon}"))??;
+
+    // With the claim locked, the entrypoint has either started the daemon already, or will see the
+    // marker and not start it.
+    let claim_lock = claim.lock().await?;
+    if !claim.is_own()? {
+        return Ok(());
     }
-    stop_daemon(
-        &pod,
-        daemon,
-        deadline.saturating_duration_since(Instant::now()),
-    )
-    .await
+    state_dir.set_stopping(daemon, Some(&pod.uid))?;
+    drop(claim_lock);
+
+    stop_daemon(pod, daemon, remaining(deadline)).await
 }
 
-/// Ends `daemon`, if this pod holds its claim, and gives up the claim when no daemon of it is left. A second call finds the
-/// daemon gone and changes nothing.
-pub(super) async fn stop_daemon(pod: &Pod, daemon: Daemon, bound: Duration) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    let deadline = begun + bound;
-    let left = || deadline.saturating_duration_since(Instant::now());
-    let (folder, claim) = (&pod.node.folder, pod.claim(daemon));
-    if daemon == Daemon::OvsdbServer {
-        // The other hook handles a hung ovs-vswitchd. Without this limit, no time would be left to stop ovsdb-server.
-        let patience = bound
-            .saturating_sub(FOR_OVSDB_SERVER)
-            .max(bound.mul_f64(0.6));
-        if !is_gone_within(pod, Daemon::OvsVswitchd, patience).await? {
-            let waited = patience.as_secs_f64();
-            tracing::warn!(
-                "ovs-vswitchd is still there after {waited:.0} s; ovsdb-server goes first"
-            );
-        }
-        if let Err(error) = prepare_export(pod).await {
-            tracing::error!("flow-restore-wait may be left in the exported database: {error:#}");
-        }
-    } else if folder.is_running(daemon)?
-        && claim.is_own()?
-        && let Err(error) = prepare_hand_over(pod, daemon, bound).await
-    {
-        // A stop that costs packets is better than none.
-        tracing::warn!("{daemon}: its hand-over is not in order: {error}");
-    }
-    // The kernel's flows stay, and so does the Chassis row. Never `--cleanup`, never a plain `exit` of
-    // `ovn-controller`: either one takes the node off the network until the successor is up.
-    let gently: &[&str] = if daemon == Daemon::OvnController {
-        &["--restart"]
-    } else {
-        &[]
-    };
-    let mut last = "it was never asked".to_owned();
+/// Stops `daemon` if this pod holds its claim, and releases the claim after the last daemon.
+///
+/// Idempotent. Fails if the daemon is still running after `timeout`.
+pub(super) async fn stop_daemon(
+    pod: &Pod,
+    daemon: Daemon,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let started_at = Instant::now();
+    let deadline = started_at + timeout;
+    let claim = pod.claim(daemon);
+    prepare_stop(pod, daemon, timeout).await?;
+
+    let mut last_attempt = "the exit command was never sent".to_owned();
     loop {
-        // What is sent under the claim's lock cannot reach a successor: the successor starts nothing before it has
-        // taken the claim.
-        if let Ok(locked) = timeout_at(deadline, claim.lock()).await {
-            let locked = locked?;
+        // A command that is sent with the claim locked cannot reach a successor, which starts
+        // nothing before it has taken the claim.
+        if let Ok(claim_lock) = timeout_at(deadline, claim.lock()).await {
+            let claim_lock = claim_lock?;
             if !claim.is_own()? {
-                tracing::info!("{daemon}: the claim has passed on; nothing to stop");
+                tracing::info!("{daemon}: this pod no longer holds the claim; nothing to stop");
                 return Ok(());
             }
-            if !folder.is_running(daemon)? {
-                if daemon == Daemon::OvsdbServer
-                    && let Err(error) = export_if_requested(pod)
-                {
-                    tracing::error!("cannot refresh the exported database: {error:#}");
-                }
-                let released = if release_if_last(pod, daemon)? {
-                    "; the claim is given up"
-                } else {
-                    ""
-                };
-                tracing::info!(
-                    "{daemon}: gone after {:.2} s{released}",
-                    begun.elapsed().as_secs_f64()
-                );
-                return Ok(());
+            if !pod.node.folder.is_running(daemon)? {
+                return finish_stop(pod, daemon, started_at);
             }
+
             let socket = daemon.control_socket(&pod.node.dirs);
-            let answer = appctl::ask(&socket, "exit", gently, EXIT_CALL.min(left())).await;
-            drop(locked);
-            let ask_again = if answer.is_ok() {
-                BEFORE_ASKING_AGAIN
-            } else {
-                BEFORE_ASKING_A_DEAF_ONE
+            let call_timeout = EXIT_CALL_TIMEOUT.min(remaining(deadline));
+            let reply = appctl::ask(&socket, "exit", exit_arguments(daemon), call_timeout).await;
+            drop(claim_lock);
+
+            let retry_interval = match reply {
+                Ok(_) => {
+                    last_attempt = "it accepted the exit command".to_owned();
+                    EXIT_RETRY_INTERVAL
+                }
+                Err(error) => {
+                    last_attempt = error.to_string();
+                    CONNECT_RETRY_INTERVAL
+                }
             };
-            last = answer.map_or_else(
-                |error| error.to_string(),
-                |_| "it accepted the command to exit".to_owned(),
-            );
-            if is_gone_within(pod, daemon, ask_again.min(left())).await? {
+            if wait_for_exit(pod, daemon, retry_interval.min(remaining(deadline))).await? {
                 continue;
             }
         }
+
         if Instant::now() >= deadline {
-            bail!(
-                "{daemon} is still there after {:.0} s ({last})",
-                begun.elapsed().as_secs_f64()
-            );
+            let seconds = started_at.elapsed().as_secs_f64();
+            bail!("{daemon} is still running after {seconds:.0} s ({last_attempt})");
         }
     }
 }
 
-/// Waits for a warm restart of the other daemon, then records what the successor needs.
-async fn prepare_hand_over(pod: &Pod, daemon: Daemon, bound: Duration) -> anyhow::Result<()> {
-    pod.node.before_stop(daemon, bound).await?;
-    // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
-    if daemon == Daemon::OvsVswitchd {
-        pod.node.note_tunnels().await
-    } else {
-        Ok(())
+fn remaining(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
+
+/// Returns the arguments of `exit` that preserve the kernel's flows and the Chassis row.
+///
+/// Both `--cleanup` and a plain `exit` of `ovn-controller` would take the node off the network
+/// until the successor is up.
+fn exit_arguments(daemon: Daemon) -> &'static [&'static str] {
+    match daemon {
+        Daemon::OvnController => &["--restart"],
+        Daemon::OvsdbServer | Daemon::OvsVswitchd => &[],
     }
 }
 
-/// Gives up the claim when the daemon that ended was the last one beneath it. The caller has locked the claim.
-pub(super) fn release_if_last(pod: &Pod, daemon: Daemon) -> Result<bool, LockError> {
-    for other in Daemon::ALL
-        .into_iter()
-        .filter(|other| other.claim() == daemon.claim())
+/// Waits for the daemons that must go first, and records what the successor needs.
+async fn prepare_stop(pod: &Pod, daemon: Daemon, timeout: Duration) -> Result<(), LockError> {
+    if daemon == Daemon::OvsdbServer {
+        return prepare_ovsdb_server_stop(pod, timeout).await;
+    }
+
+    let is_running_here = pod.node.folder.is_running(daemon)? && pod.claim(daemon).is_own()?;
+    if is_running_here && let Err(error) = prepare_handover(pod, daemon, timeout).await {
+        // Stopping with packet loss is better than not stopping.
+        tracing::warn!("{daemon}: cannot prepare the handover: {error}");
+    }
+    Ok(())
+}
+
+async fn prepare_ovsdb_server_stop(pod: &Pod, timeout: Duration) -> Result<(), LockError> {
+    // The other hook handles a hung ovs-vswitchd. Without this limit, no time would be left to stop
+    // ovsdb-server.
+    let vswitchd_timeout = timeout
+        .saturating_sub(OVSDB_SERVER_STOP_PERIOD)
+        .max(timeout.mul_f64(0.6));
+    if !wait_for_exit(pod, Daemon::OvsVswitchd, vswitchd_timeout).await? {
+        let seconds = vswitchd_timeout.as_secs_f64();
+        tracing::warn!("ovs-vswitchd did not exit within {seconds:.0} s; stopping ovsdb-server");
+    }
+
+    if let Err(error) = prepare_export(pod).await {
+        tracing::error!("flow-restore-wait may be left in the exported database: {error:#}");
+    }
+    Ok(())
+}
+
+async fn prepare_handover(pod: &Pod, daemon: Daemon, timeout: Duration) -> anyhow::Result<()> {
+    pod.node.begin_handover(daemon, timeout).await?;
+    if daemon == Daemon::OvsVswitchd {
+        // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
+        pod.node.save_forwarding_tunnels().await?;
+    }
+    Ok(())
+}
+
+/// Runs after the daemon has exited. The claim must be locked.
+fn finish_stop(pod: &Pod, daemon: Daemon, started_at: Instant) -> anyhow::Result<()> {
+    if daemon == Daemon::OvsdbServer
+        && let Err(error) = export_if_requested(pod)
     {
-        if pod.node.folder.is_running(other)? {
+        tracing::error!("cannot refresh the exported database: {error:#}");
+    }
+
+    let claim_released = release_if_last(pod, daemon)?;
+    let seconds = started_at.elapsed().as_secs_f64();
+    tracing::info!(claim_released, "{daemon}: stopped after {seconds:.2} s");
+    Ok(())
+}
+
+/// Releases the claim if none of the daemons that it covers is running. The claim must be locked.
+pub(super) fn release_if_last(pod: &Pod, daemon: Daemon) -> Result<bool, LockError> {
+    for other in Daemon::ALL {
+        if other.claim_name() == daemon.claim_name() && pod.node.folder.is_running(other)? {
             return Ok(false);
         }
     }
-    pod.claim(daemon).give_up()
+    pod.claim(daemon).release()
 }
 
-/// Waits for the daemon's lock, which the daemon's own process holds to its very end. A vanished socket file would
-/// prove nothing: the successor's may be there already.
-async fn is_gone_within(pod: &Pod, daemon: Daemon, bound: Duration) -> Result<bool, LockError> {
-    let gone = poll(|| Ok((!pod.node.folder.is_running(daemon)?).then_some(())));
-    // Err: it is still there.
-    timeout(bound, gone)
-        .await
-        .map_or(Ok(false), |gone| gone.map(|()| true))
+/// Waits until the daemon's lock is released. Returns `false` on timeout.
+///
+/// The socket file cannot be used for this, because the successor may already have recreated it.
+async fn wait_for_exit(pod: &Pod, daemon: Daemon, limit: Duration) -> Result<bool, LockError> {
+    let exited = poll(|| {
+        let is_running = pod.node.folder.is_running(daemon)?;
+        Ok((!is_running).then_some(()))
+    });
+    match timeout(limit, exited).await {
+        Ok(result) => result.map(|()| true),
+        Err(_) => Ok(false),
+    }
 }

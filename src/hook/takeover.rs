@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::daemon::Daemon;
 use super::foreign::{find_foreign, find_foreign_controller, find_foreign_ovs};
-use super::lock::{LOCK_POLL, LockError};
+use super::lock::{LOCK_POLL_INTERVAL, LockError};
 use super::migration::{self, Source};
 use super::pod::{Node, Pod};
 use crate::model::lists::some_of;
@@ -45,7 +45,7 @@ pub(super) async fn acquire(pod: &Pod, daemon: Daemon) -> anyhow::Result<Option<
             continue;
         }
         let Some(lock) = node.folder.try_lock_daemon(daemon)? else {
-            sleep(LOCK_POLL).await;
+            sleep(LOCK_POLL_INTERVAL).await;
             continue;
         };
 
@@ -64,7 +64,7 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
 
     loop {
         if node.folder.is_running(daemon)? {
-            sleep(LOCK_POLL).await;
+            sleep(LOCK_POLL_INTERVAL).await;
             lock_released_at = Instant::now();
             continue;
         }
@@ -80,20 +80,22 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
             return Ok(());
         };
         if lock_released_at.elapsed() < PIDFILE_RELEASE_TIMEOUT {
-            sleep(LOCK_POLL).await;
+            sleep(LOCK_POLL_INTERVAL).await;
             continue;
         }
 
         if daemon == Daemon::OvsdbServer && Instant::now() >= next_snapshot {
             migration::disown_datapath(node)?;
-            // Our own preStop hook records the forwarding tunnels; the other installation's does not.
-            if let Err(error) = node.note_tunnels().await {
+            // Our preStop hook records the forwarding tunnels, but the other installation's
+            // does not.
+            if let Err(error) = node.save_forwarding_tunnels().await {
                 tracing::debug!("cannot read the BFD state of the running ovs-vswitchd: {error}");
             }
             next_snapshot = Instant::now() + TUNNEL_SNAPSHOT_INTERVAL;
         }
         let message = format!(
-            "{foreign} is running on this host; to migrate the node, delete its pod or stop its service"
+            "{foreign} is running on this host; to migrate the node, delete its pod \
+             or stop its service"
         );
         report_blocker(node, daemon, &message)?;
         is_reported = true;

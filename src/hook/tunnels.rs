@@ -1,15 +1,15 @@
-//! Keeps tunnels forwarding across a restart of `ovs-vswitchd`, until their BFD sessions are up. New sessions start as Down, so
-//! the node would otherwise drop packets to its gateways.
+//! Keeps tunnels forwarding across a restart of `ovs-vswitchd` until their BFD sessions are up.
 //!
-//! ```text
-//! pre-stop hook                 writes the names of the tunnels that forward (`tunnels`)
-//! ovs-vswitchd's entrypoint     takes the names, and while flow-restore-wait is on lets these tunnels forward
-//!                               then, one by one: the session is up, or its time is over -> the session decides again
-//! agent                         Open vSwitch is not ready before these sessions are up, or their time is over
-//! ```
+//! New sessions start in the Down state, so the node would otherwise drop packets to its gateways.
 //!
-//! A tunnel that was down stays down, because its peer may be dead. Only process 1 forces forwarding. The daemon dies with
-//! process 1, so the override never outlasts a crash. A killed daemon leaves no list, and nothing is forced.
+//! 1. The preStop hook saves the names of the tunnels that are forwarding.
+//! 2. The new entrypoint forces these tunnels to forward. It removes each override when the session
+//!    comes up or times out.
+//! 3. The agent reports Open vSwitch as not ready while any of these sessions is pending.
+//!
+//! A tunnel that was down stays down, because its peer may be dead. Only PID 1 sets overrides: the
+//! daemon dies with it, so an override never outlasts a crash. A killed daemon leaves no list, and
+//! nothing is overridden.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,70 +18,74 @@ use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
 use super::daemon::Daemon;
-use super::lock::{LockError, read, replace};
+use super::lock::{LockError, read_state, replace_state};
 use super::pod::Node;
-use super::warm_restart::{FLAG_AT_MOST, Phase, uptime};
+use super::warm_restart::{FLAG_AT_MOST, uptime};
 use crate::ovs::appctl::AppctlError;
 use crate::ovs::tunnels::{Forwarding, Session, sessions, set_forwarding, tell_up};
 
-/// Names of the tunnels that forwarded when `ovs-vswitchd` was told to end.
-const FORWARDING: &str = "tunnels";
-/// Those of them whose sessions its successor still has to bring up.
-const AWAITED: &str = "tunnels.awaited";
-/// An older list is ignored.
-const NAMES_ARE_FRESH_FOR: Duration = Duration::from_secs(60);
-/// How long a session may take to come up once `flow-restore-wait` is off, which is when its packets pass. The far end may
-/// have died meanwhile, and only the session would tell.
-const UP_WITHIN: Duration = Duration::from_secs(10);
-/// How long after a start a session that is not up yet counts as on its way. A gateway's role comes back only then: a peer
-/// whose session is down would not send to it.
-const AWAITED_FOR: Duration = Duration::from_secs(90);
-/// How often to look, while there is something to look for.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Time limit of one poll. Process 1 has other work, so the next poll does the rest.
-const LOOK_AT_MOST: Duration = Duration::from_secs(2);
-/// How long a new `ovsdb-server` may take to listen, and to answer.
-const LISTENS_WITHIN: Duration = Duration::from_secs(5);
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// This is short, so that the entrypoint connects before `ovn-controller` does.
-const CONNECT_EVERY: Duration = Duration::from_millis(1);
+/// State file with the tunnels that were forwarding when `ovs-vswitchd` was stopped.
+const FORWARDING_FILE: &str = "tunnels";
+/// State file with the tunnels whose sessions the new `ovs-vswitchd` has to bring up.
+const PENDING_FILE: &str = "tunnels.awaited";
+/// An older list of forwarding tunnels is ignored.
+const STALE_LIST_THRESHOLD: Duration = Duration::from_secs(60);
+/// How long a session may take to come up after `flow-restore-wait`, which blocks BFD packets, is
+/// cleared. The peer may have died in the meantime, and only the session can detect that.
+const SESSION_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long after a start a session that is down counts as pending. A gateway only resumes its role
+/// afterwards, because a peer whose session is down would not send to it.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// PID 1 has other work, so the remaining tunnels are left to the next poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+const OVSDB_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
+const OVSDB_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Short enough for the entrypoint to connect before `ovn-controller` does.
+const OVSDB_CONNECT_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Node {
-    async fn sessions(&self) -> Result<BTreeMap<String, Session>, AppctlError> {
+    async fn fetch_bfd_sessions(&self) -> Result<BTreeMap<String, Session>, AppctlError> {
         sessions(&Daemon::OvsVswitchd.control_socket(&self.dirs)).await
     }
 
-    /// Records which tunnels forward, before `ovs-vswitchd` stops.
-    pub(super) async fn note_tunnels(&self) -> anyhow::Result<()> {
-        let forwarding = self
-            .sessions()
+    /// Records which tunnels are forwarding, before `ovs-vswitchd` stops.
+    pub(super) async fn save_forwarding_tunnels(&self) -> anyhow::Result<()> {
+        let names: Vec<String> = self
+            .fetch_bfd_sessions()
             .await?
             .into_iter()
-            .filter(|(_, session)| session.forwards);
-        Ok(self.write_names(FORWARDING, forwarding.map(|(name, _)| name).collect())?)
+            .filter(|(_, session)| session.forwards)
+            .map(|(name, _)| name)
+            .collect();
+        Ok(self.write_tunnel_list(FORWARDING_FILE, &names)?)
     }
 
-    /// The tunnels that forwarded before the last restart and have no session yet, for as long as that may still be its
-    /// doing. One that `ovs-vswitchd` does not know counts: it may not have come that far.
+    /// Returns the tunnels that forwarded before a recent restart and whose sessions are not up.
+    ///
+    /// This includes tunnels unknown to `ovs-vswitchd`, which may not have created them yet.
+    #[deprecated(note = "fetch_pending_tunnels")]
     pub async fn tunnels_on_their_way(&self) -> Vec<String> {
-        let mut names = self.read_names(AWAITED, AWAITED_FOR).unwrap_or_default();
+        let mut names = self
+            .read_tunnel_list(PENDING_FILE, PENDING_TIMEOUT)
+            .unwrap_or_default();
         if !names.is_empty()
-            && let Ok(sessions) = self.sessions().await
+            && let Ok(current) = self.fetch_bfd_sessions().await
         {
-            names.retain(|name| !sessions.get(name).is_some_and(|session| session.is_up));
+            names.retain(|name| !is_session_up(current.get(name)));
         }
         names
     }
 
-    /// Tells an `ovsdb-server` that was just started which tunnels are up. Where no `ovs-vswitchd` runs, none is.
+    /// Writes the state of the BFD sessions that are up to a newly started `ovsdb-server`.
     ///
-    /// `Interface.bfd_status` is kept in memory alone (ovs-vswitchd.conf.db(5)), and an `ovs-vswitchd` that outlived
-    /// the server before writes it again a second later. An `ovn-controller` that reads sooner takes its node for cut
-    /// off and gives up the gateway ports for a moment.
-    pub(super) async fn tell_tunnels(&self, server: &mut Child) {
-        // Err: there is no ovs-vswitchd, or it hangs and will say what it knows when it is back.
-        let sessions = self.sessions().await.unwrap_or_default();
-        let up: Vec<&String> = sessions
+    /// `Interface.bfd_status` is ephemeral (ovs-vswitchd.conf.db(5)), and a running `ovs-vswitchd`
+    /// only rewrites it a second later. An `ovn-controller` that reads it sooner considers the node
+    /// disconnected and briefly releases its gateway ports.
+    pub(super) async fn restore_bfd_status(&self, server: &mut Child) {
+        // On error, ovs-vswitchd is not running, or it hangs and will write the status later.
+        let current = self.fetch_bfd_sessions().await.unwrap_or_default();
+        let up: Vec<&String> = current
             .iter()
             .filter(|(_, session)| session.is_up)
             .map(|(name, _)| name)
@@ -89,215 +93,224 @@ impl Node {
         if up.is_empty() {
             return;
         }
-        let deadline = Instant::now() + LISTENS_WITHIN;
-        while let Err(error) = tell_up(&self.dirs.db_socket(), &up, ANSWERS_WITHIN).await {
-            let comes =
+
+        let deadline = Instant::now() + OVSDB_LISTEN_TIMEOUT;
+        while let Err(error) = tell_up(&self.dirs.db_socket(), &up, OVSDB_CALL_TIMEOUT).await {
+            let is_starting =
                 matches!(error, AppctlError::Connect(_)) && matches!(server.try_wait(), Ok(None));
-            if !comes || Instant::now() >= deadline {
+            if !is_starting || Instant::now() >= deadline {
                 tracing::warn!(
-                    "cannot tell ovsdb-server which tunnels are up; gateway ports of this node may move for a moment: {error}"
+                    "cannot restore the BFD status; gateway ports may briefly move: {error}"
                 );
                 return;
             }
-            sleep(CONNECT_EVERY).await;
+            sleep(OVSDB_CONNECT_INTERVAL).await;
         }
-        tracing::info!(
-            "the new ovsdb-server knows of {} tunnels that are up",
-            up.len()
-        );
+        tracing::info!("restored the BFD status of {} tunnels", up.len());
     }
 
-    /// Writes the machine's uptime and the names, a line each.
-    fn write_names(&self, file: &str, names: Vec<String>) -> Result<(), LockError> {
-        let now = uptime().as_millis().to_string();
-        let text: String = [now]
-            .into_iter()
-            .chain(names)
-            .map(|line| line + "\n")
-            .collect();
-        replace(&self.folder.file(file), &text)
+    /// Writes the machine's uptime in milliseconds, followed by one name per line.
+    fn write_tunnel_list(&self, file: &str, names: &[String]) -> Result<(), LockError> {
+        let mut text = format!("{}\n", uptime().as_millis());
+        for name in names {
+            text.push_str(name);
+            text.push('\n');
+        }
+        replace_state(&self.folder.file(file), &text)
     }
 
-    fn read_names(&self, file: &str, fresh_for: Duration) -> Result<Vec<String>, LockError> {
-        Ok(fresh_names(
-            &read(&self.folder.file(file))?,
-            uptime(),
-            fresh_for,
-        ))
+    fn read_tunnel_list(&self, file: &str, max_age: Duration) -> Result<Vec<String>, LockError> {
+        let text = read_state(&self.folder.file(file))?;
+        Ok(parse_tunnel_list(&text, uptime(), max_age))
+    }
+
+    /// Consumes the list of the previous `ovs-vswitchd`, and marks its tunnels as pending.
+    fn take_forwarding_tunnels(&self) -> Result<Vec<String>, LockError> {
+        let names = self.read_tunnel_list(FORWARDING_FILE, STALE_LIST_THRESHOLD)?;
+        if !names.is_empty() {
+            self.write_tunnel_list(FORWARDING_FILE, &[])?;
+            self.write_tunnel_list(PENDING_FILE, &names)?;
+        }
+        Ok(names)
     }
 }
 
-fn fresh_names(text: &str, now: Duration, fresh_for: Duration) -> Vec<String> {
+/// Returns the names in a list, or none if it is malformed or stale.
+fn parse_tunnel_list(text: &str, now: Duration, max_age: Duration) -> Vec<String> {
     let mut lines = text.lines();
-    let since = lines
-        .next()
-        .and_then(|line| line.parse().ok())
-        .map(Duration::from_millis);
-    // A time in the future is from before a reboot.
-    let is_fresh = since
-        .and_then(|since| now.checked_sub(since))
-        .is_some_and(|age| age < fresh_for);
-    lines.filter(|_| is_fresh).map(str::to_owned).collect()
+    let Some(Ok(written_at)) = lines.next().map(str::parse) else {
+        return Vec::new();
+    };
+
+    // A timestamp in the future is from before a reboot.
+    match now.checked_sub(Duration::from_millis(written_at)) {
+        Some(age) if age < max_age => lines.map(str::to_owned).collect(),
+        _ => Vec::new(),
+    }
 }
 
-/// What to tell `ovs-vswitchd` about one tunnel, if anything. `released_for`: how long `flow-restore-wait` has been off;
-/// `session`: none while `ovs-vswitchd` does not know it. Pure.
-fn decide(session: Option<&Session>, released_for: Option<Duration>) -> Option<Forwarding> {
-    let is_over = released_for.is_some_and(|released| released >= UP_WITHIN);
-    if is_over || session.is_some_and(|session| session.is_up) {
+fn is_session_up(session: Option<&Session>) -> bool {
+    session.is_some_and(|session| session.is_up)
+}
+
+/// Returns the forwarding mode to set for a tunnel, or `None` to leave it unchanged.
+///
+/// `session` is `None` until `ovs-vswitchd` has created the tunnel. `released_for` is the time
+/// since `flow-restore-wait` was cleared.
+fn plan_override(session: Option<&Session>, released_for: Option<Duration>) -> Option<Forwarding> {
+    let timed_out = released_for.is_some_and(|elapsed| elapsed >= SESSION_UP_TIMEOUT);
+    if timed_out || is_session_up(session) {
         return Some(Forwarding::BySession);
     }
-    session
-        .is_some_and(|session| !session.forwards)
-        .then_some(Forwarding::Always)
+    match session {
+        Some(session) if !session.forwards => Some(Forwarding::Always),
+        _ => None,
+    }
 }
 
-/// The tunnels of one `ovs-vswitchd`, kept by its parent.
+/// The BFD forwarding overrides of one `ovs-vswitchd` process.
 #[derive(Debug)]
-pub(super) struct Tunnels {
-    /// Tunnels that do not follow their BFD session yet.
-    kept: Vec<String>,
-    begun: Instant,
-    released: Option<Instant>,
+pub(super) struct TunnelOverrides {
+    /// Tunnels that have not been returned to their BFD session yet.
+    tunnels: Vec<String>,
+    started_at: Instant,
+    /// When `flow-restore-wait` was cleared.
+    released_at: Option<Instant>,
 }
 
-impl Tunnels {
-    /// Consumes the list of the previous `ovs-vswitchd`, and marks these tunnels as awaited.
-    pub(super) fn take(node: &Node) -> Self {
-        let taken = node
-            .read_names(FORWARDING, NAMES_ARE_FRESH_FOR)
-            .and_then(|names| {
-                if !names.is_empty() {
-                    node.write_names(FORWARDING, Vec::new())?;
-                    node.write_names(AWAITED, names.clone())?;
-                }
-                Ok(names)
-            });
-        let names = taken.unwrap_or_else(|error| {
+impl TunnelOverrides {
+    /// Takes over the tunnels that the previous `ovs-vswitchd` was forwarding on.
+    pub(super) fn load(node: &Node) -> Self {
+        let mut tunnels = node.take_forwarding_tunnels().unwrap_or_else(|error| {
             tracing::warn!(
-                "cannot read which tunnels forwarded; they may drop packets until their BFD sessions are up: {error}"
+                "cannot read the saved tunnels; they may drop packets until BFD is up: {error}"
             );
             Vec::new()
         });
-        // Any other parent could die and leave a daemon behind that takes every far end for alive.
-        let kept = if std::process::id() == 1 {
-            names
-        } else {
-            Vec::new()
-        };
+        // Any other parent could die and leave behind a daemon that treats every peer as alive.
+        if std::process::id() != 1 {
+            tunnels.clear();
+        }
+
         Self {
-            kept,
-            begun: Instant::now(),
-            released: None,
+            tunnels,
+            started_at: Instant::now(),
+            released_at: None,
         }
     }
 
-    /// Updates the overrides. Returns the next pause, or None once every tunnel follows its BFD session.
-    pub(super) async fn look(&mut self, node: &Node) -> Option<Duration> {
-        if self.kept.is_empty() {
+    /// Updates the overrides. Returns the delay until the next call, or `None` if none is left.
+    pub(super) async fn reconcile(&mut self, node: &Node) -> Option<Duration> {
+        if self.tunnels.is_empty() {
             return None;
         }
+
         let now = Instant::now();
-        let is_held = node
-            .read(Daemon::OvsVswitchd)
-            .is_some_and(|note| note.phase == Phase::Held);
-        if self.released.is_none() && (!is_held || now - self.begun >= FLAG_AT_MOST) {
-            self.released = Some(now);
+        let is_held = node.read_flow_hold().is_some() && now - self.started_at < FLAG_AT_MOST;
+        if !is_held {
+            self.released_at.get_or_insert(now);
         }
-        // Err: it is not that far yet, or is about to end.
-        if let Ok(sessions) = node.sessions().await {
-            self.take_steps(
-                node,
-                &sessions,
-                self.released.map(|released| now - released),
-            )
-            .await;
+
+        // This fails while ovs-vswitchd is starting or exiting.
+        if let Ok(current) = node.fetch_bfd_sessions().await {
+            let released_for = self.released_at.map(|released_at| now - released_at);
+            self.apply(node, &current, released_for).await;
         }
-        if self.kept.is_empty() {
-            let after = self.begun.elapsed().as_secs_f64();
-            tracing::info!("the tunnels' sessions decide again, {after:.1} s after the start");
+
+        if self.tunnels.is_empty() {
+            let seconds = self.started_at.elapsed().as_secs_f64();
+            tracing::info!("removed all BFD forwarding overrides {seconds:.1} s after the start");
             return None;
         }
-        // With a thousand tunnels a look takes long.
-        Some(LOOK_EVERY.max(now.elapsed()))
+        // With a thousand tunnels, a poll can take longer than the interval.
+        Some(POLL_INTERVAL.max(now.elapsed()))
     }
 
-    async fn take_steps(
+    async fn apply(
         &mut self,
         node: &Node,
-        sessions: &BTreeMap<String, Session>,
+        current: &BTreeMap<String, Session>,
         released_for: Option<Duration>,
     ) {
         let socket = Daemon::OvsVswitchd.control_socket(&node.dirs);
-        let begun = Instant::now();
-        for name in std::mem::take(&mut self.kept) {
-            let session = sessions.get(&name);
-            let step = decide(session, released_for).filter(|_| begun.elapsed() < LOOK_AT_MOST);
-            let Some(forwarding) = step else {
-                self.kept.push(name);
-                continue;
+        let deadline = Instant::now() + POLL_TIMEOUT;
+
+        for name in std::mem::take(&mut self.tunnels) {
+            let session = current.get(&name);
+            let forwarding = match plan_override(session, released_for) {
+                Some(forwarding) if Instant::now() < deadline => forwarding,
+                _ => {
+                    self.tunnels.push(name);
+                    continue;
+                }
             };
-            let is_over = forwarding == Forwarding::BySession;
-            if is_over && !session.is_some_and(|session| session.is_up) {
-                let bound = UP_WITHIN.as_secs();
+
+            let removes_override = forwarding == Forwarding::BySession;
+            if removes_override && !is_session_up(session) {
                 tracing::warn!(
-                    "tunnel {name}: no session within {bound} s; packets pass only once its BFD session is up"
+                    "tunnel {name}: BFD is still down after {} s; not forwarding until it is up",
+                    SESSION_UP_TIMEOUT.as_secs()
                 );
             }
             match set_forwarding(&socket, &name, forwarding).await {
-                Ok(()) if is_over => continue,
+                Ok(()) if removes_override => continue,
                 Ok(()) => {}
-                // The interface is gone, and its override with it. A new interface of that name has none.
+                // The interface was deleted, and its override with it.
                 Err(AppctlError::Refused(_)) => continue,
                 Err(error) => tracing::warn!("tunnel {name}: {error}"),
             }
-            self.kept.push(name);
+            self.tunnels.push(name);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rstest::rstest;
+
     use super::*;
 
-    #[test]
-    fn only_fresh_names_count() {
-        let names = |text, now| fresh_names(text, Duration::from_secs(now), NAMES_ARE_FRESH_FOR);
-        assert_eq!(names("100000\na\nb", 120), ["a", "b"]);
-        // Too old, or noted before a reboot.
-        for now in [160, 50] {
-            assert!(names("100000\na", now).is_empty());
-        }
-        for text in ["", "\n", "100000", "a\nb\n"] {
-            assert!(names(text, 120).is_empty(), "{text:?}");
-        }
+    const DOWN: Session = Session {
+        forwards: false,
+        is_up: false,
+    };
+    const FORCED: Session = Session {
+        forwards: true,
+        is_up: false,
+    };
+    const UP: Session = Session {
+        forwards: true,
+        is_up: true,
+    };
+
+    #[rstest]
+    #[case::fresh("100000\na\nb", 120, &["a", "b"])]
+    #[case::stale("100000\na", 160, &[])]
+    #[case::before_reboot("100000\na", 50, &[])]
+    #[case::empty("", 120, &[])]
+    #[case::blank_line("\n", 120, &[])]
+    #[case::no_names("100000", 120, &[])]
+    #[case::no_timestamp("a\nb\n", 120, &[])]
+    fn parses_tunnel_list(#[case] text: &str, #[case] now: u64, #[case] expected: &[&str]) {
+        let names = parse_tunnel_list(text, Duration::from_secs(now), STALE_LIST_THRESHOLD);
+        assert_eq!(names, expected);
     }
 
-    #[test]
-    fn a_tunnel_forwards_until_its_session_is_up_or_its_time_is_over() {
-        let session = |forwards, is_up| Session { forwards, is_up };
-        let (down, kept, up) = (
-            session(false, false),
-            session(true, false),
-            session(true, true),
-        );
-        let (always, by_session) = (Some(Forwarding::Always), Some(Forwarding::BySession));
-        // (its session, seconds since flow-restore-wait is off, what to say)
-        for (session, released, said) in [
-            (None, None, None),
-            (Some(&down), None, always),
-            (Some(&kept), None, None),
-            (Some(&kept), Some(9), None),
-            (Some(&up), Some(1), by_session),
-            (Some(&kept), Some(10), by_session),
-            (None, Some(10), by_session),
-            (Some(&up), None, by_session),
-        ] {
-            assert_eq!(
-                decide(session, released.map(Duration::from_secs)),
-                said,
-                "{session:?} {released:?}"
-            );
-        }
+    #[rstest]
+    #[case::not_created(None, None, None)]
+    #[case::down(Some(DOWN), None, Some(Forwarding::Always))]
+    #[case::forced(Some(FORCED), None, None)]
+    #[case::before_timeout(Some(FORCED), Some(9), None)]
+    #[case::up(Some(UP), Some(1), Some(Forwarding::BySession))]
+    #[case::timed_out(Some(FORCED), Some(10), Some(Forwarding::BySession))]
+    #[case::never_created(None, Some(10), Some(Forwarding::BySession))]
+    #[case::up_while_held(Some(UP), None, Some(Forwarding::BySession))]
+    fn overrides_until_up_or_timeout(
+        #[case] session: Option<Session>,
+        #[case] released_secs: Option<u64>,
+        #[case] expected: Option<Forwarding>,
+    ) {
+        let released_for = released_secs.map(Duration::from_secs);
+        assert_eq!(plan_override(session.as_ref(), released_for), expected);
     }
 }

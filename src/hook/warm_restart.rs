@@ -1,17 +1,16 @@
-//! The steps of a warm restart, during which the kernel keeps forwarding. Hooks, entrypoints and the agent call them. A watchdog
-//! limits how long a restart lasts.
+//! The steps of a warm restart, during which the kernel keeps forwarding.
 //!
-//! ```text
-//! ovs-vswitchd      starts with flow-restore-wait: the kernel's flows stay until the bridge's tables are full again
-//! ovn-controller    leaves the old flows in the tables until it has new ones, and is noted as on its way until these are
-//!                   in, so that ovs-vswitchd does not restart meanwhile
-//! ```
+//! - `ovs-vswitchd` starts with `flow-restore-wait`, so the kernel keeps its flows until the
+//!   OpenFlow tables have been refilled.
+//! - `ovn-controller` leaves the old flows in the tables until it has computed new ones.
+//!   `ovs-vswitchd` is not restarted until they are installed.
 //!
-//! One short file for each of the two says what is in flight, so that whoever comes later can end it. The agent ends it
-//! as soon as what it observes allows; process 1 of `ovs-vswitchd`'s container takes the flag away when its time is
-//! over. Each step happens under one lock.
+//! A state file per daemon records the restart in progress, so that any later process can finish
+//! it. Normally the agent does so as soon as the flows are installed. Otherwise a watchdog in PID 1
+//! of the `ovs-vswitchd` container clears the flag after a timeout. One lock serializes all steps.
 
 use std::fs::File;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
@@ -19,62 +18,66 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::changes::Changes;
 use super::daemon::Daemon;
-use super::lock::{LockError, poll, read, replace, try_lock};
+use super::lock::{LockError, poll, read_state, replace_state, try_lock};
 use super::pod::Node;
 use crate::ovs::datapath;
 
-/// `flow-restore-wait` is never on for longer.
+/// How long `flow-restore-wait` may stay set.
+#[deprecated(note = "FLOW_RESTORE_WAIT_TIMEOUT")]
 pub const FLAG_AT_MOST: Duration = Duration::from_secs(60);
-/// The flows of a started `ovn-controller` hold nothing up for longer.
+/// How long to wait for a new `ovn-controller` to install its flows.
+#[deprecated(note = "FLOW_INSTALL_TIMEOUT")]
 pub const ARRIVAL_AT_MOST: Duration = Duration::from_secs(40);
-/// A pod terminates within this time. An older `stopping` note is stale.
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
-/// A standby starts its daemon within this time. The other daemon does not wait longer for it.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(5);
-/// Time that a stop reserves for itself while it waits for the other daemon's hand-over.
-const FOR_THE_STOP_ITSELF: Duration = Duration::from_secs(10);
-/// How long a step waits for another one. Each is a few short calls.
-const STEP_BOUND: Duration = Duration::from_secs(10);
-/// How often a stop looks whether the time of the other daemon's hand-over is over, and a flag that stays is tried
-/// again.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A pod terminates within this time, so an older [`Phase::Stopping`] is stale.
+const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
+/// How long the other daemon waits for a standby to start the successor of a stopped daemon.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// The part of a stop's timeout that is not spent on waiting for the other daemon's handover.
+const RESERVED_STOP_PERIOD: Duration = Duration::from_secs(10);
+/// Each step holds the lock for a few short calls.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often to check whether the other daemon's handover expired, and to retry clearing the flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How far the warm restart of a daemon is.
+/// The phase of a daemon's warm restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
 pub enum Phase {
-    /// The old daemon is told to end; nothing has to be undone.
+    /// The old daemon is being stopped. There is nothing to undo yet.
     Stopping,
-    /// The new one starts: `flow-restore-wait` is on, or the flows of `ovn-controller` are not in yet.
+    /// The new daemon is starting: `flow-restore-wait` is set, or `ovn-controller` has not
+    /// installed its flows yet.
     Held,
     /// The wait timed out, and the flows are still missing.
     Overdue,
 }
 
-/// State of one daemon's warm restart: the one line of its file.
+/// The state of a daemon's warm restart, stored as `PHASE MILLISECONDS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[deprecated(note = "Handover")]
 pub struct HandOver {
+    /// The current phase.
     pub phase: Phase,
-    /// When the phase began, as uptime of the machine. A reboot ends every warm restart.
+    /// The machine's [`uptime`] when the phase began. A reboot ends every warm restart.
     pub since: Duration,
 }
 
 impl HandOver {
-    /// Returns the age of the phase. A start in the future is from before a reboot and counts as expired.
+    /// Returns the age of the phase. A start in the future predates a reboot and counts as expired.
     pub fn age(&self, now: Duration) -> Duration {
         now.checked_sub(self.since).unwrap_or(Duration::MAX)
     }
 
-    /// True while the other daemon should stay up.
+    /// Returns whether this restart of `daemon` should still delay a stop of the other daemon.
     pub fn is_in_flight(&self, daemon: Daemon, now: Duration) -> bool {
-        let bound = match (self.phase, daemon) {
+        let max_age = match (self.phase, daemon) {
             (Phase::Overdue, _) => return false,
-            (Phase::Stopping, _) => SUCCESSOR_WITHIN,
+            (Phase::Stopping, _) => SUCCESSOR_TIMEOUT,
             (Phase::Held, Daemon::OvnController) => ARRIVAL_AT_MOST,
-            // This ovn-controller gets half of the time to install flows. The other half is for its successor.
+            // The running ovn-controller gets half of the time, and its successor the other half.
             (Phase::Held, _) => FLAG_AT_MOST / 2,
         };
-        self.age(now) < bound
+        self.age(now) < max_age
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -85,15 +88,17 @@ impl HandOver {
         })
     }
 
-    fn text(self) -> String {
+    fn serialize(self) -> String {
         format!("{} {}\n", self.phase, self.since.as_millis())
     }
 }
 
-/// The machine's uptime, which no clock change moves, in whole hundredths of a second: a program of an earlier version
-/// reads it from `/proc/uptime`, and must not meet a note of the future.
+/// Returns the machine's uptime, which is unaffected by changes to the system clock.
+///
+/// It is truncated to hundredths of a second. Earlier versions read `/proc/uptime`, and must not
+/// find a timestamp in the future.
 pub fn uptime() -> Duration {
-    // Err: never, Linux has had this clock for long.
+    // Every supported kernel has this clock.
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME)
         .map(Duration::from)
         .unwrap_or_default();
@@ -101,243 +106,265 @@ pub fn uptime() -> Duration {
 }
 
 impl Node {
-    /// Reads the daemon's restart state. A stale `stopping` note is ignored: the stop failed, or no successor started.
-    pub fn read(&self, daemon: Daemon) -> Option<HandOver> {
-        let hand_over =
-            HandOver::parse(&read(&self.folder.file(format!("{daemon}.hand-over"))).ok()?)?;
-        let is_old = hand_over.age(uptime()) >= ENDS_WITHIN;
-        (hand_over.phase != Phase::Stopping || !is_old).then_some(hand_over)
+    fn handover_file(&self, daemon: Daemon) -> PathBuf {
+        self.folder.file(format!("{daemon}.hand-over"))
     }
 
-    fn write(&self, daemon: Daemon, hand_over: Option<HandOver>) -> Result<(), LockError> {
-        if self.read(daemon) == hand_over {
+    /// Reads the state of the daemon's warm restart.
+    ///
+    /// A stale [`Phase::Stopping`] is ignored: the stop failed, or no successor started.
+    #[deprecated(note = "read_handover")]
+    pub fn read(&self, daemon: Daemon) -> Option<HandOver> {
+        let text = read_state(&self.handover_file(daemon)).ok()?;
+        let handover = HandOver::parse(&text)?;
+        if handover.phase == Phase::Stopping && handover.age(uptime()) >= TERMINATION_GRACE_PERIOD {
+            return None;
+        }
+        Some(handover)
+    }
+
+    /// Reads the state of `ovs-vswitchd`'s restart if it is in [`Phase::Held`].
+    pub(super) fn read_flow_hold(&self) -> Option<HandOver> {
+        self.read(Daemon::OvsVswitchd)
+            .filter(|handover| handover.phase == Phase::Held)
+    }
+
+    fn write_handover(&self, daemon: Daemon, handover: Option<HandOver>) -> Result<(), LockError> {
+        if self.read(daemon) == handover {
             return Ok(());
         }
-        let text = hand_over.map(HandOver::text).unwrap_or_default();
-        replace(&self.folder.file(format!("{daemon}.hand-over")), &text)
+        let text = handover.map(HandOver::serialize).unwrap_or_default();
+        replace_state(&self.handover_file(daemon), &text)
     }
 
-    fn note(&self, daemon: Daemon, phase: Phase) -> Result<(), LockError> {
-        self.write(
-            daemon,
-            Some(HandOver {
-                phase,
-                since: uptime(),
-            }),
-        )
+    fn enter_phase(&self, daemon: Daemon, phase: Phase) -> Result<(), LockError> {
+        let since = uptime();
+        self.write_handover(daemon, Some(HandOver { phase, since }))
     }
 
-    /// Takes the lock that serializes the steps. After a timeout the step runs without it, because a stuck process must not block
-    /// the removal of the flag.
-    async fn step(&self) -> Result<Option<File>, LockError> {
+    /// Enters [`Phase::Overdue`] but keeps the start time, so that flows installed since count.
+    fn mark_overdue(&self, daemon: Daemon) -> Result<(), LockError> {
+        let since = match self.read(daemon) {
+            Some(handover) if handover.phase != Phase::Stopping => handover.since,
+            // The start time is unknown if we did not set the flag, so flows of any age count.
+            _ => Duration::ZERO,
+        };
+        let phase = Phase::Overdue;
+        self.write_handover(daemon, Some(HandOver { phase, since }))
+    }
+
+    /// Takes the lock that serializes the steps.
+    ///
+    /// Returns `None` on timeout. The step then runs without the lock, because a stuck process must
+    /// not prevent the flag from being cleared.
+    async fn lock_warm_restart(&self) -> Result<Option<File>, LockError> {
         let path = self.folder.file("warm-restart.lock");
-        timeout(STEP_BOUND, poll(|| try_lock(&path)))
-            .await
-            .ok()
-            .transpose()
+        match timeout(LOCK_TIMEOUT, poll(|| try_lock(&path))).await {
+            Ok(lock) => lock.map(Some),
+            Err(_) => Ok(None),
+        }
     }
 
-    /// Right before `ovs-vswitchd` starts: sets the flag, unless there are no flows in the kernel to keep. True when it is set.
+    /// Sets `flow-restore-wait` before `ovs-vswitchd` starts, unless there are no kernel flows to
+    /// preserve. Returns whether it was set.
     pub(super) async fn hold_flows(&self) -> anyhow::Result<bool> {
-        let _step = self.step().await?;
+        let _lock = self.lock_warm_restart().await?;
         datapath::forget_old_flows(&self.dirs).await?;
         if datapath::is_in_kernel(&self.dirs).await? != Some(true) {
-            self.write(Daemon::OvsVswitchd, None)?;
+            self.write_handover(Daemon::OvsVswitchd, None)?;
             return Ok(false);
         }
-        // The note comes first. If this process dies in between, the agent clears a note without a flag within seconds. A flag without
-        // a note would stay for a minute.
-        self.note(Daemon::OvsVswitchd, Phase::Held)?;
+
+        // Write the state first. If this process dies in between, the agent clears a state without
+        // a flag within seconds, whereas a flag without a state would stay for a minute.
+        self.enter_phase(Daemon::OvsVswitchd, Phase::Held)?;
         datapath::set_flow_restore_wait(&self.dirs).await?;
         Ok(true)
     }
 
-    /// Takes the flag away. `overdue` stays in the file until the flows are in, for the agent to report.
+    /// Clears `flow-restore-wait`.
+    ///
+    /// If `overdue`, the state stays [`Phase::Overdue`] until the flows are installed, so that the
+    /// agent can report it.
     pub async fn release_flows(&self, overdue: bool) -> anyhow::Result<()> {
-        let _step = self.step().await?;
-        let before = self.read(Daemon::OvsVswitchd);
-        // The note comes first: the agent reads it when the database changes. If it cannot be written, the flag is removed all the
-        // same.
-        if overdue && let Err(error) = self.note_overdue(Daemon::OvsVswitchd) {
-            tracing::warn!("that the flows are overdue will not be reported: {error}");
+        let _lock = self.lock_warm_restart().await?;
+        let previous = self.read(Daemon::OvsVswitchd);
+
+        // Write the state first, because the agent reads it when the database changes. The flag is
+        // cleared even if this fails.
+        if overdue && let Err(error) = self.mark_overdue(Daemon::OvsVswitchd) {
+            tracing::warn!("cannot record that the flows are overdue: {error}");
         }
-        // A vswitchd that is away cannot take anything up; it finds the flag gone when it starts.
+
+        // Only a running ovs-vswitchd can acknowledge the change.
         let wait = self.folder.is_running(Daemon::OvsVswitchd)?;
         if let Err(error) = datapath::remove_flow_restore_wait(&self.dirs, wait).await {
-            self.write(Daemon::OvsVswitchd, before)?;
+            self.write_handover(Daemon::OvsVswitchd, previous)?;
             return Err(error.into());
         }
+
         if !overdue {
-            self.write(Daemon::OvsVswitchd, None)?;
+            self.write_handover(Daemon::OvsVswitchd, None)?;
         }
         Ok(())
     }
 
-    fn held(&self) -> Option<HandOver> {
-        self.read(Daemon::OvsVswitchd)
-            .filter(|hand_over| hand_over.phase == Phase::Held)
-    }
-
-    /// Removes the flag if the entrypoint set it and then did not start `ovs-vswitchd`.
-    pub(super) async fn give_up_flows(&self) {
-        if self.held().is_some()
-            && !self.folder.is_running(Daemon::OvsVswitchd).unwrap_or(true)
-            && let Err(error) = self.release_flows(false).await
+    /// Clears `flow-restore-wait` if the entrypoint set it but did not start `ovs-vswitchd`.
+    pub(super) async fn cancel_flow_hold(&self) {
+        if self.read_flow_hold().is_none()
+            || self.folder.is_running(Daemon::OvsVswitchd).unwrap_or(true)
         {
-            tracing::warn!("flow-restore-wait may be left on for the next start: {error}");
+            return;
+        }
+        if let Err(error) = self.release_flows(false).await {
+            tracing::warn!("flow-restore-wait may still be set at the next start: {error}");
         }
     }
 
-    /// The watchdog in process 1 of the `ovs-vswitchd` container: removes the flag after `at_most`. Returns the next pause, or
-    /// None once our flag is gone. Only the next start sets it again.
-    pub(super) async fn limit_flag(&self, at_most: Duration) -> Option<Duration> {
-        let left = at_most.saturating_sub(self.held()?.age(uptime()));
-        if !left.is_zero() {
-            return Some(left);
+    /// Clears `flow-restore-wait` once it has been set for `timeout`.
+    ///
+    /// Returns the delay until the next call, or `None` once the flag is cleared. Only the next
+    /// start sets it again.
+    pub(super) async fn run_watchdog(&self, timeout: Duration) -> Option<Duration> {
+        let hold = self.read_flow_hold()?;
+        let remaining = timeout.saturating_sub(hold.age(uptime()));
+        if !remaining.is_zero() {
+            return Some(remaining);
         }
-        let bound = at_most.as_secs_f64();
+
+        let seconds = timeout.as_secs_f64();
         match self.release_flows(true).await {
-            Ok(()) => tracing::warn!(
-                "flow-restore-wait was on for {bound:.0} s: the watchdog took it away"
-            ),
+            Ok(()) => tracing::warn!("the watchdog cleared flow-restore-wait after {seconds:.0} s"),
             Err(error) => {
-                tracing::error!("flow-restore-wait is on for {bound:.0} s and stays: {error}")
+                tracing::error!("cannot clear flow-restore-wait after {seconds:.0} s: {error}");
             }
         }
-        Some(LOOK_EVERY)
+        Some(POLL_INTERVAL)
     }
 
-    /// Keeps the time of the start: the flows may have come since.
-    fn note_overdue(&self, daemon: Daemon) -> Result<(), LockError> {
-        let held = self
-            .read(daemon)
-            .filter(|hand_over| hand_over.phase != Phase::Stopping);
-        // The start time is unknown if we did not set the flag. Flows of any age count then.
-        let since = held.map_or(Duration::ZERO, |hand_over| hand_over.since);
-        self.write(
-            daemon,
-            Some(HandOver {
-                phase: Phase::Overdue,
-                since,
-            }),
-        )
-    }
-
-    /// Keeps the old flows and records the restart, right before `ovn-controller` starts.
-    pub(super) async fn expect_flows(&self) -> Result<(), LockError> {
+    /// Preserves the old flows and records the restart, before `ovn-controller` starts.
+    pub(super) async fn begin_flow_install(&self) -> Result<(), LockError> {
         if let Err(error) = datapath::keep_old_flows(&self.dirs).await {
-            tracing::warn!(
-                "ovn-controller may empty the tables before it has new flows, and lose packets: {error}"
-            );
+            tracing::warn!("ovn-controller may clear the old flows too early: {error}");
         }
         if let Err(error) = datapath::forget_nb_cfg(&self.dirs).await {
-            tracing::warn!("the flows of this start may be taken for complete too early: {error}");
+            tracing::warn!("the new flows may be considered complete too early: {error}");
         }
-        let _step = self.step().await?;
-        self.note(Daemon::OvnController, Phase::Held)
+
+        let _lock = self.lock_warm_restart().await?;
+        self.enter_phase(Daemon::OvnController, Phase::Held)
     }
 
     /// Records that the flows of `ovn-controller` are installed, or that they are `overdue`.
+    #[deprecated(note = "finish_flow_install")]
     pub async fn flows_arrived(&self, overdue: bool) -> anyhow::Result<()> {
-        let _step = self.step().await?;
-        let noted = if overdue {
-            self.note_overdue(Daemon::OvnController)
+        let _lock = self.lock_warm_restart().await?;
+        if overdue {
+            self.mark_overdue(Daemon::OvnController)?;
         } else {
-            self.write(Daemon::OvnController, None)
-        };
-        Ok(noted?)
+            self.write_handover(Daemon::OvnController, None)?;
+        }
+        Ok(())
     }
 
-    /// Before `ovs-vswitchd` or `ovn-controller` is told to end: lets a hand-over of the other one finish, within a bound, and notes
-    /// this one. Whoever notes first goes first, so neither waits for the other for ever.
-    pub(super) async fn before_stop(
+    /// Waits for a handover of the other daemon to finish, then marks `daemon` as stopping.
+    ///
+    /// The daemon that is marked first goes first, so the two cannot deadlock.
+    pub(super) async fn begin_handover(
         &self,
         daemon: Daemon,
-        bound: Duration,
+        stop_timeout: Duration,
     ) -> Result<(), LockError> {
         let other = if daemon == Daemon::OvnController {
             Daemon::OvsVswitchd
         } else {
             Daemon::OvnController
         };
-        let deadline = Instant::now() + patience_for_the_other(bound);
+        let deadline = Instant::now() + other_handover_timeout(stop_timeout);
         let changes = Changes::of(&self.folder);
-        let mut said = false;
+        let mut is_logged = false;
+
         loop {
-            let step = self.step().await?;
-            let in_flight = self
+            let lock = self.lock_warm_restart().await?;
+            let is_blocked = self
                 .read(other)
-                .is_some_and(|hand_over| hand_over.is_in_flight(other, uptime()));
-            if !in_flight || Instant::now() >= deadline {
-                return self.note(daemon, Phase::Stopping);
+                .is_some_and(|handover| handover.is_in_flight(other, uptime()));
+            if !is_blocked || Instant::now() >= deadline {
+                return self.enter_phase(daemon, Phase::Stopping);
             }
-            drop(step);
-            if !said {
-                tracing::info!("{daemon}: waits for the hand-over of {other}");
-                said = true;
+            drop(lock);
+
+            if !is_logged {
+                tracing::info!("{daemon}: waiting for the handover of {other}");
+                is_logged = true;
             }
-            // Err: nothing changed, but its time may be over.
-            let _ = timeout_at(deadline.min(Instant::now() + LOOK_EVERY), changes.next()).await;
+            // The other handover can expire without any file changing.
+            let next_poll = deadline.min(Instant::now() + POLL_INTERVAL);
+            let _ = timeout_at(next_poll, changes.next()).await;
         }
     }
 }
 
-/// How long a stop that has this much time waits for the other daemon's hand-over.
-fn patience_for_the_other(bound: Duration) -> Duration {
-    bound
-        .saturating_sub(FOR_THE_STOP_ITSELF)
-        .max(bound.mul_f64(0.5))
+/// Returns how much of `stop_timeout` may be spent on waiting for the other daemon's handover.
+fn other_handover_timeout(stop_timeout: Duration) -> Duration {
+    stop_timeout
+        .saturating_sub(RESERVED_STOP_PERIOD)
+        .max(stop_timeout.mul_f64(0.5))
 }
 
 #[cfg(test)]
 mod tests {
+    use rstest::rstest;
+
     use super::*;
 
+    /// Checks a handover that began at an uptime of 100 seconds.
+    fn in_flight_at(phase: Phase, daemon: Daemon, now: u64) -> bool {
+        let since = Duration::from_secs(100);
+        HandOver { phase, since }.is_in_flight(daemon, Duration::from_secs(now))
+    }
+
     #[test]
-    fn a_hand_over_is_one_line_and_anything_else_is_none() {
+    fn state_round_trips() {
+        let since = Duration::from_millis(12_345);
         for phase in [Phase::Stopping, Phase::Held, Phase::Overdue] {
-            let hand_over = HandOver {
-                phase,
-                since: Duration::from_millis(12_345),
-            };
-            assert_eq!(HandOver::parse(&hand_over.text()), Some(hand_over));
+            let handover = HandOver { phase, since };
+            assert_eq!(HandOver::parse(&handover.serialize()), Some(handover));
         }
+    }
+
+    #[test]
+    fn ignores_malformed_state() {
         for text in ["", "held", "held x", "other 5"] {
             assert_eq!(HandOver::parse(text), None);
         }
     }
 
+    #[rstest]
+    #[case(Phase::Stopping, Daemon::OvsVswitchd, 105)]
+    #[case(Phase::Stopping, Daemon::OvnController, 105)]
+    #[case(Phase::Held, Daemon::OvnController, 140)]
+    #[case(Phase::Held, Daemon::OvsVswitchd, 130)]
+    fn handover_expires(#[case] phase: Phase, #[case] daemon: Daemon, #[case] expiry: u64) {
+        assert!(in_flight_at(phase, daemon, expiry - 1));
+        assert!(!in_flight_at(phase, daemon, expiry));
+    }
+
     #[test]
-    fn the_other_daemon_waits_only_as_long_as_it_makes_sense() {
-        let at = |phase| HandOver {
-            phase,
-            since: Duration::from_secs(100),
-        };
-        let in_flight =
-            |phase, daemon, now| at(phase).is_in_flight(daemon, Duration::from_secs(now));
-        // (phase, daemon, first second in which nobody waits any more)
-        for (phase, daemon, over) in [
-            (Phase::Stopping, Daemon::OvsVswitchd, 105),
-            (Phase::Stopping, Daemon::OvnController, 105),
-            (Phase::Held, Daemon::OvnController, 140),
-            (Phase::Held, Daemon::OvsVswitchd, 130),
-        ] {
-            assert!(
-                in_flight(phase, daemon, over - 1) && !in_flight(phase, daemon, over),
-                "{phase:?} {daemon}"
-            );
-        }
-        assert!(!in_flight(Phase::Overdue, Daemon::OvsVswitchd, 100));
-        // A short hook keeps half for itself.
-        assert_eq!(
-            patience_for_the_other(Duration::from_secs(40)),
-            Duration::from_secs(30)
-        );
-        assert_eq!(
-            patience_for_the_other(Duration::from_secs(6)),
-            Duration::from_secs(3)
-        );
-        // Noted before a reboot.
-        assert!(!in_flight(Phase::Held, Daemon::OvsVswitchd, 5));
+    fn overdue_handover_does_not_block() {
+        assert!(!in_flight_at(Phase::Overdue, Daemon::OvsVswitchd, 100));
+    }
+
+    #[test]
+    fn reboot_ends_the_handover() {
+        assert!(!in_flight_at(Phase::Held, Daemon::OvsVswitchd, 5));
+    }
+
+    #[rstest]
+    #[case(40, 30)]
+    #[case(6, 3)]
+    fn reserves_time_for_the_stop(#[case] stop_secs: u64, #[case] wait_secs: u64) {
+        let timeout = other_handover_timeout(Duration::from_secs(stop_secs));
+        assert_eq!(timeout, Duration::from_secs(wait_secs));
     }
 }

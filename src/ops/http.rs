@@ -1,4 +1,4 @@
-//! `/healthz`, `/readyz` and `/metrics`.
+//! The HTTP server for `/healthz`, `/readyz` and `/metrics`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,6 +9,7 @@ use anyhow::Context;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use nix::libc::{EADDRNOTAVAIL, EAFNOSUPPORT};
 use parking_lot::Mutex;
@@ -16,37 +17,40 @@ use tokio::net::TcpListener;
 
 use super::metrics::Metrics;
 
-/// Readiness of the parts of a process. Cheap to clone.
+const OPENMETRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// The readiness of a process, tracked per component. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
-    parts: Arc<Mutex<BTreeMap<&'static str, Result<(), String>>>>,
+    /// The components that are not ready, with the reason.
+    not_ready: Arc<Mutex<BTreeMap<&'static str, String>>>,
 }
 
 impl Health {
-    /// Sets the state of one part.
-    pub fn set(&self, part: &'static str, state: Result<(), String>) {
-        self.parts.lock().insert(part, state);
+    /// Marks a component as ready.
+    pub fn set_ready(&self, component: &'static str) {
+        self.not_ready.lock().remove(component);
     }
 
-    /// Ready when every part is; else one line for each that is not.
-    pub fn ready(&self) -> Result<(), String> {
-        let parts = self.parts.lock();
-        let faults: Vec<String> = parts
+    /// Marks a component as not ready, which fails `/readyz`.
+    pub fn set_not_ready(&self, component: &'static str, reason: &str) {
+        self.not_ready.lock().insert(component, reason.to_owned());
+    }
+
+    /// Returns one line for each component that is not ready.
+    fn failures(&self) -> Vec<String> {
+        self.not_ready
+            .lock()
             .iter()
-            .filter_map(|(part, state)| state.as_ref().err().map(|why| format!("{part}: {why}")))
-            .collect();
-        if faults.is_empty() {
-            Ok(())
-        } else {
-            Err(faults.join("\n"))
-        }
+            .map(|(component, reason)| format!("{component}: {reason}"))
+            .collect()
     }
 }
 
-/// Opens the port. `[::]` means all addresses of both families, also on a host without IPv6.
+/// Binds the listener. `[::]` falls back to `0.0.0.0` on a host without IPv6.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     let bound = match TcpListener::bind(address).await {
-        Err(error) if has_no_ipv6(&error) && address.ip().is_unspecified() => {
+        Err(error) if is_ipv6_unavailable(&error) && address.ip().is_unspecified() => {
             TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
         }
         bound => bound,
@@ -54,35 +58,36 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     bound.with_context(|| format!("cannot listen on {address} for health and metrics"))
 }
 
-fn has_no_ipv6(error: &std::io::Error) -> bool {
+fn is_ipv6_unavailable(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(EAFNOSUPPORT | EADDRNOTAVAIL))
 }
 
-/// Serves for ever.
+/// Serves requests until the future is dropped.
 pub async fn serve(listener: TcpListener, health: Health, metrics: Metrics) -> Infallible {
-    let readyz = async move || match health.ready() {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
-    };
-    let metrics = async move || {
-        let text = metrics
-            .render()
-            .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
-        Ok::<_, StatusCode>((
-            [(
-                CONTENT_TYPE,
-                "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            )],
-            text,
-        ))
-    };
     let router = Router::new()
         .route("/healthz", get("ok\n"))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics));
-    // It deals with all errors itself, and never ends.
+        .route("/readyz", get(async move || readiness_response(&health)))
+        .route("/metrics", get(async move || metrics_response(&metrics)));
+
+    // axum handles all errors internally and never returns.
     let _ = axum::serve(listener, router).await;
     std::future::pending().await
+}
+
+fn readiness_response(health: &Health) -> (StatusCode, String) {
+    let failures = health.failures();
+    if failures.is_empty() {
+        (StatusCode::OK, "ok\n".to_owned())
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, failures.join("\n") + "\n")
+    }
+}
+
+fn metrics_response(metrics: &Metrics) -> Response {
+    match metrics.render() {
+        Ok(text) => ([(CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)], text).into_response(),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
 }
 
 #[cfg(test)]
@@ -90,15 +95,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_part_that_is_not_ready_holds_the_whole_and_is_named() {
+    fn reports_unready_components() {
         let health = Health::default();
-        health.set("watches", Err("first list is under way".into()));
-        health.set("lease", Ok(()));
-        assert_eq!(
-            health.ready(),
-            Err("watches: first list is under way".to_owned())
-        );
-        health.set("watches", Ok(()));
-        assert_eq!(health.ready(), Ok(()));
+        health.set_not_ready("watches", "not synced");
+        health.set_ready("lease");
+
+        let (status, body) = readiness_response(&health);
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(body, "watches: not synced\n");
+
+        health.set_ready("watches");
+        assert_eq!(readiness_response(&health).0, StatusCode::OK);
     }
 }

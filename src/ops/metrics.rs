@@ -1,4 +1,4 @@
-//! The metrics that a process shows on `/metrics`.
+//! The metrics that a process exposes on `/metrics`.
 
 use std::sync::Arc;
 
@@ -7,25 +7,28 @@ use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::{Metric, Registry};
 
-/// What the documentation says of a metric.
+/// The description of a metric, from which the reference documentation is generated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[deprecated(note = "MetricInfo")]
 pub struct Described {
+    /// The name as scraped, with prefix and suffix.
     pub name: String,
     /// `counter`, `gauge` or `histogram`.
     pub kind: String,
+    /// The `HELP` text.
     pub help: &'static str,
 }
 
-/// A registry that every part of a process adds its own metrics to. Cheap to clone.
+/// The metric registry of a process. Cheap to clone.
 ///
-/// Label values must be bounded: kinds, reasons, names of objects. Never an error's text.
+/// Label values must have bounded cardinality: kinds, reasons or object names, never error text.
 #[derive(Clone, Default)]
 pub struct Metrics(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     registry: Registry,
-    described: Vec<Described>,
+    descriptions: Vec<Described>,
     update: Option<Box<dyn Fn() + Send>>,
 }
 
@@ -35,7 +38,9 @@ impl Metrics {
         self.0.lock().update = Some(Box::new(update));
     }
 
-    /// Adds a metric and returns it. The name gets the prefix `ovn_chassis_`, a counter also the suffix `_total`.
+    /// Registers a metric and returns it.
+    ///
+    /// The name gets the prefix `ovn_chassis_`. A counter also gets the suffix `_total`.
     pub fn add<M: Metric + EncodeMetric + Clone>(
         &self,
         name: &str,
@@ -45,9 +50,10 @@ impl Metrics {
         let name = format!("ovn_chassis_{name}");
         let kind = metric.metric_type().as_str().to_owned();
         let suffix = if kind == "counter" { "_total" } else { "" };
+
         let mut state = self.0.lock();
         state.registry.register(&name, help, metric.clone());
-        state.described.push(Described {
+        state.descriptions.push(Described {
             name: name + suffix,
             kind,
             help,
@@ -55,17 +61,23 @@ impl Metrics {
         metric
     }
 
-    /// All metrics that were added, by name.
+    /// Lists all registered metrics, sorted by name.
+    #[deprecated(note = "descriptions")]
     pub fn described(&self) -> Vec<Described> {
-        let mut all = self.0.lock().described.clone();
-        all.sort();
-        all
+        let mut descriptions = self.0.lock().descriptions.clone();
+        descriptions.sort();
+        descriptions
     }
 
-    /// The text that Prometheus reads.
+    /// Encodes all metrics in the OpenMetrics text format.
     pub fn render(&self) -> Result<String, std::fmt::Error> {
-        let (state, mut text) = (self.0.lock(), String::new());
-        state.update.iter().for_each(|update| update());
-        encode(&mut text, &state.registry).map(|()| text)
+        let state = self.0.lock();
+        if let Some(update) = &state.update {
+            update();
+        }
+
+        let mut text = String::new();
+        encode(&mut text, &state.registry)?;
+        Ok(text)
     }
 }

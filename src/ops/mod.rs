@@ -1,24 +1,26 @@
 //! Logs, metrics, health and shutdown of a process.
 
+mod fail_point;
 pub mod http;
 pub mod metrics;
 pub mod one_thread;
 pub mod shutdown;
-pub mod step;
 pub mod telemetry;
 
+pub use fail_point::step;
 pub use http::Health;
 pub use metrics::Metrics;
 pub use shutdown::Shutdown;
-pub use step::step;
 pub use telemetry::LogFormat;
 
-/// An error with its sources, in one line.
+/// Formats an error and its sources as a single line.
+#[deprecated(note = "format_error_chain")]
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |cause| cause.source()) {
-        // Some libraries repeat their source in their own text.
-        if !text.contains(&cause.to_string()) {
+        let cause = cause.to_string();
+        // Some libraries already include the source in their own message.
+        if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
     }

@@ -1,6 +1,7 @@
-//! Processes that run on each node. They wait nearly all of their life: one thread is enough, and each further one costs memory.
+//! The single-threaded runtime of the processes that run on every node.
+//!
+//! They are idle almost all of the time, so worker threads would only cost memory.
 
-use std::future::Future;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -8,32 +9,39 @@ use anyhow::Context;
 
 use super::{LogFormat, chain, telemetry};
 
-/// Runs the work to its end. An error is logged and becomes the container's termination message.
-pub fn run(work: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+/// Initializes logging and runs `future` to completion.
+///
+/// An error is logged and becomes the container's termination message.
+pub fn run(future: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
     telemetry::init(LogFormat::Text);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let result = runtime
-        .context("cannot set up the runtime")
-        .and_then(|runtime| {
-            let result = runtime.block_on(work);
-            // Nothing may keep the process from ending: no thread of the runtime is worth waiting for.
-            runtime.shutdown_background();
-            result
-        });
-    result.unwrap_or_else(|error| {
-        let text = chain(error.as_ref());
-        tracing::error!("{text}");
-        telemetry::say_last(&text);
-        ExitCode::FAILURE
-    })
+
+    match block_on(future) {
+        Ok(code) => code,
+        Err(error) => {
+            let message = chain(error.as_ref());
+            tracing::error!("{message}");
+            telemetry::say_last(&message);
+            ExitCode::FAILURE
+        }
+    }
 }
 
-/// Sleeps until then; for ever, if there is nothing to wake for.
-pub async fn sleep_until(wake: Option<Instant>) {
-    match wake {
-        Some(wake) => tokio::time::sleep_until(wake.into()).await,
+fn block_on(future: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot create the async runtime")?;
+
+    let result = runtime.block_on(future);
+    // A stuck blocking task must not keep the process from exiting.
+    runtime.shutdown_background();
+    result
+}
+
+/// Sleeps until `deadline`, or forever if there is none.
+pub async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }

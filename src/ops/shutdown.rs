@@ -1,35 +1,37 @@
-//! The request to stop.
+//! Graceful shutdown on termination signals.
 
 use std::io;
 
-use tokio::signal::unix::{SignalKind, signal};
+use futures::StreamExt;
+use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::low_level::signal_name;
+use signal_hook_tokio::Signals;
 use tokio::sync::watch;
 
-/// The request to stop that SIGTERM, SIGINT or SIGQUIT makes. Once made it stays.
+/// Reports whether the process has received SIGTERM, SIGINT or SIGQUIT.
+///
+/// Further signals after the first are ignored, so they cannot interrupt the shutdown.
 #[derive(Debug)]
 pub struct Shutdown(watch::Receiver<()>);
 
 impl Shutdown {
-    /// Listens for the signals. Call it inside the runtime.
+    /// Installs the signal handlers. Must be called inside a Tokio runtime.
     pub fn on_signals() -> io::Result<Self> {
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut quit = signal(SignalKind::quit())?;
+        let mut signals = Signals::new([SIGTERM, SIGINT, SIGQUIT])?;
         let (sender, receiver) = watch::channel(());
+
         tokio::spawn(async move {
-            tokio::select! {
-                _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
-                _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
-                _ = quit.recv() => tracing::info!("SIGQUIT: stopping"),
+            if let Some(name) = signals.next().await.and_then(signal_name) {
+                tracing::info!("received {name}, shutting down");
             }
             drop(sender);
         });
         Ok(Self(receiver))
     }
 
-    /// Returns once the request was made.
+    /// Completes once shutdown has been requested, and immediately on every later call.
     pub async fn requested(&self) {
-        // Nothing is ever sent: this ends with the sender.
+        // No value is ever sent, so this completes when the sender is dropped.
         let _ = self.0.clone().changed().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Log lines on standard error, and the container's termination message.
+//! Logging to standard error, and the container's termination message.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -8,52 +8,66 @@ use tracing_subscriber::EnvFilter;
 
 use crate::model::lists::cut;
 
-/// Environment variable with the filter, in `tracing`'s syntax; `RUST_LOG` counts where it is unset.
-pub const FILTER_VARIABLE: &str = "OVN_CHASSIS_LOG";
+/// Environment variable with the log filter, in [`EnvFilter`] syntax. Overrides `RUST_LOG`.
+const FILTER_ENV_VAR: &str = "OVN_CHASSIS_LOG";
+const DEFAULT_FILTER: &str = "info,kube=warn,hyper=warn";
+/// The kubelet truncates longer termination messages.
+const MAX_TERMINATION_MESSAGE_BYTES: usize = 4096;
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum LogFormat {
     Text,
     Json,
 }
 
-/// Starts logging. A second call changes nothing, so that tests may call it.
+/// Initializes logging. Later calls have no effect.
 ///
-/// A filter that cannot be read falls back to `info` and says so: logs matter most when settings are wrong.
+/// An invalid filter falls back to `info` with a warning, because logs matter most when the
+/// configuration is wrong.
 pub fn init(format: LogFormat) {
-    let asked = std::env::var(FILTER_VARIABLE).or_else(|_| std::env::var("RUST_LOG"));
-    let text = asked.unwrap_or_else(|_| "info,kube=warn,hyper=warn".to_owned());
-    let (filter, fault) = match EnvFilter::try_new(&text) {
-        Ok(filter) => (filter, None),
-        Err(error) => (
-            EnvFilter::new("info"),
-            Some(format!("{FILTER_VARIABLE}={text:?}: {error}")),
-        ),
-    };
+    let directives = std::env::var(FILTER_ENV_VAR)
+        .or_else(|_| std::env::var("RUST_LOG"))
+        .unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
+
+    match EnvFilter::try_new(&directives) {
+        Ok(filter) => {
+            install_subscriber(format, filter);
+        }
+        Err(error) => {
+            if install_subscriber(format, EnvFilter::new("info")) {
+                tracing::warn!("invalid {FILTER_ENV_VAR}={directives:?}: {error}; logging at info");
+            }
+        }
+    }
+}
+
+/// Returns `false` if a subscriber was already installed.
+fn install_subscriber(format: LogFormat, filter: EnvFilter) -> bool {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
-    let done = match format {
+
+    let result = match format {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
         LogFormat::Text => builder
             .with_ansi(std::io::stderr().is_terminal())
             .with_target(false)
             .try_init(),
     };
-    if let (Ok(()), Some(fault)) = (done, fault) {
-        tracing::warn!("{fault}; logging at info");
-    }
+    result.is_ok()
 }
 
-/// Writes what `kubectl describe pod` shows of a container that ended. Does nothing outside a container.
+/// Writes the termination message that `kubectl describe pod` shows. A no-op outside a container.
+#[deprecated(note = "write_termination_log")]
 pub fn say_last(message: &str) {
-    // The kubelet creates the file; creating it elsewhere would litter /dev.
+    // The kubelet creates the file. Creating it anywhere else would litter /dev.
     let path = Path::new("/dev/termination-log");
-    // The kubelet keeps 4096 bytes.
-    if path.exists()
-        && let Err(error) = std::fs::write(path, cut(message, 4096))
-    {
+    if !path.exists() {
+        return;
+    }
+
+    if let Err(error) = std::fs::write(path, cut(message, MAX_TERMINATION_MESSAGE_BYTES)) {
         tracing::warn!(%error, "cannot write the termination message");
     }
 }

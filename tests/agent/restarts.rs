@@ -61,7 +61,9 @@ fn clears_flow_restore_wait() {
     fixture.wait_condition("OVSReady", "True/Running");
     assert!(ofctl(&fixture, &["dump-flows", "br-int", "table=0"]).contains("duration="));
     assert!(
-        !vswitchd.log().contains("the watchdog took it away"),
+        !vswitchd
+            .log()
+            .contains("the watchdog cleared flow-restore-wait"),
         "{}",
         vswitchd.log()
     );
@@ -133,7 +135,9 @@ fn not_ready_until_flows_installed() {
         .start_vswitchd_with_args(&fixture.pod_uid(), &["--flow-restore-wait-at-most-ms=1000"]);
     let condition = fixture.wait_condition("OVSReady", "False/FlowRestoreOverdue");
     assert!(
-        vswitchd.log().contains("the watchdog took it away"),
+        vswitchd
+            .log()
+            .contains("the watchdog cleared flow-restore-wait"),
         "{}",
         vswitchd.log()
     );

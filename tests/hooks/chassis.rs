@@ -1,9 +1,9 @@
-//! `ovn-controller` against a real Southbound database: what the cloud sees of a restart.
+//! Restarts of `ovn-controller`, as seen from a real Southbound database.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, until};
+use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, run, wait_until};
 
 struct Southbound {
     server: Child,
@@ -12,14 +12,14 @@ struct Southbound {
 
 impl Southbound {
     fn start(node: &Node) -> Self {
-        let (file, socket) = (node.path("sb.db"), node.path("sb.sock"));
-        let made = Command::new("ovsdb-tool")
+        let file = node.path("sb.db");
+        let socket = node.path("sb.sock");
+        let schema = "/usr/share/ovn/ovn-sb.ovsschema";
+        run(Command::new("ovsdb-tool")
             .arg("create")
             .arg(&file)
-            .arg("/usr/share/ovn/ovn-sb.ovsschema")
-            .status()
-            .unwrap();
-        assert!(made.success());
+            .arg(schema));
+
         let server = Command::new("ovsdb-server")
             .arg(&file)
             .arg(format!("--remote=punix:{}", socket.display()))
@@ -28,7 +28,7 @@ impl Southbound {
             .spawn()
             .unwrap();
         let southbound = Self { server, socket };
-        until("the Southbound answers", || {
+        wait_until("the Southbound answers", || {
             southbound.try_sbctl(&["init"]).is_some()
         });
         southbound
@@ -47,7 +47,7 @@ impl Southbound {
             .then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
     }
 
-    /// The UUID of the node's row.
+    /// Returns the UUID of the node's Chassis row.
     fn chassis(&self) -> String {
         self.try_sbctl(&["--bare", "--columns=_uuid", "find", "chassis", "name=id-1"])
             .unwrap()
@@ -62,16 +62,16 @@ impl Drop for Southbound {
 }
 
 #[test]
-fn field02_a_roll_keeps_the_chassis_row() {
+fn rollout_keeps_the_chassis_row() {
     let node = Node::new();
     let southbound = Southbound::start(&node);
     let old = node.pod("pod-a");
     let _ovs = [old.start(OVSDB), old.start(VSWITCHD)];
     let mut container = old.start(CONTROLLER);
     node.configure(&format!("unix:{}", southbound.socket.display()));
-    until("the node registers", || !southbound.chassis().is_empty());
-    old.until_ready(CONTROLLER);
-    old.until_ready(VSWITCHD);
+    wait_until("the node registers", || !southbound.chassis().is_empty());
+    old.wait_until_ready(CONTROLLER);
+    old.wait_until_ready(VSWITCHD);
     let row = southbound.chassis();
     let before = node.pids();
 
@@ -80,14 +80,15 @@ fn field02_a_roll_keeps_the_chassis_row() {
     let hook = old.pre_stop(CONTROLLER);
     assert_eq!(hook.code, 0, "{}", hook.text);
     assert_eq!(container.terminate(), 0);
-    new.until_ready(CONTROLLER);
+    new.wait_until_ready(CONTROLLER);
     assert_eq!(node.holder("ovn-controller"), "pod-b");
     assert_eq!(southbound.chassis(), row);
-    // The claim of the other DaemonSet is another one: its daemons were not touched.
+
+    // The ovs DaemonSet has its own claim, so its daemons keep running.
     assert_eq!(node.pids()[..2], before[..2]);
     assert_ne!(node.pids()[2], before[2]);
 
-    // Also when nobody succeeds it, and when kubelet's SIGTERM is all that comes.
+    // The row also stays if there is no successor.
     let mut last = new.start(CONTROLLER);
     assert_eq!(new.pre_stop(CONTROLLER).code, 0);
     assert_eq!(southbound.chassis(), row);
@@ -95,15 +96,15 @@ fn field02_a_roll_keeps_the_chassis_row() {
 }
 
 #[test]
-fn field03_sigterm_alone_keeps_the_chassis_row() {
+fn sigterm_keeps_the_chassis_row() {
     let node = Node::new();
     let southbound = Southbound::start(&node);
     let pod = node.pod("pod-a");
     let _ovs = [pod.start(OVSDB), pod.start(VSWITCHD)];
     let mut container = pod.start(CONTROLLER);
     node.configure(&format!("unix:{}", southbound.socket.display()));
-    until("the node registers", || !southbound.chassis().is_empty());
-    pod.until_ready(CONTROLLER);
+    wait_until("the node registers", || !southbound.chassis().is_empty());
+    pod.wait_until_ready(CONTROLLER);
     let row = southbound.chassis();
     assert_eq!(container.terminate(), 0);
     assert_eq!(node.pid(CONTROLLER), None);
@@ -112,42 +113,37 @@ fn field03_sigterm_alone_keeps_the_chassis_row() {
 }
 
 #[test]
-fn the_guides_command_reaches_ovn_controller_by_its_plain_name() {
+fn control_socket_has_a_stable_name() {
     let node = Node::new();
     let southbound = Southbound::start(&node);
     let pod = node.pod("pod-a");
     let _ovs = [pod.start(OVSDB), pod.start(VSWITCHD)];
     let mut container = pod.start(CONTROLLER);
     node.configure(&format!("unix:{}", southbound.socket.display()));
-    pod.until_ready(CONTROLLER);
-    let ask = || {
-        Command::new("ovn-appctl")
-            .arg("-t")
-            .arg(node.path("ovn/ovn-controller.ctl"))
-            .arg("connection-status")
-            .output()
-            .unwrap()
-    };
-    until("it is connected", || {
-        String::from_utf8_lossy(&ask().stdout).trim() == "connected"
-    });
-    // Killed, it leaves its socket; the next one does not trip over it.
+    pod.wait_until_ready(CONTROLLER);
+    wait_until("ovn-controller is connected", || is_connected(&node));
+
+    // A killed daemon leaves its socket behind, which must not block the next one.
     kill_process(node.pid(CONTROLLER));
     assert_eq!(container.exit_code(), 137);
     let _again = pod.start(CONTROLLER);
-    pod.until_ready(CONTROLLER);
-    until("it is connected", || {
-        String::from_utf8_lossy(&ask().stdout).trim() == "connected"
-    });
+    pod.wait_until_ready(CONTROLLER);
+    wait_until("ovn-controller is connected", || is_connected(&node));
+
     let sockets = std::fs::read_dir(node.path("ovn"))
         .unwrap()
-        .filter(|e| {
-            e.as_ref()
-                .unwrap()
-                .file_name()
-                .to_string_lossy()
-                .ends_with(".ctl")
-        })
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension() == Some("ctl".as_ref()))
         .count();
     assert!(sockets <= 2, "{sockets} sockets");
+}
+
+fn is_connected(node: &Node) -> bool {
+    let output = Command::new("ovn-appctl")
+        .arg("-t")
+        .arg(node.path("ovn/ovn-controller.ctl"))
+        .arg("connection-status")
+        .output()
+        .unwrap();
+    String::from_utf8_lossy(&output.stdout).trim() == "connected"
 }

@@ -1,13 +1,13 @@
-//! The hooks against real daemons: `ovsdb-server`, `ovs-vswitchd` (its datapath in user space) and `ovn-controller`,
-//! each test in folders of its own.
+//! Tests the hooks against real `ovsdb-server`, `ovs-vswitchd` and `ovn-controller` processes.
 //!
-//! A "pod" here is a uid and the processes that carry it; what a test asserts is what a user could see: which
-//! processes live, what the hooks exit with and how long they take, what the database holds.
+//! Each test has its own directories and a userspace datapath. A "pod" is a UID and the processes
+//! that run with it. Tests assert on what a user can observe: running processes, exit codes, logs
+//! and database contents.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::indexing_slicing,
-    reason = "a test may panic: that is how it fails"
+    reason = "tests fail by panicking"
 )]
 
 mod chassis;

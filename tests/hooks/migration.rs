@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, until};
+use super::node::{CONTROLLER, Container, Node, OVSDB, wait_until};
 use super::shared_host::Foreign;
 use super::userspace_datapath::{Network, ip};
 
@@ -34,7 +34,7 @@ fn start_predecessor(node: &Node) -> Foreign {
 
 fn start(node: &Node, uid: &str) -> Container {
     let container = node.pod(uid).start(OVSDB);
-    node.pod(uid).until_ready(OVSDB);
+    node.pod(uid).wait_until_ready(OVSDB);
     container
 }
 
@@ -44,13 +44,12 @@ fn stop(node: &Node, uid: &str, mut container: Container) {
 }
 
 fn plug(node: &Node, port: &str) {
-    node.vsctl(&["--no-wait", "--may-exist", "add-br", "br-int"]);
-    node.vsctl(&["--no-wait", "add-port", "br-int", port]);
+    node.vsctl("--no-wait --may-exist add-br br-int");
+    node.vsctl(&format!("--no-wait add-port br-int {port}"));
 }
 
 fn ports(node: &Node) -> String {
-    node.vsctl(&["--retry", "list-ports", "br-int"])
-        .replace('\n', " ")
+    node.vsctl("--retry list-ports br-int").replace('\n', " ")
 }
 
 #[test]
@@ -63,7 +62,7 @@ fn imports_once_after_the_predecessor_exits() {
     let original = std::fs::read(node.path("ovs/conf.db")).unwrap();
 
     drop(predecessor);
-    node.pod("first").until_ready(OVSDB);
+    node.pod("first").wait_until_ready(OVSDB);
     assert_eq!(ports(&node), "tap1");
 
     plug(&node, "tap2");
@@ -100,6 +99,7 @@ fn ports_survive_rollback_and_second_migration() {
     let node = Node::new();
     let ours = start(&node, "first");
     plug(&node, "tap1");
+
     for _ in 0..2 {
         assert_eq!(node.pod("first").export().code, 0);
     }
@@ -120,12 +120,12 @@ fn export_drops_flow_restore_wait() {
     let ours = start(&node, "first");
     node.configure("unix:/nonexistent");
     let flag = "other_config:flow-restore-wait=true";
-    node.vsctl(&["--no-wait", "set", "open_vswitch", ".", flag]);
+    node.vsctl(&format!("--no-wait set open_vswitch . {flag}"));
     assert_eq!(node.pod("first").export().code, 0);
     stop(&node, "first", ours);
 
     let _predecessor = start_predecessor(&node);
-    let other_config = node.vsctl(&["get", "open_vswitch", ".", "other_config"]);
+    let other_config = node.vsctl("get open_vswitch . other_config");
     assert_eq!(other_config, "{}");
 }
 
@@ -158,7 +158,7 @@ fn waits_for_ovn_controller_in_the_ovs_run_directory() {
         "--pidfile".to_owned(),
     ];
     let predecessor = Foreign::start("env", &arguments);
-    until("the old ovn-controller runs", || {
+    wait_until("the old ovn-controller runs", || {
         node.path("ovs/ovn-controller.pid").exists()
     });
 
@@ -167,7 +167,7 @@ fn waits_for_ovn_controller_in_the_ovs_run_directory() {
     assert_eq!(node.pid(CONTROLLER), None);
 
     drop(predecessor);
-    node.pod("first").until_ready(CONTROLLER);
+    node.pod("first").wait_until_ready(CONTROLLER);
 }
 
 #[test]
@@ -192,8 +192,7 @@ fn first_start_waits_for_the_database_of_live_ports() {
 
     // A Linux bridge lists its ports in sysfs as the datapath does, and needs no kernel module.
     let network = Network::new("live-ports");
-    let path = network.path();
-    let name = path.file_name().unwrap().to_str().unwrap();
+    let name = network.name();
     ip(&["-n", name, "link", "add", "ovs-system", "type", "bridge"]);
     ip(&[
         "-n",
@@ -213,6 +212,6 @@ fn first_start_waits_for_the_database_of_live_ports() {
     assert!(!node.path("etc/conf.db").exists());
 
     std::fs::rename(node.path("elsewhere.db"), node.path("ovs/conf.db")).unwrap();
-    node.pod("first").until_ready(OVSDB);
+    node.pod("first").wait_until_ready(OVSDB);
     assert_eq!(ports(&node), "tap1");
 }

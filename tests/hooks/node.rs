@@ -1,10 +1,11 @@
-//! One node: its folders, the pods on it, and the processes of those pods.
+//! A simulated node: its directories, its pods and their processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -14,32 +15,44 @@ pub const OVSDB: &str = "ovsdb-server";
 pub const VSWITCHD: &str = "ovs-vswitchd";
 pub const CONTROLLER: &str = "ovn-controller";
 
-/// Long enough for a loaded machine; never waited out in a test that passes.
-pub const SOON: Duration = Duration::from_secs(20);
-/// The orphan grace of the pods of these tests.
-pub const GRACE: Duration = Duration::from_millis(400);
+const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
+/// Long enough for a loaded machine. A passing test never reaches it.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The `--orphan-grace-ms` of all pods.
+pub const ORPHAN_GRACE_PERIOD: Duration = Duration::from_millis(400);
+
+/// The preStop script, installed the way the init container does it for `spec.image`.
+static PRE_STOP_SCRIPT: LazyLock<PathBuf> = LazyLock::new(|| {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("hooks-install");
+    run(Command::new(BINARY).arg("install").arg(&dir));
+    dir.join("hooks/pre-stop")
+});
 
 pub struct Node {
-    folder: tempfile::TempDir,
-    /// Searched before PATH by the pods' processes.
-    pub programs: Option<PathBuf>,
-    /// A network namespace with devices for the daemons. Without one they have a datapath and devices of their own making.
+    root: tempfile::TempDir,
+    /// A directory that is prepended to the pods' `PATH`.
+    pub bin_dir: Option<PathBuf>,
+    /// The network namespace of the daemons. Without one, they use dummy devices.
     pub network: Option<PathBuf>,
-    /// Where the node's own certificate is to be; pods that are started now wait for it.
+    /// If set, new pods wait for the node's certificate in this directory.
     pub certificate_dir: Option<PathBuf>,
-    /// The group that containers run as (`runAsGroup`).
+    /// The containers' `runAsGroup`.
     pub group: u32,
 }
 
 impl Node {
     pub fn new() -> Self {
-        let folder = tempfile::Builder::new().prefix("node").tempdir().unwrap();
+        // Install up front, so that copying the binary does not delay a hook in mid-test.
+        LazyLock::force(&PRE_STOP_SCRIPT);
+
+        let root = tempfile::Builder::new().prefix("node").tempdir().unwrap();
         for name in ["ovs", "ovn", "etc", "run", "logs"] {
-            std::fs::create_dir(folder.path().join(name)).unwrap();
+            std::fs::create_dir(root.path().join(name)).unwrap();
         }
         Self {
-            folder,
-            programs: None,
+            root,
+            bin_dir: None,
             network: None,
             certificate_dir: None,
             group: 0,
@@ -47,45 +60,26 @@ impl Node {
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.root.path().join(name)
     }
 
     pub fn pod<'a>(&'a self, uid: &'a str) -> Pod<'a> {
         Pod { node: self, uid }
     }
 
-    fn hook(&self, uid: &str, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ovn-chassis"));
-        command.arg("hook").args(arguments);
-        let path = std::env::var("PATH").unwrap();
-        let path = self
-            .programs
-            .iter()
-            .fold(path, |path, first| format!("{}:{path}", first.display()));
-        // Nothing of the machine's, no address of an API server: case 6, a hook needs neither agent nor API server.
-        command.env_clear().env("PATH", path).env("POD_UID", uid);
-        command
-            .env("OVS_RUNDIR", self.path("ovs"))
-            .env("OVN_RUNDIR", self.path("ovn"));
-        command
-            .env("OVS_DBDIR", self.path("etc"))
-            .env("OVN_CHASSIS_RUN_DIR", self.path("run"));
-        command.envs(
-            self.certificate_dir
-                .iter()
-                .map(|folder| ("OVN_CHASSIS_CERTIFICATE_DIR", folder)),
-        );
-        command
-    }
-
-    /// The living daemon's process, by its pid file.
+    /// Returns the PID in the daemon's pidfile, if that process is running.
     pub fn pid(&self, daemon: &str) -> Option<i32> {
-        let folder = if daemon == CONTROLLER { "ovn" } else { "ovs" };
-        let text = std::fs::read_to_string(self.path(folder).join(format!("{daemon}.pid"))).ok()?;
+        let text = std::fs::read_to_string(self.pid_file(daemon)).ok()?;
         let pid = text.trim().parse().ok()?;
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-        let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        (name.trim() == daemon && !state.contains(") Z ")).then_some(pid)
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let is_zombie = stat.contains(") Z ");
+        (name.trim() == daemon && !is_zombie).then_some(pid)
+    }
+
+    pub fn pid_file(&self, daemon: &str) -> PathBuf {
+        let dir = if daemon == CONTROLLER { "ovn" } else { "ovs" };
+        self.path(dir).join(format!("{daemon}.pid"))
     }
 
     pub fn pids(&self) -> Vec<Option<i32>> {
@@ -107,11 +101,12 @@ impl Node {
         std::fs::write(self.path("run/grants"), text).unwrap();
     }
 
-    pub fn try_vsctl(&self, arguments: &[&str]) -> Result<String, String> {
-        let socket = format!("--db=unix:{}", self.path("ovs/db.sock").display());
+    /// Runs `ovs-vsctl` with whitespace-separated arguments. Returns stdout, or stderr on failure.
+    pub fn try_vsctl(&self, arguments: &str) -> Result<String, String> {
         let output = Command::new("ovs-vsctl")
-            .args([&socket, "--timeout=10"])
-            .args(arguments)
+            .arg(format!("--db=unix:{}", self.path("ovs/db.sock").display()))
+            .arg("--timeout=10")
+            .args(arguments.split_whitespace())
             .stdin(Stdio::null())
             .output()
             .unwrap();
@@ -123,55 +118,42 @@ impl Node {
     }
 
     #[track_caller]
-    pub fn vsctl(&self, arguments: &[&str]) -> String {
+    pub fn vsctl(&self, arguments: &str) -> String {
         self.try_vsctl(arguments)
-            .unwrap_or_else(|error| panic!("ovs-vsctl {arguments:?}: {error}"))
+            .unwrap_or_else(|error| panic!("ovs-vsctl {arguments}: {error}"))
     }
 
-    /// Gives the node its settings, as the agent would.
+    /// Writes the node's settings, as the agent would.
     pub fn configure(&self, remote: &str) {
-        until("the database answers", || {
-            self.try_vsctl(&["--no-wait", "init"]).is_ok()
+        wait_until("the database responds", || {
+            self.try_vsctl("--no-wait init").is_ok()
         });
-        let remote = format!("external_ids:ovn-remote=\"{remote}\"");
-        let ids = [
-            "external_ids:system-id=id-1",
-            "external_ids:ovn-encap-type=geneve",
-            "external_ids:ovn-encap-ip=127.0.0.1",
-        ];
-        self.vsctl(&[
-            "--no-wait",
-            "set",
-            "open_vswitch",
-            ".",
-            &remote,
-            ids[0],
-            ids[1],
-            ids[2],
-            "external_ids:theirs=kept",
-        ]);
+        self.vsctl(&format!(
+            "--no-wait set open_vswitch . external_ids:ovn-remote=\"{remote}\" \
+             external_ids:system-id=id-1 external_ids:ovn-encap-type=geneve \
+             external_ids:ovn-encap-ip=127.0.0.1 external_ids:theirs=kept"
+        ));
     }
 
-    /// What a person would look at after a restart: settings, bridges, ports, in full.
+    /// Dumps the settings, bridges, ports and interfaces, which a restart must not change.
     pub fn database(&self) -> String {
-        let columns = [
-            ("open_vswitch", "external_ids,other_config"),
-            ("bridge", "_uuid,name,ports,external_ids"),
-            ("port", "_uuid,name,interfaces"),
-            ("interface", "_uuid,name,type,options"),
+        let tables = [
+            self.dump_table("open_vswitch", "external_ids,other_config"),
+            self.dump_table("bridge", "_uuid,name,ports,external_ids"),
+            self.dump_table("port", "_uuid,name,interfaces"),
+            self.dump_table("interface", "_uuid,name,type,options"),
         ];
-        columns
-            .map(|(table, columns)| {
-                let text =
-                    self.vsctl(&["--no-wait", &format!("--columns={columns}"), "list", table]);
-                // Which row is listed first says nothing: a table's order is that of its hash buckets.
-                let rows: BTreeSet<&str> = text.split("\n\n").map(str::trim).collect();
-                rows.into_iter().collect::<Vec<_>>().join("\n\n")
-            })
-            .join("\n---\n")
+        tables.join("\n---\n")
     }
 
-    /// The version of the schema that the running database has.
+    fn dump_table(&self, table: &str, columns: &str) -> String {
+        let text = self.vsctl(&format!("--no-wait --columns={columns} list {table}"));
+        // Rows are listed in hash order, so sort them.
+        let rows: BTreeSet<&str> = text.split("\n\n").map(str::trim).collect();
+        Vec::from_iter(rows).join("\n\n")
+    }
+
+    /// Returns the schema version of the running database.
     pub fn schema_version(&self) -> String {
         let socket = format!("unix:{}", self.path("ovs/db.sock").display());
         let output = Command::new("ovsdb-client")
@@ -181,10 +163,10 @@ impl Node {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// Every file of the run folder with its content.
-    pub fn run_folder(&self) -> BTreeMap<PathBuf, String> {
-        fn read(folder: &Path, into: &mut BTreeMap<PathBuf, String>) {
-            for entry in std::fs::read_dir(folder).unwrap() {
+    /// Reads every file in the state directory.
+    pub fn state_files(&self) -> BTreeMap<PathBuf, String> {
+        fn read(dir: &Path, into: &mut BTreeMap<PathBuf, String>) {
+            for entry in std::fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();
                 if path.is_dir() {
                     read(&path, into);
@@ -212,7 +194,9 @@ impl Drop for Node {
                 let text = std::fs::read_to_string(&path).unwrap_or_default();
                 let tail: Vec<&str> = text.lines().rev().take(25).collect();
                 eprintln!("--- {}", path.display());
-                tail.iter().rev().for_each(|line| eprintln!("{line}"));
+                for line in tail.iter().rev() {
+                    eprintln!("{line}");
+                }
             }
         }
     }
@@ -224,185 +208,202 @@ pub struct Pod<'a> {
     pub uid: &'a str,
 }
 
-/// How one run of a hook went.
+/// The result of running a hook.
 #[derive(Debug)]
 pub struct Outcome {
     pub code: i32,
-    pub took: Duration,
+    /// Standard output, followed by standard error.
     pub text: String,
 }
 
-impl<'a> Pod<'a> {
-    /// Starts the container of one daemon: its process 1.
-    pub fn start(&self, daemon: &str) -> Container {
-        self.start_with(daemon, &[])
+impl Outcome {
+    fn capture(command: &mut Command) -> Self {
+        let output = command.stdin(Stdio::null()).output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Self {
+            code: output.status.code().unwrap_or(-1),
+            text: format!("{stdout}{stderr}"),
+        }
     }
 
-    pub fn start_with(&self, daemon: &str, more: &[&str]) -> Container {
-        self.start_container(daemon, more, false)
+    #[track_caller]
+    pub fn assert(&self, code: i32, message: &str) {
+        assert_eq!(self.code, code, "{}", self.text);
+        assert!(self.text.contains(message), "{}", self.text);
+    }
+}
+
+impl Pod<'_> {
+    /// Builds a command with this pod's environment.
+    ///
+    /// Nothing else is inherited, which shows that the hooks need no API server.
+    fn command(&self, executable: &Path) -> Command {
+        let node = self.node;
+        let mut path = std::env::var("PATH").unwrap();
+        if let Some(bin_dir) = &node.bin_dir {
+            path = format!("{}:{path}", bin_dir.display());
+        }
+
+        let mut command = Command::new(executable);
+        command
+            .env_clear()
+            .env("PATH", path)
+            .env("POD_UID", self.uid)
+            .env("OVS_RUNDIR", node.path("ovs"))
+            .env("OVN_RUNDIR", node.path("ovn"))
+            .env("OVS_DBDIR", node.path("etc"))
+            .env("OVN_CHASSIS_RUN_DIR", node.path("run"));
+        if let Some(dir) = &node.certificate_dir {
+            command.env("OVN_CHASSIS_CERTIFICATE_DIR", dir);
+        }
+        command
     }
 
-    /// The same in a pid namespace of its own, as a container has it.
-    pub fn start_as_process_1(&self, daemon: &str) -> Container {
-        self.start_container(daemon, &[], true)
+    fn hook(&self, name: &str) -> Command {
+        let mut command = self.command(Path::new(BINARY));
+        command.args(["hook", name]);
+        command
     }
 
-    pub fn start_as_process_1_with(&self, daemon: &str, more: &[&str]) -> Container {
-        self.start_container(daemon, more, true)
-    }
-
-    fn start_container(&self, daemon: &str, more: &[&str], own_namespace: bool) -> Container {
-        let log = self
-            .node
-            .path("logs")
-            .join(format!("{}-{daemon}", self.uid));
-        let out = File::options()
+    fn spawn(&self, command: &mut Command, log_name: &str) -> Container {
+        let log = self.node.path(&format!("logs/{}-{log_name}", self.uid));
+        let file = File::options()
             .create(true)
             .append(true)
             .open(&log)
             .unwrap();
-        let mut command = self.node.hook(self.uid, &["start", daemon]);
-        command
-            .arg(format!("--orphan-grace-ms={}", GRACE.as_millis()))
-            .args(more)
-            .arg("--");
-        if daemon == VSWITCHD && self.node.network.is_none() {
-            // Datapath and devices in user space: this machine's kernel is not touched.
-            command.args(["--enable-dummy=system", "--disable-system"]);
-        }
-        if own_namespace {
-            command = within(
-                &["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"],
-                &command,
-            );
-        }
-        if let Some(network) = &self.node.network {
-            command = within(
-                &[
-                    "ip",
-                    "netns",
-                    "exec",
-                    network.file_name().unwrap().to_str().unwrap(),
-                ],
-                &command,
-            );
-        }
-        command.gid(self.node.group);
         let child = command
             .stdin(Stdio::null())
-            .stdout(out.try_clone().unwrap())
-            .stderr(out)
+            .stdout(file.try_clone().unwrap())
+            .stderr(file)
             .spawn()
             .unwrap();
         Container {
             child,
             log,
-            ended: None,
+            status: None,
         }
     }
 
-    /// All of the `ovs` pod, once its daemons answer.
+    /// Starts the entrypoint of a daemon's container.
+    pub fn start(&self, daemon: &str) -> Container {
+        self.start_with(daemon, &[])
+    }
+
+    pub fn start_with(&self, daemon: &str, flags: &[&str]) -> Container {
+        self.start_container(daemon, self.entrypoint(daemon, flags))
+    }
+
+    /// Starts the entrypoint in its own PID namespace, as a container runtime does.
+    pub fn start_as_pid_1(&self, daemon: &str, flags: &[&str]) -> Container {
+        let unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
+        self.start_container(daemon, wrap(&unshare, &self.entrypoint(daemon, flags)))
+    }
+
+    fn entrypoint(&self, daemon: &str, flags: &[&str]) -> Command {
+        let mut command = self.hook("start");
+        command
+            .arg(daemon)
+            .arg(format!(
+                "--orphan-grace-ms={}",
+                ORPHAN_GRACE_PERIOD.as_millis()
+            ))
+            .args(flags)
+            .arg("--");
+        if daemon == VSWITCHD && self.node.network.is_none() {
+            // Use dummy devices, so that the host's kernel is left alone.
+            command.args(["--enable-dummy=system", "--disable-system"]);
+        }
+        command
+    }
+
+    fn start_container(&self, daemon: &str, mut command: Command) -> Container {
+        if let Some(network) = &self.node.network {
+            let name = network.file_name().unwrap().to_str().unwrap();
+            command = wrap(&["ip", "netns", "exec", name], &command);
+        }
+        self.spawn(command.gid(self.node.group), daemon)
+    }
+
+    /// Starts both containers of the `ovs` pod and waits until they are ready.
     #[track_caller]
     pub fn start_ovs(&self) -> Vec<Container> {
         let database = self.start(OVSDB);
         let datapath = self.start(VSWITCHD);
         self.node.configure("unix:/nonexistent");
-        self.until_ready(OVSDB);
-        self.until_ready(VSWITCHD);
+        self.wait_until_ready(OVSDB);
+        self.wait_until_ready(VSWITCHD);
         vec![database, datapath]
     }
 
     #[track_caller]
-    pub fn until_ready(&self, daemon: &str) {
-        until(&format!("{daemon} of pod {} is ready", self.uid), || {
+    pub fn wait_until_ready(&self, daemon: &str) {
+        wait_until(&format!("{daemon} of pod {} is ready", self.uid), || {
             self.ready(daemon).code == 0
         });
     }
 
     pub fn pre_stop(&self, daemon: &str) -> Outcome {
-        self.finish(self.node.hook(self.uid, &["pre-stop", daemon]))
+        Outcome::capture(self.command(&PRE_STOP_SCRIPT).arg(daemon))
     }
 
-    pub fn pre_stop_within(&self, daemon: &str, seconds: u64) -> Outcome {
-        self.finish(self.node.hook(
-            self.uid,
-            &["pre-stop", daemon, "--within", &seconds.to_string()],
-        ))
+    pub fn pre_stop_with_timeout(&self, daemon: &str, seconds: u64) -> Outcome {
+        let timeout = format!("--timeout={seconds}");
+        Outcome::capture(self.command(&PRE_STOP_SCRIPT).args([daemon, &timeout]))
     }
 
-    /// A hook that runs beside the test.
-    pub fn begin_pre_stop(&self, daemon: &str) -> Container {
-        let log = self
-            .node
-            .path("logs")
-            .join(format!("{}-{daemon}-pre-stop", self.uid));
-        let out = File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .unwrap();
-        let mut command = self.node.hook(self.uid, &["pre-stop", daemon]);
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(out.try_clone().unwrap())
-            .stderr(out)
-            .spawn()
-            .unwrap();
-        Container {
-            child,
-            log,
-            ended: None,
-        }
+    /// Starts the preStop hook in the background.
+    pub fn spawn_pre_stop(&self, daemon: &str) -> Container {
+        let log_name = format!("{daemon}-pre-stop");
+        self.spawn(self.command(&PRE_STOP_SCRIPT).arg(daemon), &log_name)
     }
 
     pub fn export(&self) -> Outcome {
-        self.finish(self.node.hook(self.uid, &["export"]))
+        Outcome::capture(&mut self.hook("export"))
     }
 
     pub fn ready(&self, daemon: &str) -> Outcome {
-        self.finish(self.node.hook(self.uid, &["ready", daemon]))
-    }
-
-    fn finish(&self, mut command: Command) -> Outcome {
-        let begun = Instant::now();
-        let output = command.stdin(Stdio::null()).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout).into_owned()
-            + &String::from_utf8_lossy(&output.stderr);
-        Outcome {
-            code: output.status.code().unwrap_or(-1),
-            took: begun.elapsed(),
-            text,
-        }
+        Outcome::capture(self.hook("ready").arg(daemon))
     }
 }
 
-/// The same command, started by another one.
-fn within(outer: &[&str], command: &Command) -> Command {
-    let mut whole = Command::new(outer[0]);
-    whole
-        .args(&outer[1..])
+/// Runs a command that must succeed, and returns its standard output.
+#[track_caller]
+pub fn run(command: &mut Command) -> String {
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {stderr}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Prefixes `command` with a wrapper such as `unshare`.
+fn wrap(wrapper: &[&str], command: &Command) -> Command {
+    let mut wrapped = Command::new(wrapper[0]);
+    wrapped
+        .args(&wrapper[1..])
         .arg(command.get_program())
         .args(command.get_args())
         .env_clear();
-    whole.envs(
+    wrapped.envs(
         command
             .get_envs()
             .filter_map(|(key, value)| Some((key, value?))),
     );
-    whole
+    wrapped
 }
 
 /// A process that a test started: an entrypoint or a hook.
 pub struct Container {
     child: Child,
     log: PathBuf,
-    ended: Option<ExitStatus>,
+    status: Option<ExitStatus>,
 }
 
 impl Container {
     pub fn is_running(&mut self) -> bool {
-        self.ended = self.ended.or_else(|| self.child.try_wait().unwrap());
-        self.ended.is_none()
+        self.status = self.status.or_else(|| self.child.try_wait().unwrap());
+        self.status.is_none()
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -417,15 +418,15 @@ impl Container {
         kill(Pid::from_raw(pid), signal).unwrap();
     }
 
-    /// Waits for its end and returns its exit code, or minus the signal.
+    /// Waits for the process to exit. Returns its exit code, or the negated signal number.
     #[track_caller]
     pub fn exit_code(&mut self) -> i32 {
-        until("the process ends", || !self.is_running());
-        let status = self.ended.unwrap();
+        wait_until("the process exits", || !self.is_running());
+        let status = self.status.unwrap();
         status.code().unwrap_or_else(|| -status.signal().unwrap())
     }
 
-    /// What kubelet does after the hook.
+    /// Sends SIGTERM, as the kubelet does after the hook, and returns the exit code.
     #[track_caller]
     pub fn terminate(&mut self) -> i32 {
         if self.is_running() {
@@ -436,7 +437,13 @@ impl Container {
 
     #[track_caller]
     pub fn wait_for_log(&self, text: &str) {
-        until(text, || self.log().contains(text));
+        wait_until(text, || self.log().contains(text));
+    }
+
+    #[track_caller]
+    pub fn assert_logged(&self, text: &str) {
+        let log = self.log();
+        assert!(log.contains(text), "{text:?} is not in the log:\n{log}");
     }
 
     pub fn log(&self) -> String {
@@ -453,68 +460,53 @@ impl Drop for Container {
     }
 }
 
-/// The process of a container that runs this program, as this machine numbers it.
-pub fn process(container: &Container, program: &str) -> Option<i32> {
-    let mut todo = vec![container.id().to_string()];
-    while let Some(pid) = todo.pop() {
+/// Returns the host PID of the process in `container` that runs `binary`.
+pub fn find_process(container: &Container, binary: &str) -> Option<i32> {
+    let mut pending = vec![container.id().to_string()];
+    while let Some(pid) = pending.pop() {
         if std::fs::read_to_string(format!("/proc/{pid}/comm"))
-            .is_ok_and(|name| name.trim() == program)
+            .is_ok_and(|name| name.trim() == binary)
         {
             return pid.parse().ok();
         }
         let children =
             std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-        todo.extend(children.split_whitespace().map(str::to_owned));
+        pending.extend(children.split_whitespace().map(str::to_owned));
     }
     None
 }
 
-/// What `ovs-vswitchd` answers.
+/// Runs `ovs-appctl` against `ovs-vswitchd`.
 pub fn appctl(node: &Node, arguments: &[&str]) -> String {
-    let mut command = Command::new("timeout");
-    command
+    run(Command::new("timeout")
         .args(["10", "ovs-appctl", "-t"])
-        .arg(node.path("ovs/ovs-vswitchd.ctl"));
-    let output = command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "ovs-appctl {arguments:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).unwrap()
+        .arg(node.path("ovs/ovs-vswitchd.ctl"))
+        .args(arguments))
 }
 
+/// Polls until `condition` holds, and panics on timeout.
 #[track_caller]
-pub fn until(what: &str, condition: impl FnMut() -> bool) {
-    until_within(what, SOON, condition);
-}
-
-#[track_caller]
-pub fn until_within(what: &str, bound: Duration, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(begun.elapsed() < bound, "not within {bound:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Nothing is to happen: the condition holds all the time.
+/// Asserts that `condition` holds throughout `period`.
 #[track_caller]
-pub fn stays(what: &str, during: Duration, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while begun.elapsed() < during {
-        assert!(condition(), "after {:?} no longer: {what}", begun.elapsed());
-        std::thread::sleep(Duration::from_millis(20));
+pub fn assert_stays(what: &str, period: Duration, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + period;
+    while Instant::now() < deadline {
+        assert!(condition(), "no longer true: {what}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 pub fn kill_process(pid: Option<i32>) {
     kill(
-        Pid::from_raw(pid.expect("a living process")),
+        Pid::from_raw(pid.expect("a running process")),
         Signal::SIGKILL,
     )
     .unwrap();

@@ -1,48 +1,34 @@
-//! Tunnels that forwarded before a restart of `ovs-vswitchd` forward after it, before their sessions are up.
+//! Tunnels keep forwarding across a restart, before their BFD sessions are up again.
 
 use std::time::Duration;
 
 use super::node::{
-    Container, Node, OVSDB, Pod, VSWITCHD, appctl, kill_process, process, stays, until,
+    Container, Node, OVSDB, Pod, VSWITCHD, appctl, assert_stays, find_process, kill_process,
+    wait_until,
 };
 
-/// The bound of the flag, so that nobody has to take it away.
-const A_WHILE: &str = "--flow-restore-wait-at-most-ms=3000";
+/// Lets the watchdog clear `flow-restore-wait`, since no agent runs.
+const SHORT_WATCHDOG: &str = "--flow-restore-wait-at-most-ms=3000";
+
+const BFD: &str = "bfd:enable=true bfd:min_tx=100 bfd:min_rx=100";
 
 fn start_ovs(pod: &Pod<'_>) -> Vec<Container> {
     vec![
-        pod.start_as_process_1(OVSDB),
-        pod.start_as_process_1_with(VSWITCHD, &[A_WHILE]),
+        pod.start_as_pid_1(OVSDB, &[]),
+        pod.start_as_pid_1(VSWITCHD, &[SHORT_WATCHDOG]),
     ]
 }
 
-/// Two interfaces with sessions that nobody answers, as those of a restarted daemon are at first.
+/// Adds two interfaces whose BFD sessions stay down, as they initially are after a restart.
 fn add_tunnels(node: &Node) {
-    node.vsctl(&[
-        "add-br",
-        "br-int",
-        "--",
-        "set",
-        "bridge",
-        "br-int",
-        "fail-mode=secure",
-    ]);
+    node.vsctl("add-br br-int -- set bridge br-int fail-mode=secure");
+
     for name in ["alive", "dead"] {
-        let bfd = ["bfd:enable=true", "bfd:min_tx=100", "bfd:min_rx=100"];
-        let mut arguments = vec![
-            "add-port",
-            "br-int",
-            name,
-            "--",
-            "set",
-            "interface",
-            name,
-            "type=dummy",
-        ];
-        arguments.extend(bfd);
-        node.vsctl(&arguments);
+        node.vsctl(&format!(
+            "add-port br-int {name} -- set interface {name} type=dummy {BFD}"
+        ));
     }
-    until("there are sessions", || {
+    wait_until("there are sessions", || {
         forwards(node, "alive").is_some() && forwards(node, "dead").is_some()
     });
 }
@@ -54,111 +40,98 @@ fn forwards(node: &Node, tunnel: &str) -> Option<bool> {
     Some(value.starts_with("true"))
 }
 
-/// What a session that is up says.
-fn is_up(node: &Node, tunnel: &str) {
+fn bfd_state(node: &Node) -> Result<String, String> {
+    node.try_vsctl("--if-exists get interface here bfd_status:state")
+}
+
+/// Makes a tunnel forward as if its session were up.
+fn force_forwarding(node: &Node, tunnel: &str) {
     appctl(node, &["bfd/set-forwarding", tunnel, "true"]);
     assert_eq!(forwards(node, tunnel), Some(true));
 }
 
 #[test]
-fn a_tunnel_that_forwarded_goes_on_until_its_session_had_its_time() {
+fn forwards_until_bfd_times_out() {
     let node = Node::new();
     let old = node.pod("pod-a");
     let mut containers = start_ovs(&old);
     node.configure("unix:/nonexistent");
-    old.until_ready(VSWITCHD);
+    old.wait_until_ready(VSWITCHD);
     add_tunnels(&node);
-    is_up(&node, "alive");
+    force_forwarding(&node, "alive");
+
     for daemon in [VSWITCHD, OVSDB] {
         let hook = old.pre_stop(daemon);
         assert_eq!(hook.code, 0, "{}", hook.text);
     }
+
     for container in &mut containers {
         assert_eq!(container.terminate(), 0);
     }
 
     let new = node.pod("pod-b");
     let mut containers = start_ovs(&new);
-    new.until_ready(VSWITCHD);
-    until("the tunnel forwards without a session", || {
+    new.wait_until_ready(VSWITCHD);
+    wait_until("the tunnel forwards without a session", || {
         forwards(&node, "alive") == Some(true)
     });
-    // Nobody said of this one that it forwards: its far end may be dead.
-    stays(
+
+    // The other tunnel was not forwarding before, so its peer may be dead.
+    assert_stays(
         "the other one is left alone",
         Duration::from_secs(2),
         || forwards(&node, "alive") == Some(true) && forwards(&node, "dead") == Some(false),
     );
-    until("the session decides again", || {
+    wait_until("the override is removed", || {
         forwards(&node, "alive") == Some(false)
     });
-    until("and says so", || {
+    wait_until("it is logged", || {
         containers[1]
             .log()
-            .contains("tunnel alive: no session within 10 s")
+            .contains("tunnel alive: BFD is still down after 10 s")
     });
 
-    // A daemon that was killed said nothing: its successor's sessions decide from the start.
-    is_up(&node, "alive");
-    kill_process(process(&containers[1], VSWITCHD));
+    // A killed daemon saves no tunnels, so its successor overrides nothing.
+    force_forwarding(&node, "alive");
+
+    kill_process(find_process(&containers[1], VSWITCHD));
     assert_eq!(containers[1].exit_code(), 137);
-    let _again = new.start_as_process_1_with(VSWITCHD, &[A_WHILE]);
-    new.until_ready(VSWITCHD);
-    until("there are sessions", || forwards(&node, "alive").is_some());
-    stays("nothing is kept", Duration::from_secs(2), || {
+    let _again = new.start_as_pid_1(VSWITCHD, &[SHORT_WATCHDOG]);
+    new.wait_until_ready(VSWITCHD);
+    wait_until("there are sessions", || forwards(&node, "alive").is_some());
+    assert_stays("nothing is overridden", Duration::from_secs(2), || {
         forwards(&node, "alive") == Some(false)
     });
 }
 
 #[test]
-fn a_new_ovsdb_server_knows_from_the_start_which_tunnels_are_up() {
+fn restores_bfd_status_after_crash() {
     let node = Node::new();
     let pod = node.pod("pod-a");
     let _containers = [
-        pod.start_with(OVSDB, &["--steady-after-ms", "0"]),
+        pod.start_with(OVSDB, &["--stable-uptime-ms", "0"]),
         pod.start(VSWITCHD),
     ];
     node.configure("unix:/nonexistent");
-    pod.until_ready(VSWITCHD);
+    pod.wait_until_ready(VSWITCHD);
+
     for (bridge, port, peer) in [("br-a", "here", "there"), ("br-b", "there", "here")] {
-        let ends = [
-            &format!("options:peer={peer}"),
-            "bfd:enable=true",
-            "bfd:min_tx=100",
-            "bfd:min_rx=100",
-        ];
-        let mut arguments = vec![
-            "--no-wait",
-            "add-br",
-            bridge,
-            "--",
-            "add-port",
-            bridge,
-            port,
-            "--",
-        ];
-        arguments.extend(["set", "interface", port, "type=patch"]);
-        arguments.extend(ends);
-        node.vsctl(&arguments);
+        node.vsctl(&format!(
+            "--no-wait add-br {bridge} -- add-port {bridge} {port} \
+             -- set interface {port} type=patch options:peer={peer} {BFD}"
+        ));
     }
-    let state = || {
-        node.try_vsctl(&[
-            "--if-exists",
-            "get",
-            "interface",
-            "here",
-            "bfd_status:state",
-        ])
-    };
-    until("the session is up", || {
-        state().is_ok_and(|state| state == "up")
+    wait_until("the session is up", || {
+        bfd_state(&node).is_ok_and(|state| state == "up")
     });
+
     kill_process(node.pid(OVSDB));
     let mut first = None;
-    until("the new server answers", || {
-        first = state().ok();
+    wait_until("the new server answers", || {
+        first = bfd_state(&node).ok();
         first.is_some()
     });
-    // ovs-vswitchd comes back to its database a second after it lost it.
+
+    // ovs-vswitchd only reconnects after a second, so the entrypoint must have written this.
     assert_eq!(first.unwrap(), "up");
 }

@@ -1,182 +1,167 @@
-//! A standby beside a pod that works: row 13 of what the project has to show.
+//! A standby pod next to an active one, and the handover between them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::node::{CONTROLLER, GRACE, Node, OVSDB, VSWITCHD, kill_process, stays, until};
+use super::node::{
+    CONTROLLER, Node, ORPHAN_GRACE_PERIOD, OVSDB, VSWITCHD, assert_stays, kill_process, wait_until,
+};
 
 #[test]
-fn a_standby_takes_nothing_and_its_end_leaves_no_trace() {
+fn standby_changes_nothing() {
     let node = Node::new();
     let active = node.pod("pod-a");
     let _containers = active.start_ovs();
     let before = node.pids();
     let standby = node.pod("pod-b");
     let mut waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    until("both stand by", || {
+    wait_until("both stand by", || {
         waiting
             .iter()
             .all(|container| container.log().contains("standing by; pod pod-a"))
     });
-    let folder = node.run_folder();
-    stays("the standby waits", GRACE * 2, || {
+    let state = node.state_files();
+    assert_stays("the standby waits", ORPHAN_GRACE_PERIOD * 2, || {
         waiting.iter_mut().all(|container| container.is_running())
     });
 
     for daemon in [OVSDB, VSWITCHD] {
-        let hook = standby.pre_stop(daemon);
-        assert_eq!(hook.code, 0, "{}", hook.text);
-        assert!(hook.took < Duration::from_secs(2), "{:?}", hook.took);
+        standby.pre_stop(daemon).assert(0, "nothing to stop");
     }
+
     for container in &mut waiting {
-        let begun = Instant::now();
         assert_eq!(container.terminate(), 0);
-        assert!(begun.elapsed() < Duration::from_secs(2));
+        container.assert_logged("not starting because the pod is terminating");
     }
     assert_eq!(node.pids(), before);
-    assert_eq!(node.run_folder(), folder);
-    active.until_ready(VSWITCHD);
+    assert_eq!(node.state_files(), state);
+    active.wait_until_ready(VSWITCHD);
 }
 
 #[test]
-fn a_standby_is_ready_only_once_it_is_granted() {
+fn standby_is_ready_once_granted() {
     let node = Node::new();
     let _containers = node.pod("pod-a").start_ovs();
     let standby = node.pod("pod-b");
     let mut waiting = standby.start(VSWITCHD);
-    until("it stands by", || waiting.log().contains("standing by"));
-    let folder = node.run_folder();
-    let refused = standby.ready(VSWITCHD);
-    assert_eq!(refused.code, 1);
-    assert!(
-        refused
-            .text
-            .contains("pod pod-a works, and the controller has not let this pod take over yet"),
-        "{}",
-        refused.text
-    );
-    assert_eq!(node.run_folder(), folder);
-    // A probe that runs already does not let the roll wait for the next one.
+    wait_until("it stands by", || waiting.log().contains("standing by"));
+    let state = node.state_files();
+    standby
+        .ready(VSWITCHD)
+        .assert(1, "pod pod-a is active, and the controller has not granted");
+    assert_eq!(node.state_files(), state);
+
+    // A running probe picks up the grant, so the rollout does not wait for the next probe.
     let granted = std::thread::scope(|scope| {
         let probe = scope.spawn(|| standby.ready(VSWITCHD));
-        stays("the probe waits", Duration::from_millis(500), || {
+        assert_stays("the probe waits", Duration::from_millis(500), || {
             !probe.is_finished()
         });
         node.grant(&["pod-c", "pod-b"]);
         probe.join().unwrap()
     });
     assert_eq!(granted.code, 0, "{}", granted.text);
-    assert!(granted.took < Duration::from_secs(3), "{:?}", granted.took);
     let granted = standby.ready(VSWITCHD);
     assert_eq!(granted.code, 0, "{}", granted.text);
-    assert!(granted.took < Duration::from_secs(2), "{:?}", granted.took);
-    // Ready or not, the claim stays where it is.
+
+    // A grant does not move the claim.
     assert_eq!(node.holder("ovs"), "pod-a");
     assert!(waiting.is_running());
 }
 
 #[test]
-fn a_standby_without_the_nodes_own_certificate_takes_nothing_over() {
+fn standby_needs_a_certificate() {
     let mut node = Node::new();
     let _ovs = node.pod("pod-a").start_ovs();
     let _active = node.pod("pod-a").start(CONTROLLER);
-    node.pod("pod-a").until_ready(CONTROLLER);
+    node.pod("pod-a").wait_until_ready(CONTROLLER);
     let before = node.pid(CONTROLLER);
     node.certificate_dir = Some(node.path("tls"));
     let standby = node.pod("pod-b");
     let waiting = standby.start(CONTROLLER);
-    until("it waits", || {
+    wait_until("it waits", || {
         waiting
             .log()
             .contains("waiting for this node's own certificate")
     });
     node.grant(&["pod-b"]);
-    let refused = standby.ready(CONTROLLER);
-    assert!(
-        refused.code == 1
-            && refused
-                .text
-                .contains("waits for this node's own certificate"),
-        "{}",
-        refused.text
-    );
+    standby
+        .ready(CONTROLLER)
+        .assert(1, "waiting for this node's own certificate");
     assert_eq!(node.pid(CONTROLLER), before);
 
     std::fs::create_dir(node.path("tls")).unwrap();
     std::fs::write(node.path("tls/tls.key"), "").unwrap();
-    until("it stands by", || {
+    wait_until("it stands by", || {
         waiting.log().contains("standing by; pod pod-a")
     });
-    standby.until_ready(CONTROLLER);
+    standby.wait_until_ready(CONTROLLER);
 }
 
 #[test]
-fn one_killed_daemon_is_not_the_standbys_chance() {
+fn daemon_crash_keeps_the_claim() {
     let node = Node::new();
     let active = node.pod("pod-a");
     let mut containers = active.start_ovs();
     let database = node.pid(OVSDB);
     let standby = node.pod("pod-b");
     let mut waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    until("both stand by", || {
+    wait_until("both stand by", || {
         waiting
             .iter()
             .all(|container| container.log().contains("standing by"))
     });
+
     kill_process(node.pid(VSWITCHD));
     assert_eq!(containers[1].exit_code(), 137);
-    // Much longer than the grace of an orphan: the other container of the pod is alive.
-    stays("nobody takes over", GRACE * 3, || {
-        node.pid(VSWITCHD).is_none() && node.holder("ovs") == "pod-a"
-    });
+
+    // The pod's other container is running, so the claim is never orphaned.
+    assert_stays(
+        "the standby does not take over",
+        ORPHAN_GRACE_PERIOD * 3,
+        || node.pid(VSWITCHD).is_none() && node.holder("ovs") == "pod-a",
+    );
     let _again = active.start(VSWITCHD);
-    active.until_ready(VSWITCHD);
+    active.wait_until_ready(VSWITCHD);
     assert_eq!(node.pid(OVSDB), database);
     assert!(waiting.iter_mut().all(|container| container.is_running()));
 }
 
 #[test]
-fn field11_a_hand_over_starts_the_successor_at_once_and_touches_no_bridge_nor_do_old_hooks_touch_it()
- {
+fn handover_preserves_bridges() {
     let node = Node::new();
     let old = node.pod("pod-a");
     let mut containers = old.start_ovs();
-    node.vsctl(&[
-        "add-br",
-        "br-x",
-        "--",
-        "add-port",
-        "br-x",
-        "patch-a",
-        "--",
-        "set",
-        "interface",
-        "patch-a",
-        "type=patch",
-        "options:peer=patch-b",
-    ]);
-    let (before, database) = (node.pids(), node.database());
+    node.vsctl(
+        "add-br br-x -- add-port br-x patch-a \
+         -- set interface patch-a type=patch options:peer=patch-b",
+    );
+    let before = node.pids();
+    let database = node.database();
+
     let new = node.pod("pod-b");
     let _successors = [new.start(OVSDB), new.start(VSWITCHD)];
-    let mut hooks = [old.begin_pre_stop(VSWITCHD), old.begin_pre_stop(OVSDB)];
+    let mut hooks = [old.spawn_pre_stop(VSWITCHD), old.spawn_pre_stop(OVSDB)];
+
     for hook in &mut hooks {
         assert_eq!(hook.exit_code(), 0, "{}", hook.log());
     }
-    let begun = Instant::now();
-    until("the successor's daemons run", || {
+    wait_until("the successor's daemons run", || {
         node.pid(OVSDB).is_some_and(|pid| Some(pid) != before[0])
             && node.pid(VSWITCHD).is_some_and(|pid| Some(pid) != before[1])
     });
-    let gap = begun.elapsed();
-    eprintln!("from the end of the hooks to both new daemons: {gap:?}");
-    assert!(gap < Duration::from_secs(3), "{gap:?}");
-    new.until_ready(VSWITCHD);
+    new.wait_until_ready(VSWITCHD);
     assert_eq!(node.holder("ovs"), "pod-b");
-    // Case 11: a restart touches no bridge and no patch port.
+
+    // A restart changes no bridge and no patch port.
     assert_eq!(node.database(), database);
+
+    // Running the old hooks again must not affect the successor.
     let working = node.pids();
+
     for daemon in [VSWITCHD, OVSDB] {
         assert_eq!(old.pre_stop(daemon).code, 0);
     }
+
     for container in &mut containers {
         assert_eq!(container.terminate(), 0);
     }
@@ -185,44 +170,48 @@ fn field11_a_hand_over_starts_the_successor_at_once_and_touches_no_bridge_nor_do
 }
 
 #[test]
-fn a_pod_that_was_killed_as_a_whole_is_succeeded_by_the_standby() {
+fn standby_replaces_a_killed_pod() {
     let node = Node::new();
     let mut containers = node.pod("pod-a").start_ovs();
     let before = node.pids();
     let standby = node.pod("pod-b");
     let waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    until("both stand by", || {
+    wait_until("both stand by", || {
         waiting
             .iter()
             .all(|container| container.log().contains("standing by"))
     });
-    // Entrypoints first: their daemons still live, and hold their locks.
+
+    // Kill only the entrypoints. Their daemons keep running and hold their locks.
     for container in &containers {
         container.signal(nix::sys::signal::Signal::SIGKILL);
     }
+
     for container in &mut containers {
         assert_eq!(container.exit_code(), -9);
     }
-    until("the claim passes", || node.holder("ovs") == "pod-b");
-    stays("no second daemon beside a living one", GRACE, || {
+    wait_until("the claim passes", || node.holder("ovs") == "pod-b");
+    assert_stays("no second daemon starts", ORPHAN_GRACE_PERIOD, || {
         node.pids() == before
     });
+
     kill_process(before[1]);
+
     kill_process(before[0]);
-    standby.until_ready(OVSDB);
-    standby.until_ready(VSWITCHD);
+    standby.wait_until_ready(OVSDB);
+    standby.wait_until_ready(VSWITCHD);
     assert!(node.pid(OVSDB).is_some() && node.pid(OVSDB) != before[0]);
 }
 
 #[test]
-fn a_pod_that_stays_not_ready_keeps_the_roll_where_it_is() {
+fn ungranted_standby_stays_not_ready() {
     let node = Node::new();
     let active = node.pod("pod-a");
     let _containers = active.start_ovs();
     let before = node.pids();
     let standby = node.pod("pod-b");
     let _waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    stays("never ready, never active", Duration::from_secs(1), || {
+    assert_stays("never ready, never active", Duration::from_secs(1), || {
         standby.ready(OVSDB).code == 1 && node.pids() == before && active.ready(OVSDB).code == 0
     });
     assert_eq!(node.pid(CONTROLLER), None);

@@ -1,5 +1,7 @@
-//! `datapathType: netdev`: the datapath is in `ovs-vswitchd` itself, so a restart stops the traffic, and the next pod
-//! starts when the old one is gone. Real devices in network namespaces, real echoes; no module of the kernel is used.
+//! `datapathType: netdev`: the datapath is part of `ovs-vswitchd`, so a restart interrupts traffic
+//! and the new pod only starts after the old one has terminated.
+//!
+//! The test pings between network namespaces and does not need the kernel module.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -9,10 +11,12 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, appctl, stays, until};
-use super::warm_restart::{flag, hand_over};
+use super::node::{
+    CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, appctl, assert_stays, run, wait_until,
+};
+use super::warm_restart::{flag, handover};
 
-/// A network namespace of the machine, for the life of a test.
+/// A network namespace that is deleted on drop.
 pub struct Network(String);
 
 impl Network {
@@ -21,6 +25,10 @@ impl Network {
         ip(&["netns", "add", &name]);
         ip(&["-n", &name, "link", "set", "lo", "up"]);
         Self(name)
+    }
+
+    pub fn name(&self) -> &str {
+        &self.0
     }
 
     pub fn path(&self) -> PathBuf {
@@ -38,46 +46,39 @@ impl Drop for Network {
 
 #[track_caller]
 pub fn ip(arguments: &[&str]) {
-    let output = Command::new("ip").args(arguments).output().unwrap();
-    assert!(
-        output.status.success(),
-        "ip {arguments:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    run(Command::new("ip").args(arguments));
 }
 
-/// Two workloads, each at the end of a cable that begins on the node.
+/// Two workloads, each connected to the node by a veth pair.
 struct Workloads<'a> {
     node: &'a Node,
     networks: [Network; 2],
 }
 
 impl<'a> Workloads<'a> {
-    fn new(node: &'a Node, on: &Network) -> Self {
+    fn new(node: &'a Node, host: &Network) -> Self {
         let networks = [Network::new("workload-1"), Network::new("workload-2")];
         for (number, network) in networks.iter().enumerate() {
-            let (port, address) = (format!("p{number}"), format!("192.0.2.{}/24", number + 1));
+            let port = format!("p{number}");
+            let address = format!("192.0.2.{}/24", number + 1);
             ip(&[
-                "link", "add", &port, "netns", &on.0, "type", "veth", "peer", "name", "eth0",
+                "link", "add", &port, "netns", &host.0, "type", "veth", "peer", "name", "eth0",
                 "netns", &network.0,
             ]);
-            ip(&["-n", &on.0, "link", "set", &port, "up"]);
+            ip(&["-n", &host.0, "link", "set", &port, "up"]);
             ip(&["-n", &network.0, "address", "add", &address, "dev", "eth0"]);
             ip(&["-n", &network.0, "link", "set", "eth0", "up"]);
         }
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/packet-loss/traffic.c");
-        let built = Command::new("gcc")
+        run(Command::new("gcc")
             .args(["-O2", "-o"])
             .arg(node.path("traffic"))
-            .arg(source)
-            .status()
-            .unwrap();
-        assert!(built.success());
+            .arg(source));
         Self { node, networks }
     }
 
-    /// The first one asks the second a hundred times a second, until it is told to end.
-    fn ask(&self) -> Child {
+    /// Starts pinging the second workload from the first, a hundred times per second.
+    fn start_ping(&self) -> Child {
         Command::new("nsenter")
             .arg(format!("--net={}", self.networks[0].path().display()))
             .arg(self.node.path("traffic"))
@@ -87,26 +88,32 @@ impl<'a> Workloads<'a> {
             .unwrap()
     }
 
-    /// Sent, lost.
-    fn end(asking: Child) -> (u64, u64) {
-        kill(Pid::from_raw(asking.id() as i32), Signal::SIGTERM).unwrap();
-        let output = asking.wait_with_output().unwrap();
-        let told: Value = serde_json::from_slice(&output.stdout).unwrap();
+    /// Stops the ping, and returns the numbers of sent and lost packets.
+    fn stop_ping(ping: Child) -> (u64, u64) {
+        kill(Pid::from_raw(ping.id() as i32), Signal::SIGTERM).unwrap();
+        let output = ping.wait_with_output().unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         (
-            told["sent"].as_u64().unwrap(),
-            told["lost"].as_u64().unwrap(),
+            report["sent"].as_u64().unwrap(),
+            report["lost"].as_u64().unwrap(),
         )
     }
 
     #[track_caller]
-    fn reach_each_other(&self) {
-        until("the workloads reach each other", || {
-            let asking = self.ask();
+    fn wait_for_connectivity(&self) {
+        wait_until("the workloads reach each other", || {
+            let ping = self.start_ping();
             std::thread::sleep(Duration::from_millis(300));
-            let (sent, lost) = Self::end(asking);
+            let (sent, lost) = Self::stop_ping(ping);
             sent > 10 && lost == 0
         });
     }
+}
+
+#[track_caller]
+fn assert_userspace_datapath(node: &Node) {
+    let datapaths = appctl(node, &["dpif/show"]);
+    assert!(datapaths.starts_with("netdev@ovs-netdev:"), "{datapaths}");
 }
 
 fn start(pod: &Pod<'_>) -> [Container; 2] {
@@ -114,54 +121,45 @@ fn start(pod: &Pod<'_>) -> [Container; 2] {
 }
 
 #[test]
-fn a_node_with_its_datapath_in_user_space_is_rolled_the_old_way() {
+fn rollout_restores_connectivity() {
     let mut node = Node::new();
-    let on = Network::new("node");
-    node.network = Some(on.path());
-    let workloads = Workloads::new(&node, &on);
+    let host = Network::new("node");
+    node.network = Some(host.path());
+    let workloads = Workloads::new(&node, &host);
 
     let old = node.pod("pod-a");
     let mut containers = start(&old);
-    until("the database answers", || {
-        node.try_vsctl(&["--no-wait", "init"]).is_ok()
+    wait_until("the database responds", || {
+        node.try_vsctl("--no-wait init").is_ok()
     });
-    // As the agent does it: the bridge is there when the settings are complete.
-    node.vsctl(&[
-        "--no-wait",
-        "add-br",
-        "br-int",
-        "--",
-        "set",
-        "bridge",
-        "br-int",
-        "datapath_type=netdev",
-    ]);
+
+    // Like the agent, create the bridge before the settings are complete.
+    node.vsctl("--no-wait add-br br-int -- set bridge br-int datapath_type=netdev");
     node.configure("unix:/nonexistent");
-    old.until_ready(VSWITCHD);
-    node.vsctl(&["add-port", "br-int", "p0", "--", "add-port", "br-int", "p1"]);
-    workloads.reach_each_other();
-    let datapaths = || appctl(&node, &["dpif/show"]);
-    assert!(
-        datapaths().starts_with("netdev@ovs-netdev:"),
-        "{}",
-        datapaths()
-    );
+    old.wait_until_ready(VSWITCHD);
+    node.vsctl("add-port br-int p0 -- add-port br-int p1");
+    workloads.wait_for_connectivity();
+    assert_userspace_datapath(&node);
     let database = node.database();
 
-    // The whole old pod ends, then the new one starts: `maxSurge: 0`.
-    let asking = workloads.ask();
+    // With `maxSurge: 0`, the old pod terminates before the new one starts.
+    let ping = workloads.start_ping();
+
     for daemon in [VSWITCHD, OVSDB] {
         let hook = old.pre_stop(daemon);
         assert_eq!(hook.code, 0, "{}", hook.text);
     }
+
     for container in &mut containers {
         assert_eq!(container.terminate(), 0);
     }
     let new = node.pod("pod-b");
     let running = start(&new);
-    new.until_ready(VSWITCHD);
-    // There are no flows of a kernel that would be worth a wait.
+    new.wait_until_ready(VSWITCHD);
+
+    // There are no kernel flows to preserve.
     assert_eq!(flag(&node), "");
+
     for vswitchd in [&containers[1], &running[1]] {
         assert!(
             !vswitchd.log().contains("kernel module openvswitch"),
@@ -169,21 +167,17 @@ fn a_node_with_its_datapath_in_user_space_is_rolled_the_old_way() {
             vswitchd.log()
         );
     }
-    workloads.reach_each_other();
-    let (sent, lost) = Workloads::end(asking);
-    eprintln!("a roll in user space lost {lost} of {sent} echoes");
+    workloads.wait_for_connectivity();
+    let (sent, lost) = Workloads::stop_ping(ping);
+    eprintln!("the rollout lost {lost} of {sent} pings");
     assert!(sent > lost);
     assert_eq!(node.database(), database);
-    assert!(
-        datapaths().starts_with("netdev@ovs-netdev:"),
-        "{}",
-        datapaths()
-    );
+    assert_userspace_datapath(&node);
 
-    // A start of `ovn-controller` notes no hand-over of the datapath.
+    // Starting `ovn-controller` does not begin a handover of `ovs-vswitchd`.
     let _controller = new.start(CONTROLLER);
-    until("ovn-controller runs", || node.pid(CONTROLLER).is_some());
-    stays("nothing is held", Duration::from_millis(500), || {
-        flag(&node).is_empty() && hand_over(&node, VSWITCHD).is_empty()
+    wait_until("ovn-controller runs", || node.pid(CONTROLLER).is_some());
+    assert_stays("nothing is held", Duration::from_millis(500), || {
+        flag(&node).is_empty() && handover(&node, VSWITCHD).is_empty()
     });
 }

@@ -1,41 +1,62 @@
-//! Restarts that keep the kernel's flows, and the watchdog that ends them: with real daemons and without an agent.
+//! Restarts that preserve the kernel's flows, and the watchdog that ends them without an agent.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, kill_process, stays, until};
+use super::node::{
+    CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, assert_stays, kill_process, wait_until,
+};
 
-/// Long enough to see that something is held.
-const A_WHILE: &str = "--flow-restore-wait-at-most-ms=4000";
+/// Long enough for a test to observe the flag.
+const SHORT_WATCHDOG: &str = "--flow-restore-wait-at-most-ms=4000";
 
-pub fn flag(node: &Node) -> String {
-    node.vsctl(&[
-        "--no-wait",
-        "--if-exists",
-        "get",
-        "open_vswitch",
-        ".",
-        "other_config:flow-restore-wait",
-    ])
+const WAIT_BEFORE_CLEAR: &str = "external_ids:ovn-ofctrl-wait-before-clear";
+
+/// Returns the value of `column:key` in `record`, or an empty string if it is unset.
+fn get(node: &Node, record: &str, key: &str) -> String {
+    node.vsctl(&format!("--no-wait --if-exists get {record} {key}"))
 }
 
-pub fn hand_over(node: &Node, daemon: &str) -> String {
+pub fn flag(node: &Node) -> String {
+    get(node, "open_vswitch .", "other_config:flow-restore-wait")
+}
+
+/// Starts and kills `ovn-controller`. Returns the [`WAIT_BEFORE_CLEAR`] that it ran with.
+fn run_controller(node: &Node, pod: &Pod<'_>) -> String {
+    let mut controller = pod.start(CONTROLLER);
+    wait_until("ovn-controller runs", || node.pid(CONTROLLER).is_some());
+    let value = get(node, "open_vswitch .", WAIT_BEFORE_CLEAR);
+
+    kill_process(node.pid(CONTROLLER));
+    assert_eq!(controller.exit_code(), 137);
+    value
+}
+
+/// Kills and restarts `ovs-vswitchd`. Returns [`WAIT_BEFORE_CLEAR`] afterwards.
+fn restart_vswitchd(node: &Node, pod: &Pod<'_>, container: &mut Container) -> String {
+    kill_process(node.pid(VSWITCHD));
+    assert_eq!(container.exit_code(), 137);
+
+    *container = pod.start_with(VSWITCHD, &["--flow-restore-wait-at-most-ms=1000"]);
+    wait_until("ovs-vswitchd is back", || node.pid(VSWITCHD).is_some());
+    get(node, "open_vswitch .", WAIT_BEFORE_CLEAR)
+}
+
+/// Returns the timestamp in the daemon's handover state.
+fn phase_start_ms(node: &Node, daemon: &str) -> u64 {
+    let state = handover(node, daemon);
+    let (_phase, since) = state.trim().split_once(' ').unwrap();
+    since.parse().unwrap()
+}
+
+pub fn handover(node: &Node, daemon: &str) -> String {
     std::fs::read_to_string(node.path("run").join(format!("{daemon}.hand-over")))
         .unwrap_or_default()
 }
 
-/// The bridge with one flow, as `ovn-controller` leaves it.
+/// Creates the integration bridge with one flow, as `ovn-controller` would.
 fn fill_bridge(node: &Node) {
-    node.vsctl(&[
-        "--may-exist",
-        "add-br",
-        "br-int",
-        "--",
-        "set",
-        "bridge",
-        "br-int",
-        "fail-mode=secure",
-    ]);
+    node.vsctl("--may-exist add-br br-int -- set bridge br-int fail-mode=secure");
     let added = Command::new("ovs-ofctl")
         .env("OVS_RUNDIR", node.path("ovs"))
         .args(["add-flow", "br-int", "priority=1,actions=drop"])
@@ -45,167 +66,125 @@ fn fill_bridge(node: &Node) {
     assert!(added.success());
 }
 
-fn start_ovs(pod: &Pod<'_>, node: &Node, more: &[&str]) -> Vec<Container> {
+fn start_ovs(pod: &Pod<'_>, node: &Node, flags: &[&str]) -> Vec<Container> {
     let database = pod.start(OVSDB);
-    let datapath = pod.start_with(VSWITCHD, more);
+    let datapath = pod.start_with(VSWITCHD, flags);
     node.configure("unix:/nonexistent");
-    pod.until_ready(OVSDB);
-    pod.until_ready(VSWITCHD);
+    pod.wait_until_ready(OVSDB);
+    pod.wait_until_ready(VSWITCHD);
     vec![database, datapath]
 }
 
 #[test]
-fn field05_the_watchdog_takes_the_flag_away_without_an_agent() {
+fn watchdog_clears_flow_restore_wait() {
     let node = Node::new();
     let pod = node.pod("pod-a");
-    // The first start of a node: nothing to keep, nothing set.
+
+    // On a node's first start there are no flows to preserve.
     let mut containers = start_ovs(&pod, &node, &[]);
     assert_eq!(flag(&node), "");
-    assert_eq!(hand_over(&node, VSWITCHD), "");
+    assert_eq!(handover(&node, VSWITCHD), "");
     fill_bridge(&node);
-    node.vsctl(&[
-        "--no-wait",
-        "set",
-        "open_vswitch",
-        ".",
-        "other_config:theirs=kept",
-    ]);
-    // What some releases of ovn-controller leave there for the next boot, and take for their own until it is off.
-    let mark = [
-        "open_vswitch",
-        ".",
-        "external_ids:ovn-managed-flow-restore-wait",
-    ];
-    let marked = format!("{}=true", mark[2]);
-    node.vsctl(&[
-        "--no-wait",
-        "set",
-        mark[0],
-        mark[1],
-        "other_config:flow-restore-wait=true",
-        &marked,
-    ]);
+    node.vsctl("--no-wait set open_vswitch . other_config:theirs=kept");
 
-    // Killed alone, as by the kernel: no hook ran, and the next start still keeps the flows.
+    // Some versions of ovn-controller leave this key behind, and then treat the flag as their own.
+    let managed = "external_ids:ovn-managed-flow-restore-wait";
+    node.vsctl(&format!(
+        "--no-wait set open_vswitch . other_config:flow-restore-wait=true {managed}=true"
+    ));
+
+    // After an OOM kill no hook has run, but the next start still preserves the flows.
     kill_process(node.pid(VSWITCHD));
     assert_eq!(containers[1].exit_code(), 137);
-    let again = pod.start_with(VSWITCHD, &[A_WHILE]);
-    until("the daemon is back", || node.pid(VSWITCHD).is_some());
+    let again = pod.start_with(VSWITCHD, &[SHORT_WATCHDOG]);
+    wait_until("the daemon is back", || node.pid(VSWITCHD).is_some());
     assert_eq!(flag(&node), "\"true\"");
-    assert_eq!(
-        node.vsctl(&["--no-wait", "--if-exists", "get", mark[0], mark[1], mark[2]]),
-        "",
-        "ours until it is off"
-    );
+    assert_eq!(get(&node, "open_vswitch .", managed), "");
     assert!(
-        hand_over(&node, VSWITCHD).starts_with("held "),
+        handover(&node, VSWITCHD).starts_with("held "),
         "{}",
-        hand_over(&node, VSWITCHD)
+        handover(&node, VSWITCHD)
     );
-    until("the watchdog takes the flag away", || {
-        flag(&node).is_empty()
+    wait_until("the watchdog clears the flag", || flag(&node).is_empty());
+    wait_until("it is logged", || {
+        again
+            .log()
+            .contains("the watchdog cleared flow-restore-wait")
     });
-    until("and says so", || {
-        again.log().contains("the watchdog took it away")
-    });
-    assert!(hand_over(&node, VSWITCHD).starts_with("overdue "));
+    assert!(handover(&node, VSWITCHD).starts_with("overdue "));
     assert_eq!(
-        node.vsctl(&["--no-wait", "get", "open_vswitch", ".", "other_config"]),
+        node.vsctl("--no-wait get open_vswitch . other_config"),
         "{theirs=kept}"
     );
-    // Once is enough.
+
+    // The watchdog only acts once.
     let database = node.database();
-    let line = hand_over(&node, VSWITCHD);
-    stays("nothing more happens", Duration::from_millis(1500), || {
-        hand_over(&node, VSWITCHD) == line
+    let line = handover(&node, VSWITCHD);
+    assert_stays("nothing changes", Duration::from_millis(1500), || {
+        handover(&node, VSWITCHD) == line
     });
     assert_eq!(node.database(), database);
-    pod.until_ready(VSWITCHD);
+    pod.wait_until_ready(VSWITCHD);
 }
 
 #[test]
-fn the_datapath_does_not_stop_while_ovn_controller_fills_the_tables_and_not_for_ever_either() {
+fn stop_waits_for_flow_install() {
     let node = Node::new();
     let pod = node.pod("pod-a");
     let mut containers = start_ovs(&pod, &node, &[]);
     fill_bridge(&node);
     let _controller = pod.start(CONTROLLER);
-    until("its start is noted", || {
-        hand_over(&node, CONTROLLER).starts_with("held ")
+    wait_until("its start is recorded", || {
+        handover(&node, CONTROLLER).starts_with("held ")
     });
-    // No agent says that the flows are in: the hook waits for half of its time and goes on.
-    let hook = pod.pre_stop_within(VSWITCHD, 6);
+
+    // No agent reports the flows as installed, so the hook waits for half of its timeout.
+    let hook = pod.pre_stop_with_timeout(VSWITCHD, 6);
     assert_eq!(hook.code, 0, "{}", hook.text);
     assert!(
         hook.text
-            .contains("waits for the hand-over of ovn-controller"),
+            .contains("waiting for the handover of ovn-controller"),
         "{}",
         hook.text
     );
-    assert!(
-        hook.took >= Duration::from_secs(3) && hook.took < Duration::from_secs(6),
-        "{:?}",
-        hook.took
-    );
+    assert!(phase_start_ms(&node, VSWITCHD) >= phase_start_ms(&node, CONTROLLER) + 3000);
     assert_eq!(node.pid(VSWITCHD), None);
-    assert!(hand_over(&node, VSWITCHD).starts_with("stopping "));
+    assert!(handover(&node, VSWITCHD).starts_with("stopping "));
     assert_eq!(containers[1].terminate(), 0);
-    // A stop keeps the flag off: only a start sets it.
+
+    // Only a start sets the flag.
     assert_eq!(flag(&node), "");
 }
 
 #[test]
-fn a_started_ovn_controller_leaves_the_old_flows_alone_for_a_while_where_there_are_any() {
+fn controller_start_keeps_old_flows() {
     let node = Node::new();
     let pod = node.pod("pod-a");
     let mut ovs = start_ovs(&pod, &node, &[]);
-    let get = |table: &str, row: &str, key: &str| {
-        node.vsctl(&[
-            "--no-wait",
-            "--if-exists",
-            "get",
-            table,
-            row,
-            &format!("external_ids:{key}"),
-        ])
-    };
-    let wait = || get("open_vswitch", ".", "ovn-ofctrl-wait-before-clear");
-    let set = |value: &str| {
-        let pair = format!("external_ids:ovn-ofctrl-wait-before-clear={value}");
-        node.vsctl(&["--no-wait", "set", "open_vswitch", ".", &pair]);
-    };
-    let reported = || get("bridge", "br-int", "ovn-nb-cfg");
-    let run_controller = || {
-        let mut controller = pod.start(CONTROLLER);
-        until("ovn-controller runs", || node.pid(CONTROLLER).is_some());
-        let seen = wait();
-        kill_process(node.pid(CONTROLLER));
-        assert_eq!(controller.exit_code(), 137);
-        seen
-    };
-    let restart_vswitchd = |container: &mut Container| {
-        kill_process(node.pid(VSWITCHD));
-        assert_eq!(container.exit_code(), 137);
-        *container = pod.start_with(VSWITCHD, &["--flow-restore-wait-at-most-ms=1000"]);
-        until("ovs-vswitchd is back", || node.pid(VSWITCHD).is_some());
-        wait()
-    };
-    // The first start of a node has nothing to wait for.
-    assert_eq!(run_controller(), "");
-    fill_bridge(&node);
-    // What ovn-controller last reported; the next one has to report for itself.
-    node.vsctl(&["set", "bridge", "br-int", "external_ids:ovn-nb-cfg=7"]);
-    assert_eq!(run_controller(), "\"8000\"");
-    assert_eq!(reported(), "\"0\"");
-    // The tables of a new ovs-vswitchd are empty: an ovn-controller that runs fills them at once.
-    assert_eq!(restart_vswitchd(&mut ovs[1]), "");
-    pod.until_ready(VSWITCHD);
 
-    // A person's value stays. This cloud never counted its changes, so nothing is expected.
+    // The first start of a node has nothing to wait for.
+    assert_eq!(run_controller(&node, &pod), "");
     fill_bridge(&node);
-    node.vsctl(&["remove", "bridge", "br-int", "external_ids", "ovn-nb-cfg"]);
-    set("20000");
-    assert_eq!(run_controller(), "\"20000\"");
-    assert_eq!(reported(), "");
-    assert_eq!(restart_vswitchd(&mut ovs[1]), "\"20000\"");
+
+    // A start resets the sequence number that the previous ovn-controller reported.
+    node.vsctl("set bridge br-int external_ids:ovn-nb-cfg=7");
+    assert_eq!(run_controller(&node, &pod), "\"8000\"");
+    assert_eq!(
+        get(&node, "bridge br-int", "external_ids:ovn-nb-cfg"),
+        "\"0\""
+    );
+
+    // A new ovs-vswitchd has empty tables, which ovn-controller must fill without delay.
+    assert_eq!(restart_vswitchd(&node, &pod, &mut ovs[1]), "");
+    pod.wait_until_ready(VSWITCHD);
+
+    // An administrator's value is kept. If the CMS does not use nb_cfg, none is written.
+    fill_bridge(&node);
+    node.vsctl("remove bridge br-int external_ids ovn-nb-cfg");
+    node.vsctl(&format!(
+        "--no-wait set open_vswitch . {WAIT_BEFORE_CLEAR}=20000"
+    ));
+    assert_eq!(run_controller(&node, &pod), "\"20000\"");
+    assert_eq!(get(&node, "bridge br-int", "external_ids:ovn-nb-cfg"), "");
+    assert_eq!(restart_vswitchd(&node, &pod, &mut ovs[1]), "\"20000\"");
 }

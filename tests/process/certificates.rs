@@ -516,7 +516,7 @@ fn a_certificate_is_renewed_and_ovn_controller_uses_the_new_one() {
             }
         },
     );
-    assert!(controller.pid().is_some() && !controller.log().contains("ended by itself"));
+    assert!(controller.pid().is_some() && !controller.log().contains("exited unexpectedly"));
 }
 
 /// OVN's RBAC does not let the node update the hostname in its own row.

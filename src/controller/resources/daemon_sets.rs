@@ -27,6 +27,8 @@ use crate::model::names::{
 
 /// Where an init container installs our binary if `spec.image` is set, as that image may lack it.
 const BINARY_DIRECTORY: &str = "/opt/ovn-chassis";
+/// The script `hooks/pre-stop`. Our image contains it, and the init container installs it.
+const PRE_STOP_HOOK: &str = "/opt/ovn-chassis/hooks/pre-stop";
 /// Volume names and host paths that every pod mounts. The default database directory is mounted
 /// even if another one is used, because Debian's /etc/openvswitch/conf.db is a link into it.
 const HOST_DIRECTORIES: [(&str, &str); 4] = [
@@ -346,7 +348,8 @@ impl PodBuilder<'_> {
     ) -> Value {
         let hook = |verb| [self.binary(), "hook", verb, name];
         let mut container = self.host_container(name, &hook("start"), capabilities);
-        container["lifecycle"] = json!({ "preStop": { "exec": { "command": hook("pre-stop") } } });
+        let pre_stop = [PRE_STOP_HOOK, name];
+        container["lifecycle"] = json!({ "preStop": { "exec": { "command": pre_stop } } });
         // Each probe costs an exec, so probe often while the pod is a standby and rarely later.
         let probe = |period: i32, failures: i32| {
             json!({
