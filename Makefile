@@ -1,69 +1,80 @@
-# make demo is the place to start. Every target works from a bare Debian machine with git, Rust, Go, gcc, make and root.
+# Start with `make demo`. It needs Debian with git, Rust, gcc, make and root. `make test` also needs
+# Go. `make lint` and `make test-unit` do not need root.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 ARGS ?= get nodes
 
-.PHONY: help demo test test-unit test-process test-neutron test-cluster roll bench scale lint golden packages tools image lab-up lab-down lab-kubectl
+TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
+# Every target enables the same features, so that the crate is compiled only once.
+CARGO_TEST := cargo test --locked --features integration
+SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
 
-help: ## says what there is
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+.PHONY: help demo test test-unit test-integration test-e2e test-neutron bench bench-packet-loss \
+	scale lint golden packages tools image lab-up lab-down lab-kubectl
 
-demo: packages ## the drain of a node on a real cluster, start to end; KEEP=1 leaves the cluster running
+help: ## List the targets
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+
+demo: ## Drain a gateway under traffic on a three-node cluster (KEEP=1 leaves it running)
 	@tests/lab/demo
 
-test: ## all three levels, from a bare machine; ends with what the runners counted
-	@tests/run unit process cluster
+test: ## Run the unit, integration and end-to-end tests
+	@tests/run unit integration e2e
 
-test-unit: ## decisions, parsers, rules, golden files: nothing outside this process
+test-unit: ## Run the tests that need no servers
 	@tests/run unit
 
-test-process: ## real API server, real OVN databases, controller and agents as processes
-	@tests/run process
+test-integration: ## Test against a real API server and real OVN databases
+	@tests/run integration
 
-test-cluster: ## three real nodes with a kernel datapath
-	@tests/run cluster
+test-e2e: ## Test on three nodes with a kernel datapath (ONLY=regex, KEEP=1, RUNNING=1)
+	@tests/run e2e
 
-roll: packages ## packets lost while things happen to the chassis, ours beside the guide's way and the plain one; EVENTS=, WAYS=, IMAGES=, N=3
-	@benches/packet-loss/run
-
-test-neutron: ## a real Neutron as the second writer of the Northbound; not part of test
+test-neutron: ## Test with Neutron writing to the Northbound database (not part of `test`)
 	@tests/run neutron
 
-bench: packages tools ## the drain against the same by the OVN tools, in the same run
+bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
 	cargo bench --locked --bench database
-	cargo test --locked --release --test process bench_ -- --ignored --nocapture
+	$(CARGO_TEST) --release --test process drain_latency:: -- --ignored --nocapture
 
-scale: packages tools ## what 100, 1000 and 3000 nodes cost the controller; N='100 500' chooses others; writes target/scale.json
-	N="$(N)" cargo test --locked --profile lab --test process scale_ -- --ignored --nocapture
+bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
+	@benches/packet-loss/run
 
-lint: packages ## formatting, clippy as errors, shell scripts, golden files, licences and duplicates of dependencies
-	cargo fmt --check
-	cargo clippy --locked --all-targets -- -D warnings
-	shellcheck -x -P . $$(git grep -lE '^#!.*(bash|/sh)' -- hooks tests .ci) tests/lab/settings
-	cargo test --locked --quiet --test layers --test golden
+scale: packages tools ## Measure the controller with 100, 1000 and 3000 nodes (or N='100 500')
+	N="$(N)" $(CARGO_TEST) --profile lab --test process scale:: -- --ignored --nocapture
+
+lint: tools ## Check formatting, Rust, shell scripts, workflows, generated files and dependencies
+	cargo fmt --all --check
+	cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
+	@echo shellcheck
+	@$(TOOLS)/shellcheck $(SCRIPTS) $$(git ls-files '*.bash' '*.bats')
+	$(TOOLS)/actionlint -shellcheck $(TOOLS)/shellcheck
+	$(CARGO_TEST) --quiet --test layers --test golden
 	tests/dependencies
 
-golden: ## rewrites every generated file: CRDs, manifests, roles, command help, metrics
-	@tests/lab/install-tools
-	UPDATE_GOLDEN=1 cargo test --locked --quiet --test golden -- --ignored # first: the others read what it writes
-	UPDATE_GOLDEN=1 cargo test --locked --quiet --test golden
+# The ignored tests run first, because they render the manifests that the others read.
+golden: export UPDATE_GOLDEN := 1
+golden: export INSTA_UPDATE := always
+golden: tools ## Regenerate the CRDs, manifests, reference pages and snapshots
+	$(CARGO_TEST) --quiet --test golden -- --ignored
+	$(CARGO_TEST) --quiet --test golden
 
-packages: ## installs what this machine lacks
+packages: ## Install the missing Debian packages
 	@tests/lab/install-packages
 
-tools: ## download Kubernetes, etcd, Helm and the linters into the cache
+tools: ## Download Kubernetes, etcd, Helm and the linters into the cache
 	@tests/lab/install-tools
 
-image: packages ## the container image, in the lab's image store
+image: packages ## Build the container image into the lab's image store
 	@tests/lab/build-image
 
-lab-up: packages tools image ## a cluster of three nodes with the product installed
-	@tests/lab/build-node
+lab-up: ## Start a three-node cluster with ovn-chassis installed
+	@tests/lab/build
 	@tests/lab/up
-	@tests/lab/product
+	@tests/lab/deploy
 
-lab-down: ## ends it
+lab-down: ## Stop that cluster
 	@tests/lab/down
 
-lab-kubectl: ## make lab-kubectl ARGS='get ocn -A'
+lab-kubectl: ## Run kubectl against it: make lab-kubectl ARGS='get ocn -A'
 	@tests/lab/kubectl $(ARGS)

@@ -1,6 +1,6 @@
-# The daemons of a chassis without the product, for comparison: on the same nodes, with the databases and settings the product left there.
-# The hooks are those that the guide describes; `plain` takes them out. One node after the other, a pod counts once its daemons answer.
-# Shares of the processor are the product's, and so is the pace of probes: three a second keep the emulated nodes from forwarding.
+# Plain DaemonSets for comparison. They reuse the database and settings that ovn-chassis left on
+# the nodes. The preStop hooks are those of the drain guide; the strategy `sigterm` removes them.
+# CPU requests and probe periods match ovn-chassis, because faster probes overload emulated nodes.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -30,7 +30,7 @@ spec:
           rm -f /run/openvswitch/ovsdb-server.pid
           exec ovsdb-server /var/lib/openvswitch/conf.db --remote=punix:/run/openvswitch/db.sock --pidfile --unixctl=/run/openvswitch/ovsdb-server.ctl
         lifecycle: {preStop: {exec: {command: [ovs-appctl, -t, /run/openvswitch/ovsdb-server.ctl, exit]}}}
-        volumeMounts: &folders
+        volumeMounts: &mounts
         - {name: run-openvswitch, mountPath: /run/openvswitch}
         - {name: run-ovn, mountPath: /run/ovn}
         - {name: database, mountPath: /var/lib/openvswitch}
@@ -48,7 +48,7 @@ spec:
         startupProbe: {periodSeconds: 2, failureThreshold: 90, timeoutSeconds: 10, exec: {command: &alive [ovs-appctl, -t, /run/openvswitch/ovs-vswitchd.ctl, version]}}
         readinessProbe: {periodSeconds: 10, timeoutSeconds: 10, failureThreshold: 9, exec: {command: *alive}}
         lifecycle: {preStop: {exec: {command: [ovs-appctl, -t, /run/openvswitch/ovs-vswitchd.ctl, exit]}}}
-        volumeMounts: *folders
+        volumeMounts: *mounts
       volumes:
       - {name: run-openvswitch, hostPath: {path: /run/openvswitch}}
       - {name: run-ovn, hostPath: {path: /run/ovn}}

@@ -1,5 +1,5 @@
-// The controllers of cert-manager that approve and sign a CertificateRequest with a CA issuer. Its own program is a module that
-// cannot be installed by name.
+// Runs the cert-manager controllers that approve and sign a CertificateRequest with a CA issuer.
+// cert-manager's own command is a separate module that `go install` cannot build.
 package main
 
 import (

@@ -1,4 +1,4 @@
-# The least of another operator's kind that the controller reads. For tests only: on a real cluster that operator brings its own.
+# A minimal OVNCentral CRD for tests. On a real cluster, the operator that owns the kind installs it.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,64 +1,164 @@
-# shellcheck shell=bash
-# What every script of the lab agrees on. Sourced, never run. Each value can be set from outside.
+# Settings and functions shared by the lab scripts. Values with a default can be overridden from
+# the environment.
 
-# Everything of one running lab. The guest mounts file systems of its own over /tmp and /run, so it cannot be there.
+REPO=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+export REPO
+
+# State of the running lab.
 export LAB=${LAB:-/var/tmp/ovn-chassis-lab}
-# What outlives a lab and a checkout: the control plane's programs, the image layers, the nodes' disk.
+# Downloads and build results that are shared between labs and checkouts.
 export LAB_CACHE=${LAB_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ovn-chassis}
-# All processes of the lab live in this network namespace; `down` ends exactly those.
+# Every lab process runs in this network namespace, which is how `down` finds them.
 export LAB_NETNS=${LAB_NETNS:-ovn-chassis-lab}
 export LAB_NODES=${LAB_NODES:-node-a node-b node-c}
 export LAB_MEMORY_MB=${LAB_MEMORY_MB:-6000}
-# Share of the processors that the lab's processes get when the machine does other things too (nice value of their sessions, as root).
+# Nice value of the lab's sessions, so that other load on the host does not starve them.
 export LAB_NICE=${LAB_NICE--15}
-# Debian release of the image's userland: trixie has OVS 3.5 and OVN 25.03, bookworm 3.1 and 23.03.
+# Debian release of the image: trixie has OVS 3.5 and OVN 25.03, bookworm has 3.1 and 23.03.
 export LAB_SUITE=${LAB_SUITE:-trixie}
-# Members of each of the two OVN database clusters (1 or 3).
+# Size of each OVN database cluster: 1 or 3.
 export LAB_RAFT_MEMBERS=${LAB_RAFT_MEMBERS:-3}
 
 # The packages of tools.txt.
 export LAB_TOOLS=$LAB_CACHE/tools
 export LAB_BIN=$LAB_TOOLS/bin
-# Signs the nodes' certificates in the process tests. Its definitions are beside the program, in crds.
+# The unpacked guest kernel package.
+export LAB_KERNEL=$LAB_CACHE/kernel
+# Signs node certificates in the tests. Its CRDs are in the directory `crds` next to the binary.
 export CERT_MANAGER_VERSION=1.21.3
 export LAB_CERT_MANAGER=$LAB_CACHE/cert-manager-$CERT_MANAGER_VERSION/cert-manager
-# Images carry a tag other than "latest", so that kubelet never tries to pull what was imported.
-export LAB_IMAGE=localhost/ovn-chassis:lab LAB_PAUSE_IMAGE=localhost/pause:lab
-# The commit whose program stands for an earlier version.
-export LAB_OLDER=${LAB_OLDER:-7ac9257a0fe7b9b230c73cca40e2840ca351126c}
+# With the tag "latest", the kubelet would try to pull these instead of using the imported images.
+export LAB_IMAGE=localhost/ovn-chassis:lab
+export LAB_PAUSE_IMAGE=localhost/pause:lab
 
-# Addresses: the lab's side of the wire, one more per further Raft member, the API server's Service, the first node.
-export LAB_HOST=10.0.2.2 LAB_API_SERVICE=10.96.0.1
-lab_member_address() { echo "10.0.2.$((1 + $1))"; } # members count from 1
-lab_node_address() { echo "10.0.2.$((21 + $1))"; }  # nodes count from 0
+# The control plane's address, and the cluster IP of the `kubernetes` Service.
+export LAB_HOST=10.0.2.2
+export LAB_API_SERVICE=10.96.0.1
+
+case $LAB in
+  /tmp/* | /run/*)
+    echo "LAB=$LAB must not be under /tmp or /run: the guest mounts over them" >&2
+    exit 2
+    ;;
+esac
+
+# Raft members are numbered from 1, nodes from 0.
+lab_member_address() { echo "10.0.2.$((1 + $1))"; }
+lab_node_address() { echo "10.0.2.$((21 + $1))"; }
 lab_pod_subnet() { echo "10.244.$((21 + $1)).0/24"; }
-# "ssl:10.0.2.2:6641,ssl:10.0.2.3:6641,…" for port $1
+
+# lab_remotes PORT: prints the SSL remotes of all Raft members, separated by commas.
 lab_remotes() {
-  local out='' i
-  for ((i = 1; i <= LAB_RAFT_MEMBERS; i++)); do out+=${out:+,}ssl:$(lab_member_address "$i"):$1; done
-  echo "$out"
-}
-# The same members over their unix sockets, for the tools on this machine: database $1 is nb or sb.
-lab_sockets() {
-  local out='' i
-  for ((i = 1; i <= LAB_RAFT_MEMBERS; i++)); do out+=${out:+,}unix:$LAB/central/$1$i.sock; done
-  echo "$out"
+  local remotes='' i
+  for ((i = 1; i <= LAB_RAFT_MEMBERS; i++)); do
+    remotes+=${remotes:+,}ssl:$(lab_member_address "$i"):$1
+  done
+  echo "$remotes"
 }
 
-# Runs a program in the lab's network.
-lab_inside() {
-  lab_must_run
-  if [ "$(ip netns identify)" = "$LAB_NETNS" ]; then exec "$@"; fi
+# lab_sockets nb|sb: prints the Unix socket remotes of all Raft members, separated by commas.
+lab_sockets() {
+  local remotes='' i
+  for ((i = 1; i <= LAB_RAFT_MEMBERS; i++)); do
+    remotes+=${remotes:+,}unix:$LAB/central/$1$i.sock
+  done
+  echo "$remotes"
+}
+
+lab_host_target() { rustc -vV | sed -n 's/^host: //p'; }
+
+# Prints the path of the binary that `build-binary` produces.
+lab_binary() {
+  echo "${CARGO_TARGET_DIR:-$REPO/target}/$(lab_host_target)/${PROFILE:-lab}/ovn-chassis"
+}
+
+# lab_unpack_deb PACKAGE DIRECTORY: downloads a Debian package and unpacks it without installing it.
+lab_unpack_deb() (
+  cd "$2" || exit
+  download=(apt-get -qq -o APT::Sandbox::User=root download "$1")
+  if ! "${download[@]}"; then
+    apt-get -q update >/dev/null # The package lists are missing or stale.
+    "${download[@]}"
+  fi
+  dpkg-deb --extract ./*.deb .
+  rm ./*.deb
+)
+
+lab_is_running() { [ -e "/run/netns/$LAB_NETNS" ]; }
+
+lab_require_running() {
+  if ! lab_is_running; then
+    echo 'The lab is not running. Start it with "make lab-up".' >&2
+    exit 1
+  fi
+}
+
+# lab_exec COMMAND...: replaces the shell with COMMAND, in the lab's network namespace.
+lab_exec() {
+  lab_require_running
+  if [ "$(ip netns identify)" = "$LAB_NETNS" ]; then
+    exec "$@"
+  fi
   exec ip netns exec "$LAB_NETNS" "$@"
 }
-lab_must_run() { [ -e "/run/netns/$LAB_NETNS" ] || { echo 'no lab runs: make lab-up starts one' >&2; exit 1; }; }
-# The lab is the caller's until it ends: nobody else starts one meanwhile. Processes that outlive the caller must not inherit descriptor 8.
-lab_claim() {
-  exec 8>"$LAB.lock"
-  flock -n 8 || { echo 'the lab is in use: let the demo, test or measurement that runs in it end, or stop it, then start again' >&2; exit 1; }
-  export LAB_CLAIMED=1
-}
-# The program as `build-image` builds it.
-lab_binary() { echo "${CARGO_TARGET_DIR:-target}/$(rustc -vV | sed -n 's/^host: //p')/${PROFILE:-lab}/ovn-chassis"; }
 
-case $LAB in /tmp/* | /run/*) echo "LAB=$LAB must not be under /tmp or /run: the guest mounts its own there" >&2; exit 2 ;; esac
+# Locks the lab until the caller exits. Processes that outlive the caller must close descriptor 8.
+lab_lock() {
+  exec 8>"$LAB.lock"
+  if ! flock -n 8; then
+    echo 'The lab is in use by another demo, test or benchmark.' >&2
+    exit 1
+  fi
+  export LAB_LOCKED=1
+}
+
+# lab_print_log NAME: prints the end of a component's log to stderr.
+lab_print_log() {
+  echo "Last lines of $LAB/log/$1.log:" >&2
+  tail -n 20 "$LAB/log/$1.log" >&2 || true
+}
+
+# Fails, and prints the component's log, if a component that `up` started has exited.
+lab_check_components() {
+  local pidfile name pid state
+  for pidfile in "$LAB"/pids/*.pid; do
+    [ -s "$pidfile" ] || continue
+    read -r pid <"$pidfile"
+    read -r _ _ state _ 2>/dev/null <"/proc/$pid/stat" || state=Z
+    # `down` creates the stop file before it kills anything.
+    if [ "$state" = Z ] && [ ! -e "$LAB/stop" ]; then
+      name=$(basename "$pidfile" .pid)
+      echo "FAILED: lab component $name exited" >&2
+      lab_print_log "$name"
+      return 1
+    fi
+  done
+}
+
+# lab_descendants PID [EXCLUDED_PID]: prints the PIDs of a process tree, without its root.
+lab_descendants() {
+  local child
+  for child in $(pgrep -P "$1"); do
+    if [ "$child" != "${2-}" ]; then
+      echo "$child"
+      lab_descendants "$child" "${2-}"
+    fi
+  done
+}
+
+# Terminates the calling script as soon as a lab component exits. The script's children are
+# terminated too, because bash defers a trap until the foreground command has returned.
+lab_start_watchdog() {
+  trap 'exit 143' TERM
+  (
+    self=$BASHPID
+    while lab_check_components; do
+      sleep 1
+      if [ ! -e "/proc/$$" ] || [ -e "$LAB/stop" ]; then
+        exit 0
+      fi
+    done
+    mapfile -t children < <(lab_descendants $$ "$self")
+    kill $$ "${children[@]}" 2>/dev/null
+  ) 8>&- >/dev/null &
+}

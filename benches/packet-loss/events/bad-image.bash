@@ -1,8 +1,9 @@
-# shellcheck shell=bash
-# An image that cannot be pulled is rolled out, and put back after $BAD_IMAGE_S seconds.
-bad_image() {
-  roll_out_for "${BAD_IMAGE_S:-45}" localhost/no-such-image:lab
-  change_image "$LAB_IMAGE"
-  works_again
+# Rolls out an image that cannot be pulled, and reverts it after $BAD_IMAGE_S seconds.
+
+roll_out_and_revert() {
+  roll_out_broken_image "${BAD_IMAGE_S:-45}" localhost/no-such-image:lab
+  set_daemon_image "$LAB_IMAGE"
+  wait_for_recovery
 }
-measure bad_image
+
+measure roll_out_and_revert

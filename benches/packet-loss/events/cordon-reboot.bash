@@ -1,10 +1,12 @@
-# shellcheck shell=bash
-# The active gateway's node is cordoned, switched off and on, and uncordoned.
-TRAFFIC='north-south:vm3>outside east-west:vm2>vm3'
-cordon_reboot() {
-  rest node-a
+# Cordons, reboots and uncordons the active gateway.
+
+export TRAFFIC='north-south:vm3>outside east-west:vm2>vm3'
+
+cordon_and_reboot() {
+  cordon node-a
   reboot_node node-a
-  wake node-a
-  works_again
+  uncordon node-a
+  wait_for_recovery
 }
-measure cordon_reboot
+
+measure cordon_and_reboot

@@ -1,4 +1,5 @@
-# shellcheck shell=bash
-TRAFFIC='north-south:vm3>outside east-west:vm1>vm2'
-AFTERWARDS=who_answers
-measure gateway_off node-a
+# Drains the active one of two gateways.
+
+export TRAFFIC='north-south:vm3>outside east-west:vm1>vm2'
+export PROBE_ARP=1
+measure evacuate_gateway node-a

@@ -1,5 +1,6 @@
-# shellcheck shell=bash
-GATEWAYS='node-a:30 node-b:20 node-c:10'
-TRAFFIC='north-south:vm1>outside east-west:vm2>vm3'
-AFTERWARDS=who_answers
-measure gateway_off node-a
+# Drains the active one of three gateways.
+
+export GATEWAYS='node-a:30 node-b:20 node-c:10'
+export TRAFFIC='north-south:vm1>outside east-west:vm2>vm3'
+export PROBE_ARP=1
+measure evacuate_gateway node-a

@@ -1,3 +1,3 @@
-# shellcheck shell=bash
-# The daemon of node-a is killed.
+# Kills ovn-controller on node-a.
+
 measure_kill node-a ovn-controller

@@ -1,3 +1,3 @@
-# shellcheck shell=bash
-# The daemon of node-a is killed.
+# Kills ovsdb-server on node-a.
+
 measure_kill node-a ovsdb-server

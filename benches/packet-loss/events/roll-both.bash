@@ -1,2 +1,3 @@
-# shellcheck shell=bash
-measure roll ovs ovn-controller
+# Restarts both DaemonSets.
+
+measure restart_daemonsets ovs ovn-controller

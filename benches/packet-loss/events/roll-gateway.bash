@@ -1,4 +1,4 @@
-# shellcheck shell=bash
-# The ovs DaemonSet, and what goes through the gateway on one of its nodes.
-TRAFFIC='north-south:vm3>outside east-west:vm1>vm2'
-measure roll ovs
+# Restarts the ovs DaemonSet, and measures the traffic through the gateway.
+
+export TRAFFIC='north-south:vm3>outside east-west:vm1>vm2'
+measure restart_daemonsets ovs

@@ -1,2 +1,3 @@
-# shellcheck shell=bash
-measure roll ovn-controller
+# Restarts the ovn-controller DaemonSet.
+
+measure restart_daemonsets ovn-controller

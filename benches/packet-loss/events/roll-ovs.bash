@@ -1,2 +1,3 @@
-# shellcheck shell=bash
-measure roll ovs
+# Restarts the ovs DaemonSet.
+
+measure restart_daemonsets ovs

@@ -1,11 +1,12 @@
-# shellcheck shell=bash
-# The same in the middle of a roll: it begins, the Southbound goes away, comes back, and the roll ends.
-roll_into_the_dark() {
-  local roll
-  roll ovs ovn-controller &
-  roll=$!
+# Freezes the Southbound database in the middle of a rollout.
+
+restart_during_outage() {
+  local rollout
+  restart_daemonsets ovs ovn-controller &
+  rollout=$!
   sleep 10
-  southbound_away
-  wait $roll
+  freeze_southbound
+  wait $rollout
 }
-measure roll_into_the_dark
+
+measure restart_during_outage

@@ -1,3 +1,3 @@
-# shellcheck shell=bash
-# The Southbound answers nobody for $SOUTHBOUND_AWAY_S seconds.
-measure southbound_away
+# Freezes the Southbound database for $SOUTHBOUND_OUTAGE_S seconds.
+
+measure freeze_southbound

@@ -1,20 +1,28 @@
-# shellcheck shell=bash
-# The product goes back to an earlier version and forward again: the controller's image changes, and the nodes follow by a roll. Each node
-# keeps its registration.
-[ "$way" = ours ] || return 0 # the others have no program of ours
-older=${LAB_IMAGE%:*}:older
-runs_image() { pods -o json | jq -e --arg image "$1" '[.items[].spec.containers[].image] | length >= 9 and all(. == $image)'; }
-becomes() { # IMAGE
-  product_image "$1"
-  eventually 900 "every node runs $1" runs_image "$1"
-  works_again
+# Downgrades ovn-chassis to $UPGRADE_FROM and upgrades it again. The Chassis rows must not change.
+
+if [ "$STRATEGY" != ovn-chassis ]; then
+  return 0
+fi
+
+chassis_rows() { sbctl --bare --columns=_uuid,name list Chassis | sort; }
+
+all_pods_run() {
+  get_pods -o json |
+    jq -e --arg image "$1" '[.items[].spec.containers[].image] | length >= 9 and all(. == $image)'
 }
-there_and_back() {
-  local before after
-  before=$(sbctl --bare --columns=_uuid,name list Chassis | sort)
-  becomes "$older"
-  becomes "$LAB_IMAGE"
-  after=$(sbctl --bare --columns=_uuid,name list Chassis | sort)
-  [ "$before" = "$after" ] || fail "the registrations were $before and are $after"
+
+switch_to() {
+  set_controller_image "$1"
+  eventually 900 "all nodes run $1" all_pods_run "$1"
+  wait_for_recovery
 }
-measure there_and_back
+
+downgrade_and_upgrade() {
+  local rows
+  rows=$(chassis_rows)
+  switch_to "${LAB_IMAGE%:*}:previous"
+  switch_to "$LAB_IMAGE"
+  output_is "$rows" chassis_rows || fail 'the Chassis rows changed'
+}
+
+measure downgrade_and_upgrade

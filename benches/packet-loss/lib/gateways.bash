@@ -1,71 +1,123 @@
-# shellcheck shell=bash
-# Words about gateways. Sourced by `run`, behind the way's.
-PORT=roll-uplink
+# Sets up and inspects the gateways of the topology's router port. Gateways are given as
+# NODE:PRIORITY, with the active one first.
 
-holder() { sbctl --bare --columns=chassis find Port_Binding "logical_port=cr-$PORT"; }
-bound_elsewhere() { # NODE
-  local have
-  have=$(holder)
-  [ -n "$have" ] && [ "$have" != "$(chassis_row "$1")" ] || { echo "cr-$PORT is on [$have]"; return 1; }
+GATEWAY_PORT=bench-uplink
+# The gateways at the start of an event.
+export GATEWAYS='node-a:30 node-b:20'
+
+system_id() { sbctl --bare --columns=name find Chassis "hostname=$1"; }
+chassis_uuid() { sbctl --bare --columns=_uuid find Chassis "hostname=$1"; }
+
+# Prints the UUID of the chassis that hosts the gateway port.
+active_chassis() { sbctl --bare --columns=chassis find Port_Binding "logical_port=cr-$GATEWAY_PORT"; }
+
+chassis_options() { sbctl --bare --columns=other_config list Chassis "$(chassis_uuid "$1")"; }
+
+has_gateway_option() { output_matches enable-chassis-as-gw chassis_options "$1"; }
+
+lacks_gateway_option() {
+  local options
+  options=$(chassis_options "$1") || return
+  [[ $options != *enable-chassis-as-gw* ]]
 }
-announces() { sbctl --bare --columns=other_config list Chassis "$(chassis_row "$1")" | grep -q enable-chassis-as-gw; }
-is_silent() { ! announces "$1"; }
-gateway_on() { # NODE
-  announce "$1"
-  eventually 60 "$1 announces itself" announces "$1"
+
+# enable_gateway NODE
+enable_gateway() {
+  add_gateway_role "$1"
+  eventually 60 "$1 has enable-chassis-as-gw" has_gateway_option "$1"
 }
-# Exactly these are gateways, at these priorities and not on their way elsewhere, and the first one has the port.
-gateways_stand() { # NODE:PRIORITY…
-  local entry want='' have node
-  for entry in "$@"; do want+="$PORT-$(system_id "${entry%:*}") ${entry#*:}"$'\n'; done
-  have=$(nbctl lrp-get-gateway-chassis $PORT | awk '{print $1, $2}')
-  [ "$(sort <<<"${want%$'\n'}")" = "$(sort <<<"$have")" ] || { printf 'rows:\n%s\nwanted:\n%s\n' "$have" "$want"; return 1; }
-  ! nbctl --bare --columns=external_ids list Gateway_Chassis | grep ovn-chassis-priority || return 1
+
+gateway_rows() { nbctl lrp-get-gateway-chassis $GATEWAY_PORT | awk '{print $1, $2}' | sort; }
+
+# gateways_match GATEWAY...: succeeds if exactly these nodes are gateways, none of them is parked,
+# and the first one hosts the port.
+gateways_match() {
+  local gateway expected node external_ids
+  expected=$(for gateway in "$@"; do
+    echo "$GATEWAY_PORT-$(system_id "${gateway%:*}") ${gateway#*:}"
+  done | sort)
+  output_is "$expected" gateway_rows || return
+
+  external_ids=$(nbctl --bare --columns=external_ids list Gateway_Chassis) || return
+  if grep ovn-chassis-priority <<<"$external_ids"; then
+    return 1
+  fi
+
   for node in $LAB_NODES; do
-    case " $*" in *" $node:"*) announces "$node" ;; *) is_silent "$node" ;; esac || { echo "$node announces the wrong thing"; return 1; }
+    if [[ " $*" = *" $node:"* ]]; then
+      has_gateway_option "$node" || return
+    elif ! lacks_gateway_option "$node"; then
+      echo "$node still has enable-chassis-as-gw"
+      return 1
+    fi
   done
-  [ "$(holder)" = "$(chassis_row "${1%:*}")" ] || { echo "cr-$PORT is on [$(holder)], ${1%:*} is [$(chassis_row "${1%:*}")]"; return 1; }
+  output_is "$(chassis_uuid "${1%:*}")" active_chassis
 }
-# The first of several gateways hears the others.
-sessions_stand() { # NODE:PRIORITY…
-  local states
-  [ $# -gt 1 ] || return 0
-  states=$(guest-exec -n "${1%:*}" 'ovs-vsctl --timeout=10 --bare --columns=bfd_status find interface bfd:enable=true')
-  [ -n "$states" ] && ! grep -v 'remote_state=up.* state=up' <<<"$(grep . <<<"$states")" || { echo "BFD: [$states]"; return 1; }
+
+# bfd_sessions_up GATEWAY...: succeeds if all BFD sessions of the first gateway are up.
+bfd_sessions_up() {
+  local sessions
+  if [ $# -le 1 ]; then
+    return 0
+  fi
+  sessions=$(guest-exec -n "${1%:*}" \
+    'ovs-vsctl --timeout=10 --bare --columns=bfd_status find interface bfd:enable=true') || return
+  echo "BFD: [$sessions]"
+  [ -n "$sessions" ] && ! grep -qvE '^$|remote_state=up.* state=up' <<<"$sessions"
 }
-# What a CMS does: exactly these are the port's gateways.
-give_rows() { # NODE:PRIORITY…
-  local entry row
-  local -a calls=()
-  for entry in "$@"; do calls+=(-- lrp-set-gateway-chassis $PORT "$(system_id "${entry%:*}")" "${entry#*:}"); done
-  for row in $(nbctl lrp-get-gateway-chassis $PORT | awk '{print $1}'); do
-    row=${row#"$PORT-"} row=${row#"${PORT}_"}
-    case "${calls[*]-}" in *"$row"*) ;; *) nbctl lrp-del-gateway-chassis $PORT "$row" ;; esac
+
+# set_gateway_chassis GATEWAY...: replaces the port's Gateway_Chassis rows, as a CMS would.
+set_gateway_chassis() {
+  local gateway row id commands=()
+  for gateway in "$@"; do
+    id=$(system_id "${gateway%:*}")
+    commands+=(-- lrp-set-gateway-chassis "$GATEWAY_PORT" "$id" "${gateway#*:}")
   done
-  [ ${#calls[@]} = 0 ] || nbctl "${calls[@]:1}"
+  for row in $(gateway_rows | cut -d' ' -f1); do
+    id=${row#"$GATEWAY_PORT"[-_]}
+    if [[ ${commands[*]-} != *"$id"* ]]; then
+      nbctl lrp-del-gateway-chassis $GATEWAY_PORT "$id"
+    fi
+  done
+  if [ ${#commands[@]} -gt 0 ]; then
+    nbctl "${commands[@]:1}"
+  fi
 }
-# The state that every event begins with. Costs nothing where it is so already.
-gateways_are() { # NODE:PRIORITY…
+
+# ensure_gateways GATEWAY...: makes exactly these nodes gateways and waits until they are stable.
+ensure_gateways() {
   local node
-  eventually 120 'every node works' healthy
-  if gateways_stand "$@" >/dev/null && sessions_stand "$@" >/dev/null; then return; fi
+  eventually 120 'all nodes are ready' all_nodes_ready
+  if gateways_match "$@" >/dev/null && bfd_sessions_up "$@" >/dev/null; then
+    return 0
+  fi
+
   for node in $LAB_NODES; do
-    case " $*" in *" $node:"*) gateway_on "$node" ;; *) withdraw "$node" ;; esac
+    if [[ " $*" = *" $node:"* ]]; then
+      enable_gateway "$node"
+    else
+      remove_gateway_role "$node"
+    fi
   done
-  give_rows "$@"
-  eventually 90 "the gateways are $*" gateways_stand "$@"
-  eventually 90 'they hear each other' sessions_stand "$@"
-  sleep "${GATEWAY_CALM_S:-5}"
-  eventually 60 "the gateways are still $*" gateways_stand "$@"
+  set_gateway_chassis "$@"
+  eventually 90 "the gateways are $*" gateways_match "$@"
+  eventually 90 'the BFD sessions are up' bfd_sessions_up "$@"
+  sleep "${GATEWAY_SETTLE_S:-5}"
+  eventually 60 "the gateways are still $*" gateways_match "$@"
 }
-# The port's address is asked for on the provider network: only the new gateway should answer (field case 22). Two that answer are heard as
-# more answers than questions; "from" is who was heard last.
-who_answers() {
-  local heard number=0 node from=nobody
-  heard=$(guest-exec 'nsenter --net=/run/netns/outside /run/traffic arp 172.31.70.1 20')
+
+# Sends ARP requests for the router port's address on the provider network, and prints
+# {requests, replies, from}. More replies than requests mean that two gateways are active. `from` is
+# the node that replied last.
+probe_arp() {
+  local counts fdb node number=0 from=none
+  counts=$(guest-exec 'nsenter --net=/run/netns/outside /run/traffic arp 172.31.70.1 20') || return
+  fdb=$(guest-exec 'bridge fdb show br provider') || return
   for node in $LAB_NODES; do
     number=$((number + 1))
-    ! guest-exec 'bridge fdb show br provider' | grep -q "^0a:00:00:00:71:01 dev up$number " || from=$node
+    if grep -q "^0a:00:00:00:71:01 dev up$number " <<<"$fdb"; then
+      from=$node
+    fi
   done
-  note arp "$(jq -c --arg from "$from" '. + {from: $from}' <<<"$heard")"
+  jq -c --arg from "$from" '. + {from: $from}' <<<"$counts"
 }

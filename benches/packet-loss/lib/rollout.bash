@@ -1,36 +1,59 @@
-# shellcheck shell=bash
-# What the ways have in common. $DAEMONSETS is the way's: its two DaemonSets begin with it, and their pods carry it.
-pods() { k get pods -l "app.kubernetes.io/instance=$DAEMONSETS" "$@"; }
-pods_of() { pods -o json | jq -r --arg component "$1" '.items[].metadata | select(.labels["app.kubernetes.io/component"] == $component).name'; }
-no_pods() { ! pods "$@" --no-headers 2>/dev/null | grep .; }
-# Those that nobody told to end.
-staying_pods() { pods -o json | jq -r '.items[].metadata | select(.deletionTimestamp == null).name' | sort; }
+# Rolls out the DaemonSets. The strategy sets $INSTANCE, which is both the prefix of their names and
+# the app.kubernetes.io/instance label of their pods.
 
-# A roll, the way a person does it with any DaemonSet: over when every old pod is gone, every node works again and the gateways are what they were.
-rolled() { # OLD COMPONENT…
-  local old=$1 component
-  shift
-  for component in "$@"; do pods_of "$component"; done | sort >"$LAB/roll/pods"
-  [ -z "$(comm -12 "$LAB/roll/pods" <(sort <<<"$old"))" ] || { pods -o wide; return 1; }
+get_pods() { k get pods -l "app.kubernetes.io/instance=$INSTANCE" "$@"; }
+
+# pod_names COMPONENT...
+pod_names() {
+  get_pods -o json | jq -r '.items[].metadata
+    | select(.labels["app.kubernetes.io/component"] | IN($ARGS.positional[])).name' --args "$@" |
+    sort
 }
-roll() { # COMPONENT…
-  local component old
-  old=$(for component in "$@"; do pods_of "$component"; done)
-  [ -n "$old" ] || fail "there are no pods of $*"
-  for component in "$@"; do k rollout restart "ds/$DAEMONSETS-$component" >/dev/null; done
-  for component in "$@"; do k rollout status "ds/$DAEMONSETS-$component" --timeout=900s >/dev/null || fail "the roll of $component did not finish"; done
-  eventually 120 'every old pod is gone' rolled "$old" "$@"
-  works_again
+
+non_terminating_pods() {
+  get_pods -o json | jq -r '.items[].metadata | select(.deletionTimestamp == null).name' | sort
 }
-works_again() {
-  eventually 300 'every node works again' healthy
+
+# pods_replaced OLD_NAMES COMPONENT...
+pods_replaced() {
+  local names
+  names=$(pod_names "${@:2}") || return
+  output_is '' comm -12 <(echo "$names") <(echo "$1")
+}
+
+# Waits until all nodes are ready and the gateways are as they were before the event.
+wait_for_recovery() {
+  eventually 300 'all nodes are ready' all_nodes_ready
   # shellcheck disable=SC2086 # a list
-  eventually 180 "the gateways are $GATEWAYS again" gateways_stand $GATEWAYS
+  eventually 180 "the gateways are $GATEWAYS" gateways_match $GATEWAYS
 }
-# An image is rolled out that does not work, and put back: at how many nodes the roll stood then, and what was said of it.
-roll_out_for() { # SECONDS IMAGE
-  change_image "$2"
+
+# restart_daemonsets COMPONENT...
+restart_daemonsets() {
+  local component old_names
+  old_names=$(pod_names "$@")
+  [ -n "$old_names" ] || fail "there are no pods of $*"
+
+  for component in "$@"; do
+    k rollout restart "ds/$INSTANCE-$component"
+  done
+  for component in "$@"; do
+    k rollout status "ds/$INSTANCE-$component" --timeout=900s ||
+      fail "the rollout of $component did not finish"
+  done
+  eventually 120 'all old pods are gone' pods_replaced "$old_names" "$@"
+  wait_for_recovery
+}
+
+# roll_out_broken_image SECONDS IMAGE: records how many nodes the image has reached after SECONDS,
+# and what the cluster reports about it.
+roll_out_broken_image() {
+  set_daemon_image "$2"
   sleep "$1"
-  note stopped_at_nodes "$(pods -o json | jq --arg image "$2" '[.items[] | select(any(.spec.containers[]; .image == $image))] | group_by(.metadata.labels["app.kubernetes.io/component"]) | map(map(.spec.nodeName) | unique | length) | max // 0')"
-  note condition "$(image_trouble | jq -Rs 'rtrimstr("\n")')"
+  record stopped_at_nodes "$(get_pods -o json | jq --arg image "$2" '
+    [.items[] | select(any(.spec.containers[]; .image == $image))]
+    | group_by(.metadata.labels["app.kubernetes.io/component"])
+    | map(map(.spec.nodeName) | unique | length)
+    | max // 0')"
+  record condition "$(describe_rollout | jq -Rs 'rtrimstr("\n")')"
 }

@@ -1,4 +1,5 @@
-# shellcheck shell=bash
-# The guide's hooks: every daemon is told to exit by its control socket, ovn-controller with --restart.
-HOOKS=.
-. "$ROLL/ways/baseline"
+# Plain DaemonSets whose preStop hooks stop each daemon through its control socket. ovn-controller
+# is stopped with --restart.
+
+MANIFEST_FILTER=.
+source "$REPO/benches/packet-loss/strategies/baseline.bash"

@@ -1,4 +1,4 @@
-# shellcheck shell=bash
-# No hooks: SIGTERM.
-HOOKS='del(.spec.template.spec.containers[]?.lifecycle)'
-. "$ROLL/ways/baseline"
+# Plain DaemonSets without preStop hooks. The daemons just get SIGTERM.
+
+MANIFEST_FILTER='del(.spec.template.spec.containers[]?.lifecycle)'
+source "$REPO/benches/packet-loss/strategies/baseline.bash"

@@ -1,0 +1,76 @@
+#!/usr/bin/env bats
+# The admission policy that keeps a node's own identity from writing our labels and annotations.
+
+source "$BATS_TEST_DIRNAME/helpers.bash"
+
+# patch_as_node_c NAME[/status] BODY: prints the response.
+patch_as_node_c() {
+  lab_curl --cert "$LAB/pki/node-c.crt" --key "$LAB/pki/node-c.key" -X PATCH -d "$2" \
+    -H 'Content-Type: application/merge-patch+json' "https://$LAB_HOST/api/v1/nodes/$1"
+}
+
+node_field() { kubectl get node node-c -o jsonpath="$1"; }
+chassis_label() { node_field '{.metadata.labels.openstack\.c5c3\.io/chassis}'; }
+heartbeat_time() { node_field '{.status.conditions[?(@.type=="Ready")].lastHeartbeatTime}'; }
+lease_time() { kubectl -n kube-node-lease get lease node-c -o jsonpath='{.spec.renewTime}'; }
+node_ready() { kubectl wait --for=condition=Ready node/node-c --timeout=1s; }
+
+# restart_kubelet [--node-labels=LABELS]: restarts the kubelet of node-c with the same environment
+# and flags, except for --node-labels.
+restart_kubelet() {
+  KUBELET_LABELS=${1-}
+  # shellcheck disable=SC2016 # expanded on the node
+  guest-exec -n node-c "labels='$KUBELET_LABELS'"'
+    old=$(cat /run/nodes/node-c.pid)
+    mapfile -d "" -t environment </proc/$old/environ
+    mapfile -d "" -t arguments </proc/$old/cmdline
+    command=()
+    for argument in "${arguments[@]}"; do
+      [[ $argument = --node-labels=* ]] || command+=("$argument")
+    done
+    kill "$old"
+    while [ -e "/proc/$old/exe" ]; do sleep 0.2; done
+    echo 0 >/sys/fs/cgroup/node/cgroup.procs
+    env -i "${environment[@]}" "${command[@]}" $labels \
+      >>/run/lab/log/kubelet-node-c.log 2>&1 </dev/null &
+    echo $! >/run/nodes/node-c.pid'
+}
+
+restore_kubelet() {
+  if [ -n "${KUBELET_LABELS-}" ]; then
+    restart_kubelet
+  fi
+}
+
+@test "node cannot change its own role" {
+  set_roles 'node-a node-b' ''
+
+  for path in node-c node-c/status; do
+    assert_output_matches "nodes/$path rejects our label" \
+      'may not write its label openstack.c5c3.io/chassis' \
+      patch_as_node_c $path '{"metadata": {"labels": {"openstack.c5c3.io/chassis": "true"}}}'
+    assert_output_matches "nodes/$path rejects our annotation" \
+      'may not write its annotation ovn.openstack.c5c3.io/system-id' \
+      patch_as_node_c $path '{"metadata": {"annotations": {"ovn.openstack.c5c3.io/system-id": "x"}}}'
+    assert_output "nodes/$path accepts other annotations" Node \
+      response_kind patch_as_node_c $path '{"metadata": {"annotations": {"example.com/own": "1"}}}'
+  done
+
+  # The policy does not get in the kubelet's way: it renews its lease, registers with
+  # --node-labels, and restarts without them.
+  before=$(lease_time)
+  eventually 60 'the lease is renewed' output_differs "$before" lease_time
+
+  kubectl delete node node-c
+  defer restore_kubelet
+  restart_kubelet "--node-labels=$CHASSIS_LABEL=true"
+  eventually 120 'node-c registers' node_ready
+  assert_output 'node-c has the chassis label' true chassis_label
+  eventually 180 'all nodes are ready' nodes_ready 3
+
+  before=$(heartbeat_time)
+  restart_kubelet
+  eventually 120 'the node status is updated' output_differs "$before" heartbeat_time
+  eventually 60 'node-c is Ready' node_ready
+  assert_output 'node-c keeps the chassis label' true chassis_label
+}

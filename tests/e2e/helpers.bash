@@ -1,0 +1,136 @@
+# Fixtures and assertions for the end-to-end tests.
+#
+# errexit ignores `! command` and a failed `$(command)` in an argument. To check what a command
+# prints, use assert_output or assert_output_matches, which also fail if the command does.
+
+source "$BATS_TEST_DIRNAME/../lab/common.bash"
+source "$REPO/benches/packet-loss/lib/all.bash"
+source "$REPO/benches/packet-loss/strategies/ovn-chassis.bash"
+
+setup() {
+  set -uo pipefail
+  DEFERRED=()
+}
+
+teardown() {
+  local i result=0
+  if [ -z "${BATS_TEST_COMPLETED-}" ]; then
+    print_diagnostics
+  fi
+  for ((i = ${#DEFERRED[@]} - 1; i >= 0; i--)); do
+    eval "${DEFERRED[i]}" || result=1
+  done
+  return $result
+}
+
+# defer COMMAND...: runs COMMAND after the test, even if it fails. The last one deferred runs first.
+defer() { DEFERRED+=("${*@Q}"); }
+
+# assert_output DESCRIPTION EXPECTED COMMAND...
+assert_output() {
+  output_is "${@:2}" || fail "$1"
+  echo "ok: $1"
+}
+
+# assert_output_matches DESCRIPTION REGEX COMMAND...
+assert_output_matches() {
+  output_matches "${@:2}" || fail "$1"
+  echo "ok: $1"
+}
+
+# assert_matches DESCRIPTION REGEX TEXT
+assert_matches() { assert_output_matches "$1" "$2" printf '%s' "$3"; }
+
+# nodes_ready COUNT
+nodes_ready() {
+  k wait --for=condition=Ready "ovnchassis/$CHASSIS" --timeout=1s &&
+    output_is "$1" chassis_field '{.status.numberReady}'
+}
+
+count_status_nodes() { chassis_field '{.status.nodes[*].name}' | wc -w; }
+
+# set_roles 'CHASSIS_NODE...' 'GATEWAY_NODE...': gives exactly these nodes the two roles, and waits
+# until they are ready and all others have left.
+set_roles() {
+  local node chassis gateway count=0
+  for node in node-a node-b node-c; do
+    chassis=$CHASSIS_LABEL-
+    gateway=$GATEWAY_LABEL-
+    if [[ " $1 " = *" $node "* ]]; then
+      chassis=$CHASSIS_LABEL=true
+      count=$((count + 1))
+    fi
+    if [[ " $2 " = *" $node "* ]]; then
+      gateway=$GATEWAY_LABEL=true
+    fi
+    kubectl label --overwrite node $node "$gateway" "$chassis" >/dev/null
+  done
+  eventually 120 "status.nodes has $count entries" output_is $count count_status_nodes
+  eventually 180 "$count nodes are ready" nodes_ready $count
+}
+
+# pod_on NODE COMPONENT: prints the names of the matching pods, oldest first.
+pod_on() {
+  k get pods --field-selector "spec.nodeName=$1" -l "app.kubernetes.io/component=$2" \
+    --sort-by=.metadata.creationTimestamp -o jsonpath='{.items[*].metadata.name}'
+}
+
+# failed_prestop_events [POD]
+failed_prestop_events() {
+  k get events --field-selector "reason=FailedPreStopHook${1:+,involvedObject.name=$1}" \
+    -o jsonpath='{.items[*].metadata.uid}'
+}
+
+# lab_curl ARGUMENT...: runs curl in the lab's network, trusting the API server's CA.
+lab_curl() { ip netns exec "$LAB_NETNS" curl -sS -m 20 --cacert "$LAB/pki/ca.crt" "$@"; }
+
+# Connects node-a (192.168.30.1) and node-b (192.168.30.2) to a logical switch.
+create_host_ports() {
+  local node number=0
+  nbctl ls-add two-hosts
+  for node in node-a node-b; do
+    number=$((number + 1))
+    nbctl lsp-add two-hosts "host$number" \
+      -- lsp-set-addresses "host$number" "02:00:00:00:30:0$number 192.168.30.$number"
+    guest-exec -n $node "
+      ovs-vsctl add-port br-int host \
+        -- set Interface host type=internal external_ids:iface-id=host$number
+      ip link set host address 02:00:00:00:30:0$number
+      ip addr add 192.168.30.$number/24 dev host
+      ip link set host up"
+  done
+}
+
+delete_host_ports() {
+  nbctl --if-exists ls-del two-hosts &&
+    guest-exec -n node-a 'ovs-vsctl --if-exists del-port br-int host' &&
+    guest-exec -n node-b 'ovs-vsctl --if-exists del-port br-int host'
+}
+
+# start_ping NETNS ADDRESS INTERVAL_US: pings from a network namespace of the guest until stop_ping.
+start_ping() {
+  guest-exec "
+    nsenter --net=/run/netns/$1 setsid /run/traffic echo $2 $3 \
+      >/tmp/ping.json 2>/dev/null </dev/null &
+    echo \$! >/tmp/ping.pid"
+}
+
+# Prints the result as JSON.
+stop_ping() {
+  # shellcheck disable=SC2016 # expanded in the guest
+  guest-exec '
+    pid=$(cat /tmp/ping.pid)
+    kill -TERM $pid
+    while kill -0 $pid 2>/dev/null; do sleep 0.2; done
+    cat /tmp/ping.json'
+}
+
+# assert_no_loss MIN_SENT RESULT
+assert_no_loss() {
+  # shellcheck disable=SC2016 # a jq variable
+  assert_output "more than $1 packets were sent and none was lost: $2" 'true 0' \
+    jq -r --argjson min "$1" '"\(.sent > $min) \(.lost)"' <<<"$2"
+}
+
+# response_kind COMMAND...: prints the kind of the Kubernetes object that COMMAND prints as JSON.
+response_kind() { "$@" | jq -r .kind; }
