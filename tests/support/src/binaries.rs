@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 const CERT_MANAGER: &str = "cert-manager-1.21.3/cert-manager";
 
-/// The cache folder, as `tests/lab/settings` has it.
+/// The cache folder, as `tests/lab/settings.bash` has it.
 fn cache() -> PathBuf {
     let folder = |name| {
         std::env::var_os(name)
