@@ -257,7 +257,7 @@ fn the_values_reach_the_controller() {
 fn each_alert_fires_for_its_fault_and_for_nothing_else() {
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/alerts.yaml");
     run(
-        Command::new("promtool").args(["test", "rules", tests]),
+        Command::new(binaries::tool("promtool")).args(["test", "rules", tests]),
         Duration::from_secs(60),
     )
     .expect("promtool");
