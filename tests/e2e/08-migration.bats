@@ -6,11 +6,13 @@ source "$BATS_TEST_DIRNAME/helpers.bash"
 
 # run_block TEXT: runs the block that contains TEXT. The blocks share variables, including $node.
 run_block() {
-  local block
-  block=$(awk -v RS='```' -v text="$1" 'sub(/^bash\n/, "") && index($0, text)' \
-    "$REPO/docs/migrate.md")
-  [ -n "$block" ] || fail "docs/migrate.md has no block that contains $1"
-  eval "$block"
+  local block=$BATS_TEST_TMPDIR/block.bash
+  awk -v RS='```' -v text="$1" 'sub(/^bash\n/, "") && index($0, text)' \
+    "$REPO/docs/migrate.md" >"$block"
+  [ -s "$block" ] || fail "docs/migrate.md has no block that contains $1"
+  # With eval, bats would not report a failure inside the block.
+  # shellcheck source=/dev/null
+  source "$block"
 }
 
 install_predecessor() {
