@@ -13,7 +13,7 @@ fn main() -> ExitCode {
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             // Print a single line, regardless of RUST_BACKTRACE.
-            eprintln!("error: {}", ops::chain(error.as_ref()));
+            eprintln!("error: {}", ops::format_error_chain(error.as_ref()));
             cli::exit_code(&error)
         }
     }

@@ -5,8 +5,8 @@ tests:
 - name: nothing fires while all is well
   interval: 1m
   input_series:
-  - {series: 'ovn_chassis_controller_leading{pod="a"}', values: 1x90}
-  - {series: 'ovn_chassis_controller_leading{pod="b"}', values: 0x90}
+  - {series: 'ovn_chassis_controller_is_leader{pod="a"}', values: 1x90}
+  - {series: 'ovn_chassis_controller_is_leader{pod="b"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="MaintenanceReady", reason="MaintenanceIdle"}', values: 1x90}
   - {series: 'ovn_chassis_agent_condition{node="a", condition="OVSReady"}', values: 1x20 0x5 1x60} # a roll
   - {series: 'ovn_chassis_controller_phase_start_timestamp_seconds{phase="Active"}', values: 0x90}
@@ -14,24 +14,24 @@ tests:
   - {series: 'ovn_chassis_controller_handovers_total', values: 0+1x90}
   - {series: 'ovn_chassis_controller_database_connected{database="OVN_Northbound"}', values: 1x30 0x3 1x60}
   - {series: 'ovn_chassis_controller_certificate_expiry_timestamp_seconds{secret="s"}', values: 9000000x90}
-  - {series: 'ovn_chassis_controller_returned_registrations', values: 0x90}
+  - {series: 'ovn_chassis_controller_recreated_registrations', values: 0x90}
   - {series: 'ovn_chassis_controller_failed_drains{namespace="n", chassis="c"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="CentralReady", reason="CentralResolved"}', values: 1x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="SpecAccepted", reason="UnsupportedField"}', values: 0x90}
-  - {series: 'ovn_chassis_controller_nodes{phase="Active", reason="AsDesired"}', values: 3x90}
+  - {series: 'ovn_chassis_controller_nodes{phase="Active", reason="UpToDate"}', values: 3x90}
   - {series: 'up{job="ovn-chassis-system/ovn-chassis", node="a"}', values: 1x90}
   alert_rule_test:
-  - {alertname: OVNChassisAgentAway, eval_time: 80m}
+  - {alertname: OVNChassisAgentDown, eval_time: 80m}
   - {alertname: OVNChassisSuspended, eval_time: 80m}
   - {alertname: OVNChassisCertificateNotSigned, eval_time: 80m}
   - {alertname: OVNChassisDrainFailed, eval_time: 80m}
   - {alertname: OVNChassisDrainSlow, eval_time: 80m}
   - {alertname: OVNChassisNodeNotReady, eval_time: 25m}
-  - {alertname: OVNChassisRollStandsStill, eval_time: 80m}
-  - {alertname: OVNChassisDatabaseAway, eval_time: 33m}
-  - {alertname: OVNChassisCertificateExpires, eval_time: 80m}
-  - {alertname: OVNChassisRegistrationReturned, eval_time: 80m}
-  - {alertname: OVNChassisControllerAway, eval_time: 80m}
+  - {alertname: OVNChassisRolloutStalled, eval_time: 80m}
+  - {alertname: OVNChassisDatabaseUnreachable, eval_time: 33m}
+  - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
+  - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
+  - {alertname: OVNChassisControllerDown, eval_time: 80m}
 - name: a rollout that cannot begin stands still
   interval: 1m
   input_series:
@@ -39,11 +39,11 @@ tests:
   - {series: 'ovn_chassis_controller_handovers_in_progress', values: 0x90}
   - {series: 'ovn_chassis_controller_handovers_total', values: 5x90}
   promql_expr_test:
-  - {expr: 'count(ALERTS{alertname="OVNChassisRollStandsStill", alertstate="firing"})', eval_time: 80m, exp_samples: [{value: 1}]}
+  - {expr: 'count(ALERTS{alertname="OVNChassisRolloutStalled", alertstate="firing"})', eval_time: 80m, exp_samples: [{value: 1}]}
 - name: each fires for its fault
   interval: 1m
   input_series:
-  - {series: 'ovn_chassis_controller_leading{pod="a"}', values: 0x90}
+  - {series: 'ovn_chassis_controller_is_leader{pod="a"}', values: 0x90}
   - {series: 'ovn_chassis_controller_failed_drains{namespace="n", chassis="c"}', values: 1x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="CentralReady", reason="DatabaseNotReachable"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="other", condition="CentralReady", reason="CentralNotFound"}', values: 0x90}
@@ -57,7 +57,7 @@ tests:
   - {series: 'ovn_chassis_controller_handovers_total', values: 5x90}
   - {series: 'ovn_chassis_controller_database_connected{namespace="n", chassis="c", database="OVN_Northbound"}', values: 0x90}
   - {series: 'ovn_chassis_controller_certificate_expiry_timestamp_seconds{namespace="n", secret="s"}', values: 91200x90}
-  - {series: 'ovn_chassis_controller_returned_registrations', values: 2x90}
+  - {series: 'ovn_chassis_controller_recreated_registrations', values: 2x90}
   alert_rule_test:
   - alertname: OVNChassisSuspended
     eval_time: 10m
@@ -81,19 +81,19 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, node: a, condition: OVSReady}
       exp_annotations: {summary: OVSReady is False on node a, runbook: docs/troubleshooting.md#a-node-is-not-ready}
-  - alertname: OVNChassisRollStandsStill
+  - alertname: OVNChassisRolloutStalled
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning}
       exp_annotations: {summary: 'A rollout stands still, or cannot begin', runbook: docs/troubleshooting.md#a-roll-stands-still}
-  - alertname: OVNChassisDatabaseAway
+  - alertname: OVNChassisDatabaseUnreachable
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: critical, namespace: n, chassis: c, database: OVN_Northbound}
       exp_annotations: {summary: The controller cannot use OVN_Northbound of OVNChassis n/c, runbook: docs/troubleshooting.md#a-database-is-out-of-reach}
     - exp_labels: {severity: critical, namespace: n, chassis: other}
       exp_annotations: {summary: The controller cannot use the databases of OVNChassis n/other, runbook: docs/troubleshooting.md#a-database-is-out-of-reach}
-  - alertname: OVNChassisAgentAway
+  - alertname: OVNChassisAgentDown
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning, node: a}
@@ -103,17 +103,17 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, phase: Active}
       exp_annotations: {summary: 2 nodes wait for cert-manager to sign their certificates, runbook: docs/troubleshooting.md#a-certificate-expires}
-  - alertname: OVNChassisCertificateExpires
+  - alertname: OVNChassisCertificateExpiring
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning, namespace: n, secret: s}
       exp_annotations: {summary: The certificate in Secret n/s expires in 1d 0h 0m 0s, runbook: docs/troubleshooting.md#a-certificate-expires}
-  - alertname: OVNChassisRegistrationReturned
+  - alertname: OVNChassisRegistrationRecreated
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning}
       exp_annotations: {summary: A chassis registered again after its node had left, runbook: docs/troubleshooting.md#a-registration-comes-back}
-  - alertname: OVNChassisControllerAway
+  - alertname: OVNChassisControllerDown
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning}

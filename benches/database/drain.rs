@@ -11,7 +11,7 @@ use ovn_chassis::model::ids::SystemId;
 use ovn_chassis::ovn::northbound::{self, GatewayIndex};
 use ovn_chassis::ovn::southbound::ChassisIndex;
 use test_support::ovsdb::{NORTHBOUND, SOUTHBOUND, Server, Transport};
-use test_support::pki::Authority;
+use test_support::pki::CertificateAuthority;
 
 use crate::baseline::{parse_references, query_command, remove_command};
 use crate::measure::{Job, Measurement, Target, connect};
@@ -24,7 +24,7 @@ const PORTS: usize = 20_000;
 pub async fn run() -> CaseResult {
     eprintln!("{NAME}: seeding");
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("bench");
+    let ca = CertificateAuthority::new("bench");
     let transport = Transport::Tls(&ca);
     let mut nb_server = Server::standalone(&dir.path().join("nb"), NORTHBOUND, transport);
     let sb_server = Server::standalone(&dir.path().join("sb"), SOUTHBOUND, transport);
@@ -96,7 +96,7 @@ async fn drain_with_client(nb: &Target, sb: &Target) -> Duration {
         .await
         .unwrap();
     gateways
-        .until(TIMEOUT, |index| index.is_lowered(&chassis))
+        .wait_for(TIMEOUT, |index| index.is_lowered(&chassis))
         .await;
     bindings.read(|index| index.ports_on(&chassis)).unwrap();
 
@@ -108,7 +108,7 @@ async fn drain_with_client(nb: &Target, sb: &Target) -> Duration {
         .unwrap();
     assert!(
         gateways
-            .until(TIMEOUT, |index| index.count(&chassis) == 0)
+            .wait_for(TIMEOUT, |index| index.count(&chassis) == 0)
             .await
     );
     start.elapsed()

@@ -28,7 +28,7 @@ use std::time::Duration;
 use test_support::ovsdb::{
     Database, NORTHBOUND, SOUTHBOUND, Server, Transport, unique_loopback_ip,
 };
-use test_support::pki::Authority;
+use test_support::pki::CertificateAuthority;
 use test_support::proxy::Proxy;
 
 use measure::{Job, Measurement, Target};
@@ -110,7 +110,7 @@ async fn run_all() {
 async fn run_case(case: &Case) -> CaseResult {
     eprintln!("{}: seeding", case.name);
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("bench");
+    let ca = CertificateAuthority::new("bench");
     let mut server = Server::standalone(dir.path(), case.database, Transport::Tls(&ca));
     seed::fill(&server, case.database, case.size).await;
     server.kill();

@@ -7,10 +7,10 @@ use ovn_chassis::model::ids::SystemId;
 use ovn_chassis::ovn::indexed::{Index, Indexed};
 use ovn_chassis::ovn::northbound::{GatewayIndex, commit_evacuation};
 use ovn_chassis::ovn::southbound::{ChassisIndex, commit_chassis_del};
-use ovn_chassis::ovsdb::{Client, ServerNames, Settings, TlsMaterial};
+use ovn_chassis::ovsdb::{Client, ServerVerification, Settings, TlsMaterial};
 use serde_json::{Value, json};
 use test_support::ovsdb::{Database, NORTHBOUND, SOUTHBOUND};
-use test_support::pki::Files;
+use test_support::pki::TlsFiles;
 use test_support::proxy::Proxy;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
@@ -50,7 +50,7 @@ impl Job {
 /// A server address and the client's credentials.
 pub struct Target {
     pub remote: String,
-    pub tls: Files,
+    pub tls: TlsFiles,
 }
 
 impl Target {
@@ -65,13 +65,13 @@ impl Target {
     /// Starts a client that verifies only the server's certificate chain.
     pub fn spawn_client(&self, database: Database) -> Client {
         let material = TlsMaterial {
-            ca: std::fs::read(&self.tls.authority).unwrap(),
+            ca: std::fs::read(&self.tls.ca_certificate).unwrap(),
             certificate: std::fs::read(&self.tls.certificate).unwrap(),
             key: std::fs::read(&self.tls.key).unwrap(),
         };
         let credentials = tokio::sync::watch::channel(Some(material)).1;
         let settings = Settings::new(self.remote.parse().unwrap(), database.name);
-        Client::spawn(settings.with_tls(credentials, ServerNames::ChainOnly))
+        Client::spawn(settings.with_tls(credentials, ServerVerification::ChainOnly))
     }
 }
 
@@ -100,7 +100,7 @@ pub async fn run_ours(job: Job, target: &Target, proxy: Option<&Proxy>) -> Measu
     let mut worker = Command::new(std::env::current_exe().unwrap())
         .args(["ours", job.as_str(), &target.remote])
         .args([
-            &target.tls.authority,
+            &target.tls.ca_certificate,
             &target.tls.certificate,
             &target.tls.key,
         ])
@@ -171,8 +171,8 @@ pub async fn worker_main(arguments: &[String]) {
     };
     let target = Target {
         remote: remote.clone(),
-        tls: Files {
-            authority: ca.into(),
+        tls: TlsFiles {
+            ca_certificate: ca.into(),
             certificate: certificate.into(),
             key: key.into(),
         },
@@ -214,7 +214,7 @@ async fn evacuate(target: &Target, chassis: &SystemId) {
     // The monitor update that the job causes counts towards its traffic.
     assert!(
         gateways
-            .until(TIMEOUT, |index| index.count(chassis) == 0)
+            .wait_for(TIMEOUT, |index| index.count(chassis) == 0)
             .await
     );
     report_job(elapsed);
@@ -240,8 +240,8 @@ async fn delete_chassis(target: &Target, chassis: &SystemId) {
 /// Connects to `target` and waits until the index is in sync.
 pub async fn connect<I: Index>(target: &Target, database: Database) -> (Client, Indexed<I>) {
     let client = target.spawn_client(database);
-    let index = Indexed::follow(&client, |_| {}).unwrap();
-    assert!(index.until(TIMEOUT, |_| true).await);
+    let index = Indexed::monitor(&client, |_| {}).unwrap();
+    assert!(index.wait_for(TIMEOUT, |_| true).await);
     (client, index)
 }
 

@@ -24,14 +24,14 @@ groups:
     annotations:
       summary: "{{ $labels.condition }} is False on node {{ $labels.node }}"
       runbook: docs/troubleshooting.md#a-node-is-not-ready
-  - alert: OVNChassisAgentAway
+  - alert: OVNChassisAgentDown
     expr: max by (node) (up{job=~".*ovn-chassis", node!=""}) == 0
     for: 10m
     labels: {severity: warning}
     annotations:
       summary: The agent of node {{ $labels.node }} does not answer on port 9478
       runbook: docs/troubleshooting.md#a-node-is-not-ready
-  - alert: OVNChassisRollStandsStill
+  - alert: OVNChassisRolloutStalled
     expr: |
       (max(ovn_chassis_controller_handovers_in_progress) > 0 and sum(increase(ovn_chassis_controller_handovers_total[30m])) == 0)
       or min(ovn_chassis_controller_condition{condition="MaintenanceReady", reason="MaintenanceError"}) == 0
@@ -40,7 +40,7 @@ groups:
     annotations:
       summary: A rollout stands still, or cannot begin
       runbook: docs/troubleshooting.md#a-roll-stands-still
-  - alert: OVNChassisDatabaseAway
+  - alert: OVNChassisDatabaseUnreachable
     expr: |
       max by (namespace, chassis, database) (ovn_chassis_controller_database_connected) == 0
       or (
@@ -52,7 +52,7 @@ groups:
     annotations:
       summary: The controller cannot use {{ or $labels.database "the databases" }} of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }}
       runbook: docs/troubleshooting.md#a-database-is-out-of-reach
-  - alert: OVNChassisCertificateExpires
+  - alert: OVNChassisCertificateExpiring
     expr: min by (namespace, secret) (ovn_chassis_controller_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
     for: 1h
     labels: {severity: warning}
@@ -66,8 +66,8 @@ groups:
     annotations:
       summary: "{{ $value }} nodes wait for cert-manager to sign their certificates"
       runbook: docs/troubleshooting.md#a-certificate-expires
-  - alert: OVNChassisRegistrationReturned
-    expr: max(ovn_chassis_controller_returned_registrations) > 0
+  - alert: OVNChassisRegistrationRecreated
+    expr: max(ovn_chassis_controller_recreated_registrations) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -80,8 +80,8 @@ groups:
     annotations:
       summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} is suspended because its CRD was replaced
       runbook: docs/cobaltcore.md#if-the-crd-is-replaced
-  - alert: OVNChassisControllerAway
-    expr: absent(ovn_chassis_controller_leading == 1)
+  - alert: OVNChassisControllerDown
+    expr: absent(ovn_chassis_controller_is_leader == 1)
     for: 10m
     labels: {severity: warning}
     annotations:

@@ -100,7 +100,7 @@ impl CertificateStore {
             fs::remove_file(self.dir.join("next"))?;
             tracing::info!(
                 "the certificate of {system_id} is valid until {}",
-                signed.until
+                signed.not_after
             );
             pending = None;
         }

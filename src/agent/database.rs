@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::ovs::datapath::{INTEGRATION_BRIDGE, SET_BY_OVN_CONTROLLER, integration_bridge};
+use crate::ovs::datapath::{INTEGRATION_BRIDGE, MANAGED_FLOW_RESTORE_WAIT_KEY, integration_bridge};
 use crate::ovs::rundir::RunDirs;
-use crate::ovsdb::{Client, Condition, Datum, Followed, Replica, Row, Settings, ValueError, View};
+use crate::ovsdb::{
+    Client, Condition, Datum, MonitorRequest, Replica, Row, Settings, ValueError, View,
+};
 
 /// The monitored rows are a few kilobytes. A message above this size is an error.
 const MAX_FRAME_SIZE: usize = 16 << 20;
@@ -99,7 +101,7 @@ impl LocalDatabase {
         self.other_config = parse_map(row, "other_config")?;
 
         let is_for_next_boot =
-            row.map_entry("external_ids", SET_BY_OVN_CONTROLLER)? == Some("true");
+            row.map_entry("external_ids", MANAGED_FLOW_RESTORE_WAIT_KEY)? == Some("true");
         let is_set = row.map_entry("other_config", "flow-restore-wait")? == Some("true");
         self.flow_restore_wait = is_set && !is_for_next_boot;
 
@@ -226,14 +228,14 @@ pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> 
         .parse()
         .context("invalid socket path of the local database")?;
     let mut settings = Settings::new(endpoints, "Open_vSwitch");
-    settings.frame_limit = MAX_FRAME_SIZE;
-    settings.backoff_most = MAX_RECONNECT_BACKOFF;
+    settings.max_frame_size = MAX_FRAME_SIZE;
+    settings.max_backoff = MAX_RECONNECT_BACKOFF;
     let client = Client::spawn(settings);
 
-    let mut interfaces = Followed::columns(&["name", "type", "error", "external_ids"]);
+    let mut interfaces = MonitorRequest::columns(&["name", "type", "error", "external_ids"]);
     // Skip healthy workload interfaces. They have external_ids, and there may be thousands.
     let without_ids = Condition::equals("external_ids", Datum::Map(Vec::new()));
-    interfaces.any_of = vec![Condition::differs("error", Datum::empty()), without_ids];
+    interfaces.any_of = vec![Condition::not_equals("error", Datum::empty()), without_ids];
     let ports = [
         "name",
         "interfaces",
@@ -246,13 +248,13 @@ pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> 
     let tables = [
         (
             "Open_vSwitch",
-            Followed::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]),
+            MonitorRequest::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]),
         ),
         (
             "Bridge",
-            Followed::columns(&["name", "datapath_type", "datapath_version", "ports"]),
+            MonitorRequest::columns(&["name", "datapath_type", "datapath_version", "ports"]),
         ),
-        ("Port", Followed::columns(&ports)),
+        ("Port", MonitorRequest::columns(&ports)),
         ("Interface", interfaces),
     ];
     let tables = tables
@@ -260,7 +262,7 @@ pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> 
         .into();
 
     let view = client
-        .follow(tables)
+        .monitor(tables)
         .await
         .context("cannot monitor the local database")?;
     Ok((client, view))

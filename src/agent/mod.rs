@@ -32,10 +32,10 @@ use anyhow::Context;
 use crate::hook::changes::Changes;
 use crate::hook::claim::Claim;
 use crate::hook::daemon::Daemon;
-use crate::hook::lock::{LockError, RunFolder};
+use crate::hook::lock::{LockError, StateDir};
 use crate::hook::pod::Node;
 use crate::k8s::connect;
-use crate::ops::{Health, Metrics, Shutdown, chain, http, one_thread};
+use crate::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
 use metrics::AgentMetrics;
 
 pub use args::AgentArgs;
@@ -61,16 +61,16 @@ pub fn run(args: AgentArgs) -> ExitCode {
 async fn run_forever(args: &AgentArgs) -> anyhow::Result<Infallible> {
     let node = Node {
         dirs: args.dirs(),
-        folder: RunFolder::at(&args.run_dir),
+        state_dir: StateDir::new(&args.run_dir),
     };
     // Shows other pods that this one has a running process.
-    let _alive = node.folder.join(&args.pod_uid)?;
+    let _alive = node.state_dir.join(&args.pod_uid)?;
     let claim = Claim::new(
-        node.folder.clone(),
+        node.state_dir.clone(),
         Daemon::OvsdbServer,
         args.pod_uid.clone(),
     );
-    let changes = Changes::of(&node.folder);
+    let changes = Changes::watch(&node.state_dir);
     let health = Health::default();
     let metrics = Metrics::default();
     let agent_metrics = AgentMetrics::register(&metrics);
@@ -96,7 +96,7 @@ async fn run_forever(args: &AgentArgs) -> anyhow::Result<Infallible> {
 }
 
 async fn wait_for_claim_loss(claim: &Claim, changes: &Changes) -> Result<(), LockError> {
-    while claim.is_own()? {
+    while claim.is_held()? {
         changes.next().await;
     }
     Ok(())
@@ -109,7 +109,10 @@ async fn serve(address: SocketAddr, health: &Health, metrics: &Metrics) -> Infal
         match http::bind(address).await {
             Ok(listener) => break http::serve(listener, health.clone(), metrics.clone()).await,
             Err(error) if !has_warned => {
-                tracing::warn!("{}; retrying every second", chain(error.as_ref()));
+                tracing::warn!(
+                    "{}; retrying every second",
+                    format_error_chain(error.as_ref())
+                );
                 has_warned = true;
             }
             Err(_) => {}

@@ -199,7 +199,7 @@ async fn query_daemons(node: &Node, probes: &mut Probes) {
         query(Daemon::OvnController, dirs, "connection-status"),
         query_version(Daemon::OvnController, dirs),
         read_schemas(dirs, probes),
-        node.tunnels_on_their_way(),
+        node.fetch_pending_tunnels(),
         detect_foreign_ovs(node, probes)
     );
 
@@ -212,8 +212,8 @@ async fn query_daemons(node: &Node, probes: &mut Probes) {
 }
 
 async fn read_host_state(node: &Node, probes: &mut Probes) {
-    probes.ovsdb_blocker = node.folder.read_blocker(Daemon::OvsdbServer);
-    probes.controller_blocker = node.folder.read_blocker(Daemon::OvnController);
+    probes.ovsdb_blocker = node.state_dir.read_blocker(Daemon::OvsdbServer);
+    probes.controller_blocker = node.state_dir.read_blocker(Daemon::OvnController);
     if probes.image_ovn_version.is_none() {
         probes.image_ovn_version = read_image_ovn_version().await;
     }
@@ -247,7 +247,11 @@ async fn check_endpoint(endpoint: &Endpoint) -> Option<String> {
 }
 
 async fn detect_foreign_ovs(node: &Node, previous: &Probes) -> Option<String> {
-    if !node.folder.is_running(Daemon::OvsdbServer).unwrap_or(false) {
+    if !node
+        .state_dir
+        .is_running(Daemon::OvsdbServer)
+        .unwrap_or(false)
+    {
         return find_foreign_ovs(node).await.ok()?;
     }
     if find_listener(&node.dirs.db_socket()).await.is_some() {
@@ -259,7 +263,7 @@ async fn detect_foreign_ovs(node: &Node, previous: &Probes) -> Option<String> {
 
 async fn query(daemon: Daemon, dirs: &RunDirs, command: &str) -> Result<String, ProbeError> {
     daemon
-        .ask_any_instance(dirs, command, QUERY_TIMEOUT)
+        .call_any_instance(dirs, command, QUERY_TIMEOUT)
         .await
         .map_err(|error| ProbeError::Request(error.to_string()))
 }

@@ -28,7 +28,7 @@ use crate::api::OVNChassisNode;
 use crate::hook::claim::Claim;
 use crate::hook::lock::{LockError, PodUid};
 use crate::hook::pod::Node;
-use crate::k8s::watch::{Absent, follow};
+use crate::k8s::watch::{OnMissingKind, watch_into_cache};
 use crate::k8s::{Cache, ObjectKey, call};
 use crate::ops::Health;
 use crate::ops::one_thread::sleep_until;
@@ -98,7 +98,7 @@ pub async fn run(
     let watcher_config = watcher::Config::default()
         .fields(&format!("metadata.name={}", args.node_name))
         .page_size(1);
-    let watch_task = follow(api.clone(), watcher_config, &cache, Absent::Wait);
+    let watch_task = watch_into_cache(api.clone(), watcher_config, &cache, OnMissingKind::Wait);
     let status_task = sync_status(
         api,
         key,
@@ -194,7 +194,7 @@ impl Reconciler<'_> {
         };
         self.health.set_ready("spec");
 
-        let holds_claim = self.claim.is_own()?;
+        let holds_claim = self.claim.is_held()?;
         if holds_claim {
             self.write_grants(&object)?;
         }
@@ -258,7 +258,7 @@ impl Reconciler<'_> {
             .filter_map(|grant| grant.parse().ok())
             .collect();
 
-        if self.node.folder.write_grants(&pods)? {
+        if self.node.state_dir.write_grants(&pods)? {
             tracing::info!("pods that may take over: {grants:?}");
         }
         Ok(())
@@ -332,7 +332,7 @@ impl Reconciler<'_> {
             return Some(retry_at);
         }
         // The caller cancels this task when the claim is lost. An unreadable claim counts as lost.
-        if !self.claim.is_own().unwrap_or(false) {
+        if !self.claim.is_held().unwrap_or(false) {
             return None;
         }
         Some(self.write_change(decision, now).await)

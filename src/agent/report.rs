@@ -12,14 +12,14 @@ use tokio::sync::watch;
 
 use super::decide::Report;
 use super::metrics::{AgentMetrics, count_outcome};
-use crate::api::{MOST_CHARACTERS, OVNChassisNode, OVNChassisNodeStatus};
+use crate::api::{MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus};
 use crate::hook::lock::PodUid;
 use crate::k8s::call::{BACKOFF, now};
 use crate::k8s::{Cache, ObjectKey, Result, call};
 use crate::model::conditions::set_condition;
-use crate::model::lists::cut;
+use crate::model::lists::truncate_text;
 use crate::model::names::AGENT_FIELD_MANAGER;
-use crate::ops::chain;
+use crate::ops::format_error_chain;
 use crate::ops::one_thread::sleep_until;
 
 /// Returns the agent's part of the status, or `None` if it is up to date.
@@ -82,7 +82,7 @@ pub async fn sync_status(
                 Err(error) => {
                     count_outcome(&metrics.reports, false);
                     let delay = delays.next().unwrap_or_default();
-                    let error = chain(&error);
+                    let error = format_error_chain(&error);
                     tracing::warn!("cannot update the status: {error}; retrying in {delay:?}");
                     retry_at = Some(Instant::now() + delay);
                 }
@@ -132,7 +132,7 @@ fn truncate_status(status: OVNChassisNodeStatus) -> OVNChassisNodeStatus {
 
 fn truncate_strings(value: &mut Value) {
     match value {
-        Value::String(text) => *text = cut(text, MOST_CHARACTERS),
+        Value::String(text) => *text = truncate_text(text, MAX_STATUS_STRING_LENGTH),
         Value::Array(values) => values.iter_mut().for_each(truncate_strings),
         Value::Object(fields) => fields.values_mut().for_each(truncate_strings),
         _ => {}
@@ -221,7 +221,7 @@ mod tests {
     fn truncation_is_idempotent() {
         let long = "x".repeat(400_000);
         let first = plan(report(false, &long), "a", None, 10).unwrap();
-        assert_eq!(first.conditions[0].message.len(), MOST_CHARACTERS);
+        assert_eq!(first.conditions[0].message.len(), MAX_STATUS_STRING_LENGTH);
         assert_eq!(plan(report(false, &long), "a", Some(&first), 20), None);
     }
 }

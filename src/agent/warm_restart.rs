@@ -14,7 +14,7 @@ use crate::hook::changes::Changes;
 use crate::hook::claim::Claim;
 use crate::hook::daemon::Daemon;
 use crate::hook::pod::Node;
-use crate::hook::warm_restart::{HandOver, Phase, uptime};
+use crate::hook::warm_restart::{Handover, Phase, uptime};
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::{appctl, datapath};
 use crate::ovsdb::{Client, View};
@@ -32,16 +32,16 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The restarts in progress. A field is `None` once that daemon's flows are installed.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Restarts {
-    pub vswitchd: Option<HandOver>,
-    pub controller: Option<HandOver>,
+    pub vswitchd: Option<Handover>,
+    pub controller: Option<Handover>,
 }
 
 impl Restarts {
     /// Reads the handover files in the run directory.
     pub fn read(node: &Node) -> Self {
         Self {
-            vswitchd: node.read(Daemon::OvsVswitchd),
-            controller: node.read(Daemon::OvnController),
+            vswitchd: node.read_handover(Daemon::OvsVswitchd),
+            controller: node.read_handover(Daemon::OvnController),
         }
     }
 }
@@ -54,7 +54,7 @@ pub async fn complete_restarts(
     claim: &Claim,
     restart_steps: watch::Sender<()>,
 ) -> Infallible {
-    let changes = Changes::of(&node.folder);
+    let changes = Changes::watch(&node.state_dir);
     let mut history = History::default();
     let mut last_restarts = Restarts::default();
     // `None` while no restart is in progress.
@@ -103,7 +103,7 @@ async fn poll(
         controller: restarts.controller.filter(has_started),
         ..Facts::default()
     };
-    if !facts.needs_polling() || !claim.is_own().unwrap_or(false) {
+    if !facts.needs_polling() || !claim.is_held().unwrap_or(false) {
         *history = History::default();
         return None;
     }
@@ -118,7 +118,7 @@ async fn poll(
             None => datapath::INTEGRATION_BRIDGE,
         };
         // A failed dump is retried by the next poll.
-        facts.oldest_flow = datapath::find_oldest_flow(&node.dirs, bridge)
+        facts.oldest_flow = datapath::fetch_oldest_flow_age(&node.dirs, bridge)
             .await
             .ok()
             .flatten();
@@ -134,7 +134,9 @@ async fn poll(
         log_completion("flow-restore-wait", completion, result, &facts);
     }
     if let Some(completion) = check_controller(&facts, history) {
-        let result = node.flows_arrived(completion == Completion::Overdue).await;
+        let result = node
+            .finish_flow_install(completion == Completion::Overdue)
+            .await;
         log_completion("ovn-controller startup", completion, result, &facts);
     }
 
@@ -148,20 +150,20 @@ async fn poll(
 }
 
 /// Whether the new daemon has started. There are no flows to wait for while the old one stops.
-fn has_started(restart: &HandOver) -> bool {
+fn has_started(restart: &Handover) -> bool {
     restart.phase != Phase::Stopping
 }
 
 async fn query_daemons(node: &Node, database: &Client, facts: &mut Facts) {
     let holds_lock = node
-        .folder
+        .state_dir
         .is_running(Daemon::OvnController)
         .unwrap_or(false);
     let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
     let (status, rules, nb_cfg_pending) = tokio::join!(
-        Daemon::OvnController.ask_any_instance(&node.dirs, "connection-status", QUERY_TIMEOUT),
+        Daemon::OvnController.call_any_instance(&node.dirs, "connection-status", QUERY_TIMEOUT),
         appctl::count_rules(&vswitchd, QUERY_TIMEOUT),
-        datapath::is_nb_cfg_awaited(database, QUERY_TIMEOUT)
+        datapath::is_nb_cfg_pending(database, QUERY_TIMEOUT)
     );
 
     // During a migration the flows come from the previous installation's ovn-controller.

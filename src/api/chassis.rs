@@ -273,8 +273,7 @@ impl OVNChassis {
     }
 
     /// The role that a node's labels select.
-    #[deprecated(note = "desired_role")]
-    pub fn role_of(&self, node: &Node) -> Role {
+    pub fn desired_role(&self, node: &Node) -> Role {
         if self.is_deleted() || !selects(&self.spec.node_selector, node) {
             return Role::None;
         }
@@ -286,8 +285,7 @@ impl OVNChassis {
     }
 
     /// Whether cordoning a gateway moves its traffic away.
-    #[deprecated(note = "parks_on_cordon")]
-    pub fn follows_cordon(&self) -> bool {
+    pub fn parks_on_cordon(&self) -> bool {
         self.spec
             .drain
             .as_ref()
@@ -300,16 +298,14 @@ impl OVNChassis {
     }
 
     /// The status, or an empty one if the controller has not written it yet.
-    #[deprecated(note = "status_or_default")]
-    pub fn shown(&self) -> &OVNChassisStatus {
+    pub fn status_or_default(&self) -> &OVNChassisStatus {
         static EMPTY: LazyLock<OVNChassisStatus> = LazyLock::new(OVNChassisStatus::default);
         self.status.as_ref().unwrap_or(&EMPTY)
     }
 
     /// The entry of a node in `status.nodes`.
-    #[deprecated(note = "node_record")]
-    pub fn entry(&self, node: &str) -> Option<&NodeRecord> {
-        let records = &self.shown().nodes;
+    pub fn node_record(&self, node: &str) -> Option<&NodeRecord> {
+        let records = &self.status_or_default().nodes;
         let index = records
             .binary_search_by(|record| record.name.as_str().cmp(node))
             .ok()?;

@@ -12,7 +12,7 @@ use serde_with::skip_serializing_none;
 use super::chassis::{BridgeMapping, DatapathType, EncapType, is_false};
 use super::chassis_status::{NodePhase, Role};
 use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
-use crate::model::lists::{count, cut};
+use crate::model::lists::{format_count, truncate_text};
 use crate::model::{names::ObjectKey, reason::Reason};
 
 /// The desired state of one chassis node.
@@ -216,8 +216,7 @@ impl OVNChassisNode {
     }
 
     /// Whether the agent has applied settings with the current hash.
-    #[deprecated(note = "has_current_settings")]
-    pub fn has_settings(&self) -> bool {
+    pub fn has_current_settings(&self) -> bool {
         self.status
             .as_ref()
             .is_some_and(|status| status.applied_hash.as_ref() == Some(&self.spec.config_hash))
@@ -225,7 +224,7 @@ impl OVNChassisNode {
 
     /// Whether the agent reports that the daemons run with the current settings.
     pub fn is_ready(&self) -> bool {
-        self.has_settings()
+        self.has_current_settings()
             && self.is_condition_true(OVS_READY)
             && self.is_condition_true(CONTROLLER_READY)
     }
@@ -304,11 +303,11 @@ impl OVNChassisNodeStatus {
     pub fn describe_workloads(&self) -> Vec<String> {
         let mut items = Vec::new();
         if let Some(number) = self.workloads.filter(|number| *number > 0) {
-            let machines = count(number.unsigned_abs() as usize, "virtual machine");
+            let machines = format_count(number.unsigned_abs() as usize, "virtual machine");
             items.push(machines + &format_port_list(&self.workload_ports));
         }
         if !self.internal_ports.is_empty() {
-            let ports = count(self.internal_ports.len(), "internal port");
+            let ports = format_count(self.internal_ports.len(), "internal port");
             items.push(ports + &format_port_list(&self.internal_ports));
         }
         items
@@ -321,7 +320,7 @@ fn format_port_list(names: &[String]) -> String {
     if names.is_empty() {
         return String::new();
     }
-    format!(" ({})", cut(&names.join(", "), MAX_BYTES))
+    format!(" ({})", truncate_text(&names.join(", "), MAX_BYTES))
 }
 
 /// The relevant `external_ids` of the node's `Open_vSwitch` row.

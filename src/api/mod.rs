@@ -51,8 +51,7 @@ pub fn crds() -> [CustomResourceDefinition; 2] {
 }
 
 /// The default `maxLength` of strings in the status of an OVNChassisNode.
-#[deprecated(note = "MAX_STATUS_STRING_LENGTH")]
-pub const MOST_CHARACTERS: usize = 4096;
+pub const MAX_STATUS_STRING_LENGTH: usize = 4096;
 /// The default `maxItems` of lists in the status of an OVNChassisNode.
 const MAX_STATUS_LIST_ITEMS: i64 = 64;
 
@@ -62,7 +61,7 @@ fn limit_size(schema: &mut JSONSchemaProps) {
     if is_free_form_string && schema.format.as_deref() != Some("date-time") {
         schema
             .max_length
-            .get_or_insert(i64::try_from(MOST_CHARACTERS).unwrap_or(i64::MAX));
+            .get_or_insert(i64::try_from(MAX_STATUS_STRING_LENGTH).unwrap_or(i64::MAX));
     }
     if schema.type_.as_deref() == Some("array") {
         schema.max_items.get_or_insert(MAX_STATUS_LIST_ITEMS);

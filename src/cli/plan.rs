@@ -9,7 +9,7 @@ use super::output::CommandError;
 use super::progress::Goal;
 use super::view::{Labels, NodeView};
 use crate::api::GatewayPorts;
-use crate::model::lists::{count, some_of};
+use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION};
 
 /// One step of a drain: remove labels, then wait for a goal.
@@ -157,7 +157,7 @@ pub fn describe_moves(view: &NodeView, all: &[NodeView]) -> Vec<String> {
         let mut line = format!("{} to {successor}", format_port_count(group));
         if all.iter().any(|other| other.name == *successor) {
             line.push_str(", which is also drained; disconnected if no other gateway is left: ");
-            line.push_str(&some_of(&group.ports));
+            line.push_str(&format_name_list(&group.ports));
         }
         lines.push(line);
     }
@@ -170,7 +170,7 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
     for group in &view.drain().gateway_ports {
         if group.next.is_none() {
             let ports = format_port_count(group);
-            let names = some_of(&group.ports);
+            let names = format_name_list(&group.ports);
             lines.push(format!("{ports} that no other gateway can take: {names}"));
         }
     }
@@ -193,7 +193,7 @@ pub fn has_unknown_workloads(view: &NodeView) -> bool {
 }
 
 fn format_port_count(group: &GatewayPorts) -> String {
-    count(group.count.unsigned_abs() as usize, "gateway port")
+    format_count(group.count.unsigned_abs() as usize, "gateway port")
 }
 
 /// Merge patches for the `metadata` of a Node.

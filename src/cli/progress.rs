@@ -5,7 +5,7 @@ use anyhow::{Result, bail};
 use super::output::CommandError;
 use super::view::NodeView;
 use crate::api::{DrainFailure, DrainReport, NodePhase, OVNChassisNode, Role};
-use crate::model::lists::count;
+use crate::model::lists::format_count;
 use crate::model::reason::Reason;
 
 /// The state that a command waits for.
@@ -51,7 +51,7 @@ pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Re
     let rejection = CommandError::Rejected(format!("node/{name}: {description}"));
 
     if is_reached(goal, view, &drain) {
-        if goal == Goal::Parked && reason == Some(Reason::PortsStay) {
+        if goal == Goal::Parked && reason == Some(Reason::PortsNotMovable) {
             return Err(rejection.into());
         }
         return Ok(Progress::Done);
@@ -62,7 +62,10 @@ pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Re
     if reason == Some(Reason::LastGateway) && drain.ports.is_empty() {
         return Ok(Progress::Pending(description));
     }
-    let is_held = matches!(reason, Some(Reason::LastGateway | Reason::TooManyLeave));
+    let is_held = matches!(
+        reason,
+        Some(Reason::LastGateway | Reason::DisruptionBudgetExceeded)
+    );
     if is_held && goal.is_drain() && !force {
         return Err(rejection.into());
     }
@@ -152,7 +155,7 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
             // The controller reports the remaining ports shortly after the phase.
             let reason = chassis_node.reason();
             let ports_are_reported = drain.message.is_some()
-                && matches!(reason, Some(Reason::Parked | Reason::PortsStay));
+                && matches!(reason, Some(Reason::Parked | Reason::PortsNotMovable));
             phase == NodePhase::Parked && ports_are_reported && spec.park
         }
         Goal::Unparked => phase == NodePhase::Active && !spec.park,
@@ -165,7 +168,7 @@ pub fn format_drain(drain: &DrainReport) -> String {
     if let Some(bindings) = drain.remaining_bindings
         && bindings > 0
     {
-        let ports = count(bindings.unsigned_abs() as usize, "gateway port");
+        let ports = format_count(bindings.unsigned_abs() as usize, "gateway port");
         line.push_str(&format!(", {ports} left"));
     }
     match drain.message.as_deref() {

@@ -20,8 +20,8 @@ use super::progress::{self, Goal, Progress};
 use super::target::{Cluster, NodeArgs};
 use super::view::NodeView;
 use crate::api::{OVNChassis, OVNChassisNode};
-use crate::k8s::ClusterError;
-use crate::ops::{Shutdown, chain};
+use crate::k8s::KubeError;
+use crate::ops::{Shutdown, format_error_chain};
 
 /// Tracks a command that changes nodes.
 pub struct Runner {
@@ -81,14 +81,14 @@ impl Runner {
         view: &mut NodeView,
         metadata: Value,
         message: &str,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<(), KubeError> {
         // This is recorded first, because an interrupted request may have changed the Node.
         let previous = self.record(&view.name, format_progress(&view.name, message));
 
         let result = self.cluster.patch_node(view, metadata).await;
         match &result {
             Ok(()) => print_progress(&view.name, message),
-            Err(error) if error.is_refusal() => match previous {
+            Err(error) if error.is_rejection() => match previous {
                 Some(line) => _ = self.record(&view.name, line),
                 None => self.mark_unchanged(&view.name),
             },
@@ -121,7 +121,7 @@ impl Runner {
                 if let Err(error) = self.with_timeout(&view.name, task(view.clone())).await {
                     if parallel > 1 {
                         // Other nodes may take minutes longer, and only one error is returned.
-                        print_line(&chain(error.as_ref()));
+                        print_line(&format_error_chain(error.as_ref()));
                     }
                     self.first_error.borrow_mut().get_or_insert(error);
                 }
@@ -198,7 +198,7 @@ impl Runner {
             };
             if let Err(error) = update {
                 // The watcher retries by itself.
-                self.report_progress(name, &chain(&error));
+                self.report_progress(name, &format_error_chain(&error));
                 continue;
             }
 

@@ -20,7 +20,7 @@ use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::k8s::call::now;
 use crate::k8s::{ObjectKey, pods};
 use crate::model::conditions::chassis::{CENTRAL_READY, MAINTENANCE_READY, SPEC_ACCEPTED};
-use crate::model::lists::count;
+use crate::model::lists::format_count;
 use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 use crate::model::reason::Reason;
 
@@ -175,7 +175,7 @@ async fn fetch_rows(
     // A user who may not list pods still sees the agents' last reports.
     let params = ListParams::default().labels(&format!("{COMPONENT_LABEL}={COMPONENT_OVS}"));
     let pods: Vec<Pod> = list(&cluster.api(), &params).await.unwrap_or_default();
-    let pod_problems = pods::silent(&pods, now());
+    let pod_problems = pods::unreachable_agents(&pods, now());
 
     Ok(nodes
         .iter()
@@ -188,7 +188,11 @@ fn ensure_ready(rows: &[Row]) -> Result<()> {
         .iter()
         .filter(|row| !row.ready && row.role != Role::None)
         .count();
-    ensure!(not_ready == 0, "{} not ready", count(not_ready, "node"));
+    ensure!(
+        not_ready == 0,
+        "{} not ready",
+        format_count(not_ready, "node")
+    );
     Ok(())
 }
 
@@ -204,7 +208,7 @@ fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
     match node.reason() {
         Some(Reason::NorthboundConfirmed) => {}
         // The settings are applied, but a pod may be unable to start.
-        Some(Reason::AsDesired) => problems.extend(drain.message.clone()),
+        Some(Reason::UpToDate) => problems.extend(drain.message.clone()),
         reason => {
             // A parked gateway needs no hint: no other gateway can take its remaining ports.
             let is_parked = drain.phase == Some(NodePhase::Parked);
@@ -229,8 +233,8 @@ fn hint(reason: Reason) -> Option<&'static str> {
         }
         Reason::LastGateway => "or drain it with --force",
         Reason::DatabaseNotSynced => "check the database's Raft cluster",
-        Reason::PodsEnding => "if the kubelet is down, delete the pods or the Node",
-        Reason::NotAllowed => "grant the controller this permission",
+        Reason::PodsTerminating => "if the kubelet is down, delete the pods or the Node",
+        Reason::PermissionDenied => "grant the controller this permission",
         _ => return None,
     })
 }
@@ -260,10 +264,10 @@ fn format_report(chassis: &[OVNChassis], rows: &[Row], columns: &[&str]) -> Vec<
 }
 
 fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
-    let status = chassis.shown();
+    let status = chassis.status_or_default();
     let mut lines = vec![format!(
         "OVNChassis {}: {} of {} nodes ready",
-        ObjectKey::of(chassis),
+        ObjectKey::from_object(chassis),
         status.number_ready,
         status.desired_number_scheduled
     )];
@@ -309,7 +313,7 @@ mod tests {
 
     #[test]
     fn shows_problems_with_hints() {
-        let healthy = Row::new(&chassis_node("True", Reason::AsDesired), None);
+        let healthy = Row::new(&chassis_node("True", Reason::UpToDate), None);
         assert!(healthy.ready);
         assert!(healthy.problems.is_empty(), "{healthy:?}");
 
@@ -330,7 +334,7 @@ mod tests {
     #[test]
     fn unready_pod_overrides_report() {
         let problem = "pod p is not ready".to_owned();
-        let row = Row::new(&chassis_node("True", Reason::AsDesired), Some(&problem));
+        let row = Row::new(&chassis_node("True", Reason::UpToDate), Some(&problem));
         assert!(!row.ready);
         assert_eq!(row.problems, [problem]);
     }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::output::{CommandError, print_line};
 use super::view::NodeView;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
-use crate::k8s::{ClusterError, ObjectKey, call_within, connect_to};
+use crate::k8s::{KubeError, ObjectKey, call_with_timeout, connect_to};
 use crate::model::conditions::chassis::SPEC_ACCEPTED;
 use crate::model::names::DRAINED_LABELS_ANNOTATION;
 
@@ -140,7 +140,7 @@ impl Cluster {
     /// Lists the OVNChassis objects that match the flags. Fails if there are none.
     pub async fn list_chassis(&self) -> Result<Vec<OVNChassis>> {
         let mut all = match list(&self.api(), &ListParams::default()).await {
-            Err(error @ ClusterError::Forbidden { .. }) if self.target.namespace.is_none() => {
+            Err(error @ KubeError::Forbidden { .. }) if self.target.namespace.is_none() => {
                 bail!("{error}. If you have access to only one namespace, specify it with -n")
             }
             result => result?,
@@ -173,7 +173,7 @@ impl Cluster {
         chassis: &[OVNChassis],
         names: &[String],
     ) -> Result<Vec<OVNChassisNode>> {
-        let owners: Vec<_> = chassis.iter().map(ObjectKey::of).collect();
+        let owners: Vec<_> = chassis.iter().map(ObjectKey::from_object).collect();
         let mut nodes: Vec<OVNChassisNode> = list(&self.api(), &ListParams::default()).await?;
         nodes.retain(|node| owners.contains(&node.owner()));
 
@@ -236,13 +236,13 @@ impl Cluster {
     /// Reads the current state of a node.
     pub async fn fetch_view(&self, name: &str) -> Result<NodeView> {
         let context = format!("cannot get Node {name}");
-        let node = call_within(REQUEST_TIMEOUT, context, self.nodes().get_opt(name)).await?;
+        let node = call_with_timeout(REQUEST_TIMEOUT, context, self.nodes().get_opt(name)).await?;
         let chassis = choose_chassis(self.list_chassis().await?, name, node.as_ref())?;
 
         let namespace = chassis.namespace().unwrap_or_default();
         let api = Api::<OVNChassisNode>::namespaced(self.client.clone(), &namespace);
         let context = format!("cannot get OVNChassisNode {name}");
-        let chassis_node = call_within(REQUEST_TIMEOUT, context, api.get_opt(name)).await?;
+        let chassis_node = call_with_timeout(REQUEST_TIMEOUT, context, api.get_opt(name)).await?;
 
         let mut view = NodeView {
             name: name.to_owned(),
@@ -260,11 +260,7 @@ impl Cluster {
     }
 
     /// Applies a merge patch to the `metadata` of the Node, if it still exists.
-    pub async fn patch_node(
-        &self,
-        view: &mut NodeView,
-        metadata: Value,
-    ) -> Result<(), ClusterError> {
+    pub async fn patch_node(&self, view: &mut NodeView, metadata: Value) -> Result<(), KubeError> {
         if view.node.is_none() {
             return Ok(());
         }
@@ -274,18 +270,18 @@ impl Cluster {
         let patch = Patch::Merge(json!({ "metadata": metadata }));
         let context = format!("cannot patch Node {}", view.name);
         let request = api.patch(&view.name, &params, &patch);
-        view.node = Some(call_within(REQUEST_TIMEOUT, context, request).await?);
+        view.node = Some(call_with_timeout(REQUEST_TIMEOUT, context, request).await?);
         Ok(())
     }
 }
 
 /// Fails if the controller would not act on a changed label or annotation.
 fn ensure_not_suspended(chassis: &OVNChassis) -> Result<()> {
-    for condition in &chassis.shown().conditions {
+    for condition in &chassis.status_or_default().conditions {
         if condition.type_ == SPEC_ACCEPTED && condition.status == "False" {
             bail!(
                 "OVNChassis {} is suspended ({}): {}",
-                ObjectKey::of(chassis),
+                ObjectKey::from_object(chassis),
                 condition.reason,
                 condition.message
             );
@@ -295,12 +291,12 @@ fn ensure_not_suspended(chassis: &OVNChassis) -> Result<()> {
 }
 
 /// Lists objects, with a timeout.
-pub async fn list<K>(api: &Api<K>, params: &ListParams) -> Result<Vec<K>, ClusterError>
+pub async fn list<K>(api: &Api<K>, params: &ListParams) -> Result<Vec<K>, KubeError>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
     let context = format!("cannot list {}", K::plural(&()));
-    let list = call_within(REQUEST_TIMEOUT, context, api.list(params)).await?;
+    let list = call_with_timeout(REQUEST_TIMEOUT, context, api.list(params)).await?;
     Ok(list.items)
 }
 
@@ -308,7 +304,7 @@ where
 fn format_keys(all: &[OVNChassis]) -> String {
     let keys: Vec<_> = all
         .iter()
-        .map(|chassis| ObjectKey::of(chassis).to_string())
+        .map(|chassis| ObjectKey::from_object(chassis).to_string())
         .collect();
     keys.join(", ")
 }
@@ -325,12 +321,12 @@ enum Relation {
 }
 
 fn relation(chassis: &OVNChassis, name: &str, node: Option<&Node>) -> Relation {
-    let status = chassis.shown();
+    let status = chassis.status_or_default();
     if chassis.spec.target_cluster_ref.is_some() {
         Relation::OtherCluster
     } else if status.nodes.iter().any(|node| node.name == name) {
         Relation::Member
-    } else if node.is_some_and(|node| chassis.role_of(node) != Role::None) {
+    } else if node.is_some_and(|node| chassis.desired_role(node) != Role::None) {
         Relation::Selected
     } else if status.departed.iter().any(|node| node.name == name) {
         Relation::Departed

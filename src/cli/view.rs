@@ -43,12 +43,12 @@ impl NodeView {
 
     /// The key of the OVNChassis.
     pub fn owner(&self) -> ObjectKey {
-        ObjectKey::of(&self.chassis)
+        ObjectKey::from_object(&self.chassis)
     }
 
     /// The node's entry in `status.nodes` of the OVNChassis.
     pub fn record(&self) -> Option<&NodeRecord> {
-        self.chassis.entry(&self.name)
+        self.chassis.node_record(&self.name)
     }
 
     /// The node's entry in `status.departed` of the OVNChassis.
@@ -68,7 +68,7 @@ impl NodeView {
     /// The role that the Node's labels select.
     pub fn role(&self) -> Role {
         match &self.node {
-            Some(node) => self.chassis.role_of(node),
+            Some(node) => self.chassis.desired_role(node),
             None => Role::None,
         }
     }
@@ -102,7 +102,7 @@ impl NodeView {
 
     /// Whether the node is cordoned and `spec.drain.onCordon` parks it for that.
     pub fn is_parked_by_cordon(&self) -> bool {
-        self.chassis.follows_cordon() && self.node.as_ref().is_some_and(is_unschedulable)
+        self.chassis.parks_on_cordon() && self.node.as_ref().is_some_and(is_unschedulable)
     }
 
     /// Whether the Node's `Ready` condition is False or Unknown.

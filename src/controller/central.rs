@@ -10,9 +10,9 @@ use super::databases::{DatabaseConfig, Servers};
 use super::dns::{Resolver, Unresolved};
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
 use crate::controller::chassis::status::Explanation as Problem;
-use crate::k8s::{By, NEVER, NOW, ObjectKey};
+use crate::k8s::{IndexKey, NEVER, NOW, ObjectKey};
 use crate::model::service_names::canonical_service_name;
-use crate::ops::chain;
+use crate::ops::format_error_chain;
 use crate::ovn::southbound::ChassisIndex;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, TlsMaterial};
@@ -22,15 +22,13 @@ const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a missing or invalid Secret is read again.
 const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection may be down before `CentralReady` reports it.
-#[deprecated(note = "OUTAGE_REPORT_THRESHOLD")]
-pub const CONNECT_TIME: Duration = Duration::from_secs(2);
+pub const OUTAGE_REPORT_THRESHOLD: Duration = Duration::from_secs(2);
 const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
 /// The validated connection settings of a central, for the controller and for the nodes.
 #[derive(Clone, Debug)]
 pub struct Central {
-    #[deprecated(note = "databases")]
-    pub access: DatabaseConfig,
+    pub databases: DatabaseConfig,
     /// The Southbound address that the nodes connect to.
     pub ovn_remote: Endpoints,
     /// `ovn_remote` as configured, if it has DNS names.
@@ -42,8 +40,8 @@ pub struct Central {
 impl Central {
     fn resolve_names(&mut self, dns: &Resolver) -> Result<(), Unresolved> {
         for endpoints in [
-            &mut self.access.northbound.endpoints,
-            &mut self.access.southbound.endpoints,
+            &mut self.databases.northbound.endpoints,
+            &mut self.databases.southbound.endpoints,
             &mut self.ovn_remote,
         ] {
             *endpoints = dns.resolve(endpoints)?;
@@ -128,13 +126,13 @@ fn resolve(
         northbound: servers(chassis, northbound.parse()?, "nb"),
         southbound: servers(chassis, southbound.parse()?, "sb"),
         client_secret: found.client_secret_name,
-        namespace: ObjectKey::of(chassis).namespace,
+        namespace: ObjectKey::from_object(chassis).namespace,
     };
     let ovn_remote = remote.parse()?;
     let node_secret = node_secret(chassis, &remote, config.client_secret.as_ref())?;
     let has_names = ovn_remote.dns_names().next().is_some();
     Ok(Central {
-        access: config,
+        databases: config,
         unresolved_remote: has_names.then_some(remote.value),
         ovn_remote,
         node_secret,
@@ -178,7 +176,7 @@ fn node_secret(
 /// CobaltCore publishes cluster IPs, but issues its certificates for the database's Service, always
 /// in the domain `cluster.local`.
 fn servers(chassis: &OVNChassis, endpoints: Endpoints, database: &str) -> Servers {
-    let namespace = ObjectKey::of(chassis).namespace;
+    let namespace = ObjectKey::from_object(chassis).namespace;
     let hosts = endpoints.iter().filter_map(Endpoint::host);
     let mut accepted_names: Vec<String> = hosts.map(str::to_owned).collect();
     for name in endpoints.dns_names() {
@@ -349,14 +347,14 @@ impl Connection {
         ctx: &Context,
         chassis: &OVNChassis,
     ) -> (Option<Central>, Option<Problem>) {
-        let key = ObjectKey::of(chassis);
+        let key = ObjectKey::from_object(chassis);
         let result = self.try_connect(ctx, chassis, &key).await;
 
-        let shared = ctx.shared(&key);
+        let shared = ctx.shared_state(&key);
         let for_nodes = self.central_for_nodes(chassis, &result, &shared);
         if for_nodes != shared.central {
-            ctx.share(&key, |shared| shared.central = for_nodes);
-            ctx.enqueue_nodes(By::Owner(key));
+            ctx.update_shared_state(&key, |shared| shared.central = for_nodes);
+            ctx.enqueue_nodes(IndexKey::Owner(key));
         }
 
         let outage = self.track_outage(&shared);
@@ -373,14 +371,17 @@ impl Connection {
         shared: &SharedState,
     ) -> CentralForNodes {
         let previous = &shared.central;
-        let southbound = shared.link.as_ref().map(|databases| &databases.southbound);
+        let southbound = shared
+            .databases
+            .as_ref()
+            .map(|databases| &databases.southbound);
 
         let ovn_remote = result.as_ref().ok().map(Central::node_remote);
         let is_verified = result.is_ok() && southbound.is_some_and(|db| db.is_synced());
         let verified = if is_verified {
             &ovn_remote
         } else {
-            &previous.proven_remote
+            &previous.verified_remote
         };
 
         let authority = match &self.material {
@@ -395,7 +396,7 @@ impl Connection {
 
         CentralForNodes {
             problem: result.as_ref().err().map(|(_, message)| message.clone()),
-            proven_remote: verified.clone(),
+            verified_remote: verified.clone(),
             ovn_remote,
             authority,
             northd_version,
@@ -404,11 +405,11 @@ impl Connection {
 
     /// Records whether a database is down, and returns a problem once it has been for long enough.
     fn track_outage(&mut self, shared: &SharedState) -> Option<Problem> {
-        let error = shared.link.as_ref().and_then(|databases| {
+        let error = shared.databases.as_ref().and_then(|databases| {
             databases
                 .northbound
-                .fault()
-                .or_else(|| databases.southbound.fault())
+                .connection_error()
+                .or_else(|| databases.southbound.connection_error())
         });
         let Some(error) = error else {
             self.down_since = None;
@@ -416,7 +417,7 @@ impl Connection {
         };
 
         let since = self.down_since.get_or_insert_with(Instant::now);
-        (since.elapsed() >= CONNECT_TIME).then_some(("DatabaseNotReachable", error))
+        (since.elapsed() >= OUTAGE_REPORT_THRESHOLD).then_some(("DatabaseNotReachable", error))
     }
 
     async fn try_connect(
@@ -430,12 +431,12 @@ impl Connection {
             ctx.centrals
                 .get(&ObjectKey::new(&key.namespace, &central.name))
         });
-        let mut central = resolve(chassis, referenced.as_deref(), ctx.centrals.refusal())?;
+        let mut central = resolve(chassis, referenced.as_deref(), ctx.centrals.access_error())?;
 
         let lists = [
             &central.ovn_remote,
-            &central.access.southbound.endpoints,
-            &central.access.northbound.endpoints,
+            &central.databases.southbound.endpoints,
+            &central.databases.northbound.endpoints,
         ];
         self.dns.track(&lists, chassis, &ctx.chassis_reconciler);
         central
@@ -443,7 +444,7 @@ impl Connection {
             .map_err(|error| ("AddressNotResolved", error.to_string()))?;
 
         let secrets = SecretNames {
-            controller: central.access.client_secret.clone(),
+            controller: central.databases.client_secret.clone(),
             nodes: central.node_secret.clone(),
         };
         if secrets != self.secrets {
@@ -460,7 +461,7 @@ impl Connection {
             return Err(problem.clone());
         }
 
-        ctx.connect(key, &central.access, self.material.clone())
+        ctx.connect(key, &central.databases, self.material.clone())
             .map_err(|error| ("DatabaseNotReachable", error.to_string()))?;
         Ok(central)
     }
@@ -468,7 +469,7 @@ impl Connection {
     /// Reads the Secrets again if that is due. Returns the requeue delay.
     pub async fn refresh(&mut self, ctx: &Context, chassis: &ObjectKey) -> Duration {
         let max_delay = match self.down_since {
-            Some(_) => CONNECT_TIME,
+            Some(_) => OUTAGE_REPORT_THRESHOLD,
             None => NEVER,
         };
         if let Some(read_at) = self.secrets_read_at
@@ -508,7 +509,7 @@ impl Connection {
                 }
             };
             // Record expired certificates too, so that their alert keeps firing.
-            if let Some(expiry) = material.expires() {
+            if let Some(expiry) = material.expiry_timestamp() {
                 expiries.insert(name.clone(), expiry);
             }
             if let Err(error) = material.check() {
@@ -519,7 +520,7 @@ impl Connection {
             }
         }
 
-        ctx.share(chassis, |shared| shared.certificate_expiries = expiries);
+        ctx.update_shared_state(chassis, |shared| shared.certificate_expiries = expiries);
         self.secrets_were_valid |= self.secret_problem.is_none();
         self.secrets_read_at = Some(Instant::now());
     }
@@ -540,7 +541,7 @@ async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMa
         Err(error) => {
             let message = format!(
                 "Secret {name} cannot be read: {}; grant the controller this permission",
-                chain(&error)
+                format_error_chain(&error)
             );
             return Err(("ClientSecretReadError", message));
         }

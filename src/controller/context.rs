@@ -15,30 +15,30 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use serde_json::{Value, json};
 
-use super::databases::{DatabaseConfig, Link, Listener};
-use super::resources::OwnImage;
+use super::databases::{DatabaseClients, DatabaseConfig, Listener};
+use super::resources::ControllerImage;
 use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
 use crate::controller::chassis::acceptance::{self, Suspension};
 use crate::controller::chassis::budget::Hold;
-use crate::k8s::{ApiServer, By, Cache, ClusterError, Events, ObjectKey, Reconciler, Result, pods};
+use crate::k8s::{
+    ApiServer, Cache, Events, IndexKey, KubeError, ObjectKey, Reconciler, Result, pods,
+};
 use crate::model::ids::SystemId;
 use crate::ovsdb::{ClientError, TlsMaterial};
 
 /// Passed to every reconcile.
 pub struct Context {
     pub settings: ControllerArgs,
-    pub image: OwnImage,
+    pub image: ControllerImage,
     pub api: ApiServer,
     pub events: Events,
     pub counters: Counters,
     /// When this process became the leader and started reconciling.
-    #[deprecated(note = "leader_since")]
-    pub leads_since: OnceLock<Instant>,
+    pub leader_since: OnceLock<Instant>,
     pub nodes: Cache<Node>,
     pub chassis: Cache<OVNChassis>,
-    #[deprecated(note = "chassis_nodes")]
-    pub objects: Cache<OVNChassisNode>,
+    pub chassis_nodes: Cache<OVNChassisNode>,
     pub jobs: Cache<Job>,
     pub pods: Cache<Pod>,
     pub config_maps: Cache<ConfigMap>,
@@ -71,14 +71,12 @@ pub struct Counters {
 #[derive(Clone, Default)]
 pub struct SharedState {
     /// The connections to its OVN databases.
-    #[deprecated(note = "databases")]
-    pub link: Option<Arc<Link>>,
+    pub databases: Option<Arc<DatabaseClients>>,
     pub central: CentralForNodes,
     /// The expiry of each client certificate as a Unix timestamp, by Secret name.
     pub certificate_expiries: BTreeMap<String, i64>,
     /// Set if cert-manager is not installed. No certificate is requested before this time.
-    #[deprecated(note = "cert_manager_retry_at")]
-    pub no_cert_manager_until: Option<Timestamp>,
+    pub cert_manager_retry_at: Option<Timestamp>,
     /// Why a node keeps a role although its label was removed, by node name. `None` until this
     /// leader has evaluated the disruption budget.
     pub held: Option<BTreeMap<String, Hold>>,
@@ -95,8 +93,7 @@ pub struct CentralForNodes {
     pub problem: Option<String>,
     pub ovn_remote: Option<NodeRemote>,
     /// The last `ovn-remote` of a central whose Southbound database the controller could read.
-    #[deprecated(note = "verified_remote")]
-    pub proven_remote: Option<NodeRemote>,
+    pub verified_remote: Option<NodeRemote>,
     /// The databases' CA certificate, for nodes with their own certificates. Those must not read a
     /// Secret that contains a private key.
     pub authority: Option<String>,
@@ -119,8 +116,7 @@ impl Context {
     }
 
     /// Returns a snapshot of the shared state of an OVNChassis.
-    #[deprecated(note = "shared_state")]
-    pub fn shared(&self, chassis: &ObjectKey) -> Arc<SharedState> {
+    pub fn shared_state(&self, chassis: &ObjectKey) -> Arc<SharedState> {
         self.shared_states
             .lock()
             .get(chassis)
@@ -129,23 +125,25 @@ impl Context {
     }
 
     /// Updates the shared state of an OVNChassis. `update` runs under a lock and must not block.
-    #[deprecated(note = "update_shared_state")]
-    pub fn share<T>(&self, chassis: &ObjectKey, update: impl FnOnce(&mut SharedState) -> T) -> T {
+    pub fn update_shared_state<T>(
+        &self,
+        chassis: &ObjectKey,
+        update: impl FnOnce(&mut SharedState) -> T,
+    ) -> T {
         let mut states = self.shared_states.lock();
         update(Arc::make_mut(states.entry(chassis.clone()).or_default()))
     }
 
     /// Drops the state of each deleted OVNChassis that has no nodes left, closing its connections.
     pub fn forget_deleted(&self) {
-        self.shared_states
-            .lock()
-            .retain(|key, _| self.chassis.get(key).is_some() || !self.objects_of(key).is_empty());
+        self.shared_states.lock().retain(|key, _| {
+            self.chassis.get(key).is_some() || !self.chassis_nodes_of(key).is_empty()
+        });
     }
 
     /// Returns the database connections of an OVNChassis.
-    #[deprecated(note = "databases")]
-    pub fn link(&self, chassis: &ObjectKey) -> Option<Arc<Link>> {
-        self.shared(chassis).link.clone()
+    pub fn databases(&self, chassis: &ObjectKey) -> Option<Arc<DatabaseClients>> {
+        self.shared_state(chassis).databases.clone()
     }
 
     /// Connects an OVNChassis to its databases. OVNChassis with equal configs share connections.
@@ -158,11 +156,11 @@ impl Context {
         let mut states = self.shared_states.lock();
         let existing = states
             .values()
-            .flat_map(|state| &state.link)
+            .flat_map(|state| &state.databases)
             .find(|databases| databases.config == *config);
         let databases = match existing {
             Some(databases) => databases.clone(),
-            None => Link::connect(
+            None => DatabaseClients::connect(
                 config,
                 tls.clone(),
                 self.settings.ovsdb_verify,
@@ -171,26 +169,25 @@ impl Context {
         };
 
         databases.set_certificate(tls);
-        Arc::make_mut(states.entry(chassis.clone()).or_default()).link = Some(databases);
+        Arc::make_mut(states.entry(chassis.clone()).or_default()).databases = Some(databases);
         Ok(())
     }
 
     /// Enqueues the OVNChassisNodes under an index key.
-    pub fn enqueue_nodes(&self, by: By) {
-        self.node_reconciler.wake(self.objects.keys(&by));
+    pub fn enqueue_nodes(&self, by: IndexKey) {
+        self.node_reconciler.enqueue(self.chassis_nodes.keys(&by));
     }
 
     /// Returns the OVNChassisNodes of an OVNChassis, sorted by name.
-    #[deprecated(note = "chassis_nodes_of")]
-    pub fn objects_of(&self, chassis: &ObjectKey) -> Vec<Arc<OVNChassisNode>> {
-        self.objects.find(&By::Owner(chassis.clone()))
+    pub fn chassis_nodes_of(&self, chassis: &ObjectKey) -> Vec<Arc<OVNChassisNode>> {
+        self.chassis_nodes.find(&IndexKey::Owner(chassis.clone()))
     }
 
     /// Returns the OVNChassisNodes with a system-id. There are two while a renamed machine takes
     /// over its previous id.
-    #[deprecated(note = "chassis_nodes_with_id")]
-    pub fn objects_with_id(&self, id: &SystemId) -> Vec<Arc<OVNChassisNode>> {
-        self.objects.find(&By::SystemId(Some(id.to_string())))
+    pub fn chassis_nodes_with_id(&self, id: &SystemId) -> Vec<Arc<OVNChassisNode>> {
+        self.chassis_nodes
+            .find(&IndexKey::SystemId(Some(id.to_string())))
     }
 
     /// Returns the Node of an OVNChassisNode, or `None` if it has been deleted.
@@ -203,15 +200,15 @@ impl Context {
     pub fn pods_on(&self, chassis_node: &OVNChassisNode) -> Vec<Arc<Pod>> {
         let mut pods = self
             .pods
-            .find(&By::Node(chassis_node.spec.node_name.clone()));
+            .find(&IndexKey::Node(chassis_node.spec.node_name.clone()));
         pods.retain(|pod| pod.metadata.namespace == chassis_node.metadata.namespace);
         pods
     }
 
     /// Returns the DaemonSet pods of an OVNChassis that have not terminated.
     pub fn pods_of(&self, chassis: &ObjectKey) -> Vec<Arc<Pod>> {
-        let mut pods = self.pods.find(&By::Owner(chassis.clone()));
-        pods.retain(|pod| !pods::is_over(pod));
+        let mut pods = self.pods.find(&IndexKey::Owner(chassis.clone()));
+        pods.retain(|pod| !pods::is_terminated(pod));
         pods
     }
 
@@ -222,16 +219,16 @@ impl Context {
     /// Also fails if the API server prunes the entire patch because the CRD is outdated.
     pub async fn patch_spec(&self, chassis_node: &OVNChassisNode, patch: Value) -> Result<()> {
         self.api
-            .patch(&self.objects, chassis_node, json!({ "spec": patch }))
+            .patch(&self.chassis_nodes, chassis_node, json!({ "spec": patch }))
             .await?;
 
-        let key = ObjectKey::of(chassis_node);
+        let key = ObjectKey::from_object(chassis_node);
         let is_unchanged = self
-            .objects
+            .chassis_nodes
             .get(&key)
             .is_some_and(|latest| latest.resource_version() == chassis_node.resource_version());
         if is_unchanged {
-            return Err(ClusterError::Invalid {
+            return Err(KubeError::Invalid {
                 what: format!("patch OVNChassisNode {key}"),
                 message: "the installed CRD lacks a field: apply the CRDs of this version".into(),
             });

@@ -13,10 +13,10 @@ use tokio::sync::watch;
 
 use crate::model::ids::SystemId;
 use crate::ovn::OvnError;
-use crate::ovn::indexed::{Concerned, Index, Indexed};
+use crate::ovn::indexed::{Affected, Index, Indexed};
 use crate::ovn::northbound::{self, GatewayIndex, Lowering, PhysicalNetworks};
 use crate::ovn::southbound::{self, ChassisIndex};
-use crate::ovsdb::{Client, ClientError, Endpoints, ServerNames, Settings, TlsMaterial};
+use crate::ovsdb::{Client, ClientError, Endpoints, ServerVerification, Settings, TlsMaterial};
 
 /// Timeout of a background query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,8 +59,8 @@ pub struct DatabaseConfig {
 
 /// A change that the reconcilers may have to react to.
 pub enum Change {
-    Northbound(Concerned),
-    Southbound(Concerned),
+    Northbound(Affected),
+    Southbound(Affected),
     /// A connection was established or lost, or a background query finished.
     Connection,
 }
@@ -70,8 +70,7 @@ pub type Listener = Arc<dyn Fn(&DatabaseConfig, Change) + Send + Sync>;
 type Notify = Arc<dyn Fn(Change) + Send + Sync>;
 
 /// The monitored connections to both databases of one central.
-#[deprecated(note = "DatabaseClients")]
-pub struct Link {
+pub struct DatabaseClients {
     pub northbound: Indexed<GatewayIndex>,
     pub southbound: Indexed<ChassisIndex>,
     pub config: DatabaseConfig,
@@ -93,7 +92,7 @@ struct CachedQuery<T> {
 fn monitor<I: Index>(
     settings: Settings,
     notify: Notify,
-    change: fn(Concerned) -> Change,
+    change: fn(Affected) -> Change,
 ) -> Result<Indexed<I>, ClientError> {
     let client = Client::spawn(settings);
 
@@ -106,15 +105,15 @@ fn monitor<I: Index>(
         }
     });
 
-    Indexed::follow(&client, move |rows| notify(change(rows)))
+    Indexed::monitor(&client, move |rows| notify(change(rows)))
 }
 
-impl Link {
+impl DatabaseClients {
     /// Returns immediately. The connections are established in the background.
     pub fn connect(
         config: &DatabaseConfig,
         tls: Option<TlsMaterial>,
-        names: ServerNames,
+        names: ServerVerification,
         listener: Listener,
     ) -> Result<Arc<Self>, ClientError> {
         let tls = watch::Sender::new(tls);
@@ -204,10 +203,9 @@ impl Link {
     /// Whether the Southbound database responded to a recent probe, or `None` if that is unknown.
     ///
     /// The connection state is not enough: a dead connection takes ten seconds to detect.
-    #[deprecated(note = "is_southbound_responsive")]
-    pub fn southbound_answers(&self) -> Option<bool> {
+    pub fn is_southbound_responsive(&self) -> Option<bool> {
         if !self.southbound.is_synced() {
-            return self.southbound.fault().map(|_| false);
+            return self.southbound.connection_error().map(|_| false);
         }
         let client = self.southbound.client.clone();
         self.get_or_refresh(&self.probe, QUERY_REFRESH_INTERVAL, async move {
@@ -223,7 +221,7 @@ impl Link {
     ) -> Result<(), OvnError> {
         northbound::commit_lowering(&self.northbound.client, lowering, timeout).await?;
         self.northbound
-            .until(INDEX_UPDATE_TIMEOUT, |index| {
+            .wait_for(INDEX_UPDATE_TIMEOUT, |index| {
                 index.is_lowered(&lowering.chassis)
             })
             .await;
@@ -235,7 +233,7 @@ impl Link {
         let originals = self.northbound.try_read(|index| index.originals(id))?;
         northbound::commit_restoration(&self.northbound.client, id, &originals, timeout).await?;
         self.northbound
-            .until(INDEX_UPDATE_TIMEOUT, |index| !index.is_lowered(id))
+            .wait_for(INDEX_UPDATE_TIMEOUT, |index| !index.is_lowered(id))
             .await;
         Ok(())
     }
@@ -260,7 +258,7 @@ impl Link {
         let rows =
             northbound::commit_evacuation(&self.northbound.client, &view, &guards, timeout).await?;
         self.northbound
-            .until(INDEX_UPDATE_TIMEOUT, |index| index.count(id) == 0)
+            .wait_for(INDEX_UPDATE_TIMEOUT, |index| index.count(id) == 0)
             .await;
         Ok(rows)
     }
@@ -277,7 +275,7 @@ impl Link {
         let rows =
             southbound::commit_chassis_del(&self.southbound.client, id, uuid, timeout).await?;
         self.southbound
-            .until(INDEX_UPDATE_TIMEOUT, |index| index.count(id) == 0)
+            .wait_for(INDEX_UPDATE_TIMEOUT, |index| index.count(id) == 0)
             .await;
         Ok(rows)
     }

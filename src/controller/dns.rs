@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::api::OVNChassis;
 use crate::k8s::{ObjectKey, Reconciler};
-use crate::model::lists::some_of;
+use crate::model::lists::format_name_list;
 use crate::model::service_names::canonical_service_name;
 use crate::ovsdb::Endpoints;
 
@@ -26,7 +26,7 @@ const MAX_ADDRESSES_PER_NAME: usize = 64;
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot resolve {}; check the name, and that the controller can reach cluster DNS",
-    some_of(.0)
+    format_name_list(.0)
 )]
 pub struct Unresolved(Vec<String>);
 
@@ -114,7 +114,7 @@ fn spawn_lookup(
     reconciler: Arc<Reconciler>,
 ) -> Arc<Mutex<Lookup>> {
     let mut addresses = chassis
-        .shown()
+        .status_or_default()
         .resolved_addresses
         .get(name)
         .cloned()
@@ -126,7 +126,7 @@ fn spawn_lookup(
     }));
 
     let name = name.to_owned();
-    let key = ObjectKey::of(chassis);
+    let key = ObjectKey::from_object(chassis);
     let weak = Arc::downgrade(&lookup);
     // getaddrinfo(3) cannot be cancelled. On tokio's blocking pool it would delay the shutdown.
     thread::spawn(move || poll(&name, &key, &weak, &reconciler));
@@ -155,7 +155,7 @@ fn poll(name: &str, chassis: &ObjectKey, lookup: &Weak<Mutex<Lookup>>, reconcile
                 "DNS answer changed"
             );
             *lookup.lock() = current;
-            reconciler.wake([chassis.clone()]);
+            reconciler.enqueue([chassis.clone()]);
         }
         thread::sleep(LOOKUP_INTERVAL);
     }

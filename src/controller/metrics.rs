@@ -69,7 +69,7 @@ impl ControllerMetrics {
         Self {
             counters,
             is_leader: metrics.add(
-                "controller_leading",
+                "controller_is_leader",
                 "1 while this process is the leader and is reconciling",
                 Gauge::default(),
             ),
@@ -104,7 +104,7 @@ impl ControllerMetrics {
                 Gauge::default(),
             ),
             recreated_registrations: metrics.add(
-                "controller_returned_registrations",
+                "controller_recreated_registrations",
                 "Chassis registrations that were recreated after their node left",
                 Gauge::default(),
             ),
@@ -138,7 +138,7 @@ impl ControllerMetrics {
         self.recreated_registrations.set(0);
         self.handovers_in_progress.set(0);
 
-        let is_leader = ctx.api.claim.is_held() && ctx.leads_since.get().is_some();
+        let is_leader = ctx.api.claim.is_held() && ctx.leader_since.get().is_some();
         self.is_leader.set(is_leader.into());
 
         for chassis in ctx.chassis.all() {
@@ -147,11 +147,11 @@ impl ControllerMetrics {
     }
 
     fn record_chassis(&self, ctx: &Context, chassis: &OVNChassis) {
-        let key = ObjectKey::of(chassis);
+        let key = ObjectKey::from_object(chassis);
         let namespace = ("namespace", &*key.namespace);
         let name = ("chassis", &*key.name);
-        let status = chassis.shown();
-        let shared = ctx.shared(&key);
+        let status = chassis.status_or_default();
+        let shared = ctx.shared_state(&key);
 
         for condition in &status.conditions {
             let labels = [
@@ -167,7 +167,7 @@ impl ControllerMetrics {
                 .inc_by(i64::from(node.returned));
         }
 
-        if let Some(databases) = &shared.link {
+        if let Some(databases) = &shared.databases {
             for (database, is_synced) in [
                 ("OVN_Northbound", databases.northbound.is_synced()),
                 ("OVN_Southbound", databases.southbound.is_synced()),
@@ -181,7 +181,7 @@ impl ControllerMetrics {
         }
 
         let failed_drains = with_labels(&self.failed_drains, &[namespace, name]);
-        for node in ctx.objects_of(&key) {
+        for node in ctx.chassis_nodes_of(&key) {
             failed_drains.inc_by(node.drain().failure.is_some().into());
             self.record_node(&key.namespace, &node);
         }

@@ -34,14 +34,14 @@ use tokio::task::JoinSet;
 use crate::api::OVNChassis;
 use crate::k8s::call::with_retries;
 use crate::k8s::lease::{self, Claim, LeaseSettings};
-use crate::k8s::watch::{Absent, Watches};
+use crate::k8s::watch::{OnMissingKind, Watches};
 use crate::k8s::{self, ApiServer, Events, call, connect, nodes, pods};
 use crate::model::names::{self, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
-use crate::ops::{self, Health, Metrics, Shutdown, chain};
+use crate::ops::{self, Health, Metrics, Shutdown, format_error_chain};
 
 use context::Context;
 pub use metrics::ControllerMetrics;
-use resources::OwnImage;
+use resources::ControllerImage;
 pub use settings::ControllerArgs;
 use triggers::cache;
 
@@ -63,7 +63,9 @@ pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
         result = serve(args, &lease, &claim, &mut tasks) => result,
         () = shutdown.requested() => Ok(()),
     };
-    let result = result.inspect_err(|error| ops::telemetry::say_last(&chain(error.as_ref())));
+    let result = result.inspect_err(|error| {
+        ops::telemetry::write_termination_log(&format_error_chain(error.as_ref()))
+    });
 
     tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.shutdown())
         .await
@@ -120,13 +122,13 @@ async fn serve(
 async fn fetch_controller_image(
     client: &Client,
     args: &ControllerArgs,
-) -> anyhow::Result<OwnImage> {
+) -> anyhow::Result<ControllerImage> {
     let mut image = None;
     if let Ok(name) = std::env::var("POD_NAME") {
         let api: Api<Pod> = Api::namespaced(client.clone(), &args.lease_namespace);
         let what = format!("get Pod {}/{name}", args.lease_namespace);
         let pod = with_retries(|| call(&what, api.get(&name))).await?;
-        image = pod.spec.and_then(OwnImage::from_pod);
+        image = pod.spec.and_then(ControllerImage::from_pod);
     }
     if let Some(reference) = &args.image {
         image
@@ -151,23 +153,27 @@ async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) 
         names::COMPONENT_LABEL
     );
     let watches = Watches::new(client)
-        .with(&ctx.nodes, "", Absent::Wait)
-        .with(&ctx.chassis, "", Absent::Wait)
-        .with(&ctx.objects, "", Absent::Wait)
-        .with(&ctx.jobs, &managed, Absent::Wait)
-        .with(&ctx.pods, &pod_selector, Absent::Wait)
-        .with(&ctx.config_maps, &managed, Absent::Wait)
-        .with(&ctx.daemon_sets, &managed, Absent::Wait)
-        .with(&ctx.service_accounts, &managed, Absent::Wait)
-        .with(&ctx.role_bindings, &managed, Absent::Wait)
-        .with_name(&ctx.crd, OVNChassis::crd_name(), Absent::AssumeEmpty)
-        .with(&ctx.centrals, "", Absent::AssumeEmpty)
-        .with(&ctx.certificate_requests, &managed, Absent::AssumeEmpty);
+        .with(&ctx.nodes, "", OnMissingKind::Wait)
+        .with(&ctx.chassis, "", OnMissingKind::Wait)
+        .with(&ctx.chassis_nodes, "", OnMissingKind::Wait)
+        .with(&ctx.jobs, &managed, OnMissingKind::Wait)
+        .with(&ctx.pods, &pod_selector, OnMissingKind::Wait)
+        .with(&ctx.config_maps, &managed, OnMissingKind::Wait)
+        .with(&ctx.daemon_sets, &managed, OnMissingKind::Wait)
+        .with(&ctx.service_accounts, &managed, OnMissingKind::Wait)
+        .with(&ctx.role_bindings, &managed, OnMissingKind::Wait)
+        .with_name(&ctx.crd, OVNChassis::crd_name(), OnMissingKind::AssumeEmpty)
+        .with(&ctx.centrals, "", OnMissingKind::AssumeEmpty)
+        .with(
+            &ctx.certificate_requests,
+            &managed,
+            OnMissingKind::AssumeEmpty,
+        );
 
     let reconcile = async {
         health.set_ready("watches");
         ctx.api.claim.wait_until_held().await;
-        ctx.leads_since.get_or_init(Instant::now);
+        ctx.leader_since.get_or_init(Instant::now);
 
         let chassis_reconciler = ctx.chassis_reconciler.run(
             ctx.clone(),
@@ -177,7 +183,7 @@ async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) 
         );
         let node_reconciler = ctx.node_reconciler.run(
             ctx.clone(),
-            &ctx.objects,
+            &ctx.chassis_nodes,
             MAX_CONCURRENT_NODES,
             |ctx, object, state| node::reconcile(ctx, object, state).boxed(),
         );
@@ -196,7 +202,7 @@ async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) 
 fn build_context(
     ctx: &Weak<Context>,
     settings: ControllerArgs,
-    image: OwnImage,
+    image: ControllerImage,
     api: ApiServer,
     events: Events,
     metrics: &ControllerMetrics,
@@ -206,7 +212,7 @@ fn build_context(
             .with_trim(nodes::trim)
             .with_index(triggers::index_node),
         chassis: cache(ctx, triggers::chassis_changed),
-        objects: cache(ctx, triggers::chassis_node_changed)
+        chassis_nodes: cache(ctx, triggers::chassis_node_changed)
             .with_index(triggers::index_chassis_node),
         pods: cache(ctx, triggers::pod_changed)
             .with_trim(pods::trim)
@@ -226,7 +232,7 @@ fn build_context(
         image,
         api,
         events,
-        leads_since: Default::default(),
+        leader_since: Default::default(),
         chassis_reconciler: Default::default(),
         node_reconciler: Default::default(),
         id_lock: Default::default(),

@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::k8s::lease::LeaseSettings;
 use crate::ops::LogFormat;
-use crate::ovsdb::ServerNames;
+use crate::ovsdb::ServerVerification;
 
 /// Run the controller.
 #[derive(Clone, Debug, Args)]
@@ -39,8 +39,8 @@ pub struct ControllerArgs {
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub dead_agent_wait_seconds: u64,
     /// How to verify the server certificates of the OVN databases.
-    #[arg(long, value_enum, default_value_t = ServerNames::Verify)]
-    pub ovsdb_verify: ServerNames,
+    #[arg(long, value_enum, default_value_t = ServerVerification::Verify)]
+    pub ovsdb_verify: ServerVerification,
     /// API server host for the agents. Defaults to the address that the kubelet injects.
     #[arg(long, requires = "agent_api_server_port")]
     pub agent_api_server_host: Option<String>,

@@ -8,11 +8,11 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::ResourceExt;
 
 use super::context::{Context, SharedState};
-use super::databases::{Change, DatabaseConfig, Link, Listener};
+use super::databases::{Change, DatabaseClients, DatabaseConfig, Listener};
 use super::{chassis, node};
 use crate::api::{CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, pruned_fields};
 use crate::k8s::cache::CachedResource;
-use crate::k8s::{By, Cache, ObjectKey, nodes, pods};
+use crate::k8s::{Cache, IndexKey, ObjectKey, nodes, pods};
 use crate::model::names;
 
 /// The old and the new version of an object. One is `None` if it was created or deleted.
@@ -32,23 +32,23 @@ pub fn cache<K: CachedResource>(
     })
 }
 
-pub fn index_node(node: &Node) -> Vec<By> {
-    let machine = nodes::machine_of(node).map(By::Machine);
-    let address = nodes::internal_ip(node).map(By::Address);
+pub fn index_node(node: &Node) -> Vec<IndexKey> {
+    let machine = nodes::system_uuid(node).map(IndexKey::Machine);
+    let address = nodes::internal_ip(node).map(IndexKey::Address);
     machine.into_iter().chain(address).collect()
 }
 
-pub fn index_chassis_node(node: &OVNChassisNode) -> Vec<By> {
+pub fn index_chassis_node(node: &OVNChassisNode) -> Vec<IndexKey> {
     vec![
-        By::Node(node.name_any()),
-        By::Owner(node.owner()),
-        By::SystemId(node.spec.system_id.clone()),
+        IndexKey::Node(node.name_any()),
+        IndexKey::Owner(node.owner()),
+        IndexKey::SystemId(node.spec.system_id.clone()),
     ]
 }
 
-pub fn index_pod(pod: &Pod) -> Vec<By> {
-    let node = pods::node_name(pod).map(|name| By::Node(name.into()));
-    let owner = owning_chassis(pod).map(By::Owner);
+pub fn index_pod(pod: &Pod) -> Vec<IndexKey> {
+    let node = pods::node_name(pod).map(|name| IndexKey::Node(name.into()));
+    let owner = owning_chassis(pod).map(IndexKey::Owner);
     node.into_iter().chain(owner).collect()
 }
 
@@ -66,17 +66,17 @@ fn owning_chassis(object: &impl ResourceExt) -> Option<ObjectKey> {
 pub fn enqueue_all_chassis(ctx: &Context) {
     let all = ctx.chassis.all();
     ctx.chassis_reconciler
-        .wake(all.iter().map(|chassis| ObjectKey::of(&**chassis)));
+        .enqueue(all.iter().map(|chassis| ObjectKey::from_object(&**chassis)));
 }
 
 pub fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, versions: Versions<K>) {
     let owners = versions.into_iter().flatten().filter_map(owning_chassis);
-    ctx.chassis_reconciler.wake(owners);
+    ctx.chassis_reconciler.enqueue(owners);
 }
 
 pub fn job_changed(ctx: &Context, job: &Job, _: Versions<Job>) {
     ctx.node_reconciler
-        .wake(sibling_key(job, node::jobs::node_of(job)));
+        .enqueue(sibling_key(job, node::jobs::node_name(job)));
 }
 
 pub fn certificate_request_changed(
@@ -85,7 +85,7 @@ pub fn certificate_request_changed(
     _: Versions<CertificateRequest>,
 ) {
     ctx.node_reconciler
-        .wake(node::certificates::node_of(request));
+        .enqueue(node::certificates::owner_key(request));
 }
 
 pub fn crd_changed(
@@ -96,18 +96,18 @@ pub fn crd_changed(
     *ctx.pruned_fields.lock() = pruned_fields(crd);
     enqueue_all_chassis(ctx);
     for chassis in ctx.chassis.all() {
-        ctx.enqueue_nodes(By::Owner(ObjectKey::of(&*chassis)));
+        ctx.enqueue_nodes(IndexKey::Owner(ObjectKey::from_object(&*chassis)));
     }
 }
 
 pub fn node_changed(ctx: &Context, node: &Node, versions: Versions<Node>) {
     if !matches!(versions, [Some(old), Some(new)] if is_equivalent_node(old, new)) {
-        ctx.enqueue_nodes(By::Node(node.name_any()));
+        ctx.enqueue_nodes(IndexKey::Node(node.name_any()));
         enqueue_all_chassis(ctx);
     }
     if let [_, None] = versions {
         // The same machine may be waiting for this system-id under a new name.
-        ctx.enqueue_nodes(By::SystemId(None));
+        ctx.enqueue_nodes(IndexKey::SystemId(None));
     }
 }
 
@@ -121,28 +121,28 @@ fn is_equivalent_node(old: &Node, new: &Node) -> bool {
 }
 
 pub fn chassis_changed(ctx: &Context, chassis: &OVNChassis, versions: Versions<OVNChassis>) {
-    let key = ObjectKey::of(chassis);
+    let key = ObjectKey::from_object(chassis);
     match versions {
         [Some(old), Some(new)] if has_same_desired_state(old, new) => {
             // Phases and Jobs wait for their result to appear in the status.
             for (one, other) in [(old, new), (new, old)] {
                 let changed = one
-                    .shown()
+                    .status_or_default()
                     .nodes
                     .iter()
-                    .filter(|entry| other.entry(&entry.name) != Some(entry))
+                    .filter(|entry| other.node_record(&entry.name) != Some(entry))
                     .map(|entry| ObjectKey::new(&key.namespace, &entry.name));
-                ctx.node_reconciler.wake(changed);
+                ctx.node_reconciler.enqueue(changed);
             }
         }
         _ => {
             // The settings or the owner of its nodes may have changed.
-            ctx.enqueue_nodes(By::Owner(key.clone()));
+            ctx.enqueue_nodes(IndexKey::Owner(key.clone()));
             enqueue_all_chassis(ctx);
             ctx.forget_deleted();
         }
     }
-    ctx.chassis_reconciler.wake([key]);
+    ctx.chassis_reconciler.enqueue([key]);
 }
 
 fn has_same_desired_state(old: &OVNChassis, new: &OVNChassis) -> bool {
@@ -161,21 +161,21 @@ pub fn chassis_node_changed(
     let [old_id, new_id] = versions.map(|node| node?.spec.system_id.as_ref());
     if old_id.is_some() && old_id != new_id {
         // Another node may be waiting for this system-id.
-        ctx.enqueue_nodes(By::SystemId(None));
+        ctx.enqueue_nodes(IndexKey::SystemId(None));
     }
     if let [_, None] = versions {
         // Another OVNChassis may be waiting for this node.
         enqueue_all_chassis(ctx);
         ctx.forget_deleted();
     }
-    ctx.node_reconciler.wake([ObjectKey::of(node)]);
-    ctx.chassis_reconciler.wake([node.owner()]);
+    ctx.node_reconciler.enqueue([ObjectKey::from_object(node)]);
+    ctx.chassis_reconciler.enqueue([node.owner()]);
 }
 
 pub fn pod_changed(ctx: &Context, pod: &Pod, _: Versions<Pod>) {
     ctx.node_reconciler
-        .wake(sibling_key(pod, pods::node_name(pod)));
-    ctx.chassis_reconciler.wake(owning_chassis(pod));
+        .enqueue(sibling_key(pod, pods::node_name(pod)));
+    ctx.chassis_reconciler.enqueue(owning_chassis(pod));
 }
 
 /// Returns a listener that forwards a database change to each OVNChassis that uses the database.
@@ -185,7 +185,7 @@ pub fn database_listener(ctx: &Weak<Context>) -> Listener {
         let Some(ctx) = ctx.upgrade() else { return };
         let states = ctx.shared_states.lock().clone();
         for (key, shared) in states {
-            if let Some(databases) = &shared.link
+            if let Some(databases) = &shared.databases
                 && databases.config == *config
             {
                 database_changed(&ctx, key, &shared, databases, &change);
@@ -199,7 +199,7 @@ fn database_changed(
     ctx: &Context,
     key: ObjectKey,
     shared: &SharedState,
-    databases: &Link,
+    databases: &DatabaseClients,
     change: &Change,
 ) {
     let (Change::Northbound(rows) | Change::Southbound(rows)) = change else {
@@ -211,16 +211,20 @@ fn database_changed(
     databases.northbound.read(|index| {
         ids.extend(rows.ports.iter().flat_map(|port| index.candidates_of(port)));
     });
-    let nodes: Vec<_> = ids.iter().map(|id| ctx.objects_with_id(id)).collect();
+    let nodes: Vec<_> = ids.iter().map(|id| ctx.chassis_nodes_with_id(id)).collect();
 
     // A registration without a node may belong to a node that left, or be claimed by a new one.
     let has_unknown_chassis =
         matches!(change, Change::Southbound(_)) && nodes.iter().any(Vec::is_empty);
     if has_unknown_chassis {
-        ctx.enqueue_nodes(By::SystemId(None));
+        ctx.enqueue_nodes(IndexKey::SystemId(None));
     }
-    ctx.node_reconciler
-        .wake(nodes.iter().flatten().map(|node| ObjectKey::of(&**node)));
+    ctx.node_reconciler.enqueue(
+        nodes
+            .iter()
+            .flatten()
+            .map(|node| ObjectKey::from_object(&**node)),
+    );
 
     let northd_version = databases
         .southbound
@@ -231,17 +235,17 @@ fn database_changed(
     let affects_budget =
         shared.depends_on_databases && nodes.iter().flatten().any(|node| node.owner() == key);
     if has_unknown_chassis || has_new_version || affects_budget {
-        ctx.chassis_reconciler.wake([key]);
+        ctx.chassis_reconciler.enqueue([key]);
     }
 }
 
 fn connection_changed(ctx: &Context, key: ObjectKey) {
     // Active nodes never wait for a database.
     let waiting = ctx
-        .objects_of(&key)
+        .chassis_nodes_of(&key)
         .into_iter()
         .filter(|node| node.phase() != NodePhase::Active)
-        .map(|node| ObjectKey::of(&*node));
-    ctx.node_reconciler.wake(waiting);
-    ctx.chassis_reconciler.wake([key]);
+        .map(|node| ObjectKey::from_object(&*node));
+    ctx.node_reconciler.enqueue(waiting);
+    ctx.chassis_reconciler.enqueue([key]);
 }

@@ -8,7 +8,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::lock::{LockError, RunFolder};
+use super::lock::{LockError, StateDir};
 
 /// State can expire without any file changing, so waiters also wake up periodically.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -21,8 +21,7 @@ pub struct Changes(Option<Receiver>);
 
 impl Changes {
     /// Starts watching. Call this before reading the files, or a change could be missed.
-    #[deprecated(note = "watch")]
-    pub fn of(state_dir: &RunFolder) -> Self {
+    pub fn watch(state_dir: &StateDir) -> Self {
         match open_inotify(state_dir.path()) {
             Ok(events) => Self(Some(events)),
             Err(error) => {
@@ -95,7 +94,7 @@ mod tests {
     async fn notifies_once_per_change() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state");
-        let changes = Changes::of(&RunFolder::at(dir.path()));
+        let changes = Changes::watch(&StateDir::new(dir.path()));
         assert!(is_idle(&changes).await);
 
         fs::write(dir.path().join("new"), "held 1\n").unwrap();
@@ -113,7 +112,7 @@ mod tests {
 
     #[tokio::test]
     async fn falls_back_to_polling() {
-        let changes = Changes::of(&RunFolder::at(Path::new("/nonexistent")));
+        let changes = Changes::watch(&StateDir::new(Path::new("/nonexistent")));
         timeout(RESYNC_INTERVAL / 2, changes.next()).await.unwrap();
     }
 }

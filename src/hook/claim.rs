@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::changes::Changes;
 use super::daemon::Daemon;
 use super::lock::{
-    LOCK_POLL_INTERVAL, LockError, PodUid, RunFolder, poll, read_uid, try_lock, write_uid,
+    LOCK_POLL_INTERVAL, LockError, PodUid, StateDir, poll, read_uid, try_lock, write_uid,
 };
 
 /// How often a standby checks that the holder still has a process.
@@ -22,7 +22,7 @@ const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// One pod's handle to a claim.
 #[derive(Debug, Clone)]
 pub struct Claim {
-    state_dir: RunFolder,
+    state_dir: StateDir,
     daemon: Daemon,
     pod: PodUid,
 }
@@ -35,7 +35,7 @@ struct Orphan {
 
 impl Claim {
     /// Returns `pod`'s handle to the claim that covers `daemon`.
-    pub fn new(state_dir: RunFolder, daemon: Daemon, pod: PodUid) -> Self {
+    pub fn new(state_dir: StateDir, daemon: Daemon, pod: PodUid) -> Self {
         Self {
             state_dir,
             daemon,
@@ -54,8 +54,7 @@ impl Claim {
     }
 
     /// Returns whether this pod holds the claim.
-    #[deprecated(note = "is_held")]
-    pub fn is_own(&self) -> Result<bool, LockError> {
+    pub fn is_held(&self) -> Result<bool, LockError> {
         Ok(self.holder()?.as_ref() == Some(&self.pod))
     }
 
@@ -66,7 +65,7 @@ impl Claim {
 
     /// Releases the claim, and returns whether this pod held it. The claim must be locked.
     pub(super) fn release(&self) -> Result<bool, LockError> {
-        let is_held = self.is_own()?;
+        let is_held = self.is_held()?;
         if is_held {
             write_uid(&self.path(), None)?;
         }
@@ -81,7 +80,7 @@ impl Claim {
     /// a crashed container within a second or two the first time, and a standby that was never
     /// granted must not take over in that window.
     pub async fn wait(&self, orphan_grace: Duration) -> Result<bool, LockError> {
-        let changes = Changes::of(&self.state_dir);
+        let changes = Changes::watch(&self.state_dir);
         let mut orphan = None;
         let mut logged_holder = None;
 
@@ -154,7 +153,7 @@ mod tests {
     const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
     fn claim(dir: &TempDir, uid: &str) -> Claim {
-        let state_dir = RunFolder::at(dir.path());
+        let state_dir = StateDir::new(dir.path());
         Claim::new(state_dir, Daemon::OvsVswitchd, uid.parse().unwrap())
     }
 

@@ -96,13 +96,12 @@ impl Daemon {
         command: &str,
         timeout: Duration,
     ) -> Result<String, AppctlError> {
-        appctl::ask(&self.control_socket(dirs), command, &[], timeout).await
+        appctl::send_command(&self.control_socket(dirs), command, &[], timeout).await
     }
 
     /// Runs a unixctl command that takes no arguments. Also reaches the `ovn-controller` of a
     /// previous installation that uses the run directory of Open vSwitch.
-    #[deprecated(note = "call_any_instance")]
-    pub async fn ask_any_instance(
+    pub async fn call_any_instance(
         self,
         dirs: &RunDirs,
         command: &str,

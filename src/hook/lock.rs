@@ -74,13 +74,11 @@ impl std::str::FromStr for PodUid {
 
 /// The state directory of a node, normally `/run/ovn-chassis`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated(note = "StateDir")]
-pub struct RunFolder(PathBuf);
+pub struct StateDir(PathBuf);
 
-impl RunFolder {
+impl StateDir {
     /// Wraps the path of the directory. [`Self::join`] creates it if it is missing.
-    #[deprecated(note = "new")]
-    pub fn at(path: &Path) -> Self {
+    pub fn new(path: &Path) -> Self {
         Self(path.into())
     }
 
@@ -296,7 +294,7 @@ mod tests {
     #[test]
     fn writes_grants_only_on_change() {
         let dir = tempfile::tempdir().unwrap();
-        let state_dir = RunFolder::at(dir.path());
+        let state_dir = StateDir::new(dir.path());
         assert_eq!(state_dir.read_grants().unwrap(), []);
 
         let pods = [uid("a"), uid("b")];

@@ -81,7 +81,7 @@ fn count_listed(ports: &BTreeSet<String>, database: Option<&BTreeSet<String>>) -
 pub(super) async fn find_source(node: &Node) -> anyhow::Result<Source> {
     let own = node.dirs.conf_db();
     let kernel_ports = read_kernel_ports().context("cannot list the kernel datapath's ports")?;
-    let is_restart = Path::new(&read_state(&node.folder.file(ACTIVE_DATABASE))?) == own;
+    let is_restart = Path::new(&read_state(&node.state_dir.file(ACTIVE_DATABASE))?) == own;
 
     let previous = if has_previous_database(node) {
         read_interface_names(&node.dirs.run_conf_db()).await?
@@ -118,13 +118,16 @@ pub(super) fn adopt(node: &Node, source: &Source) -> anyhow::Result<()> {
             previous.display()
         );
     }
-    replace_state(&node.folder.file(ACTIVE_DATABASE), &own.to_string_lossy())?;
+    replace_state(
+        &node.state_dir.file(ACTIVE_DATABASE),
+        &own.to_string_lossy(),
+    )?;
     Ok(())
 }
 
 /// Records that another installation configures the datapath, so our next start is a first start.
 pub(super) fn disown_datapath(node: &Node) -> Result<(), LockError> {
-    replace_state(&node.folder.file(ACTIVE_DATABASE), "")
+    replace_state(&node.state_dir.file(ACTIVE_DATABASE), "")
 }
 
 /// Arguments of `ovn-chassis hook export`.
@@ -142,7 +145,7 @@ pub(super) fn request_export(ExportArgs { pod }: &ExportArgs) -> anyhow::Result<
         "this pod does not run the node's ovsdb-server: use the node's active ovs pod. \
          A node that has not been migrated needs no export"
     );
-    write_uid(&node.folder.file(EXPORT_REQUEST), Some(&pod.uid))?;
+    write_uid(&node.state_dir.file(EXPORT_REQUEST), Some(&pod.uid))?;
     export_if_requested(pod)
 }
 
@@ -168,13 +171,13 @@ pub(super) fn export_if_requested(pod: &Pod) -> anyhow::Result<()> {
 }
 
 fn is_export_requested(pod: &Pod) -> Result<bool, LockError> {
-    let requester = read_uid(&pod.node.folder.file(EXPORT_REQUEST))?;
+    let requester = read_uid(&pod.node.state_dir.file(EXPORT_REQUEST))?;
     Ok(requester.as_ref() == Some(&pod.uid))
 }
 
 fn is_serving_database(pod: &Pod) -> Result<bool, LockError> {
     let daemon = Daemon::OvsdbServer;
-    Ok(pod.claim(daemon).is_own()? && pod.node.folder.is_running(daemon)?)
+    Ok(pod.claim(daemon).is_held()? && pod.node.state_dir.is_running(daemon)?)
 }
 
 fn has_previous_database(node: &Node) -> bool {

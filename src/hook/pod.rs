@@ -6,7 +6,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::claim::Claim;
 use super::daemon::Daemon;
-use super::lock::{LockError, PodUid, RunFolder};
+use super::lock::{LockError, PodUid, StateDir};
 use crate::ovs::rundir::RunDirs;
 
 /// The directories that all pods of one node share.
@@ -21,9 +21,8 @@ pub struct Node {
         default_value = "/run/ovn-chassis",
         value_name = "DIR"
     )]
-    #[arg(value_parser = PathBufValueParser::new().map(|path| RunFolder::at(&path)))]
-    #[deprecated(note = "state_dir")]
-    pub folder: RunFolder,
+    #[arg(value_parser = PathBufValueParser::new().map(|path| StateDir::new(&path)))]
+    pub state_dir: StateDir,
 }
 
 /// One pod on one node.
@@ -49,11 +48,11 @@ impl Pod {
 
     /// Returns this pod's handle to the claim that covers `daemon`.
     pub fn claim(&self, daemon: Daemon) -> Claim {
-        Claim::new(self.node.folder.clone(), daemon, self.uid.clone())
+        Claim::new(self.node.state_dir.clone(), daemon, self.uid.clone())
     }
 
     /// Returns whether this pod's preStop hook has marked the daemon as stopping.
     pub fn is_stopping(&self, daemon: Daemon) -> Result<bool, LockError> {
-        self.node.folder.is_stopping(daemon, &self.uid)
+        self.node.state_dir.is_stopping(daemon, &self.uid)
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::changes::Changes;
 use super::daemon::Daemon;
 use super::pod::Pod;
-use crate::ops::chain;
+use crate::ops::format_error_chain;
 use crate::ovs::run::run as run_tool;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -46,7 +46,11 @@ pub(super) async fn run(args: ReadyArgs) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            println!("{}: not ready: {}", args.daemon, chain(error.as_ref()));
+            println!(
+                "{}: not ready: {}",
+                args.daemon,
+                format_error_chain(error.as_ref())
+            );
             ExitCode::FAILURE
         }
     }
@@ -89,8 +93,8 @@ fn probed_daemons(daemon: Daemon) -> &'static [Daemon] {
 }
 
 async fn wait_for_grant(pod: &Pod) -> anyhow::Result<bool> {
-    let state_dir = &pod.node.folder;
-    let is_granted = Changes::of(state_dir)
+    let state_dir = &pod.node.state_dir;
+    let is_granted = Changes::watch(state_dir)
         .wait_until(GRANT_TIMEOUT, || {
             Ok(state_dir.read_grants()?.contains(&pod.uid))
         })
@@ -99,10 +103,10 @@ async fn wait_for_grant(pod: &Pod) -> anyhow::Result<bool> {
 }
 
 async fn fetch_version(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
-    if let Some(blocker) = pod.node.folder.read_blocker(daemon) {
+    if let Some(blocker) = pod.node.state_dir.read_blocker(daemon) {
         bail!("{daemon} is waiting: {blocker}");
     }
-    if !pod.node.folder.is_running(daemon)? {
+    if !pod.node.state_dir.is_running(daemon)? {
         bail!("{daemon} is not running; before its first start it waits for the node's settings");
     }
 

@@ -19,9 +19,9 @@ use super::pod::Pod;
 use super::ready::check_binaries;
 use super::supervise::{Exit, exit_code, linger, supervise};
 use super::takeover;
-use super::warm_restart::{FLAG_AT_MOST, uptime};
+use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
 use crate::ops::Shutdown;
-use crate::ovs::datapath::{is_configured, is_in_kernel};
+use crate::ovs::datapath::{is_configured, uses_kernel_datapath};
 use crate::ovs::run::run as run_tool;
 use crate::ovs::rundir::RunDirs;
 use crate::ovs::schema::prepare_database;
@@ -60,8 +60,8 @@ pub struct StartArgs {
     #[arg(long, hide = true, value_name = "FILE")]
     schema: Option<PathBuf>,
     /// How long flow-restore-wait may stay set (ovs-vswitchd)
-    #[arg(long = "flow-restore-wait-at-most-ms", hide = true, value_name = "MS")]
-    #[arg(default_value_t = FLAG_AT_MOST.as_secs() * 1000)]
+    #[arg(long = "flow-restore-wait-timeout-ms", hide = true, value_name = "MS")]
+    #[arg(default_value_t = FLOW_RESTORE_WAIT_TIMEOUT.as_secs() * 1000)]
     flow_restore_wait_timeout_ms: u64,
     /// How long a daemon must have run to be restarted in place after a crash
     #[arg(long, hide = true, value_name = "MS")]
@@ -83,10 +83,10 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
     let watchdog_timeout = Duration::from_millis(args.flow_restore_wait_timeout_ms);
     let stable_uptime = Duration::from_millis(args.stable_uptime_ms);
 
-    let _member = pod.node.folder.join(&pod.uid)?;
+    let _member = pod.node.state_dir.join(&pod.uid)?;
     if pod.is_stopping(daemon)? {
         // The marker is stale: the kubelet does not start containers in a terminating pod.
-        pod.node.folder.set_stopping(daemon, None)?;
+        pod.node.state_dir.set_stopping(daemon, None)?;
     }
 
     let mut last_crash: Option<Instant> = None;
@@ -122,7 +122,7 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
 /// Cleans up in a pod that terminates before its daemon has started.
 async fn abort_start(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> anyhow::Result<()> {
     tracing::info!("{daemon}: not starting because the pod is terminating");
-    if daemon == Daemon::OvsVswitchd && pod.claim(daemon).is_own().unwrap_or(false) {
+    if daemon == Daemon::OvsVswitchd && pod.claim(daemon).is_held().unwrap_or(false) {
         pod.node.cancel_flow_hold().await;
     }
     linger(pod, daemon, shutdown).await
@@ -228,7 +228,7 @@ async fn prepare_vswitchd(pod: &Pod, args: &StartArgs) {
         .iter()
         .any(|argument| argument == "--disable-system");
     // This also works on a node's first start: a userspace bridge is created with the settings.
-    let is_userspace = matches!(is_in_kernel(&pod.node.dirs).await, Ok(Some(false)));
+    let is_userspace = matches!(uses_kernel_datapath(&pod.node.dirs).await, Ok(Some(false)));
     if !is_kernel_disabled && !is_userspace {
         load_kernel_module().await;
     }
@@ -263,7 +263,7 @@ async fn spawn(pod: &Pod, args: &StartArgs, daemon_lock: File) -> anyhow::Result
     let claim = pod.claim(daemon);
 
     let _claim_lock = claim.lock().await?;
-    if !claim.is_own()? || pod.is_stopping(daemon)? {
+    if !claim.is_held()? || pod.is_stopping(daemon)? {
         return Ok(None);
     }
 

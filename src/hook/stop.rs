@@ -40,11 +40,11 @@ pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
     let deadline = Instant::now() + Duration::from_secs(args.timeout);
     let daemon = args.daemon;
     let pod = &args.pod;
-    let state_dir = &pod.node.folder;
+    let state_dir = &pod.node.state_dir;
     let claim = pod.claim(daemon);
 
     // A standby has nothing to stop: the sockets that it can see belong to another pod.
-    if !claim.is_own()? {
+    if !claim.is_held()? {
         tracing::info!("{daemon}: another pod holds the claim; nothing to stop");
         return Ok(());
     }
@@ -58,7 +58,7 @@ pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
     // With the claim locked, the entrypoint has either started the daemon already, or will see the
     // marker and not start it.
     let claim_lock = claim.lock().await?;
-    if !claim.is_own()? {
+    if !claim.is_held()? {
         return Ok(());
     }
     state_dir.set_stopping(daemon, Some(&pod.uid))?;
@@ -86,17 +86,18 @@ pub(super) async fn stop_daemon(
         // nothing before it has taken the claim.
         if let Ok(claim_lock) = timeout_at(deadline, claim.lock()).await {
             let claim_lock = claim_lock?;
-            if !claim.is_own()? {
+            if !claim.is_held()? {
                 tracing::info!("{daemon}: this pod no longer holds the claim; nothing to stop");
                 return Ok(());
             }
-            if !pod.node.folder.is_running(daemon)? {
+            if !pod.node.state_dir.is_running(daemon)? {
                 return finish_stop(pod, daemon, started_at);
             }
 
             let socket = daemon.control_socket(&pod.node.dirs);
             let call_timeout = EXIT_CALL_TIMEOUT.min(remaining(deadline));
-            let reply = appctl::ask(&socket, "exit", exit_arguments(daemon), call_timeout).await;
+            let reply =
+                appctl::send_command(&socket, "exit", exit_arguments(daemon), call_timeout).await;
             drop(claim_lock);
 
             let retry_interval = match reply {
@@ -142,7 +143,7 @@ async fn prepare_stop(pod: &Pod, daemon: Daemon, timeout: Duration) -> Result<()
         return prepare_ovsdb_server_stop(pod, timeout).await;
     }
 
-    let is_running_here = pod.node.folder.is_running(daemon)? && pod.claim(daemon).is_own()?;
+    let is_running_here = pod.node.state_dir.is_running(daemon)? && pod.claim(daemon).is_held()?;
     if is_running_here && let Err(error) = prepare_handover(pod, daemon, timeout).await {
         // Stopping with packet loss is better than not stopping.
         tracing::warn!("{daemon}: cannot prepare the handover: {error}");
@@ -193,7 +194,7 @@ fn finish_stop(pod: &Pod, daemon: Daemon, started_at: Instant) -> anyhow::Result
 /// Releases the claim if none of the daemons that it covers is running. The claim must be locked.
 pub(super) fn release_if_last(pod: &Pod, daemon: Daemon) -> Result<bool, LockError> {
     for other in Daemon::ALL {
-        if other.claim_name() == daemon.claim_name() && pod.node.folder.is_running(other)? {
+        if other.claim_name() == daemon.claim_name() && pod.node.state_dir.is_running(other)? {
             return Ok(false);
         }
     }
@@ -205,7 +206,7 @@ pub(super) fn release_if_last(pod: &Pod, daemon: Daemon) -> Result<bool, LockErr
 /// The socket file cannot be used for this, because the successor may already have recreated it.
 async fn wait_for_exit(pod: &Pod, daemon: Daemon, limit: Duration) -> Result<bool, LockError> {
     let exited = poll(|| {
-        let is_running = pod.node.folder.is_running(daemon)?;
+        let is_running = pod.node.state_dir.is_running(daemon)?;
         Ok((!is_running).then_some(()))
     });
     match timeout(limit, exited).await {

@@ -81,7 +81,7 @@ pub(super) async fn supervise(
         }
     };
 
-    let is_stopping = Changes::of(&pod.node.folder)
+    let is_stopping = Changes::watch(&pod.node.state_dir)
         .wait_until(hook_start_timeout(status), || pod.is_stopping(daemon))
         .await?;
     if !is_stopping {
@@ -133,7 +133,7 @@ async fn stop_on_signal(pod: &Pod, daemon: Daemon, child: &mut Child) -> anyhow:
 pub(super) async fn linger(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> anyhow::Result<()> {
     let deadline = Instant::now() + HOOK_EXIT_TIMEOUT;
     while pod.is_stopping(daemon)?
-        && pod.node.folder.is_hook_running(daemon)?
+        && pod.node.state_dir.is_hook_running(daemon)?
         && Instant::now() < deadline
     {
         reap_orphans(None);

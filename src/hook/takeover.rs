@@ -13,7 +13,7 @@ use super::foreign::{find_foreign, find_foreign_controller, find_foreign_ovs};
 use super::lock::{LOCK_POLL_INTERVAL, LockError};
 use super::migration::{self, Source};
 use super::pod::{Node, Pod};
-use crate::model::lists::some_of;
+use crate::model::lists::format_name_list;
 
 /// An exiting daemon of our own can hold its pidfile slightly longer than our lock.
 const PIDFILE_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ const DATABASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// database is in place. Returns `None` if the pod's preStop hook runs first.
 pub(super) async fn acquire(pod: &Pod, daemon: Daemon) -> anyhow::Result<Option<File>> {
     let node = &pod.node;
-    if node.folder.is_running(daemon)? {
+    if node.state_dir.is_running(daemon)? {
         tracing::info!("{daemon}: waiting for the previous instance to exit");
     }
 
@@ -44,12 +44,12 @@ pub(super) async fn acquire(pod: &Pod, daemon: Daemon) -> anyhow::Result<Option<
             sleep(DATABASE_POLL_INTERVAL).await;
             continue;
         }
-        let Some(lock) = node.folder.try_lock_daemon(daemon)? else {
+        let Some(lock) = node.state_dir.try_lock_daemon(daemon)? else {
             sleep(LOCK_POLL_INTERVAL).await;
             continue;
         };
 
-        node.folder.write_blocker(daemon, None)?;
+        node.state_dir.write_blocker(daemon, None)?;
         if let Some(source) = &source {
             migration::adopt(node, source)?;
         }
@@ -63,7 +63,7 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
     let mut next_snapshot = Instant::now();
 
     loop {
-        if node.folder.is_running(daemon)? {
+        if node.state_dir.is_running(daemon)? {
             sleep(LOCK_POLL_INTERVAL).await;
             lock_released_at = Instant::now();
             continue;
@@ -75,7 +75,7 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
         };
         let Some(foreign) = foreign else {
             if is_reported {
-                node.folder.write_blocker(daemon, None)?;
+                node.state_dir.write_blocker(daemon, None)?;
             }
             return Ok(());
         };
@@ -104,7 +104,7 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
 }
 
 fn report_blocker(node: &Node, daemon: Daemon, message: &str) -> Result<(), LockError> {
-    if node.folder.write_blocker(daemon, Some(message))? {
+    if node.state_dir.write_blocker(daemon, Some(message))? {
         tracing::warn!("{daemon} is waiting: {message}");
     }
     Ok(())
@@ -116,7 +116,7 @@ fn missing_database_message(node: &Node, ports: &[String]) -> String {
          starting Open vSwitch would unplug them. Copy the previous installation's conf.db to \
          {previous}. To discard the ports instead, reboot the node or run `ovs-dpctl del-if \
          ovs-system PORT...` in its ovs pod",
-        ports = some_of(ports),
+        ports = format_name_list(ports),
         own = node.dirs.conf_db().display(),
         previous = node.dirs.run_conf_db().display(),
     )

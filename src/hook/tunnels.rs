@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep};
 use super::daemon::Daemon;
 use super::lock::{LockError, read_state, replace_state};
 use super::pod::Node;
-use super::warm_restart::{FLAG_AT_MOST, uptime};
+use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
 use crate::ovs::appctl::AppctlError;
-use crate::ovs::tunnels::{Forwarding, Session, sessions, set_forwarding, tell_up};
+use crate::ovs::tunnels::{Forwarding, Session, fetch_sessions, mark_sessions_up, set_forwarding};
 
 /// State file with the tunnels that were forwarding when `ovs-vswitchd` was stopped.
 const FORWARDING_FILE: &str = "tunnels";
@@ -46,7 +46,7 @@ const OVSDB_CONNECT_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Node {
     async fn fetch_bfd_sessions(&self) -> Result<BTreeMap<String, Session>, AppctlError> {
-        sessions(&Daemon::OvsVswitchd.control_socket(&self.dirs)).await
+        fetch_sessions(&Daemon::OvsVswitchd.control_socket(&self.dirs)).await
     }
 
     /// Records which tunnels are forwarding, before `ovs-vswitchd` stops.
@@ -64,8 +64,7 @@ impl Node {
     /// Returns the tunnels that forwarded before a recent restart and whose sessions are not up.
     ///
     /// This includes tunnels unknown to `ovs-vswitchd`, which may not have created them yet.
-    #[deprecated(note = "fetch_pending_tunnels")]
-    pub async fn tunnels_on_their_way(&self) -> Vec<String> {
+    pub async fn fetch_pending_tunnels(&self) -> Vec<String> {
         let mut names = self
             .read_tunnel_list(PENDING_FILE, PENDING_TIMEOUT)
             .unwrap_or_default();
@@ -95,7 +94,9 @@ impl Node {
         }
 
         let deadline = Instant::now() + OVSDB_LISTEN_TIMEOUT;
-        while let Err(error) = tell_up(&self.dirs.db_socket(), &up, OVSDB_CALL_TIMEOUT).await {
+        while let Err(error) =
+            mark_sessions_up(&self.dirs.db_socket(), &up, OVSDB_CALL_TIMEOUT).await
+        {
             let is_starting =
                 matches!(error, AppctlError::Connect(_)) && matches!(server.try_wait(), Ok(None));
             if !is_starting || Instant::now() >= deadline {
@@ -116,11 +117,11 @@ impl Node {
             text.push_str(name);
             text.push('\n');
         }
-        replace_state(&self.folder.file(file), &text)
+        replace_state(&self.state_dir.file(file), &text)
     }
 
     fn read_tunnel_list(&self, file: &str, max_age: Duration) -> Result<Vec<String>, LockError> {
-        let text = read_state(&self.folder.file(file))?;
+        let text = read_state(&self.state_dir.file(file))?;
         Ok(parse_tunnel_list(&text, uptime(), max_age))
     }
 
@@ -206,7 +207,8 @@ impl TunnelOverrides {
         }
 
         let now = Instant::now();
-        let is_held = node.read_flow_hold().is_some() && now - self.started_at < FLAG_AT_MOST;
+        let is_held =
+            node.read_flow_hold().is_some() && now - self.started_at < FLOW_RESTORE_WAIT_TIMEOUT;
         if !is_held {
             self.released_at.get_or_insert(now);
         }
@@ -256,7 +258,7 @@ impl TunnelOverrides {
                 Ok(()) if removes_override => continue,
                 Ok(()) => {}
                 // The interface was deleted, and its override with it.
-                Err(AppctlError::Refused(_)) => continue,
+                Err(AppctlError::Rejected(_)) => continue,
                 Err(error) => tracing::warn!("tunnel {name}: {error}"),
             }
             self.tunnels.push(name);

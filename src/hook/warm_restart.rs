@@ -23,11 +23,9 @@ use super::pod::Node;
 use crate::ovs::datapath;
 
 /// How long `flow-restore-wait` may stay set.
-#[deprecated(note = "FLOW_RESTORE_WAIT_TIMEOUT")]
-pub const FLAG_AT_MOST: Duration = Duration::from_secs(60);
+pub const FLOW_RESTORE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a new `ovn-controller` to install its flows.
-#[deprecated(note = "FLOW_INSTALL_TIMEOUT")]
-pub const ARRIVAL_AT_MOST: Duration = Duration::from_secs(40);
+pub const FLOW_INSTALL_TIMEOUT: Duration = Duration::from_secs(40);
 /// A pod terminates within this time, so an older [`Phase::Stopping`] is stale.
 const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long the other daemon waits for a standby to start the successor of a stopped daemon.
@@ -54,15 +52,14 @@ pub enum Phase {
 
 /// The state of a daemon's warm restart, stored as `PHASE MILLISECONDS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[deprecated(note = "Handover")]
-pub struct HandOver {
+pub struct Handover {
     /// The current phase.
     pub phase: Phase,
     /// The machine's [`uptime`] when the phase began. A reboot ends every warm restart.
     pub since: Duration,
 }
 
-impl HandOver {
+impl Handover {
     /// Returns the age of the phase. A start in the future predates a reboot and counts as expired.
     pub fn age(&self, now: Duration) -> Duration {
         now.checked_sub(self.since).unwrap_or(Duration::MAX)
@@ -73,9 +70,9 @@ impl HandOver {
         let max_age = match (self.phase, daemon) {
             (Phase::Overdue, _) => return false,
             (Phase::Stopping, _) => SUCCESSOR_TIMEOUT,
-            (Phase::Held, Daemon::OvnController) => ARRIVAL_AT_MOST,
+            (Phase::Held, Daemon::OvnController) => FLOW_INSTALL_TIMEOUT,
             // The running ovn-controller gets half of the time, and its successor the other half.
-            (Phase::Held, _) => FLAG_AT_MOST / 2,
+            (Phase::Held, _) => FLOW_RESTORE_WAIT_TIMEOUT / 2,
         };
         self.age(now) < max_age
     }
@@ -107,16 +104,15 @@ pub fn uptime() -> Duration {
 
 impl Node {
     fn handover_file(&self, daemon: Daemon) -> PathBuf {
-        self.folder.file(format!("{daemon}.hand-over"))
+        self.state_dir.file(format!("{daemon}.hand-over"))
     }
 
     /// Reads the state of the daemon's warm restart.
     ///
     /// A stale [`Phase::Stopping`] is ignored: the stop failed, or no successor started.
-    #[deprecated(note = "read_handover")]
-    pub fn read(&self, daemon: Daemon) -> Option<HandOver> {
+    pub fn read_handover(&self, daemon: Daemon) -> Option<Handover> {
         let text = read_state(&self.handover_file(daemon)).ok()?;
-        let handover = HandOver::parse(&text)?;
+        let handover = Handover::parse(&text)?;
         if handover.phase == Phase::Stopping && handover.age(uptime()) >= TERMINATION_GRACE_PERIOD {
             return None;
         }
@@ -124,33 +120,33 @@ impl Node {
     }
 
     /// Reads the state of `ovs-vswitchd`'s restart if it is in [`Phase::Held`].
-    pub(super) fn read_flow_hold(&self) -> Option<HandOver> {
-        self.read(Daemon::OvsVswitchd)
+    pub(super) fn read_flow_hold(&self) -> Option<Handover> {
+        self.read_handover(Daemon::OvsVswitchd)
             .filter(|handover| handover.phase == Phase::Held)
     }
 
-    fn write_handover(&self, daemon: Daemon, handover: Option<HandOver>) -> Result<(), LockError> {
-        if self.read(daemon) == handover {
+    fn write_handover(&self, daemon: Daemon, handover: Option<Handover>) -> Result<(), LockError> {
+        if self.read_handover(daemon) == handover {
             return Ok(());
         }
-        let text = handover.map(HandOver::serialize).unwrap_or_default();
+        let text = handover.map(Handover::serialize).unwrap_or_default();
         replace_state(&self.handover_file(daemon), &text)
     }
 
     fn enter_phase(&self, daemon: Daemon, phase: Phase) -> Result<(), LockError> {
         let since = uptime();
-        self.write_handover(daemon, Some(HandOver { phase, since }))
+        self.write_handover(daemon, Some(Handover { phase, since }))
     }
 
     /// Enters [`Phase::Overdue`] but keeps the start time, so that flows installed since count.
     fn mark_overdue(&self, daemon: Daemon) -> Result<(), LockError> {
-        let since = match self.read(daemon) {
+        let since = match self.read_handover(daemon) {
             Some(handover) if handover.phase != Phase::Stopping => handover.since,
             // The start time is unknown if we did not set the flag, so flows of any age count.
             _ => Duration::ZERO,
         };
         let phase = Phase::Overdue;
-        self.write_handover(daemon, Some(HandOver { phase, since }))
+        self.write_handover(daemon, Some(Handover { phase, since }))
     }
 
     /// Takes the lock that serializes the steps.
@@ -158,7 +154,7 @@ impl Node {
     /// Returns `None` on timeout. The step then runs without the lock, because a stuck process must
     /// not prevent the flag from being cleared.
     async fn lock_warm_restart(&self) -> Result<Option<File>, LockError> {
-        let path = self.folder.file("warm-restart.lock");
+        let path = self.state_dir.file("warm-restart.lock");
         match timeout(LOCK_TIMEOUT, poll(|| try_lock(&path))).await {
             Ok(lock) => lock.map(Some),
             Err(_) => Ok(None),
@@ -169,8 +165,8 @@ impl Node {
     /// preserve. Returns whether it was set.
     pub(super) async fn hold_flows(&self) -> anyhow::Result<bool> {
         let _lock = self.lock_warm_restart().await?;
-        datapath::forget_old_flows(&self.dirs).await?;
-        if datapath::is_in_kernel(&self.dirs).await? != Some(true) {
+        datapath::remove_wait_before_clear(&self.dirs).await?;
+        if datapath::uses_kernel_datapath(&self.dirs).await? != Some(true) {
             self.write_handover(Daemon::OvsVswitchd, None)?;
             return Ok(false);
         }
@@ -188,7 +184,7 @@ impl Node {
     /// agent can report it.
     pub async fn release_flows(&self, overdue: bool) -> anyhow::Result<()> {
         let _lock = self.lock_warm_restart().await?;
-        let previous = self.read(Daemon::OvsVswitchd);
+        let previous = self.read_handover(Daemon::OvsVswitchd);
 
         // Write the state first, because the agent reads it when the database changes. The flag is
         // cleared even if this fails.
@@ -197,7 +193,7 @@ impl Node {
         }
 
         // Only a running ovs-vswitchd can acknowledge the change.
-        let wait = self.folder.is_running(Daemon::OvsVswitchd)?;
+        let wait = self.state_dir.is_running(Daemon::OvsVswitchd)?;
         if let Err(error) = datapath::remove_flow_restore_wait(&self.dirs, wait).await {
             self.write_handover(Daemon::OvsVswitchd, previous)?;
             return Err(error.into());
@@ -212,7 +208,10 @@ impl Node {
     /// Clears `flow-restore-wait` if the entrypoint set it but did not start `ovs-vswitchd`.
     pub(super) async fn cancel_flow_hold(&self) {
         if self.read_flow_hold().is_none()
-            || self.folder.is_running(Daemon::OvsVswitchd).unwrap_or(true)
+            || self
+                .state_dir
+                .is_running(Daemon::OvsVswitchd)
+                .unwrap_or(true)
         {
             return;
         }
@@ -244,10 +243,10 @@ impl Node {
 
     /// Preserves the old flows and records the restart, before `ovn-controller` starts.
     pub(super) async fn begin_flow_install(&self) -> Result<(), LockError> {
-        if let Err(error) = datapath::keep_old_flows(&self.dirs).await {
+        if let Err(error) = datapath::set_wait_before_clear(&self.dirs).await {
             tracing::warn!("ovn-controller may clear the old flows too early: {error}");
         }
-        if let Err(error) = datapath::forget_nb_cfg(&self.dirs).await {
+        if let Err(error) = datapath::reset_nb_cfg(&self.dirs).await {
             tracing::warn!("the new flows may be considered complete too early: {error}");
         }
 
@@ -256,8 +255,7 @@ impl Node {
     }
 
     /// Records that the flows of `ovn-controller` are installed, or that they are `overdue`.
-    #[deprecated(note = "finish_flow_install")]
-    pub async fn flows_arrived(&self, overdue: bool) -> anyhow::Result<()> {
+    pub async fn finish_flow_install(&self, overdue: bool) -> anyhow::Result<()> {
         let _lock = self.lock_warm_restart().await?;
         if overdue {
             self.mark_overdue(Daemon::OvnController)?;
@@ -281,13 +279,13 @@ impl Node {
             Daemon::OvnController
         };
         let deadline = Instant::now() + other_handover_timeout(stop_timeout);
-        let changes = Changes::of(&self.folder);
+        let changes = Changes::watch(&self.state_dir);
         let mut is_logged = false;
 
         loop {
             let lock = self.lock_warm_restart().await?;
             let is_blocked = self
-                .read(other)
+                .read_handover(other)
                 .is_some_and(|handover| handover.is_in_flight(other, uptime()));
             if !is_blocked || Instant::now() >= deadline {
                 return self.enter_phase(daemon, Phase::Stopping);
@@ -321,22 +319,22 @@ mod tests {
     /// Checks a handover that began at an uptime of 100 seconds.
     fn in_flight_at(phase: Phase, daemon: Daemon, now: u64) -> bool {
         let since = Duration::from_secs(100);
-        HandOver { phase, since }.is_in_flight(daemon, Duration::from_secs(now))
+        Handover { phase, since }.is_in_flight(daemon, Duration::from_secs(now))
     }
 
     #[test]
     fn state_round_trips() {
         let since = Duration::from_millis(12_345);
         for phase in [Phase::Stopping, Phase::Held, Phase::Overdue] {
-            let handover = HandOver { phase, since };
-            assert_eq!(HandOver::parse(&handover.serialize()), Some(handover));
+            let handover = Handover { phase, since };
+            assert_eq!(Handover::parse(&handover.serialize()), Some(handover));
         }
     }
 
     #[test]
     fn ignores_malformed_state() {
         for text in ["", "held", "held x", "other 5"] {
-            assert_eq!(HandOver::parse(text), None);
+            assert_eq!(Handover::parse(text), None);
         }
     }
 

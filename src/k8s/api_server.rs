@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use super::cache::{Cache, CachedResource};
-use super::call::{ClusterError, Result, call};
+use super::call::{KubeError, Result, call};
 use super::lease::Claim;
 use crate::model::names::{CONTROLLER_FIELD_MANAGER, ObjectKey};
 
@@ -82,7 +82,7 @@ impl ApiServer {
 
     /// Creates an object and returns it as stored.
     pub async fn create<K: Namespaced>(&self, object: &K) -> Result<K> {
-        let key = ObjectKey::of(object);
+        let key = ObjectKey::from_object(object);
         let api = self.api(&key);
         let params = PostParams::default();
         self.send::<K, _>("create", &key, api.create(&params, object))
@@ -91,7 +91,7 @@ impl ApiServer {
 
     /// Applies an object with server-side apply, forcing conflicts with other field managers.
     pub async fn apply<K: Namespaced>(&self, object: &K) -> Result<K> {
-        let key = ObjectKey::of(object);
+        let key = ObjectKey::from_object(object);
         let api = self.api(&key);
         let params = PatchParams::apply(CONTROLLER_FIELD_MANAGER).force();
         let patch = Patch::Apply(object);
@@ -115,7 +115,7 @@ impl ApiServer {
                 json!(object.resource_version());
         }
 
-        let key = ObjectKey::of(object);
+        let key = ObjectKey::from_object(object);
         let api = self.api(&key);
         let params = PatchParams {
             field_manager: Some(CONTROLLER_FIELD_MANAGER.into()),
@@ -133,8 +133,8 @@ impl ApiServer {
         let (latest, result) = match response {
             Ok(latest) => (Some(latest), Ok(())),
             // Do not wait for the watch: it may lag, or be broken for up to a minute.
-            Err(error @ ClusterError::Conflict { .. }) => (self.get(&key).await?, Err(error)),
-            Err(error @ ClusterError::NotFound { .. }) => (None, Err(error)),
+            Err(error @ KubeError::Conflict { .. }) => (self.get(&key).await?, Err(error)),
+            Err(error @ KubeError::NotFound { .. }) => (None, Err(error)),
             Err(error) => return Err(error),
         };
         match latest {
@@ -152,7 +152,7 @@ impl ApiServer {
         node: &Node,
         metadata: Value,
     ) -> Result<()> {
-        let key = ObjectKey::of(node);
+        let key = ObjectKey::from_object(node);
         let api = Api::all(self.client.clone());
         let params = PatchParams::default();
         let patch = Patch::Merge(json!({ "metadata": metadata }));
@@ -164,7 +164,7 @@ impl ApiServer {
 
     /// Deletes an object with its UID as a precondition. Succeeds if it is already gone.
     pub async fn delete<K: Namespaced>(&self, cache: &Cache<K>, object: &K) -> Result<()> {
-        let key = ObjectKey::of(object);
+        let key = ObjectKey::from_object(object);
         let api = self.api::<K>(&key);
         let params = DeleteParams::background().preconditions(Preconditions {
             uid: Some(object.uid().unwrap_or_default()),
@@ -173,7 +173,7 @@ impl ApiServer {
 
         let request = api.delete(&key.name, &params);
         if let Err(error) = self.send::<K, _>("delete", &key, request).await
-            && !error.is_outdated()
+            && !error.is_stale()
         {
             return Err(error);
         }
@@ -186,10 +186,10 @@ impl ApiServer {
 fn result_label<T>(response: &Result<T>) -> &'static str {
     match response {
         Ok(_) => "ok",
-        Err(ClusterError::Conflict { .. } | ClusterError::AlreadyExists { .. }) => "conflict",
-        Err(ClusterError::NotFound { .. }) => "not_found",
-        Err(error) if error.is_refusal() => "rejected",
-        Err(ClusterError::Timeout { .. } | ClusterError::Unreachable { .. }) => "unreachable",
+        Err(KubeError::Conflict { .. } | KubeError::AlreadyExists { .. }) => "conflict",
+        Err(KubeError::NotFound { .. }) => "not_found",
+        Err(error) if error.is_rejection() => "rejected",
+        Err(KubeError::Timeout { .. } | KubeError::Unreachable { .. }) => "unreachable",
         Err(_) => "error",
     }
 }

@@ -33,8 +33,7 @@ type OnChange<K> = Box<dyn Fn(Option<&K>, Option<&K>) + Send + Sync>;
 
 /// A key in a cache's secondary index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[deprecated(note = "IndexKey")]
-pub enum By {
+pub enum IndexKey {
     /// The name of the Node that the object describes or runs on.
     Node(String),
     /// The OVNChassis that owns the object.
@@ -54,13 +53,13 @@ pub struct Cache<K: CachedResource> {
     synced: watch::Sender<bool>,
     /// Drops unused fields to save memory.
     trim: fn(&mut K),
-    index_by: fn(&K) -> Vec<By>,
+    index_by: fn(&K) -> Vec<IndexKey>,
     on_change: OnChange<K>,
 }
 
 struct State<K: CachedResource> {
     writer: Writer<K>,
-    index: Links<By, ObjectKey>,
+    index: Links<IndexKey, ObjectKey>,
     tombstones: Tombstones,
     /// During a relist, the keys that were listed or written since it started.
     listed: Option<BTreeSet<ObjectKey>>,
@@ -144,24 +143,29 @@ impl<K: CachedResource> Cache<K> {
     }
 
     /// Indexes each object under the keys that `index_by` returns. See [`Self::find`].
-    pub fn with_index(self, index_by: fn(&K) -> Vec<By>) -> Self {
+    pub fn with_index(self, index_by: fn(&K) -> Vec<IndexKey>) -> Self {
         Self { index_by, ..self }
     }
 
     fn set_index(&self, state: &mut State<K>, object: &K, is_present: bool) {
         for by in (self.index_by)(object) {
-            set_link(&mut state.index, by, ObjectKey::of(object), is_present);
+            set_link(
+                &mut state.index,
+                by,
+                ObjectKey::from_object(object),
+                is_present,
+            );
         }
     }
 
     /// Returns the sorted keys of the objects under an index key.
-    pub fn keys(&self, by: &By) -> Vec<ObjectKey> {
+    pub fn keys(&self, by: &IndexKey) -> Vec<ObjectKey> {
         let state = self.state.lock();
         state.index.get(by).into_iter().flatten().cloned().collect()
     }
 
     /// Returns the objects under an index key, sorted by namespace and name.
-    pub fn find(&self, by: &By) -> Vec<Arc<K>> {
+    pub fn find(&self, by: &IndexKey) -> Vec<Arc<K>> {
         let state = self.state.lock();
         let keys = state.index.get(by).into_iter().flatten();
         keys.filter_map(|key| self.get(key)).collect()
@@ -183,8 +187,7 @@ impl<K: CachedResource> Cache<K> {
 
     /// Returns the error if the API server denies listing or watching this kind. The cache is stale
     /// for as long as it does.
-    #[deprecated(note = "access_error")]
-    pub fn refusal(&self) -> Option<String> {
+    pub fn access_error(&self) -> Option<String> {
         self.state.lock().access_error.clone()
     }
 
@@ -207,7 +210,7 @@ impl<K: CachedResource> Cache<K> {
     pub fn put(&self, mut object: K) {
         object.meta_mut().managed_fields = None;
         (self.trim)(&mut object);
-        let key = ObjectKey::of(&object);
+        let key = ObjectKey::from_object(&object);
 
         let mut state = self.state.lock();
         if let Some(listed) = &mut state.listed {
@@ -239,7 +242,7 @@ impl<K: CachedResource> Cache<K> {
             .add(object.meta().uid.as_ref(), version(object));
         // Keep the cached object if it has been recreated since.
         let old = self
-            .get(&ObjectKey::of(object))
+            .get(&ObjectKey::from_object(object))
             .filter(|old| version(&**old) <= version(object));
         self.evict(state, old.into_iter().collect());
     }
@@ -250,7 +253,7 @@ impl<K: CachedResource> Cache<K> {
         let uid = object.meta().uid.as_ref();
         state.tombstones.add(uid, u64::MAX);
         let old = self
-            .get(&ObjectKey::of(object))
+            .get(&ObjectKey::from_object(object))
             .filter(|old| old.meta().uid.as_ref() == uid);
         self.evict(state, old.into_iter().collect());
     }
@@ -278,7 +281,7 @@ impl<K: CachedResource> Cache<K> {
         let mut state = self.state.lock();
         let listed = state.listed.take().unwrap_or_default();
         let mut removed = self.all();
-        removed.retain(|object| !listed.contains(&ObjectKey::of(&**object)));
+        removed.retain(|object| !listed.contains(&ObjectKey::from_object(&**object)));
         for old in &removed {
             state
                 .tombstones
@@ -322,10 +325,10 @@ mod tests {
     #[test]
     fn index_tracks_changes() {
         fn count(cache: &Cache<ConfigMap>, version: &str) -> usize {
-            cache.keys(&By::SystemId(Some(version.into()))).len()
+            cache.keys(&IndexKey::SystemId(Some(version.into()))).len()
         }
         let cache = Cache::new(|_, _| {})
-            .with_index(|map: &ConfigMap| vec![By::SystemId(map.resource_version())]);
+            .with_index(|map: &ConfigMap| vec![IndexKey::SystemId(map.resource_version())]);
 
         for version in [7, 8, 7] {
             cache.put(object("a", "1", version));

@@ -10,20 +10,19 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest delay between two attempts.
-#[deprecated(note = "MAX_BACKOFF")]
-pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+pub const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Exponential backoff up to [`MAX_BACKOFF`], with unlimited attempts.
 pub const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(MIN_BACKOFF)
-    .with_max_delay(LONGEST_PAUSE)
+    .with_max_delay(MAX_BACKOFF)
     .without_max_times();
 
-pub type Result<T, E = ClusterError> = std::result::Result<T, E>;
+pub type Result<T, E = KubeError> = std::result::Result<T, E>;
 
 /// A failed API request. `what` is the verb and the object, such as `get Pod default/a`.
 #[derive(Debug, thiserror::Error)]
-pub enum ClusterError {
+pub enum KubeError {
     #[error("cannot load the client configuration from KUBECONFIG or the pod's ServiceAccount")]
     Config(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("{what}: the API server did not respond within {} s", after.as_secs())]
@@ -59,7 +58,7 @@ pub enum ClusterError {
     NotLeader { what: String },
 }
 
-impl ClusterError {
+impl KubeError {
     /// Whether the error is transient, so that the same request may succeed later.
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -70,8 +69,7 @@ impl ClusterError {
     }
 
     /// Whether authorization, admission or validation rejected the request.
-    #[deprecated(note = "is_rejection")]
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_rejection(&self) -> bool {
         matches!(
             self,
             Self::Forbidden { .. } | Self::NamespaceTerminating { .. } | Self::Invalid { .. }
@@ -80,12 +78,11 @@ impl ClusterError {
 
     /// Whether retries will keep failing until an administrator intervenes.
     pub fn needs_administrator(&self) -> bool {
-        self.is_refusal() || matches!(self, Self::AlreadyExists { .. })
+        self.is_rejection() || matches!(self, Self::AlreadyExists { .. })
     }
 
     /// Whether the object was modified or deleted since it was read.
-    #[deprecated(note = "is_stale")]
-    pub fn is_outdated(&self) -> bool {
+    pub fn is_stale(&self) -> bool {
         matches!(self, Self::Conflict { .. } | Self::NotFound { .. })
     }
 
@@ -138,20 +135,19 @@ pub async fn call<T>(
     what: impl Into<String>,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<T> {
-    call_within(REQUEST_TIMEOUT, what, request).await
+    call_with_timeout(REQUEST_TIMEOUT, what, request).await
 }
 
 /// Like [`call`], with a custom timeout.
-#[deprecated(note = "call_with_timeout")]
-pub async fn call_within<T>(
+pub async fn call_with_timeout<T>(
     timeout: Duration,
     what: impl Into<String>,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<T> {
     match tokio::time::timeout(timeout, request).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(ClusterError::from_kube(what.into(), error)),
-        Err(_) => Err(ClusterError::Timeout {
+        Ok(Err(error)) => Err(KubeError::from_kube(what.into(), error)),
+        Err(_) => Err(KubeError::Timeout {
             what: what.into(),
             after: timeout,
         }),
@@ -165,7 +161,7 @@ where
 {
     request
         .retry(BACKOFF)
-        .when(ClusterError::is_retryable)
+        .when(KubeError::is_retryable)
         .notify(|error, _| {
             tracing::warn!(
                 error = error as &dyn std::error::Error,

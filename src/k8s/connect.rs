@@ -6,7 +6,7 @@ use std::time::Duration;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-use super::call::ClusterError;
+use super::call::KubeError;
 use super::watch::WATCH_TIMEOUT_SECONDS;
 
 /// The `timeoutSeconds` that kube sets on a watch by default.
@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builds a client for the controller or an agent. No request is sent yet.
-pub async fn connect() -> Result<Client, ClusterError> {
+pub async fn connect() -> Result<Client, KubeError> {
     let config = Config::infer().await.map_err(config_error)?;
     build_client(config, WATCH_TIMEOUT_SECONDS)
 }
@@ -24,7 +24,7 @@ pub async fn connect() -> Result<Client, ClusterError> {
 pub async fn connect_to(
     kubeconfig: Option<&Path>,
     context: Option<String>,
-) -> Result<Client, ClusterError> {
+) -> Result<Client, KubeError> {
     let config = if kubeconfig.is_none() && context.is_none() {
         Config::infer().await.map_err(config_error)?
     } else {
@@ -43,7 +43,7 @@ pub async fn connect_to(
     build_client(config, DEFAULT_WATCH_TIMEOUT_SECONDS)
 }
 
-fn build_client(mut config: Config, watch_timeout_seconds: u32) -> Result<Client, ClusterError> {
+fn build_client(mut config: Config, watch_timeout_seconds: u32) -> Result<Client, KubeError> {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.write_timeout = Some(WRITE_TIMEOUT);
     // A watch may be idle until it times out. Other requests have their own, shorter timeout.
@@ -51,6 +51,6 @@ fn build_client(mut config: Config, watch_timeout_seconds: u32) -> Result<Client
     Client::try_from(config).map_err(config_error)
 }
 
-fn config_error(error: impl std::error::Error + Send + Sync + 'static) -> ClusterError {
-    ClusterError::Config(Box::new(error))
+fn config_error(error: impl std::error::Error + Send + Sync + 'static) -> KubeError {
+    KubeError::Config(Box::new(error))
 }

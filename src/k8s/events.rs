@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::call::call;
-use crate::model::lists::cut;
+use crate::model::lists::truncate_text;
 
 /// Maximum number of queued events. Further events are logged and dropped.
 const MAX_QUEUED_EVENTS: usize = 256;
@@ -22,7 +22,7 @@ const MAX_NOTE_LEN: usize = 1000;
 
 /// Builds an event of type `Normal`.
 pub fn normal(reason: &str, note: &str) -> Event {
-    let note = Some(cut(note, MAX_NOTE_LEN));
+    let note = Some(truncate_text(note, MAX_NOTE_LEN));
     Event {
         type_: EventType::Normal,
         reason: reason.into(),

@@ -11,8 +11,8 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
-use super::call::{ClusterError, call, with_retries};
-use crate::model::lists::cut;
+use super::call::{KubeError, call, with_retries};
+use crate::model::lists::truncate_text;
 use crate::model::names::JOB_MANAGED_BY;
 
 /// The feature gate `JobManagedBy` is on by default since Kubernetes 1.32.
@@ -47,14 +47,12 @@ pub fn phase(job: &Job) -> JobPhase {
 }
 
 /// Returns the status patch that marks a Job as started.
-#[deprecated(note = "started_patch")]
-pub fn started(now: Timestamp) -> Value {
+pub fn started_patch(now: Timestamp) -> Value {
     json!({ "status": { "startTime": Time(now) } })
 }
 
 /// Returns the status patch that marks a Job as complete.
-#[deprecated(note = "completed_patch")]
-pub fn completed(job: &Job, now: Timestamp, message: &str) -> Value {
+pub fn completed_patch(job: &Job, now: Timestamp, message: &str) -> Value {
     let conditions = ["SuccessCriteriaMet", "Complete"]
         .map(|type_| condition(type_, "CompletionsReached", message, now));
     let start = start_time(job).unwrap_or(now);
@@ -72,8 +70,7 @@ pub fn completed(job: &Job, now: Timestamp, message: &str) -> Value {
 }
 
 /// Returns the status patch that marks a Job as failed.
-#[deprecated(note = "failed_patch")]
-pub fn failed(job: &Job, now: Timestamp, reason: &str, message: &str) -> Value {
+pub fn failed_patch(job: &Job, now: Timestamp, reason: &str, message: &str) -> Value {
     let conditions =
         ["FailureTarget", "Failed"].map(|type_| condition(type_, reason, message, now));
     let start = start_time(job).unwrap_or(now);
@@ -96,7 +93,7 @@ fn condition(type_: &str, reason: &str, message: &str, now: Timestamp) -> Value 
         "type": type_,
         "status": "True",
         "reason": reason,
-        "message": cut(message, MAX_MESSAGE_LEN),
+        "message": truncate_text(message, MAX_MESSAGE_LEN),
         "lastProbeTime": Time(now),
         "lastTransitionTime": Time(now),
     })
@@ -110,7 +107,7 @@ pub async fn supports_managed_by(
     client: &Client,
     namespace: &str,
     image: &str,
-) -> Result<bool, ClusterError> {
+) -> Result<bool, KubeError> {
     let version =
         with_retries(|| call("get the server version", client.apiserver_version())).await?;
     match dry_run_job(client, namespace, image).await {
@@ -125,7 +122,7 @@ pub async fn supports_managed_by(
 }
 
 /// Returns whether `spec.managedBy` survived the dry run.
-async fn dry_run_job(client: &Client, namespace: &str, image: &str) -> Result<bool, ClusterError> {
+async fn dry_run_job(client: &Client, namespace: &str, image: &str) -> Result<bool, KubeError> {
     let container = Container {
         name: "never".into(),
         image: Some(image.into()),

@@ -16,7 +16,7 @@ use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
 use tokio::sync::watch;
 
-use super::call::{ClusterError, Result, call_within, now};
+use super::call::{KubeError, Result, call_with_timeout, now};
 
 const MIN_RETRY_PERIOD: Duration = Duration::from_millis(100);
 const MAX_RETRY_PERIOD: Duration = Duration::from_secs(2);
@@ -77,11 +77,11 @@ impl Claim {
     }
 
     /// Fails with [`KubeError::NotLeader`] unless this process is the leader.
-    pub fn check(&self, what: &str) -> Result<(), ClusterError> {
+    pub fn check(&self, what: &str) -> Result<(), KubeError> {
         if self.is_held() {
             Ok(())
         } else {
-            Err(ClusterError::NotLeader {
+            Err(KubeError::NotLeader {
                 what: what.to_owned(),
             })
         }
@@ -135,7 +135,7 @@ pub async fn run_election(client: Client, settings: LeaseSettings, claim: Claim)
                     logged_holder = holder;
                 }
             }
-            Err(error) if is_cached && error.is_outdated() => continue,
+            Err(error) if is_cached && error.is_stale() => continue,
             Err(error) => {
                 let next_attempt = Instant::now() + settings.retry_period();
                 if leader_until.is_some_and(|until| next_attempt >= until) {
@@ -167,12 +167,12 @@ pub async fn release(client: Client, settings: &LeaseSettings, claim: &Claim) {
 
 async fn clear_holder(api: &Api<Lease>, settings: &LeaseSettings) -> Result<()> {
     let request = api.get(&settings.name);
-    let mut lease = call_within(RELEASE_TIMEOUT, settings.what("get"), request).await?;
+    let mut lease = call_with_timeout(RELEASE_TIMEOUT, settings.what("get"), request).await?;
     if settings.is_held(&lease) {
         lease.spec.get_or_insert_default().holder_identity = None;
         let params = PostParams::default();
         let request = api.replace(&settings.name, &params, &lease);
-        call_within(RELEASE_TIMEOUT, settings.what("release"), request).await?;
+        call_with_timeout(RELEASE_TIMEOUT, settings.what("release"), request).await?;
     }
     Ok(())
 }
@@ -195,7 +195,9 @@ async fn try_acquire_or_renew(
 
     let existing = match cached {
         Some(lease) => Some(lease),
-        None => call_within(timeout, settings.what("get"), api.get_opt(&settings.name)).await?,
+        None => {
+            call_with_timeout(timeout, settings.what("get"), api.get_opt(&settings.name)).await?
+        }
     };
     let Some(mut lease) = existing else {
         let lease = Lease {
@@ -205,7 +207,7 @@ async fn try_acquire_or_renew(
             },
             spec: Some(leader_spec(settings, LeaseSpec::default())),
         };
-        return call_within(
+        return call_with_timeout(
             timeout,
             settings.what("create"),
             api.create(&params, &lease),
@@ -233,7 +235,7 @@ async fn try_acquire_or_renew(
 
     lease.spec = Some(leader_spec(settings, spec));
     let request = api.replace(&settings.name, &params, &lease);
-    call_within(timeout, settings.what("update"), request).await
+    call_with_timeout(timeout, settings.what("update"), request).await
 }
 
 /// Returns the spec that names this process as the holder.

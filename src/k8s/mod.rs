@@ -18,9 +18,9 @@ pub mod watch;
 
 pub use crate::model::names::ObjectKey;
 pub use api_server::{ApiServer, Namespaced};
-pub use cache::{By, Cache};
-pub use call::{ClusterError, Result, call, call_within};
+pub use cache::{Cache, IndexKey};
+pub use call::{KubeError, Result, call, call_with_timeout};
 pub use connect::{connect, connect_to};
 pub use events::Events;
-pub use patch::difference;
+pub use patch::merge_patch;
 pub use reconciler::{NEVER, NOW, Reconciler};

@@ -8,8 +8,7 @@ use crate::api::OVNChassis;
 /// Returns `status.nodeInfo.systemUUID` in lower case.
 ///
 /// Returns `None` if the firmware provides no real UUID: the value is empty, all zeros or all `f`.
-#[deprecated(note = "system_uuid")]
-pub fn machine_of(node: &Node) -> Option<String> {
+pub fn system_uuid(node: &Node) -> Option<String> {
     let info = node.status.as_ref()?.node_info.as_ref()?;
     let uuid = info.system_uuid.to_lowercase();
     let is_valid = uuid

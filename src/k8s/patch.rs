@@ -5,8 +5,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 /// Returns the merge patch that turns `old` into `new`, or `None` if they are equal.
-#[deprecated(note = "merge_patch")]
-pub fn difference<T: Serialize + PartialEq>(old: &T, new: &T) -> Option<Value> {
+pub fn merge_patch<T: Serialize + PartialEq>(old: &T, new: &T) -> Option<Value> {
     if old == new {
         return None;
     }
@@ -51,9 +50,9 @@ mod tests {
         let old = json!({"same": [1], "gone": 1, "deep": {"a": 1, "b": 2}});
         let new = json!({"same": [1], "deep": {"a": 1, "b": 3}, "new": {"c": 1}});
         assert_eq!(
-            difference(&old, &new),
+            merge_patch(&old, &new),
             Some(json!({"gone": null, "deep": {"b": 3}, "new": {"c": 1}}))
         );
-        assert_eq!(difference(&old, &old), None);
+        assert_eq!(merge_patch(&old, &old), None);
     }
 }

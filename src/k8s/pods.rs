@@ -28,22 +28,20 @@ pub struct PodView {
     pub running: bool,
     pub ready: bool,
     /// The pod has a deletion timestamp.
-    #[deprecated(note = "terminating")]
-    pub ending: bool,
+    pub terminating: bool,
     pub created: Option<Timestamp>,
     /// The `controller-revision-hash` of the pod template.
     pub revision: String,
 }
 
 impl PodView {
-    #[deprecated(note = "from_pod")]
-    pub fn of(pod: &Pod) -> Self {
+    pub fn from_pod(pod: &Pod) -> Self {
         Self {
             uid: pod.uid().unwrap_or_default(),
             component: label(pod, COMPONENT_LABEL).to_owned(),
             running: all_containers_running(pod),
             ready: is_ready(pod),
-            ending: is_terminating(pod),
+            terminating: is_terminating(pod),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
             revision: label(pod, "controller-revision-hash").to_owned(),
         }
@@ -165,8 +163,7 @@ fn all_containers_running(pod: &Pod) -> bool {
 }
 
 /// Whether the pod is in a terminal phase: its processes have exited and only the object remains.
-#[deprecated(note = "is_terminated")]
-pub fn is_over(pod: &Pod) -> bool {
+pub fn is_terminated(pod: &Pod) -> bool {
     matches!(
         pod.status.as_ref().and_then(|s| s.phase.as_deref()),
         Some("Succeeded" | "Failed")
@@ -183,7 +180,7 @@ pub fn older_than<'a>(pods: &'a [PodView], pod: &'a PodView) -> impl Iterator<It
 /// Returns the pods that are waiting to take over from an older pod.
 pub fn standbys(pods: &[PodView]) -> impl Iterator<Item = &PodView> {
     pods.iter()
-        .filter(|pod| !pod.ending && !pod.ready && older_than(pods, pod).next().is_some())
+        .filter(|pod| !pod.terminating && !pod.ready && older_than(pods, pod).next().is_some())
 }
 
 /// When an agent pod became unready. Ordered by the end of the grace period.
@@ -199,8 +196,7 @@ struct Unready<'a> {
 ///
 /// Agents only report changes, so the last report of a powered-off node would otherwise be trusted
 /// forever.
-#[deprecated(note = "unreachable_agents")]
-pub fn silent<'a>(
+pub fn unreachable_agents<'a>(
     pods: impl IntoIterator<Item = &'a Pod>,
     now: Timestamp,
 ) -> BTreeMap<String, String> {
@@ -257,7 +253,7 @@ fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
 
 /// Whether the kubelet has yet to start one of the pod's containers.
 pub fn is_starting(pod: &Pod) -> bool {
-    !is_terminating(pod) && !is_over(pod) && !all_containers_running(pod)
+    !is_terminating(pod) && !is_terminated(pod) && !all_containers_running(pod)
 }
 
 /// Describes why the pod cannot start, if its status reports a cause.
@@ -266,7 +262,7 @@ pub fn start_failure(pod: &Pod) -> Option<String> {
         return None;
     }
     let status = pod.status.as_ref()?;
-    if is_over(pod) {
+    if is_terminated(pod) {
         // Report rejections by kubelet admission, except those expected during a node shutdown.
         let reason = status.reason.as_ref()?;
         let message = status.message.as_ref()?;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::cache::{Cache, CachedResource};
-use super::call::{BACKOFF, ClusterError, LONGEST_PAUSE, Result};
+use super::call::{BACKOFF, KubeError, MAX_BACKOFF, Result};
 use crate::model::names::ObjectKey;
 
 /// Requeue immediately. Return this after a write, which does not enqueue the object by itself.
@@ -43,8 +43,7 @@ pub struct Reconciler {
 
 impl Reconciler {
     /// Enqueues objects without blocking. A reconcile never enqueues its own object.
-    #[deprecated(note = "enqueue")]
-    pub fn wake(&self, keys: impl IntoIterator<Item = ObjectKey>) {
+    pub fn enqueue(&self, keys: impl IntoIterator<Item = ObjectKey>) {
         let own = CURRENT
             .try_with(|(reconciler, key)| std::ptr::eq(&**reconciler, self).then(|| key.clone()));
         let own = own.unwrap_or_default();
@@ -76,7 +75,11 @@ impl Reconciler {
             (M, Option<ExponentialBackoff>),
         >::new()));
         let reconcile = |object: Arc<K>, ctx: Arc<C>| {
-            let (key, states, store) = (ObjectKey::of(&*object), states.clone(), cache.store());
+            let (key, states, store) = (
+                ObjectKey::from_object(&*object),
+                states.clone(),
+                cache.store(),
+            );
             CURRENT.scope((self.clone(), key.clone()), async move {
                 // kube never reconciles the same object concurrently.
                 let (mut state, mut backoff) = states.lock().remove(&key).unwrap_or_default();
@@ -117,7 +120,7 @@ fn requeue_after(
     match result.inspect(|_| *backoff = None) {
         Ok(delay) => delay,
         // Another client modified the object. The cache already holds the new version.
-        Err(ClusterError::Conflict { .. }) => NOW,
+        Err(KubeError::Conflict { .. }) => NOW,
         Err(error) => {
             tracing::warn!(
                 object = %key,
@@ -128,8 +131,8 @@ fn requeue_after(
                 .get_or_insert_with(|| BACKOFF.with_max_delay(MAX_REJECTION_BACKOFF).build())
                 .next();
             delay
-                .filter(|delay| *delay < LONGEST_PAUSE || error.needs_administrator())
-                .unwrap_or(LONGEST_PAUSE)
+                .filter(|delay| *delay < MAX_BACKOFF || error.needs_administrator())
+                .unwrap_or(MAX_BACKOFF)
         }
     }
 }

@@ -13,8 +13,7 @@ use super::call::BACKOFF;
 
 /// What a watch does if its kind is not installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated(note = "OnMissingKind")]
-pub enum Absent {
+pub enum OnMissingKind {
     /// Leave the cache unsynced until the kind is installed.
     Wait,
     /// Mark the cache as synced and empty, and keep retrying. This also applies if the initial list
@@ -27,12 +26,11 @@ pub enum Absent {
 pub const WATCH_TIMEOUT_SECONDS: u32 = 60;
 
 /// Watches one kind and keeps `cache` up to date. Errors are retried forever.
-#[deprecated(note = "watch_into_cache")]
-pub async fn follow<K: CachedResource>(
+pub async fn watch_into_cache<K: CachedResource>(
     api: Api<K>,
     config: watcher::Config,
     cache: &Cache<K>,
-    on_missing: Absent,
+    on_missing: OnMissingKind,
 ) -> Infallible {
     feed(
         watcher(api, config.timeout(WATCH_TIMEOUT_SECONDS)),
@@ -63,7 +61,7 @@ impl<'a> Watches<'a> {
         self,
         cache: &'a Cache<K>,
         labels: &str,
-        on_missing: Absent,
+        on_missing: OnMissingKind,
     ) -> Self {
         self.with_config(cache, watcher::Config::default().labels(labels), on_missing)
     }
@@ -73,7 +71,7 @@ impl<'a> Watches<'a> {
         self,
         cache: &'a Cache<K>,
         name: &str,
-        on_missing: Absent,
+        on_missing: OnMissingKind,
     ) -> Self {
         let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
         self.with_config(cache, config, on_missing)
@@ -83,11 +81,11 @@ impl<'a> Watches<'a> {
         mut self,
         cache: &'a Cache<K>,
         config: watcher::Config,
-        on_missing: Absent,
+        on_missing: OnMissingKind,
     ) -> Self {
         let api = Api::all(self.client.clone());
         self.watches
-            .push(Box::pin(follow(api, config, cache, on_missing)));
+            .push(Box::pin(watch_into_cache(api, config, cache, on_missing)));
         self.synced.push(Box::pin(cache.wait_for_sync()));
         self
     }
@@ -105,7 +103,7 @@ impl<'a> Watches<'a> {
 async fn feed<K: CachedResource>(
     events: impl Stream<Item = watcher::Result<Event<K>>>,
     cache: &Cache<K>,
-    on_missing: Absent,
+    on_missing: OnMissingKind,
 ) -> Infallible {
     let kind = K::kind(&());
     let mut events = std::pin::pin!(events);
@@ -128,7 +126,7 @@ async fn feed<K: CachedResource>(
             }
             Some(Err(error)) => {
                 let code = status_code(&error);
-                let is_optional = on_missing == Absent::AssumeEmpty;
+                let is_optional = on_missing == OnMissingKind::AssumeEmpty;
                 let is_missing = code == Some(404);
                 let is_denied = matches!(code, Some(401 | 403));
                 if is_optional && (is_missing || (is_denied && !cache.is_synced())) {
@@ -179,7 +177,7 @@ mod tests {
     fn feed_now(
         events: Vec<watcher::Result<Event<ConfigMap>>>,
         cache: &Cache<ConfigMap>,
-        on_missing: Absent,
+        on_missing: OnMissingKind,
     ) {
         let events = futures::stream::iter(events).chain(futures::stream::pending());
         let _ = feed(events, cache, on_missing).now_or_never();
@@ -187,14 +185,17 @@ mod tests {
 
     #[tokio::test]
     async fn records_forbidden_list() {
-        for (on_missing, is_synced) in [(Absent::AssumeEmpty, true), (Absent::Wait, false)] {
+        for (on_missing, is_synced) in [
+            (OnMissingKind::AssumeEmpty, true),
+            (OnMissingKind::Wait, false),
+        ] {
             let cache = Cache::new(|_, _| {});
             let forbidden = list_error(403, "Forbidden", "configmaps is forbidden");
             feed_now(vec![forbidden], &cache, on_missing);
             assert_eq!(cache.is_synced(), is_synced);
             assert!(
                 cache
-                    .refusal()
+                    .access_error()
                     .is_some_and(|why| why.contains("configmaps is forbidden"))
             );
             feed_now(
@@ -202,7 +203,7 @@ mod tests {
                 &cache,
                 on_missing,
             );
-            assert_eq!(cache.refusal(), None);
+            assert_eq!(cache.access_error(), None);
         }
     }
 
@@ -220,7 +221,7 @@ mod tests {
         let events = futures::stream::iter(attempts.flatten());
         let cache = Cache::<ConfigMap>::new(|_, _| {});
 
-        let watch = feed(events, &cache, Absent::AssumeEmpty);
+        let watch = feed(events, &cache, OnMissingKind::AssumeEmpty);
         assert!(
             tokio::time::timeout(Duration::from_secs(1), watch)
                 .await

@@ -59,11 +59,9 @@ pub struct Certificate {
     /// The DER-encoded `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
     /// The start of the validity period.
-    #[deprecated(note = "not_before")]
-    pub from: Timestamp,
+    pub not_before: Timestamp,
     /// The end of the validity period.
-    #[deprecated(note = "not_after")]
-    pub until: Timestamp,
+    pub not_after: Timestamp,
 }
 
 impl Certificate {
@@ -79,8 +77,8 @@ impl Certificate {
         Some(Self {
             name: common_name(certificate.subject())?,
             public_key: certificate.public_key().raw.to_vec(),
-            from: Timestamp::from_second(validity.not_before.timestamp()).ok()?,
-            until: Timestamp::from_second(validity.not_after.timestamp()).ok()?,
+            not_before: Timestamp::from_second(validity.not_before.timestamp()).ok()?,
+            not_after: Timestamp::from_second(validity.not_after.timestamp()).ok()?,
         })
     }
 }

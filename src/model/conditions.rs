@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-use super::lists::cut;
+use super::lists::truncate_text;
 
 /// Condition types of an OVNChassis.
 pub mod chassis {
@@ -86,7 +86,7 @@ pub fn set_condition(
         type_: spec.type_.to_owned(),
         status: status.to_owned(),
         reason: spec.reason.to_owned(),
-        message: cut(&spec.message, MAX_MESSAGE_BYTES),
+        message: truncate_text(&spec.message, MAX_MESSAGE_BYTES),
         observed_generation: generation,
         last_transition_time,
     };

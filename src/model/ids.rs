@@ -4,7 +4,7 @@ use derive_more::{Display, From};
 use serde::Serialize;
 
 use super::hash::sha256_hex;
-use super::lists::cut;
+use super::lists::truncate_text;
 
 /// The name of a Kubernetes Node: a DNS subdomain of up to 253 characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Display, From)]
@@ -66,7 +66,10 @@ impl SystemId {
             return Err(ParseSystemIdError::Empty);
         }
         if text.len() > Self::MAX_LEN {
-            return Err(ParseSystemIdError::TooLong(cut(text, MAX_QUOTED_BYTES)));
+            return Err(ParseSystemIdError::TooLong(truncate_text(
+                text,
+                MAX_QUOTED_BYTES,
+            )));
         }
         if !text.chars().all(is_id_character) {
             return Err(ParseSystemIdError::InvalidCharacter(text.to_owned()));

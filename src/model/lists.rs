@@ -1,8 +1,7 @@
 //! Formatting of counts, name lists and long strings for messages.
 
 /// Formats a count with a regular English noun: `1 port`, `2 ports`.
-#[deprecated(note = "format_count")]
-pub fn count(number: usize, noun: &str) -> String {
+pub fn format_count(number: usize, noun: &str) -> String {
     if number == 1 {
         format!("1 {noun}")
     } else {
@@ -11,8 +10,7 @@ pub fn count(number: usize, noun: &str) -> String {
 }
 
 /// Truncates `text` to at most `max_bytes`, including the `…` that marks the truncation.
-#[deprecated(note = "truncate_text")]
-pub fn cut(text: &str, max_bytes: usize) -> String {
+pub fn truncate_text(text: &str, max_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text.to_owned();
     }
@@ -23,8 +21,7 @@ pub fn cut(text: &str, max_bytes: usize) -> String {
 }
 
 /// Joins the first eight names with commas and appends `and N more` for the rest.
-#[deprecated(note = "format_name_list")]
-pub fn some_of(names: &[String]) -> String {
+pub fn format_name_list(names: &[String]) -> String {
     const MAX_NAMES: usize = 8;
 
     match names.split_at_checked(MAX_NAMES) {
@@ -41,7 +38,7 @@ mod tests {
 
     #[test]
     fn truncates_at_char_boundary() {
-        assert_eq!(cut("ääää", 8), "ääää");
-        assert_eq!(cut("ääää", 7), "ää…");
+        assert_eq!(truncate_text("ääää", 8), "ääää");
+        assert_eq!(truncate_text("ääää", 7), "ää…");
     }
 }

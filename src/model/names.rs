@@ -78,8 +78,7 @@ impl ObjectKey {
     }
 
     /// The key of `object`.
-    #[deprecated(note = "from_object")]
-    pub fn of<K: Resource>(object: &K) -> Self {
+    pub fn from_object<K: Resource>(object: &K) -> Self {
         Self::new(object.namespace().unwrap_or_default(), object.name_any())
     }
 
@@ -114,8 +113,7 @@ impl ObjectKey {
 
     /// The name of a per-OVNChassis resource, such as a DaemonSet, the agents' ServiceAccount or
     /// the `nodes` ConfigMap.
-    #[deprecated(note = "resource_name")]
-    pub fn named(&self, component: &str) -> String {
+    pub fn resource_name(&self, component: &str) -> String {
         format!("{}-{component}", self.name)
     }
 
@@ -155,7 +153,7 @@ mod tests {
             assert!(chassis.job(kind, &node).len() <= 63, "{kind}");
         }
         assert!(chassis.owner_label_value().len() <= 63);
-        assert!(chassis.named(COMPONENT_OVN_CONTROLLER).len() <= 63);
+        assert!(chassis.resource_name(COMPONENT_OVN_CONTROLLER).len() <= 63);
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub enum Reason {
     /// The issuer has not signed the node's certificate yet.
     CertificateNotSigned,
     /// The node matches its spec.
-    AsDesired,
+    UpToDate,
     /// Gateway ports are moving to other chassis.
     MovingTraffic,
     /// The gateway's traffic has been moved away while its pods are replaced.
@@ -28,7 +28,7 @@ pub enum Reason {
     /// The gateway's traffic has been moved away because it is cordoned or parked.
     Parked,
     /// The gateway is parked, but no other chassis can take some of its ports.
-    PortsStay,
+    PortsNotMovable,
     /// The agent has yet to update `enable-chassis-as-gw`.
     GatewayFlag,
     /// The node's gateway rows are being removed from the Northbound database.
@@ -36,25 +36,25 @@ pub enum Reason {
     /// Both databases confirmed that the node has no gateway assignments left.
     NorthboundConfirmed,
     /// Another client keeps recreating the removed gateway rows.
-    RowsComeBack,
+    GatewayRowsRecreated,
     /// Ports would be left without any gateway.
     LastGateway,
     /// Every possible successor is itself being drained or updated.
     SuccessorBusy,
     /// More nodes are leaving than the disruption budget allows.
-    TooManyLeave,
+    DisruptionBudgetExceeded,
     /// The controller has no current view of an OVN database.
     DatabaseNotSynced,
     /// A Job with the required name exists and has a different owner.
     JobNameTaken,
     /// The node's pods are terminating.
-    PodsEnding,
+    PodsTerminating,
     /// The chassis is being deleted from the Southbound database.
     DeletingRows,
     /// The node's maintenance Job failed.
     JobFailed,
     /// The API server denied a request of the controller.
-    NotAllowed,
+    PermissionDenied,
 }
 
 impl Reason {
@@ -67,11 +67,17 @@ impl Reason {
         use Reason::*;
         match self {
             WaitingForAgent | DuplicateSystemID | InvalidSystemID | ForeignSystemID
-            | TunnelAddressTaken | SettingsChanged | AsDesired | NorthboundConfirmed => IDLE,
-            CertificateNotSigned | Parked | PortsStay | LastGateway | SuccessorBusy
-            | TooManyLeave | DatabaseNotSynced | PodsEnding => DEFERRED,
+            | TunnelAddressTaken | SettingsChanged | UpToDate | NorthboundConfirmed => IDLE,
+            CertificateNotSigned
+            | Parked
+            | PortsNotMovable
+            | LastGateway
+            | SuccessorBusy
+            | DisruptionBudgetExceeded
+            | DatabaseNotSynced
+            | PodsTerminating => DEFERRED,
             MovingTraffic | RollingGateway | GatewayFlag | MovingGateways | DeletingRows => RUNNING,
-            RowsComeBack | JobNameTaken | NotAllowed => ERROR,
+            GatewayRowsRecreated | JobNameTaken | PermissionDenied => ERROR,
             JobFailed => JOB_FAILED,
         }
     }

@@ -7,8 +7,7 @@
 /// With the `failpoints` feature, the process kills itself with SIGKILL if the environment variable
 /// `OVN_CHASSIS_STOP_AT` equals `name`. Without the feature, this is a no-op.
 #[inline]
-#[deprecated(note = "fail_point")]
-pub fn step(name: &str) {
+pub fn fail_point(name: &str) {
     #[cfg(feature = "failpoints")]
     crash_if_selected(name);
     #[cfg(not(feature = "failpoints"))]

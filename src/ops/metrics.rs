@@ -9,8 +9,7 @@ use prometheus_client::registry::{Metric, Registry};
 
 /// The description of a metric, from which the reference documentation is generated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[deprecated(note = "MetricInfo")]
-pub struct Described {
+pub struct MetricInfo {
     /// The name as scraped, with prefix and suffix.
     pub name: String,
     /// `counter`, `gauge` or `histogram`.
@@ -28,7 +27,7 @@ pub struct Metrics(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     registry: Registry,
-    descriptions: Vec<Described>,
+    descriptions: Vec<MetricInfo>,
     update: Option<Box<dyn Fn() + Send>>,
 }
 
@@ -53,7 +52,7 @@ impl Metrics {
 
         let mut state = self.0.lock();
         state.registry.register(&name, help, metric.clone());
-        state.descriptions.push(Described {
+        state.descriptions.push(MetricInfo {
             name: name + suffix,
             kind,
             help,
@@ -62,8 +61,7 @@ impl Metrics {
     }
 
     /// Lists all registered metrics, sorted by name.
-    #[deprecated(note = "descriptions")]
-    pub fn described(&self) -> Vec<Described> {
+    pub fn descriptions(&self) -> Vec<MetricInfo> {
         let mut descriptions = self.0.lock().descriptions.clone();
         descriptions.sort();
         descriptions

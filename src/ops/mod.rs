@@ -7,15 +7,14 @@ pub mod one_thread;
 pub mod shutdown;
 pub mod telemetry;
 
-pub use fail_point::step;
+pub use fail_point::fail_point;
 pub use http::Health;
 pub use metrics::Metrics;
 pub use shutdown::Shutdown;
 pub use telemetry::LogFormat;
 
 /// Formats an error and its sources as a single line.
-#[deprecated(note = "format_error_chain")]
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |cause| cause.source()) {
         let cause = cause.to_string();

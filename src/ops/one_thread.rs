@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 
-use super::{LogFormat, chain, telemetry};
+use super::{LogFormat, format_error_chain, telemetry};
 
 /// Initializes logging and runs `future` to completion.
 ///
@@ -18,9 +18,9 @@ pub fn run(future: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
     match block_on(future) {
         Ok(code) => code,
         Err(error) => {
-            let message = chain(error.as_ref());
+            let message = format_error_chain(error.as_ref());
             tracing::error!("{message}");
-            telemetry::say_last(&message);
+            telemetry::write_termination_log(&message);
             ExitCode::FAILURE
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::ValueEnum;
 use tracing_subscriber::EnvFilter;
 
-use crate::model::lists::cut;
+use crate::model::lists::truncate_text;
 
 /// Environment variable with the log filter, in [`EnvFilter`] syntax. Overrides `RUST_LOG`.
 const FILTER_ENV_VAR: &str = "OVN_CHASSIS_LOG";
@@ -59,15 +59,15 @@ fn install_subscriber(format: LogFormat, filter: EnvFilter) -> bool {
 }
 
 /// Writes the termination message that `kubectl describe pod` shows. A no-op outside a container.
-#[deprecated(note = "write_termination_log")]
-pub fn say_last(message: &str) {
+pub fn write_termination_log(message: &str) {
     // The kubelet creates the file. Creating it anywhere else would litter /dev.
     let path = Path::new("/dev/termination-log");
     if !path.exists() {
         return;
     }
 
-    if let Err(error) = std::fs::write(path, cut(message, MAX_TERMINATION_MESSAGE_BYTES)) {
+    if let Err(error) = std::fs::write(path, truncate_text(message, MAX_TERMINATION_MESSAGE_BYTES))
+    {
         tracing::warn!(%error, "cannot write the termination message");
     }
 }

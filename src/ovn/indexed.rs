@@ -6,12 +6,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::model::ids::SystemId;
-use crate::ovsdb::{Change, Client, ClientError, Fault, Followed, Row, Status, Uuid, ValueError};
+use crate::ovsdb::{
+    Change, Client, ClientError, ConnectionError, MonitorRequest, Row, Status, Uuid, ValueError,
+};
 
 /// The chassis and ports affected by a database update.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[deprecated(note = "Affected")]
-pub struct Concerned {
+pub struct Affected {
     pub chassis: BTreeSet<SystemId>,
     /// Gateway ports, by Northbound name.
     pub ports: BTreeSet<String>,
@@ -34,7 +35,7 @@ pub trait Index: Default + Send + Sync + 'static {
     const DATABASE: &str;
 
     /// The tables, columns and rows to monitor.
-    fn tables() -> BTreeMap<String, Followed>;
+    fn tables() -> BTreeMap<String, MonitorRequest>;
 
     /// Adds the row, or removes it if `present` is false. Returns the affected chassis and ports.
     fn set(
@@ -43,11 +44,11 @@ pub trait Index: Default + Send + Sync + 'static {
         uuid: Uuid,
         row: &Row,
         present: bool,
-    ) -> Result<Concerned, ValueError>;
+    ) -> Result<Affected, ValueError>;
 
     /// Replaces the old version of a row with the new one and extends `affected`. Rows that cannot
     /// be parsed are logged and skipped.
-    fn apply(&mut self, change: &Change, affected: &mut Concerned) {
+    fn apply(&mut self, change: &Change, affected: &mut Affected) {
         for (row, present) in [(&change.old, false), (&change.new, true)] {
             let Some(row) = row else {
                 continue;
@@ -83,10 +84,9 @@ pub struct Indexed<I> {
 
 impl<I: Index> Indexed<I> {
     /// Starts monitoring the index's tables. `on_change` runs after each update and must not block.
-    #[deprecated(note = "monitor")]
-    pub fn follow(
+    pub fn monitor(
         client: &Client,
-        on_change: impl Fn(Concerned) + Send + 'static,
+        on_change: impl Fn(Affected) + Send + 'static,
     ) -> Result<Self, ClientError> {
         let (sender, state) = watch::channel(State {
             index: I::default(),
@@ -94,7 +94,7 @@ impl<I: Index> Indexed<I> {
         });
 
         let observer = move |update: Option<(&_, Vec<Change>)>| {
-            let mut affected = Concerned::default();
+            let mut affected = Affected::default();
             sender.send_modify(|state| {
                 state.is_synced = update.is_some();
                 for change in update.into_iter().flat_map(|(_, changes)| changes) {
@@ -119,10 +119,11 @@ impl<I: Index> Indexed<I> {
 
     /// Like [`Self::read`], but reports why the index is out of sync.
     pub fn try_read<T>(&self, read: impl FnOnce(&I) -> T) -> Result<T, NotSynced> {
-        self.read(read).ok_or_else(|| match self.fault() {
-            Some(error) => NotSynced::Disconnected(error),
-            None => NotSynced::Pending(I::DATABASE),
-        })
+        self.read(read)
+            .ok_or_else(|| match self.connection_error() {
+                Some(error) => NotSynced::Disconnected(error),
+                None => NotSynced::Pending(I::DATABASE),
+            })
     }
 
     /// Whether the index is in sync with the database.
@@ -131,22 +132,26 @@ impl<I: Index> Indexed<I> {
     }
 
     /// Whether the server is reachable but has no Raft leader or lags behind its cluster.
-    #[deprecated(note = "is_server_unusable")]
-    pub fn is_unfit(&self) -> bool {
+    pub fn is_server_unusable(&self) -> bool {
         match &*self.client.status().borrow() {
-            Status::Away { fault, .. } => matches!(**fault, Fault::Unfit(_)),
+            Status::Disconnected { cause: fault, .. } => {
+                matches!(**fault, ConnectionError::Unusable(_))
+            }
             _ => false,
         }
     }
 
     /// Describes why the connection is down. Returns `None` while connected and before the first
     /// attempt has finished.
-    #[deprecated(note = "connection_error")]
-    pub fn fault(&self) -> Option<String> {
-        let Status::Away { endpoint, fault } = self.client.status().borrow().clone() else {
+    pub fn connection_error(&self) -> Option<String> {
+        let Status::Disconnected {
+            endpoint,
+            cause: fault,
+        } = self.client.status().borrow().clone()
+        else {
             return None;
         };
-        if matches!(*fault, Fault::NotYet) {
+        if matches!(*fault, ConnectionError::NotConnectedYet) {
             return None;
         }
 
@@ -154,8 +159,7 @@ impl<I: Index> Indexed<I> {
     }
 
     /// Waits until the index is in sync and satisfies `predicate`. Returns false on timeout.
-    #[deprecated(note = "wait_for")]
-    pub async fn until(&self, timeout: Duration, predicate: impl Fn(&I) -> bool) -> bool {
+    pub async fn wait_for(&self, timeout: Duration, predicate: impl Fn(&I) -> bool) -> bool {
         let mut state = self.state.clone();
         let satisfied = state.wait_for(|state| state.is_synced && predicate(&state.index));
         matches!(tokio::time::timeout(timeout, satisfied).await, Ok(Ok(_)))
@@ -176,7 +180,7 @@ pub(super) mod tests {
 
     impl<I: Index> Database<I> {
         /// Inserts, replaces or (with `None`) deletes a row.
-        pub fn put(&mut self, table: &str, number: u128, row: Option<Row>) -> Concerned {
+        pub fn put(&mut self, table: &str, number: u128, row: Option<Row>) -> Affected {
             let uuid = Uuid::from_u128(number);
             let new = row.map(Arc::new);
             let old = self.rows.remove(&uuid);
@@ -188,7 +192,7 @@ pub(super) mod tests {
                 old,
                 new,
             };
-            let mut affected = Concerned::default();
+            let mut affected = Affected::default();
             self.index.apply(&change, &mut affected);
             affected
         }

@@ -24,8 +24,7 @@ pub enum OvnError {
     NotSynced(#[from] NotSynced),
     /// No connection to the database is configured.
     #[error("{0}")]
-    #[deprecated(note = "NotConfigured")]
-    Unread(String),
+    NotConfigured(String),
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The database has an unexpected schema. Retrying does not help.
@@ -34,8 +33,7 @@ pub enum OvnError {
     /// Another client changed rows that the transaction depends on, so it was aborted. Plan it
     /// again from the current state.
     #[error("{what}: {source}")]
-    #[deprecated(note = "Conflict")]
-    Changed { what: String, source: ClientError },
+    Conflict { what: String, source: ClientError },
 }
 
 /// Commits a guarded transaction and returns the number of deleted rows.
@@ -50,7 +48,7 @@ async fn commit(
     let outcomes = match client.transact(plan, timeout).await {
         Ok(outcomes) => outcomes,
         Err(source) if is_conflict(&source) => {
-            return Err(OvnError::Changed {
+            return Err(OvnError::Conflict {
                 what: describe_conflict(),
                 source,
             });

@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::indexed::{Concerned, Index};
+use super::indexed::{Affected, Index};
 use super::{OvnError, commit, fetch_if_supported};
 use crate::model::ids::SystemId;
 use crate::model::links::{Links, set_entry, set_link};
-use crate::model::lists::cut;
-use crate::ovsdb::{Client, Condition, Followed, Operation, Outcome, Row, Uuid, ValueError};
+use crate::model::lists::truncate_text;
+use crate::ovsdb::{Client, Condition, MonitorRequest, Operation, Outcome, Row, Uuid, ValueError};
 
 /// A row of the `Chassis` table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated(note = "Registration")]
-pub struct Registered {
+pub struct Registration {
     pub uuid: Uuid,
     /// Often an FQDN, and not necessarily the name of the Kubernetes Node.
     pub hostname: String,
@@ -24,7 +23,7 @@ pub struct Registered {
 /// Indexes chassis by name and tunnel address, and gateway ports by chassis.
 #[derive(Debug, Default)]
 pub struct ChassisIndex {
-    registered: BTreeMap<SystemId, Registered>,
+    registered: BTreeMap<SystemId, Registration>,
     names: BTreeMap<Uuid, SystemId>,
     /// `Chassis_Private` and `Encap` rows, which can outlive their `Chassis` row.
     dependent_rows: Links<SystemId, Uuid>,
@@ -55,25 +54,31 @@ impl Index for ChassisIndex {
     const DATABASE: &str = "Southbound";
 
     /// Excludes bindings other than gateway ports, and columns that change constantly.
-    fn tables() -> BTreeMap<String, Followed> {
-        let gateway_ports = Followed {
+    fn tables() -> BTreeMap<String, MonitorRequest> {
+        let gateway_ports = MonitorRequest {
             any_of: ["chassisredirect", "external"]
                 .map(|kind| Condition::equals("type", kind))
                 .to_vec(),
-            ..Followed::columns(&["logical_port", "chassis"])
+            ..MonitorRequest::columns(&["logical_port", "chassis"])
         };
         BTreeMap::from([
             (
                 "Chassis".to_owned(),
-                Followed::columns(&["name", "hostname", "other_config", "external_ids"]),
+                MonitorRequest::columns(&["name", "hostname", "other_config", "external_ids"]),
             ),
-            ("Chassis_Private".to_owned(), Followed::columns(&["name"])),
+            (
+                "Chassis_Private".to_owned(),
+                MonitorRequest::columns(&["name"]),
+            ),
             (
                 "Encap".to_owned(),
-                Followed::columns(&["chassis_name", "ip"]),
+                MonitorRequest::columns(&["chassis_name", "ip"]),
             ),
             ("Port_Binding".to_owned(), gateway_ports),
-            ("SB_Global".to_owned(), Followed::columns(&["options"])),
+            (
+                "SB_Global".to_owned(),
+                MonitorRequest::columns(&["options"]),
+            ),
         ])
     }
 
@@ -83,7 +88,7 @@ impl Index for ChassisIndex {
         uuid: Uuid,
         row: &Row,
         present: bool,
-    ) -> Result<Concerned, ValueError> {
+    ) -> Result<Affected, ValueError> {
         match table {
             "SB_Global" => self.set_global(uuid, row, present),
             "Port_Binding" => self.set_binding(row, present),
@@ -94,27 +99,22 @@ impl Index for ChassisIndex {
     }
 }
 
-fn affects_chassis(name: SystemId) -> Concerned {
-    Concerned {
+fn affects_chassis(name: SystemId) -> Affected {
+    Affected {
         chassis: [name].into(),
-        ..Concerned::default()
+        ..Affected::default()
     }
 }
 
 impl ChassisIndex {
-    fn set_global(
-        &mut self,
-        uuid: Uuid,
-        row: &Row,
-        present: bool,
-    ) -> Result<Concerned, ValueError> {
+    fn set_global(&mut self, uuid: Uuid, row: &Row, present: bool) -> Result<Affected, ValueError> {
         if let Some(version) = row.map_entry("options", "northd_internal_version")? {
             set_entry(&mut self.northd_versions, uuid, version.to_owned(), present);
         }
-        Ok(Concerned::default())
+        Ok(Affected::default())
     }
 
-    fn set_binding(&mut self, row: &Row, present: bool) -> Result<Concerned, ValueError> {
+    fn set_binding(&mut self, row: &Row, present: bool) -> Result<Affected, ValueError> {
         let binding = row.text("logical_port")?;
         // `cr-lrp0` is the chassisredirect binding of the router port `lrp0`.
         let port = binding.strip_prefix("cr-").unwrap_or(binding).to_owned();
@@ -126,7 +126,7 @@ impl ChassisIndex {
         }
 
         let name = chassis.and_then(|chassis| self.names.get(&chassis).cloned());
-        Ok(Concerned {
+        Ok(Affected {
             chassis: name.into_iter().collect(),
             ports: [port].into(),
         })
@@ -137,7 +137,7 @@ impl ChassisIndex {
         uuid: Uuid,
         row: &Row,
         present: bool,
-    ) -> Result<Concerned, ValueError> {
+    ) -> Result<Affected, ValueError> {
         let name = SystemId::new(row.text("name")?);
         set_entry(&mut self.names, uuid, name.clone(), present);
 
@@ -147,7 +147,7 @@ impl ChassisIndex {
             .get(&name)
             .is_some_and(|known| known.uuid == uuid);
         if present || is_current_row {
-            let registration = Registered {
+            let registration = Registration {
                 uuid,
                 hostname: row.text("hostname")?.to_owned(),
                 networks: parse_physical_networks(row)?,
@@ -162,13 +162,13 @@ impl ChassisIndex {
         uuid: Uuid,
         row: &Row,
         present: bool,
-    ) -> Result<Concerned, ValueError> {
+    ) -> Result<Affected, ValueError> {
         let name = SystemId::new(row.text("name")?);
         set_link(&mut self.dependent_rows, name.clone(), uuid, present);
         Ok(affects_chassis(name))
     }
 
-    fn set_encap(&mut self, uuid: Uuid, row: &Row, present: bool) -> Result<Concerned, ValueError> {
+    fn set_encap(&mut self, uuid: Uuid, row: &Row, present: bool) -> Result<Affected, ValueError> {
         let name = SystemId::new(row.text("chassis_name")?);
         set_link(&mut self.dependent_rows, name.clone(), uuid, present);
 
@@ -186,11 +186,11 @@ impl ChassisIndex {
         const MAX_LENGTH: usize = 64;
         // The format is `VERSION-SCHEMA-ACTIONS.MINOR`.
         let version = self.northd_versions.values().next()?.split('-').next()?;
-        Some(cut(version, MAX_LENGTH))
+        Some(truncate_text(version, MAX_LENGTH))
     }
 
     /// The chassis' row, if it is registered.
-    pub fn registered(&self, chassis: &SystemId) -> Option<&Registered> {
+    pub fn registered(&self, chassis: &SystemId) -> Option<&Registration> {
         self.registered.get(chassis)
     }
 
@@ -201,8 +201,7 @@ impl ChassisIndex {
     }
 
     /// The chassis that has this tunnel address.
-    #[deprecated(note = "chassis_by_encap_ip")]
-    pub fn with_address(&self, ip: &str) -> Option<&SystemId> {
+    pub fn chassis_by_encap_ip(&self, ip: &str) -> Option<&SystemId> {
         self.addresses.get(ip)
     }
 
@@ -216,14 +215,12 @@ impl ChassisIndex {
     }
 
     /// The chassis that a gateway port is bound to.
-    #[deprecated(note = "bound_chassis")]
-    pub fn carrier(&self, port: &str) -> Option<&SystemId> {
+    pub fn bound_chassis(&self, port: &str) -> Option<&SystemId> {
         self.names.get(self.ports.get(port)?.as_ref()?)
     }
 
     /// Whether the port has a binding without a chassis.
-    #[deprecated(note = "is_unbound")]
-    pub fn is_nowhere(&self, port: &str) -> bool {
+    pub fn is_unbound(&self, port: &str) -> bool {
         self.ports.get(port) == Some(&None)
     }
 }
@@ -283,7 +280,7 @@ fn has_name(column: &str, chassis: &SystemId) -> Vec<Condition> {
 /// read. Returns the number of updated rows.
 pub async fn commit_hostname(
     client: &Client,
-    observed: &Registered,
+    observed: &Registration,
     hostname: &str,
     timeout: Duration,
 ) -> Result<u64, OvnError> {
@@ -364,7 +361,7 @@ mod tests {
         let index = southbound.index;
         assert_eq!(index.ports_on(&"gw1".into()).len(), 0);
         assert_eq!(index.ports_on(&"gw2".into()).len(), 1);
-        assert!(!index.is_nowhere("lrp0") && !index.is_nowhere("unknown"));
+        assert!(!index.is_unbound("lrp0") && !index.is_unbound("unknown"));
     }
 
     #[test]
@@ -397,13 +394,13 @@ mod tests {
         );
         assert_eq!(southbound.index.count(&"gw1".into()), 3);
         assert_eq!(
-            southbound.index.with_address("192.0.2.1"),
+            southbound.index.chassis_by_encap_ip("192.0.2.1"),
             Some(&"gw1".into())
         );
 
         southbound.put("Chassis", 1, None);
         southbound.put("Encap", 3, None);
         assert_eq!(southbound.index.count(&"gw1".into()), 1);
-        assert_eq!(southbound.index.with_address("192.0.2.1"), None);
+        assert_eq!(southbound.index.chassis_by_encap_ip("192.0.2.1"), None);
     }
 }

@@ -26,12 +26,10 @@ pub enum AppctlError {
     Connect(String),
     /// The daemon returned an error.
     #[error("{0}")]
-    #[deprecated(note = "Rejected")]
-    Refused(String),
+    Rejected(String),
     /// No valid reply arrived. The command may or may not have run.
     #[error("{0}")]
-    #[deprecated(note = "NoReply")]
-    Unanswered(String),
+    NoReply(String),
 }
 
 /// Returns the number of OpenFlow rules in `ovs-vswitchd`, including hidden ones, or `None` if it
@@ -41,15 +39,14 @@ pub enum AppctlError {
 /// tables are.
 pub async fn count_rules(socket: &Path, timeout: Duration) -> Result<Option<u64>, AppctlError> {
     // `handlers:1 ports:3 revalidators:1 rules:22 udpif keys:4`
-    let counts = ask(socket, "memory/show", &[], timeout).await?;
+    let counts = send_command(socket, "memory/show", &[], timeout).await?;
     Ok(counts
         .split_whitespace()
         .find_map(|word| word.strip_prefix("rules:")?.parse().ok()))
 }
 
 /// Sends a command like `ovs-appctl` and returns its trimmed output.
-#[deprecated(note = "send_command")]
-pub async fn ask(
+pub async fn send_command(
     socket: &Path,
     command: &str,
     arguments: &[&str],
@@ -74,7 +71,7 @@ pub async fn transact(
     )
     .await?;
     check_results(operations, result).map_err(|error| {
-        AppctlError::Refused(format!(
+        AppctlError::Rejected(format!(
             "`transact` to {} was rejected: {error}",
             socket.display()
         ))
@@ -96,18 +93,18 @@ async fn call(
 
         match round_trip(stream, command, params).await {
             Ok(Ok(result)) => Ok(result),
-            Ok(Err(error)) => Err(AppctlError::Refused(format!(
+            Ok(Err(error)) => Err(AppctlError::Rejected(format!(
                 "`{command}` to {path} was rejected: {}",
                 into_text(error)
             ))),
-            Err(error) => Err(AppctlError::Unanswered(format!(
+            Err(error) => Err(AppctlError::NoReply(format!(
                 "`{command}` to {path} got no reply: {error}"
             ))),
         }
     };
 
     tokio::time::timeout(timeout, exchange).await.map_err(|_| {
-        AppctlError::Unanswered(format!(
+        AppctlError::NoReply(format!(
             "`{command}` to {path} timed out after {:.1} s",
             timeout.as_secs_f64()
         ))
@@ -166,7 +163,10 @@ mod tests {
             let _ = stream.write_all(reply.as_bytes()).await;
             serde_json::from_slice(&request[..read]).unwrap()
         };
-        tokio::join!(ask(&socket, "exit", &["--restart"], TEST_TIMEOUT), peer)
+        tokio::join!(
+            send_command(&socket, "exit", &["--restart"], TEST_TIMEOUT),
+            peer
+        )
     }
 
     #[tokio::test]
@@ -230,13 +230,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("d.ctl");
         assert!(matches!(
-            ask(&socket, "version", &[], TEST_TIMEOUT).await,
+            send_command(&socket, "version", &[], TEST_TIMEOUT).await,
             Err(AppctlError::Connect(_))
         ));
         let _unresponsive = UnixListener::bind(&socket).unwrap();
-        let error = ask(&socket, "version", &[], Duration::from_millis(50))
+        let error = send_command(&socket, "version", &[], Duration::from_millis(50))
             .await
             .unwrap_err();
-        assert!(matches!(error, AppctlError::Unanswered(_)), "{error}");
+        assert!(matches!(error, AppctlError::NoReply(_)), "{error}");
     }
 }

@@ -32,8 +32,7 @@ const FLOW_DUMP_TIMEOUT: Duration = Duration::from_secs(5);
 /// On a chassis that shares gateway ports, they clear the flag as soon as a new `ovs-vswitchd`
 /// responds, and then set it again for the next boot. A running `ovs-vswitchd` ignores the flag
 /// once it has seen it cleared.
-#[deprecated(note = "MANAGED_FLOW_RESTORE_WAIT_KEY")]
-pub const SET_BY_OVN_CONTROLLER: &str = "ovn-managed-flow-restore-wait";
+pub const MANAGED_FLOW_RESTORE_WAIT_KEY: &str = "ovn-managed-flow-restore-wait";
 const FLOW_RESTORE_WAIT_KEY: &str = "flow-restore-wait";
 
 /// The key and value (in milliseconds) that make a new `ovn-controller` keep the old flows while it
@@ -130,8 +129,7 @@ pub async fn is_configured(dirs: &RunDirs) -> bool {
 
 /// Whether the integration bridge uses the kernel datapath, whose flows outlive `ovs-vswitchd`.
 /// Returns `None` if the bridge does not exist.
-#[deprecated(note = "uses_kernel_datapath")]
-pub async fn is_in_kernel(dirs: &RunDirs) -> Result<Option<bool>, AppctlError> {
+pub async fn uses_kernel_datapath(dirs: &RunDirs) -> Result<Option<bool>, AppctlError> {
     let (_, bridge) = fetch_rows(dirs).await?;
     Ok(bridge.map(|bridge| {
         !bridge
@@ -148,7 +146,7 @@ pub async fn set_flow_restore_wait(dirs: &RunDirs) -> Result<(), AppctlError> {
         "other_config",
         Datum::map([(FLOW_RESTORE_WAIT_KEY, "true")]),
     );
-    let remove_marker = Mutation::delete("external_ids", SET_BY_OVN_CONTROLLER);
+    let remove_marker = Mutation::delete("external_ids", MANAGED_FLOW_RESTORE_WAIT_KEY);
     mutate_settings(dirs, vec![unset, set, remove_marker]).await
 }
 
@@ -176,8 +174,10 @@ pub async fn remove_flow_restore_wait(dirs: &RunDirs, wait: bool) -> Result<(), 
 /// `ovn-controller` always has a few flows per port and tunnel there, and a new instance clears all
 /// tables at once. The age therefore shows which instance installed the flows, at a cost that does
 /// not depend on the size of the other tables.
-#[deprecated(note = "fetch_oldest_flow_age")]
-pub async fn find_oldest_flow(dirs: &RunDirs, bridge: &str) -> Result<Option<Duration>, RunError> {
+pub async fn fetch_oldest_flow_age(
+    dirs: &RunDirs,
+    bridge: &str,
+) -> Result<Option<Duration>, RunError> {
     // ovs-ofctl defaults to the oldest OpenFlow version, but the bridge may allow only the one that
     // ovn-controller uses.
     let dump = ["--protocols=OpenFlow15", "dump-flows", bridge, "table=0"];
@@ -199,8 +199,7 @@ fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
 /// Makes the next `ovn-controller` keep the old flows until it has computed new ones.
 ///
 /// Does nothing if there are no flows to keep, or if an administrator has set a value.
-#[deprecated(note = "set_wait_before_clear")]
-pub async fn keep_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
+pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
     let (settings, _) = fetch_rows(dirs).await?;
     if external_id(&settings, WAIT_BEFORE_CLEAR.0).is_some() {
         return Ok(());
@@ -209,7 +208,7 @@ pub async fn keep_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
     // `Failed` means that the bridge does not exist yet. Other errors, such as a timeout of a busy
     // ovs-vswitchd, do not imply that there are no flows.
     if let Ok(None) | Err(RunError::Failed { .. }) =
-        find_oldest_flow(dirs, integration_bridge(&settings)).await
+        fetch_oldest_flow_age(dirs, integration_bridge(&settings)).await
     {
         return Ok(());
     }
@@ -222,8 +221,7 @@ pub async fn keep_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
 ///
 /// Call this before `ovs-vswitchd` starts with empty tables, which a running `ovn-controller`
 /// should fill immediately. Releases before 23.06.4, 23.09.4 and 24.03.2 would wait again.
-#[deprecated(note = "remove_wait_before_clear")]
-pub async fn forget_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
+pub async fn remove_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
     let delete = Mutation::delete("external_ids", Datum::map([WAIT_BEFORE_CLEAR]));
     mutate_settings(dirs, vec![delete]).await
 }
@@ -232,8 +230,7 @@ pub async fn forget_old_flows(dirs: &RunDirs) -> Result<(), AppctlError> {
 /// not mistaken for its own.
 ///
 /// Does nothing if no value was ever reported: `nb_cfg` is then unused, and no report will come.
-#[deprecated(note = "reset_nb_cfg")]
-pub async fn forget_nb_cfg(dirs: &RunDirs) -> Result<(), AppctlError> {
+pub async fn reset_nb_cfg(dirs: &RunDirs) -> Result<(), AppctlError> {
     let (_, bridge) = fetch_rows(dirs).await?;
     let Some(reported) = bridge
         .as_ref()
@@ -258,8 +255,7 @@ pub async fn forget_nb_cfg(dirs: &RunDirs) -> Result<(), AppctlError> {
 }
 
 /// Whether a new `ovn-controller` has yet to report `nb_cfg`.
-#[deprecated(note = "is_nb_cfg_pending")]
-pub async fn is_nb_cfg_awaited(database: &Client, timeout: Duration) -> Result<bool, ClientError> {
+pub async fn is_nb_cfg_pending(database: &Client, timeout: Duration) -> Result<bool, ClientError> {
     // Only the integration bridge has this key.
     let outcomes = database
         .transact(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use super::appctl::{AppctlError, ask, transact};
+use super::appctl::{AppctlError, send_command, transact};
 use crate::ovsdb::{Condition, Datum, Mutation, Operation};
 
 /// A healthy local daemon replies well within this time.
@@ -33,10 +33,9 @@ pub enum Forwarding {
 }
 
 /// Fetches all sessions from the `ovs-vswitchd` at `socket`, by interface name.
-#[deprecated(note = "fetch_sessions")]
-pub async fn sessions(socket: &Path) -> Result<BTreeMap<String, Session>, AppctlError> {
+pub async fn fetch_sessions(socket: &Path) -> Result<BTreeMap<String, Session>, AppctlError> {
     Ok(parse_sessions(
-        &ask(socket, "bfd/show", &[], QUERY_TIMEOUT).await?,
+        &send_command(socket, "bfd/show", &[], QUERY_TIMEOUT).await?,
     ))
 }
 
@@ -50,15 +49,14 @@ pub async fn set_forwarding(
         Forwarding::Always => "true",
         Forwarding::BySession => "normal",
     };
-    ask(socket, "bfd/set-forwarding", &[name, value], QUERY_TIMEOUT)
+    send_command(socket, "bfd/set-forwarding", &[name, value], QUERY_TIMEOUT)
         .await
         .map(|_| ())
 }
 
 /// Sets `bfd_status:state=up` on the named interfaces, unless `ovs-vswitchd` has already written a
 /// state.
-#[deprecated(note = "mark_sessions_up")]
-pub async fn tell_up(
+pub async fn mark_sessions_up(
     database: &Path,
     names: &[&String],
     timeout: Duration,

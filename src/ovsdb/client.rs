@@ -25,9 +25,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::connection::{self, Command, Settings, Status};
-use super::error::{Fault, ServerError};
+use super::error::{ConnectionError, ServerError};
 use super::operation::{Operation, Outcome, TransactError, check_results, transact_params};
-use super::replica::{Change, Followed, Monitor, Observer, Replica};
+use super::replica::{Change, Monitor, MonitorRequest, Observer, Replica};
 
 /// Further transactions wait for room in the queue until their timeout expires.
 const MAX_QUEUED_COMMANDS: usize = 32;
@@ -40,7 +40,7 @@ pub enum ClientError {
     Unavailable {
         database: String,
         endpoint: String,
-        cause: Arc<Fault>,
+        cause: Arc<ConnectionError>,
     },
     /// The request was sent and timed out. The server may have committed it.
     #[error(
@@ -61,7 +61,7 @@ pub enum ClientError {
     ConnectionLost {
         database: String,
         endpoint: String,
-        cause: Arc<Fault>,
+        cause: Arc<ConnectionError>,
     },
     /// The server rejected the transaction, or its reply is malformed.
     #[error("{database} at {endpoint}: {source}")]
@@ -103,9 +103,9 @@ impl Client {
     /// Panics if called outside a Tokio runtime.
     pub fn spawn(settings: Settings) -> Self {
         let (commands, command_receiver) = mpsc::channel(MAX_QUEUED_COMMANDS);
-        let (status_sender, status) = watch::channel(Status::Away {
+        let (status_sender, status) = watch::channel(Status::Disconnected {
             endpoint: settings.endpoints.to_string(),
-            fault: Arc::new(Fault::NotYet),
+            cause: Arc::new(ConnectionError::NotConnectedYet),
         });
         let database = settings.database.clone();
 
@@ -125,12 +125,14 @@ impl Client {
     }
 
     /// Returns the current or last endpoint, and the connection error to report for it.
-    fn endpoint_and_error(&self) -> (String, Arc<Fault>) {
+    fn endpoint_and_error(&self) -> (String, Arc<ConnectionError>) {
         match &*self.status.borrow() {
-            Status::Connected { endpoint, .. } => (endpoint.clone(), Arc::new(Fault::NotYet)),
-            Status::Away {
+            Status::Connected { endpoint, .. } => {
+                (endpoint.clone(), Arc::new(ConnectionError::NotConnectedYet))
+            }
+            Status::Disconnected {
                 endpoint,
-                fault: error,
+                cause: error,
             } => (endpoint.clone(), error.clone()),
         }
     }
@@ -207,8 +209,10 @@ impl Client {
     /// # Errors
     ///
     /// Returns [`ClientError::Unavailable`] if the command queue is full.
-    #[deprecated(note = "monitor")]
-    pub async fn follow(&self, tables: BTreeMap<String, Followed>) -> Result<View, ClientError> {
+    pub async fn monitor(
+        &self,
+        tables: BTreeMap<String, MonitorRequest>,
+    ) -> Result<View, ClientError> {
         let (sender, receiver) = watch::channel(None);
         self.observe(
             tables,
@@ -226,7 +230,7 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if the command queue is full.
     pub fn observe(
         &self,
-        tables: BTreeMap<String, Followed>,
+        tables: BTreeMap<String, MonitorRequest>,
         observer: Observer,
     ) -> Result<(), ClientError> {
         let command = Command::Monitor(Monitor::new(tables, observer));
@@ -259,8 +263,7 @@ impl View {
     /// Waits until the view is in sync and satisfies `predicate`.
     ///
     /// Returns `None` on timeout or if the client has been dropped.
-    #[deprecated(note = "wait_for")]
-    pub async fn until(
+    pub async fn wait_for(
         &mut self,
         timeout: Duration,
         predicate: impl Fn(&Replica) -> bool,

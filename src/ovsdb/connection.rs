@@ -18,11 +18,11 @@ use tokio_rustls::TlsConnector;
 use tracing::{debug, info, warn};
 
 use super::endpoint::{Endpoint, Endpoints};
-use super::error::Fault;
+use super::error::ConnectionError;
 use super::frame::{FrameReader, Message};
 use super::replica::Monitor;
 use super::session::{PendingRequest, Reply, Session};
-use super::tls::{Credentials, ServerNames, TlsError, client_config};
+use super::tls::{Credentials, ServerVerification, TlsError, client_config};
 
 /// The maximum number of requests that await a reply.
 const MAX_IN_FLIGHT: usize = 32;
@@ -43,7 +43,7 @@ pub struct Settings {
     pub database: String,
     /// Required for `ssl:` endpoints.
     pub credentials: Credentials,
-    pub verification: ServerNames,
+    pub verification: ServerVerification,
     /// DNS names or IP addresses, one of which the server certificate must have. The first one is
     /// sent as SNI. If empty, the host of the endpoint is used.
     pub accepted_names: Vec<String>,
@@ -55,11 +55,9 @@ pub struct Settings {
     /// The delay after the first failed round over all endpoints. It doubles with each round.
     pub min_backoff: Duration,
     /// The maximum delay between two rounds.
-    #[deprecated(note = "max_backoff")]
-    pub backoff_most: Duration,
+    pub max_backoff: Duration,
     /// The maximum size of a received message, in bytes.
-    #[deprecated(note = "max_frame_size")]
-    pub frame_limit: usize,
+    pub max_frame_size: usize,
 }
 
 impl Settings {
@@ -69,19 +67,19 @@ impl Settings {
             endpoints,
             database: database.to_owned(),
             credentials: watch::channel(None).1,
-            verification: ServerNames::Verify,
+            verification: ServerVerification::Verify,
             accepted_names: Vec::new(),
             connect_timeout: Duration::from_secs(3),
             probe_interval: Duration::from_secs(5),
             min_backoff: Duration::from_millis(100),
-            backoff_most: Duration::from_secs(8),
-            frame_limit: 256 << 20,
+            max_backoff: Duration::from_secs(8),
+            max_frame_size: 256 << 20,
         }
     }
 
     /// Sets the credentials and the verification mode for `ssl:` endpoints.
     #[must_use]
-    pub fn with_tls(self, credentials: Credentials, verification: ServerNames) -> Self {
+    pub fn with_tls(self, credentials: Credentials, verification: ServerVerification) -> Self {
         Self {
             credentials,
             verification,
@@ -96,11 +94,9 @@ pub enum Status {
     /// The server is usable. `synced` is true when all monitors are up to date.
     Connected { endpoint: String, synced: bool },
     /// There is no connection. The fields describe the last attempt.
-    #[deprecated(note = "Disconnected")]
-    Away {
+    Disconnected {
         endpoint: String,
-        #[deprecated(note = "cause")]
-        fault: Arc<Fault>,
+        cause: Arc<ConnectionError>,
     },
 }
 
@@ -111,9 +107,9 @@ impl fmt::Display for Status {
                 let suffix = if *synced { "" } else { ", syncing" };
                 write!(f, "connected to {endpoint}{suffix}")
             }
-            Self::Away {
+            Self::Disconnected {
                 endpoint,
-                fault: error,
+                cause: error,
             } => write!(f, "{endpoint}: {error}"),
         }
     }
@@ -143,7 +139,7 @@ struct ReconnectBackoff {
 
 impl ReconnectBackoff {
     fn new(settings: &Settings) -> Self {
-        let max_delay = settings.backoff_most;
+        let max_delay = settings.max_backoff;
         let delays = ExponentialBuilder::new()
             .with_min_delay(settings.min_backoff.min(max_delay))
             .with_max_delay(max_delay)
@@ -186,7 +182,7 @@ pub(super) async fn run(
     for (attempt, endpoint) in endpoints.iter().cycle().enumerate() {
         let Err(error) = driver.serve(endpoint).await;
         let was_synced = driver.session.is_synced();
-        let awaiting_leader = matches!(error, Fault::Unfit(_));
+        let awaiting_leader = matches!(error, ConnectionError::Unusable(_));
         let is_last_of_round = (attempt + 1).is_multiple_of(endpoints.len());
         driver.report_disconnected(endpoint, error, is_last_of_round);
 
@@ -217,7 +213,12 @@ struct Driver {
 }
 
 impl Driver {
-    fn report_disconnected(&mut self, endpoint: &Endpoint, error: Fault, is_last_of_round: bool) {
+    fn report_disconnected(
+        &mut self,
+        endpoint: &Endpoint,
+        error: ConnectionError,
+        is_last_of_round: bool,
+    ) {
         let pending_requests = self.session.reset();
 
         let database = &self.settings.database;
@@ -237,10 +238,10 @@ impl Driver {
         // Members may fail for different reasons. To keep the status stable, only the last error
         // of a round replaces an earlier one.
         let should_publish = match &*self.status.borrow() {
-            Status::Away {
+            Status::Disconnected {
                 endpoint: last_endpoint,
-                fault: last_error,
-            } if !matches!(**last_error, Fault::NotYet) => {
+                cause: last_error,
+            } if !matches!(**last_error, ConnectionError::NotConnectedYet) => {
                 let changed =
                     *last_endpoint != endpoint || last_error.to_string() != error.to_string();
                 is_last_of_round && changed
@@ -248,9 +249,9 @@ impl Driver {
             _ => true,
         };
         if should_publish {
-            self.status.send_replace(Status::Away {
+            self.status.send_replace(Status::Disconnected {
                 endpoint,
-                fault: Arc::new(error),
+                cause: Arc::new(error),
             });
         }
 
@@ -279,7 +280,7 @@ impl Driver {
     ///
     /// One loop serves both directions: a blocked write must not delay reads, and a long reply
     /// must not delay an echo.
-    async fn serve(&mut self, endpoint: &Endpoint) -> Result<Infallible, Fault> {
+    async fn serve(&mut self, endpoint: &Endpoint) -> Result<Infallible, ConnectionError> {
         let Settings {
             connect_timeout,
             probe_interval,
@@ -290,10 +291,10 @@ impl Driver {
         let connect_deadline = Instant::now() + connect_timeout;
         let stream = timeout_at(connect_deadline, connect(endpoint, &self.settings))
             .await
-            .map_err(|_| Fault::ConnectTimeout(connect_timeout))??;
+            .map_err(|_| ConnectionError::ConnectTimeout(connect_timeout))??;
         let (mut reader, mut writer) = tokio::io::split(stream);
 
-        let mut frames = FrameReader::new(self.settings.frame_limit);
+        let mut frames = FrameReader::new(self.settings.max_frame_size);
         let mut buffer = vec![0_u8; READ_BUFFER_SIZE];
         let mut needs_flush = false;
         let mut last_received = Instant::now();
@@ -316,7 +317,7 @@ impl Driver {
                 result = reader.read(&mut buffer) => {
                     let length = result.map_err(|error| classify_io_error(error, endpoint))?;
                     if length == 0 {
-                        return Err(Fault::Closed);
+                        return Err(ConnectionError::Closed);
                     }
                     last_received = Instant::now();
                     probe_sent = false;
@@ -326,7 +327,7 @@ impl Driver {
                 result = write_or_flush(&mut writer, unsent), if has_unsent || needs_flush => {
                     let length = result.map_err(|error| classify_io_error(error, endpoint))?;
                     if has_unsent && length == 0 {
-                        return Err(Fault::Closed);
+                        return Err(ConnectionError::Closed);
                     }
                     needs_flush = has_unsent;
                     self.session.consume_outgoing(length);
@@ -338,25 +339,25 @@ impl Driver {
                     self.handle_command(command);
                 }
                 () = sleep_until(connect_deadline), if !is_usable => {
-                    return Err(Fault::ConnectTimeout(connect_timeout));
+                    return Err(ConnectionError::ConnectTimeout(connect_timeout));
                 }
                 () = sleep_until(sync_deadline), if is_usable && !is_synced => {
-                    return Err(Fault::SyncTimeout(SYNC_TIMEOUT));
+                    return Err(ConnectionError::SyncTimeout(SYNC_TIMEOUT));
                 }
                 () = sleep_until(last_received + probe_interval), if !probe_sent => {
                     probe_sent = true;
                     self.session.send(PendingRequest::Echo, "echo", "[]");
                 }
                 () = sleep_until(last_received + inactivity_timeout), if probe_sent => {
-                    return Err(Fault::InactivityTimeout(inactivity_timeout));
+                    return Err(ConnectionError::InactivityTimeout(inactivity_timeout));
                 }
             }
         }
     }
 
-    fn process_frames(&mut self, frames: &mut FrameReader) -> Result<(), Fault> {
-        while let Some(frame) = frames.next_frame().map_err(Fault::Frame)? {
-            let message = Message::parse(&frame).map_err(Fault::Frame)?;
+    fn process_frames(&mut self, frames: &mut FrameReader) -> Result<(), ConnectionError> {
+        while let Some(frame) = frames.next_frame().map_err(ConnectionError::Frame)? {
+            let message = Message::parse(&frame).map_err(ConnectionError::Frame)?;
             self.session.receive(message)?;
         }
         self.session.notify_observers();
@@ -392,21 +393,26 @@ async fn write_or_flush(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) ->
     writer.write(bytes).await
 }
 
-fn classify_io_error(error: io::Error, endpoint: &Endpoint) -> Fault {
+fn classify_io_error(error: io::Error, endpoint: &Endpoint) -> ConnectionError {
     let tls_error = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls_error {
         Some(tls_error) => TlsError::from_rustls(tls_error, endpoint).into(),
-        None if error.kind() == io::ErrorKind::UnexpectedEof => Fault::Closed,
-        None => Fault::Io(error),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => ConnectionError::Closed,
+        None => ConnectionError::Io(error),
     }
 }
 
-async fn connect(endpoint: &Endpoint, settings: &Settings) -> Result<Box<dyn Stream>, Fault> {
+async fn connect(
+    endpoint: &Endpoint,
+    settings: &Settings,
+) -> Result<Box<dyn Stream>, ConnectionError> {
     match endpoint {
         Endpoint::Unix(path) => {
-            let stream = UnixStream::connect(path).await.map_err(Fault::Connect)?;
+            let stream = UnixStream::connect(path)
+                .await
+                .map_err(ConnectionError::Connect)?;
             Ok(Box::new(stream))
         }
         Endpoint::Tcp { host, port } => Ok(Box::new(connect_tcp(host, *port).await?)),
@@ -446,11 +452,11 @@ fn parse_server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
     ServerName::try_from(name.to_owned()).map_err(TlsError::InvalidServerName)
 }
 
-async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, Fault> {
+async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, ConnectionError> {
     let stream = TcpStream::connect((host, port))
         .await
-        .map_err(Fault::Connect)?;
+        .map_err(ConnectionError::Connect)?;
     // Requests are small and latency-sensitive, so disable Nagle's algorithm.
-    stream.set_nodelay(true).map_err(Fault::Connect)?;
+    stream.set_nodelay(true).map_err(ConnectionError::Connect)?;
     Ok(stream)
 }

@@ -69,12 +69,10 @@ impl ServerError {
 
 /// Why there is currently no usable connection to a database.
 #[derive(Debug, Error)]
-#[deprecated(note = "ConnectionError")]
-pub enum Fault {
+pub enum ConnectionError {
     /// No connection attempt has failed yet.
     #[error("not connected yet")]
-    #[deprecated(note = "NotConnectedYet")]
-    NotYet,
+    NotConnectedYet,
     #[error("cannot connect: {0}")]
     Connect(#[source] io::Error),
     #[error("no usable connection within {} ms", .0.as_millis())]
@@ -93,8 +91,7 @@ pub enum Fault {
     UnknownDatabase(String),
     /// The server responds, but its data may be stale. Another cluster member may be usable.
     #[error("{0}")]
-    #[deprecated(note = "Unusable")]
-    Unfit(UnusableReason),
+    Unusable(UnusableReason),
     #[error("the server rejected a schema or monitor request: {0}")]
     Rejected(#[from] ServerError),
     #[error("protocol error: {0}")]

@@ -22,8 +22,7 @@ impl Condition {
     }
 
     /// Matches rows whose `column` does not equal `value`.
-    #[deprecated(note = "not_equals")]
-    pub fn differs(column: &str, value: impl Into<Datum>) -> Self {
+    pub fn not_equals(column: &str, value: impl Into<Datum>) -> Self {
         Self(column.to_owned(), "!=", value.into())
     }
 

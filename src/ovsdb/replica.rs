@@ -14,15 +14,14 @@ use super::value::{Datum, Row, Uuid, ValueError, parse_uuid};
 
 /// The columns and rows to monitor in one table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[deprecated(note = "MonitorRequest")]
-pub struct Followed {
+pub struct MonitorRequest {
     pub columns: Vec<String>,
     /// A row is monitored if it matches any of these conditions. If empty, all rows are.
     #[serde(rename = "where", skip_serializing_if = "Vec::is_empty")]
     pub any_of: Vec<Condition>,
 }
 
-impl Followed {
+impl MonitorRequest {
     /// Requests `columns` of all rows.
     pub fn columns(columns: &[&str]) -> Self {
         Self {
@@ -134,7 +133,7 @@ pub type Observer = Box<dyn FnMut(Option<(&Replica, Vec<Change>)>) + Send>;
 
 /// One monitor and its replica. It outlives a connection, so the monitor can resume.
 pub struct Monitor {
-    requests: BTreeMap<String, Followed>,
+    requests: BTreeMap<String, MonitorRequest>,
     observer: Observer,
     /// The column types, by table name.
     columns: BTreeMap<String, Columns>,
@@ -149,7 +148,7 @@ pub struct Monitor {
 
 impl Monitor {
     /// Creates a monitor with an empty replica. `requests` is keyed by table name.
-    pub fn new(requests: BTreeMap<String, Followed>, observer: Observer) -> Self {
+    pub fn new(requests: BTreeMap<String, MonitorRequest>, observer: Observer) -> Self {
         Self {
             requests,
             observer,
@@ -359,7 +358,7 @@ mod tests {
 
     fn new_monitor(table: &str, columns: &[&str]) -> Monitor {
         Monitor::new(
-            BTreeMap::from([(table.to_owned(), Followed::columns(columns))]),
+            BTreeMap::from([(table.to_owned(), MonitorRequest::columns(columns))]),
             Box::new(|_| {}),
         )
     }

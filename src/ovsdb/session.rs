@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::error::{Fault, ServerError, UnusableReason};
+use super::error::{ConnectionError, ServerError, UnusableReason};
 use super::frame::{Message, request};
 use super::replica::Monitor;
 use super::value::{Row, Uuid, ValueError};
@@ -126,7 +126,7 @@ impl Session {
     }
 
     /// Handles a message from the server. After an error, the connection must be closed.
-    pub fn receive(&mut self, message: Message) -> Result<(), Fault> {
+    pub fn receive(&mut self, message: Message) -> Result<(), ConnectionError> {
         match message {
             Message::Request {
                 id: Value::Null,
@@ -155,7 +155,11 @@ impl Session {
         }
     }
 
-    fn handle_reply(&mut self, request: PendingRequest, reply: Reply) -> Result<(), Fault> {
+    fn handle_reply(
+        &mut self,
+        request: PendingRequest,
+        reply: Reply,
+    ) -> Result<(), ConnectionError> {
         match request {
             PendingRequest::Transact(sender) => {
                 // This only fails if the caller has timed out.
@@ -165,7 +169,7 @@ impl Session {
             PendingRequest::ServerStatus => {
                 self.handle_server_update(&reply?)?;
                 if !self.is_usable {
-                    return Err(Fault::UnknownDatabase(self.database.clone()));
+                    return Err(ConnectionError::UnknownDatabase(self.database.clone()));
                 }
                 for id in 0..self.monitors.len() {
                     self.request_schema(id);
@@ -185,7 +189,11 @@ impl Session {
         Ok(())
     }
 
-    fn handle_notification(&mut self, method: &str, mut params: Value) -> Result<(), Fault> {
+    fn handle_notification(
+        &mut self,
+        method: &str,
+        mut params: Value,
+    ) -> Result<(), ConnectionError> {
         match (method, params.as_array_mut().map(Vec::as_mut_slice)) {
             ("update", Some([_, updates])) => self.handle_server_update(updates),
             ("update3", Some([id, Value::String(transaction), updates])) => {
@@ -197,13 +205,13 @@ impl Session {
                 monitor.handle_update(updates.take(), transaction)?;
                 Ok(())
             }
-            ("monitor_canceled", _) => Err(Fault::MonitorCanceled),
+            ("monitor_canceled", _) => Err(ConnectionError::MonitorCanceled),
             _ => Ok(()),
         }
     }
 
     /// Checks this session's database in a `_Server` update, if the update includes it.
-    fn handle_server_update(&mut self, updates: &Value) -> Result<(), Fault> {
+    fn handle_server_update(&mut self, updates: &Value) -> Result<(), ConnectionError> {
         let Some(databases) = updates.get("Database").and_then(Value::as_object) else {
             return Ok(());
         };
@@ -221,23 +229,23 @@ impl Session {
     /// Checks that a server is usable, given its `_Server.Database` row. Records its Raft index.
     ///
     /// Only the leader is usable. A follower, a partitioned member or a relay may have stale data.
-    fn check_server(&mut self, row: &Row) -> Result<(), Fault> {
+    fn check_server(&mut self, row: &Row) -> Result<(), ConnectionError> {
         if row.text("model")? == "relay" {
-            return Err(Fault::Unfit(UnusableReason::Relay));
+            return Err(ConnectionError::Unusable(UnusableReason::Relay));
         }
         if !row.boolean("connected")? {
-            return Err(Fault::Unfit(UnusableReason::Partitioned));
+            return Err(ConnectionError::Unusable(UnusableReason::Partitioned));
         }
         // A standalone server reports itself as the leader.
         if !row.boolean("leader")? {
-            return Err(Fault::Unfit(UnusableReason::Follower));
+            return Err(ConnectionError::Unusable(UnusableReason::Follower));
         }
 
         // Raft indexes are only comparable within one cluster.
         let cluster_id = row.optional_uuid("cid")?;
         let index = row.optional_integer("index")?.unwrap_or(0);
         if cluster_id == self.cluster_id && index < self.raft_index {
-            return Err(Fault::Unfit(UnusableReason::Stale {
+            return Err(ConnectionError::Unusable(UnusableReason::Stale {
                 index,
                 highest_seen: self.raft_index,
             }));
@@ -292,7 +300,7 @@ mod tests {
         ] {
             let reason = match session.check_server(&row) {
                 Ok(()) => None,
-                Err(Fault::Unfit(reason)) => Some(reason),
+                Err(ConnectionError::Unusable(reason)) => Some(reason),
                 Err(error) => panic!("{row:?}: {error}"),
             };
             assert_eq!(reason, expected, "{row:?}");
@@ -378,7 +386,7 @@ mod tests {
         };
         assert!(matches!(
             session.receive(canceled),
-            Err(Fault::MonitorCanceled)
+            Err(ConnectionError::MonitorCanceled)
         ));
     }
 }

@@ -145,8 +145,7 @@ pub type Credentials = watch::Receiver<Option<TlsMaterial>>;
 
 /// How to verify the server certificate. The variants' doc comments appear in `--help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-#[deprecated(note = "ServerVerification")]
-pub enum ServerNames {
+pub enum ServerVerification {
     /// Verify only the certificate chain. Use this for ovs-pki certificates, which have no names.
     #[value(name = "chain")]
     ChainOnly,
@@ -201,13 +200,12 @@ impl TlsMaterial {
     /// Fails if the PEM is malformed, the key does not match the certificate, or the certificate
     /// is outside its validity period.
     pub fn check(&self) -> Result<(), TlsError> {
-        client_config(self, ServerNames::Verify, Vec::new())?;
+        client_config(self, ServerVerification::Verify, Vec::new())?;
         Ok(())
     }
 
     /// Returns the earliest expiry in the client certificate chain, as a Unix timestamp in seconds.
-    #[deprecated(note = "expiry_timestamp")]
-    pub fn expires(&self) -> Option<i64> {
+    pub fn expiry_timestamp(&self) -> Option<i64> {
         let chain = parse_certificates(CERTIFICATE, &self.certificate).ok()?;
         chain
             .iter()
@@ -222,7 +220,7 @@ impl TlsMaterial {
 /// In the default mode, the server certificate must be valid for one of `accepted_names`.
 pub(super) fn client_config(
     material: &TlsMaterial,
-    mode: ServerNames,
+    mode: ServerVerification,
     accepted_names: Vec<ServerName<'static>>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let mut roots = RootCertStore::empty();
@@ -270,7 +268,7 @@ struct NameMismatch(Vec<String>);
 #[derive(Debug)]
 struct Verifier {
     inner: Arc<WebPkiServerVerifier>,
-    mode: ServerNames,
+    mode: ServerVerification,
     accepted_names: Vec<ServerName<'static>>,
 }
 
@@ -303,7 +301,7 @@ impl ServerCertVerifier for Verifier {
             .accepted_names
             .iter()
             .any(|name| verify_server_name(&certificate, name).is_ok());
-        if has_name || self.mode == ServerNames::ChainOnly {
+        if has_name || self.mode == ServerVerification::ChainOnly {
             return Ok(ServerCertVerified::assertion());
         }
 
@@ -361,7 +359,7 @@ mod tests {
         valid.check().unwrap();
         assert_eq!(format!("{valid:?}"), "TlsMaterial { .. }");
         // rcgen's default expiry is 4096-01-01.
-        assert_eq!(valid.expires(), Some(67090118400));
+        assert_eq!(valid.expiry_timestamp(), Some(67090118400));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use test_support::daemon::Program;
 fn reports_problems_until_fixed() {
     let fixture = Fixture::applied("agent-checks");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
-    fixture.wait_condition("ChecksPassed", "True/NothingFound");
+    fixture.wait_condition("ChecksPassed", "True/NoProblemsFound");
 
     fixture.patch_spec(
         json!({"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}),
@@ -26,7 +26,7 @@ fn reports_problems_until_fixed() {
     fixture.wait_condition("OVSReady", "True");
 
     fixture.vsctl("add-port br-ex eth1 -- set interface eth1 type=dummy");
-    fixture.wait_condition("ChecksPassed", "True/NothingFound");
+    fixture.wait_condition("ChecksPassed", "True/NoProblemsFound");
 
     // Nothing listens on a port that was just released.
     let port = TcpListener::bind("127.0.0.1:0")
@@ -47,7 +47,7 @@ fn reports_problems_until_fixed() {
     );
 
     fixture.patch_spec(json!({"ovnRemote": fixture.world.central.southbound.addresses()}));
-    fixture.wait_condition("ChecksPassed", "True/NothingFound");
+    fixture.wait_condition("ChecksPassed", "True/NoProblemsFound");
 }
 
 /// Restarts the agent in a mount namespace with an empty `/sys/module`.

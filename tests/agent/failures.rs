@@ -13,7 +13,7 @@ use test_support::world::SOON;
 #[test]
 fn reconnects_to_local_database() {
     let mut fixture = Fixture::applied("agent-db-restart");
-    fixture.wait_condition("OVSReady", "False/NotAnswering");
+    fixture.wait_condition("OVSReady", "False/NotResponding");
     let resource_version = fixture.object()["metadata"]["resourceVersion"].clone();
     let database = &mut fixture.world.node_mut(NODE).database;
     database.kill();
@@ -30,7 +30,7 @@ fn reconnects_to_local_database() {
     );
 
     fixture.world.node_mut(NODE).database.kill();
-    let condition = fixture.wait_condition("OVSReady", "False/DatabaseAway");
+    let condition = fixture.wait_condition("OVSReady", "False/DatabaseUnreachable");
     assert!(condition.contains("db.sock"), "{condition}");
     assert_eq!(fixture.object()["status"]["observed"]["systemID"], "id-a");
 
@@ -90,7 +90,7 @@ fn repairs_without_api_server() {
 #[test]
 fn reports_southbound_outage() {
     let mut fixture = Fixture::applied("agent-sb-outage");
-    fixture.wait_condition("ControllerReady", "False/NotAnswering");
+    fixture.wait_condition("ControllerReady", "False/NotResponding");
     let world = &mut fixture.world;
     world
         .nodes
@@ -110,7 +110,7 @@ fn reports_southbound_outage() {
         .world
         .central
         .southbound
-        .set_lines(test_support::proxy::Line::Cut);
+        .set_lines(test_support::proxy::ProxyMode::Cut);
     fixture.wait_condition("ControllerReady", "False/NotConnected");
     assert!(
         fixture.condition("Applied").starts_with("Applied=True"),
@@ -121,7 +121,7 @@ fn reports_southbound_outage() {
         .world
         .central
         .southbound
-        .set_lines(test_support::proxy::Line::Open);
+        .set_lines(test_support::proxy::ProxyMode::Open);
     fixture.wait_condition("ControllerReady", "True/Connected");
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::until;
 use test_support::world::SOON;
 
@@ -120,7 +120,7 @@ fn slow_southbound_loses_no_packets() {
     let before = count_completed_starts(&fixture);
     controller.terminate(Duration::from_secs(15));
     let southbound = &fixture.world.central.southbound;
-    southbound.set_lines(Line::Stalled);
+    southbound.set_lines(ProxyMode::Stalled);
     let controller = fixture.start_ovn_controller();
     let mut connections = 0;
     let mut sent = 0;
@@ -130,9 +130,9 @@ fn slow_southbound_loses_no_packets() {
         // Allow one request and response at a time, slower than the agent's stable period.
         let connected = controller.log().contains(": connected");
         if last_response.elapsed() > Duration::from_millis(if connected { 2000 } else { 50 }) {
-            southbound.set_lines(Line::Open);
+            southbound.set_lines(ProxyMode::Open);
             std::thread::sleep(Duration::from_millis(2));
-            southbound.set_lines(Line::Stalled);
+            southbound.set_lines(ProxyMode::Stalled);
             last_response = Instant::now();
         }
         connections += 1;
@@ -146,7 +146,7 @@ fn slow_southbound_loses_no_packets() {
         }
     });
 
-    southbound.set_lines(Line::Open);
+    southbound.set_lines(ProxyMode::Open);
     let reported = node.vsctl(&[
         "--if-exists",
         "get",

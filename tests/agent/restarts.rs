@@ -132,7 +132,7 @@ fn not_ready_until_flows_installed() {
     let node = fixture.world.node(NODE);
     fixture.vsctl(ADD_BRIDGE);
     let vswitchd = fixture
-        .start_vswitchd_with_args(&fixture.pod_uid(), &["--flow-restore-wait-at-most-ms=1000"]);
+        .start_vswitchd_with_args(&fixture.pod_uid(), &["--flow-restore-wait-timeout-ms=1000"]);
     let condition = fixture.wait_condition("OVSReady", "False/FlowRestoreOverdue");
     assert!(
         vswitchd

@@ -42,7 +42,7 @@ fn waits_for_bfd_sessions() {
     fixture.stop_vswitchd(&pod, vswitchd);
     node.vsctl(&["--no-wait", "set", "interface", "far", "bfd:enable=false"]);
     let _vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
-    let output = fixture.wait_condition("OVSReady", "False/TunnelsOnTheirWay");
+    let output = fixture.wait_condition("OVSReady", "False/BFDSessionsPending");
     assert!(
         output.ends_with("no BFD session yet: far, near"),
         "{output}"

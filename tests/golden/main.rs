@@ -16,12 +16,12 @@ use ovn_chassis::agent::metrics::AgentMetrics;
 use ovn_chassis::api::{OVNChassis, OVNChassisNodeSpec, Role};
 use ovn_chassis::controller::ControllerMetrics;
 use ovn_chassis::controller::resources::{
-    OwnImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
+    ControllerImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
 };
 use ovn_chassis::model::ids::NodeName;
 use ovn_chassis::model::names::JobKind;
 use ovn_chassis::ops::Metrics;
-use ovn_chassis::ops::metrics::Described;
+use ovn_chassis::ops::metrics::MetricInfo;
 use serde::Serialize;
 use test_support::binaries;
 
@@ -378,14 +378,14 @@ fn sample() -> OVNChassis {
 fn objects_of_the_sample() {
     let chassis = sample();
     let context = RenderContext {
-        image: OwnImage {
+        image: ControllerImage {
             reference: "ovn-chassis:1".to_owned(),
             pull_policy: "Always".to_owned(),
             pull_secrets: ["registry".to_owned()].into(),
         },
         node_client_secret: Some("ovn-client".to_owned()),
-        most_rolling: 1,
-        held_up: Default::default(),
+        max_handovers: 1,
+        blocked_standbys: Default::default(),
         api_server: None,
     };
     let name = NodeName::from("node-a");
@@ -418,7 +418,7 @@ fn objects_of_the_sample() {
     live.metadata.uid = Some("00000000-0000-4000-8000-000000000002".to_owned());
     golden(
         "tests/golden/cause-pod.yaml",
-        &yaml(&[jobs::cause_pod(
+        &yaml(&[jobs::failure_log_pod(
             &live,
             &context.image,
             "Northbound out of reach",
@@ -526,11 +526,11 @@ fn reference_of_fields() {
     golden("docs/reference/fields.md", &text);
 }
 
-fn metrics() -> Vec<Described> {
+fn metrics() -> Vec<MetricInfo> {
     let metrics = Metrics::default();
     AgentMetrics::register(&metrics);
     ControllerMetrics::register(&metrics);
-    metrics.described()
+    metrics.descriptions()
 }
 
 #[test]
@@ -572,7 +572,7 @@ fn alerts_and_dashboard_ask_for_metrics_that_exist_and_name_headings_that_exist(
             .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             .filter(|w| w.starts_with("ovn_chassis_"))
         {
-            let is_it = |metric: &Described| match metric.kind.as_str() {
+            let is_it = |metric: &MetricInfo| match metric.kind.as_str() {
                 "histogram" => word
                     .strip_prefix(&metric.name)
                     .is_some_and(|rest| ["_bucket", "_sum", "_count"].contains(&rest)),

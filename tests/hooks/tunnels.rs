@@ -8,7 +8,7 @@ use super::node::{
 };
 
 /// Lets the watchdog clear `flow-restore-wait`, since no agent runs.
-const SHORT_WATCHDOG: &str = "--flow-restore-wait-at-most-ms=3000";
+const SHORT_WATCHDOG: &str = "--flow-restore-wait-timeout-ms=3000";
 
 const BFD: &str = "bfd:enable=true bfd:min_tx=100 bfd:min_rx=100";
 

@@ -8,7 +8,7 @@ use super::node::{
 };
 
 /// Long enough for a test to observe the flag.
-const SHORT_WATCHDOG: &str = "--flow-restore-wait-at-most-ms=4000";
+const SHORT_WATCHDOG: &str = "--flow-restore-wait-timeout-ms=4000";
 
 const WAIT_BEFORE_CLEAR: &str = "external_ids:ovn-ofctrl-wait-before-clear";
 
@@ -37,7 +37,7 @@ fn restart_vswitchd(node: &Node, pod: &Pod<'_>, container: &mut Container) -> St
     kill_process(node.pid(VSWITCHD));
     assert_eq!(container.exit_code(), 137);
 
-    *container = pod.start_with(VSWITCHD, &["--flow-restore-wait-at-most-ms=1000"]);
+    *container = pod.start_with(VSWITCHD, &["--flow-restore-wait-timeout-ms=1000"]);
     wait_until("ovs-vswitchd is back", || node.pid(VSWITCHD).is_some());
     get(node, "open_vswitch .", WAIT_BEFORE_CLEAR)
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovn_chassis::ovsdb::{
-    Client, Condition, Datum, Endpoints, Followed, Operation, Replica, Row, Settings, Uuid, View,
+    Client, Condition, Datum, Endpoints, MonitorRequest, Operation, Replica, Row, Settings, Uuid,
+    View,
 };
 
 use test_support::node::SimNode;
@@ -38,9 +39,9 @@ fn southbound(world: &World) -> Client {
 async fn follow(client: &Client, tables: &[(&str, &[&str])]) -> View {
     let tables = tables
         .iter()
-        .map(|(table, columns)| ((*table).to_owned(), Followed::columns(columns)));
+        .map(|(table, columns)| ((*table).to_owned(), MonitorRequest::columns(columns)));
     client
-        .follow(tables.collect::<BTreeMap<_, _>>())
+        .monitor(tables.collect::<BTreeMap<_, _>>())
         .await
         .unwrap()
 }

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ovn_chassis::ovsdb::{
-    Client, Credentials, Fault, Followed, Operation, Row, Settings, Status, TlsMaterial,
+    Client, ConnectionError, Credentials, MonitorRequest, Operation, Row, Settings, Status,
+    TlsMaterial,
 };
-use test_support::pki::{Authority, Identity};
+use test_support::pki::{CertificateAuthority, Identity};
 use tokio::sync::watch;
 
 /// Generous enough for a busy machine. A passing test never waits this long.
@@ -31,13 +32,13 @@ fn settings(remotes: &str, database: &str) -> Settings {
 fn settings_without_retry(remotes: &str, database: &str) -> Settings {
     Settings {
         min_backoff: INFINITE_DELAY,
-        backoff_most: INFINITE_DELAY,
+        max_backoff: INFINITE_DELAY,
         ..settings(remotes, database)
     }
 }
 
 /// Returns TLS material that trusts `ca` and presents `identity`.
-fn tls_material(ca: &Authority, identity: &Identity) -> TlsMaterial {
+fn tls_material(ca: &CertificateAuthority, identity: &Identity) -> TlsMaterial {
     TlsMaterial {
         ca: ca.certificate.clone().into_bytes(),
         certificate: identity.certificate.clone().into_bytes(),
@@ -46,7 +47,7 @@ fn tls_material(ca: &Authority, identity: &Identity) -> TlsMaterial {
 }
 
 /// Returns TLS material that trusts `ca` and presents a new certificate issued by it.
-fn client_material(ca: &Authority) -> TlsMaterial {
+fn client_material(ca: &CertificateAuthority) -> TlsMaterial {
     tls_material(ca, &ca.identity_for("client.example"))
 }
 
@@ -63,8 +64,11 @@ fn select_switches() -> Operation {
 }
 
 /// Returns the monitor requests for `columns` of the `Logical_Switch` table.
-fn switch_columns(columns: &[&str]) -> BTreeMap<String, Followed> {
-    BTreeMap::from([("Logical_Switch".to_owned(), Followed::columns(columns))])
+fn switch_columns(columns: &[&str]) -> BTreeMap<String, MonitorRequest> {
+    BTreeMap::from([(
+        "Logical_Switch".to_owned(),
+        MonitorRequest::columns(columns),
+    )])
 }
 
 async fn wait_for_status(client: &Client, predicate: impl Fn(&Status) -> bool) -> Status {
@@ -79,15 +83,15 @@ async fn wait_for_connection(client: &Client) {
     wait_for_status(client, |status| matches!(status, Status::Connected { .. })).await;
 }
 
-fn connection_error(status: &Status) -> Option<Arc<Fault>> {
+fn connection_error(status: &Status) -> Option<Arc<ConnectionError>> {
     match status {
         Status::Connected { .. } => None,
-        Status::Away { fault: error, .. } => Some(error.clone()),
+        Status::Disconnected { cause: error, .. } => Some(error.clone()),
     }
 }
 
 /// Waits until the client is disconnected and returns the cause.
-async fn wait_for_disconnect(client: &Client) -> Arc<Fault> {
+async fn wait_for_disconnect(client: &Client) -> Arc<ConnectionError> {
     let status = wait_for_status(client, |status| connection_error(status).is_some()).await;
     connection_error(&status).unwrap()
 }

@@ -81,8 +81,8 @@ async fn start_seeded(dir: &Path) -> (Server, Client) {
 }
 
 async fn synced_index(client: &Client) -> Indexed<GatewayIndex> {
-    let index = Indexed::follow(client, |_| {}).unwrap();
-    assert!(index.until(TIMEOUT, |_| true).await);
+    let index = Indexed::monitor(client, |_| {}).unwrap();
+    assert!(index.wait_for(TIMEOUT, |_| true).await);
     index
 }
 
@@ -209,7 +209,7 @@ async fn added_row_aborts_evacuation() {
     let error = commit_evacuation(&client, &stale_view, &[], TIMEOUT)
         .await
         .unwrap_err();
-    assert!(matches!(error, OvnError::Changed { .. }), "{error}");
+    assert!(matches!(error, OvnError::Conflict { .. }), "{error}");
     assert_eq!(server.dump(), before, "a rejected evacuation changed data");
 
     // An empty view is guarded in the same way.
@@ -222,7 +222,7 @@ async fn added_row_aborts_evacuation() {
     let error = commit_evacuation(&client, &empty_view, &[], TIMEOUT)
         .await
         .unwrap_err();
-    assert!(matches!(error, OvnError::Changed { .. }), "{error}");
+    assert!(matches!(error, OvnError::Conflict { .. }), "{error}");
     assert_eq!(evacuate(&client, &gw1()).await.unwrap(), 6);
 }
 
@@ -253,7 +253,7 @@ async fn lost_standby_aborts_evacuation() {
         .await
         .unwrap_err();
     assert!(
-        matches!(error, OvnError::Changed { .. }) && error.to_string().contains("timed out"),
+        matches!(error, OvnError::Conflict { .. }) && error.to_string().contains("timed out"),
         "{error}"
     );
     let view = fetch_view(&client, &gw1()).await;
@@ -269,11 +269,23 @@ async fn index_sees_recreated_rows() {
     let (server, client) = start_seeded(dir.path()).await;
 
     let index = synced_index(&client).await;
-    assert!(index.until(TIMEOUT, |index| index.count(&gw1()) == 5).await);
+    assert!(
+        index
+            .wait_for(TIMEOUT, |index| index.count(&gw1()) == 5)
+            .await
+    );
     evacuate(&client, &gw1()).await.unwrap();
-    assert!(index.until(TIMEOUT, |index| index.count(&gw1()) == 0).await);
+    assert!(
+        index
+            .wait_for(TIMEOUT, |index| index.count(&gw1()) == 0)
+            .await
+    );
     server.ctl(&["lrp-set-gateway-chassis", "lrp2", "gw1", "7"]);
-    assert!(index.until(TIMEOUT, |index| index.count(&gw1()) == 1).await);
+    assert!(
+        index
+            .wait_for(TIMEOUT, |index| index.count(&gw1()) == 1)
+            .await
+    );
     assert_eq!(fetch_view(&client, &gw1()).await.ports.len(), 1);
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovn_chassis::ovsdb::{
-    Client, ClientError, Fault, Followed, Operation, Settings, TransactError,
+    Client, ClientError, ConnectionError, MonitorRequest, Operation, Settings, TransactError,
 };
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ async fn rejects_invalid_messages() {
 async fn rejects_oversized_message() {
     let server = MockServer::bind().await;
     let mut settings = mock_settings(&server);
-    settings.frame_limit = 10_000;
+    settings.max_frame_size = 10_000;
     let client = Client::spawn(settings);
 
     let mut connection = server.accept().await;
@@ -114,7 +114,10 @@ async fn echo_and_inactivity_timeout() {
     };
     assert_eq!(reply["result"], json!([1, "two"]));
     let error = wait_for_disconnect(&client).await;
-    assert!(matches!(*error, Fault::InactivityTimeout(_)), "{error}");
+    assert!(
+        matches!(*error, ConnectionError::InactivityTimeout(_)),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -199,8 +202,8 @@ async fn ignores_late_reply() {
     assert_eq!(outcomes[0].rows()[0].text("name"), Ok("right"));
 }
 
-fn tables() -> BTreeMap<String, Followed> {
-    BTreeMap::from([("X".to_owned(), Followed::columns(&["name"]))])
+fn tables() -> BTreeMap<String, MonitorRequest> {
+    BTreeMap::from([("X".to_owned(), MonitorRequest::columns(&["name"]))])
 }
 
 const UUID: &str = "00000000-0000-0000-0000-00000000000a";
@@ -220,12 +223,12 @@ async fn bad_update_invalidates_view() {
     let server = MockServer::bind().await;
     let client = Client::spawn(mock_settings(&server));
 
-    let mut view = client.follow(tables()).await.unwrap();
+    let mut view = client.monitor(tables()).await.unwrap();
     let mut connection = server.accept_as_standalone().await;
     reply_schema(&mut connection).await;
     let request = connection.expect_request("monitor_cond_since").await;
     connection.reply(&request, json!([false, UUID, {}])).await;
-    view.until(TIMEOUT, |_| true).await.unwrap();
+    view.wait_for(TIMEOUT, |_| true).await.unwrap();
     let params = json!([0, UUID, {"X": {UUID: {"modify": {"name": "x"}}}}]);
     connection
         .send(json!({"id": null, "method": "update3", "params": params}))

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use ovn_chassis::ovn::OvnError;
 use ovn_chassis::ovn::southbound::commit_chassis_del;
-use ovn_chassis::ovsdb::{Client, ClientError, Operation, ServerNames, Settings, Status, View};
+use ovn_chassis::ovsdb::{
+    Client, ClientError, Operation, ServerVerification, Settings, Status, View,
+};
 use test_support::ovsdb::{Cluster, NORTHBOUND, SOUTHBOUND, Server, Transport};
-use test_support::pki::Authority;
+use test_support::pki::CertificateAuthority;
 use test_support::proxy::Proxy;
 
 use super::northbound::evacuate;
@@ -16,15 +18,17 @@ use super::{
     switch_columns, wait_for_connection, wait_for_disconnect, wait_for_error, wait_for_status,
 };
 
-fn tls_settings(remotes: &str, database: &str, ca: &Authority) -> Settings {
-    settings(remotes, database)
-        .with_tls(fixed_credentials(client_material(ca)), ServerNames::Verify)
+fn tls_settings(remotes: &str, database: &str, ca: &CertificateAuthority) -> Settings {
+    settings(remotes, database).with_tls(
+        fixed_credentials(client_material(ca)),
+        ServerVerification::Verify,
+    )
 }
 
 fn connected_endpoint(status: &Status) -> Option<String> {
     match status {
         Status::Connected { endpoint, .. } => Some(endpoint.clone()),
-        Status::Away { .. } => None,
+        Status::Disconnected { .. } => None,
     }
 }
 
@@ -38,7 +42,7 @@ fn members_except(cluster: &Cluster, excluded: usize) -> impl Iterator<Item = &S
 }
 
 async fn wait_for_switch_count(view: &mut View, count: usize) {
-    view.until(TIMEOUT, |replica| {
+    view.wait_for(TIMEOUT, |replica| {
         replica.table("Logical_Switch").len() == count
     })
     .await
@@ -48,7 +52,7 @@ async fn wait_for_switch_count(view: &mut View, count: usize) {
 #[tokio::test]
 async fn fails_over_when_leader_dies() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     let mut cluster = Cluster::start(dir.path(), NORTHBOUND, 3, Transport::Tls(&ca));
     let client = Client::spawn(tls_settings(&cluster.remotes(), NORTHBOUND.name, &ca));
 
@@ -56,7 +60,7 @@ async fn fails_over_when_leader_dies() {
         .transact(&[insert_switch("before")], TIMEOUT)
         .await
         .unwrap();
-    let mut view = client.follow(switch_columns(&["name"])).await.unwrap();
+    let mut view = client.monitor(switch_columns(&["name"])).await.unwrap();
     wait_for_switch_count(&mut view, 1).await;
 
     let leader = cluster.leader();
@@ -150,7 +154,7 @@ async fn leaves_partitioned_member() {
 #[tokio::test]
 async fn rejects_relay() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     let transport = Transport::Tls(&ca);
     let cluster = Cluster::start(&dir.path().join("sb"), SOUTHBOUND, 3, transport);
     let relay = Server::relay(
@@ -210,7 +214,7 @@ async fn monitor_resumes_after_restart() {
         .map(|number| insert_switch(&format!("switch-{number:04}")))
         .collect();
     client.transact(&plan, TIMEOUT).await.unwrap();
-    let mut view = client.follow(switch_columns(&["name"])).await.unwrap();
+    let mut view = client.monitor(switch_columns(&["name"])).await.unwrap();
     wait_for_switch_count(&mut view, 500).await;
     let initial_length = proxy.server_output().borrow().len();
 
@@ -235,7 +239,7 @@ async fn monitor_resumes_after_restart() {
 #[tokio::test]
 async fn evacuation_survives_failover() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     let mut cluster = Cluster::start(dir.path(), NORTHBOUND, 3, Transport::Tls(&ca));
     let client = Client::spawn(tls_settings(&cluster.remotes(), NORTHBOUND.name, &ca));
 

@@ -59,8 +59,8 @@ async fn bind_ports(server: &Server, client: &Client, ports: &[(&str, &str, &str
 }
 
 async fn chassis_uuid(client: &Client, chassis: &str) -> Option<Uuid> {
-    let index = Indexed::<ChassisIndex>::follow(client, |_| {}).unwrap();
-    assert!(index.until(TIMEOUT, |_| true).await);
+    let index = Indexed::<ChassisIndex>::monitor(client, |_| {}).unwrap();
+    assert!(index.wait_for(TIMEOUT, |_| true).await);
     index
         .read(|index| {
             index
@@ -107,12 +107,12 @@ async fn index_tracks_gateway_bindings() {
         ("cr-lrp2", "chassisredirect", "gw2"),
         ("vm0", "", "gw1"),
     ];
-    let index = Indexed::<ChassisIndex>::follow(&client, |_| {}).unwrap();
+    let index = Indexed::<ChassisIndex>::monitor(&client, |_| {}).unwrap();
     bind_ports(&server, &client, &ports).await;
 
     assert!(
         index
-            .until(TIMEOUT, |index| ports_on(index, "gw1") == ["lrp0", "lrp1"])
+            .wait_for(TIMEOUT, |index| ports_on(index, "gw1") == ["lrp0", "lrp1"])
             .await
     );
     // One Chassis, one Chassis_Private and two Encap rows.
@@ -122,7 +122,7 @@ async fn index_tracks_gateway_bindings() {
     server.ctl(&["set", "Port_Binding", "cr-lrp0", &format!("chassis={gw2}")]);
     assert!(
         index
-            .until(TIMEOUT, |index| ports_on(index, "gw1") == ["lrp1"]
+            .wait_for(TIMEOUT, |index| ports_on(index, "gw1") == ["lrp1"]
                 && ports_on(index, "gw2") == ["lrp0", "lrp2"])
             .await
     );
@@ -215,7 +215,7 @@ async fn keeps_reregistered_chassis() {
         let error = commit_chassis_del(&client, &"gw1".into(), observed, TIMEOUT)
             .await
             .unwrap_err();
-        assert!(matches!(error, OvnError::Changed { .. }), "{error}");
+        assert!(matches!(error, OvnError::Conflict { .. }), "{error}");
     }
     assert!(chassis_uuid(&client, "gw1").await.is_some());
 }

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use ovn_chassis::ovsdb::{
-    Client, ClientError, Condition, Datum, Fault, Followed, Mutation, Operation, Replica, Row,
-    ServerErrorKind, Status,
+    Client, ClientError, Condition, ConnectionError, Datum, MonitorRequest, Mutation, Operation,
+    Replica, Row, ServerErrorKind, Status,
 };
 use test_support::ovsdb::{NORTHBOUND, SOUTHBOUND, Server, Transport, unique_loopback_ip};
 use test_support::proxy::Proxy;
@@ -86,7 +86,10 @@ async fn recovers_from_paused_server() {
         .unwrap_err();
     assert!(matches!(error, ClientError::Timeout { .. }), "{error}");
     let error = wait_for_disconnect(&client).await;
-    assert!(matches!(*error, Fault::InactivityTimeout(_)), "{error}");
+    assert!(
+        matches!(*error, ConnectionError::InactivityTimeout(_)),
+        "{error}"
+    );
 
     // While disconnected, the transaction is not sent at all.
     let error = client
@@ -139,18 +142,18 @@ async fn view_tracks_the_database() {
         .await
         .unwrap();
     let tables = switch_columns(&["name", "other_config"]);
-    let mut view = client.follow(tables).await.unwrap();
-    view.until(TIMEOUT, |replica| has_switch(replica, "first"))
+    let mut view = client.monitor(tables).await.unwrap();
+    view.wait_for(TIMEOUT, |replica| has_switch(replica, "first"))
         .await
         .unwrap();
 
     server.ctl_line("ls-add second -- set Logical_Switch second other_config:a=b other_config:c=d");
-    view.until(TIMEOUT, |replica| has_switch(replica, "second"))
+    view.wait_for(TIMEOUT, |replica| has_switch(replica, "second"))
         .await
         .unwrap();
 
     server.ctl_line("remove Logical_Switch second other_config a");
-    view.until(TIMEOUT, |replica| {
+    view.wait_for(TIMEOUT, |replica| {
         let mut rows = replica.table("Logical_Switch").values();
         rows.any(|row| row.text_map("other_config") == Ok(vec![("c", "d")]))
     })
@@ -163,7 +166,7 @@ async fn view_tracks_the_database() {
 
     server.start();
     server.ctl(&["ls-del", "first"]);
-    view.until(TIMEOUT, |replica| {
+    view.wait_for(TIMEOUT, |replica| {
         !has_switch(replica, "first") && has_switch(replica, "second")
     })
     .await
@@ -181,15 +184,15 @@ async fn monitor_conditions_filter_rows() {
     server.ctl(&["ls-add", "wanted", "--", "ls-add", "other"]);
     let client = Client::spawn(settings(&server.unix_remote(), NORTHBOUND.name));
 
-    let request = Followed {
+    let request = MonitorRequest {
         any_of: vec![Condition::equals("name", "wanted")],
-        ..Followed::columns(&["name"])
+        ..MonitorRequest::columns(&["name"])
     };
     let mut view = client
-        .follow(BTreeMap::from([("Logical_Switch".to_owned(), request)]))
+        .monitor(BTreeMap::from([("Logical_Switch".to_owned(), request)]))
         .await
         .unwrap();
-    let replica = view.until(TIMEOUT, |_| true).await.unwrap();
+    let replica = view.wait_for(TIMEOUT, |_| true).await.unwrap();
     assert_eq!(replica.table("Logical_Switch").len(), 1);
 
     // A row that starts to match the condition arrives as an insertion.
@@ -199,7 +202,7 @@ async fn monitor_conditions_filter_rows() {
         Row::new().with("name", "wanted"),
     );
     client.transact(&[rename], TIMEOUT).await.unwrap();
-    view.until(TIMEOUT, |replica| {
+    view.wait_for(TIMEOUT, |replica| {
         replica.table("Logical_Switch").len() == 2
     })
     .await
@@ -213,7 +216,7 @@ async fn reports_unknown_column() {
     let client = Client::spawn(settings(&server.unix_remote(), NORTHBOUND.name));
 
     let tables = switch_columns(&["colour"]);
-    let view = client.follow(tables).await.unwrap();
+    let view = client.monitor(tables).await.unwrap();
     wait_for_error(&client, "no column `colour` in table `Logical_Switch`").await;
     assert!(view.current().is_none());
 }
@@ -290,7 +293,7 @@ async fn handles_large_messages() {
     assert_eq!(outcomes[0].rows().len(), 20_000);
 
     let mut limited = settings(&server.remote(), NORTHBOUND.name);
-    limited.frame_limit = 100_000;
+    limited.max_frame_size = 100_000;
     let client = Client::spawn(limited);
 
     let error = client

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{Client, Fault, ServerNames, TlsMaterial};
+use ovn_chassis::ovsdb::{Client, ConnectionError, ServerVerification, TlsMaterial};
 use test_support::ovsdb::{NORTHBOUND, Server, Transport};
-use test_support::pki::{Authority, Identity};
+use test_support::pki::{CertificateAuthority, Identity};
 use tokio::sync::watch;
 
 use super::{
@@ -14,48 +14,49 @@ use super::{
     tls_material, wait_for_connection, wait_for_error, wait_for_status,
 };
 
-const ALL_MODES: [ServerNames; 2] = [ServerNames::Verify, ServerNames::ChainOnly];
+const ALL_MODES: [ServerVerification; 2] =
+    [ServerVerification::Verify, ServerVerification::ChainOnly];
 
-fn spawn_client(server: &Server, material: TlsMaterial, mode: ServerNames) -> Client {
+fn spawn_client(server: &Server, material: TlsMaterial, mode: ServerVerification) -> Client {
     let settings = settings(&server.remote(), NORTHBOUND.name);
     Client::spawn(settings.with_tls(fixed_credentials(material), mode))
 }
 
 /// Returns a certificate that expired on 2021-01-01.
-fn expired_identity(ca: &Authority) -> Identity {
-    ca.identity_until("expired", None, 2021)
+fn expired_identity(ca: &CertificateAuthority) -> Identity {
+    ca.identity_expiring("expired", None, 2021)
 }
 
 #[tokio::test]
 async fn accepts_matching_ip_address() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
 
-    let client = spawn_client(&server, client_material(&ca), ServerNames::Verify);
+    let client = spawn_client(&server, client_material(&ca), ServerVerification::Verify);
     wait_for_connection(&client).await;
 }
 
 #[tokio::test]
 async fn name_mismatch_needs_chain_mode() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     // Valid for 127.0.0.1 and some DNS names, but not for the server's address.
     let server = Server::with_identity(dir.path(), &ca, &ca.identity("db", None));
 
-    let client = spawn_client(&server, client_material(&ca), ServerNames::Verify);
+    let client = spawn_client(&server, client_material(&ca), ServerVerification::Verify);
     let message = wait_for_error(&client, "is not valid for").await;
     assert!(message.starts_with(&server.remote()), "{message}");
 
-    let client = spawn_client(&server, client_material(&ca), ServerNames::ChainOnly);
+    let client = spawn_client(&server, client_material(&ca), ServerVerification::ChainOnly);
     wait_for_connection(&client).await;
 }
 
 #[tokio::test]
 async fn reports_untrusted_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
-    let other_ca = Authority::new("other");
+    let ca = CertificateAuthority::new("ca");
+    let other_ca = CertificateAuthority::new("other");
     let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
 
     for mode in ALL_MODES {
@@ -64,18 +65,22 @@ async fn reports_untrusted_certificates() {
     }
 
     let untrusted = tls_material(&ca, &other_ca.identity_for("client.example"));
-    let client = spawn_client(&server, untrusted, ServerNames::Verify);
+    let client = spawn_client(&server, untrusted, ServerVerification::Verify);
     wait_for_error(&client, "rejected the client certificate: unknown CA").await;
 }
 
 #[tokio::test]
 async fn reports_expired_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     let expired = expired_identity(&ca);
     let server = Server::with_identity(dir.path(), &ca, &expired);
 
-    let client = spawn_client(&server, tls_material(&ca, &expired), ServerNames::Verify);
+    let client = spawn_client(
+        &server,
+        tls_material(&ca, &expired),
+        ServerVerification::Verify,
+    );
     wait_for_error(
         &client,
         "client certificate (tls.crt) expired on 2021-01-01; renew it",
@@ -92,11 +97,11 @@ async fn reports_expired_certificates() {
 #[tokio::test]
 async fn new_credentials_end_the_backoff() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
     let (secret, credentials) = watch::channel(None);
     let settings = settings_without_retry(&server.remote(), NORTHBOUND.name);
-    let client = Client::spawn(settings.with_tls(credentials, ServerNames::Verify));
+    let client = Client::spawn(settings.with_tls(credentials, ServerVerification::Verify));
     wait_for_error(&client, "no certificate is configured").await;
 
     secret.send_replace(Some(tls_material(&ca, &expired_identity(&ca))));
@@ -109,7 +114,8 @@ async fn new_credentials_end_the_backoff() {
 /// Waits until the first connection attempt has failed, and returns the status message.
 async fn wait_for_first_error(client: &Client) -> String {
     let status = wait_for_status(client, |status| {
-        connection_error(status).is_some_and(|error| !matches!(*error, Fault::NotYet))
+        connection_error(status)
+            .is_some_and(|error| !matches!(*error, ConnectionError::NotConnectedYet))
     })
     .await;
     status.to_string()
@@ -120,9 +126,9 @@ async fn tls_to_plaintext_port_fails() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tcp);
     let remote = format!("ssl:{}", server.address());
-    let credentials = fixed_credentials(client_material(&Authority::new("ca")));
+    let credentials = fixed_credentials(client_material(&CertificateAuthority::new("ca")));
     let mut settings =
-        settings(&remote, NORTHBOUND.name).with_tls(credentials, ServerNames::Verify);
+        settings(&remote, NORTHBOUND.name).with_tls(credentials, ServerVerification::Verify);
     settings.connect_timeout = Duration::from_secs(1);
 
     let message = wait_for_first_error(&Client::spawn(settings)).await;
@@ -132,7 +138,7 @@ async fn tls_to_plaintext_port_fails() {
 #[tokio::test]
 async fn plaintext_to_tls_port_fails() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = Authority::new("ca");
+    let ca = CertificateAuthority::new("ca");
     let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
     let remote = format!("tcp:{}", server.address());
 
@@ -176,15 +182,15 @@ async fn ovs_pki_needs_chain_mode() {
     let client_identity = ovs_pki_identity(dir, "client", "controller");
 
     // Each role has its own CA, so both sides trust a bundle of the two.
-    let mut ca = Authority::new("unused");
+    let mut ca = CertificateAuthority::new("unused");
     ca.certificate = read_file(dir, "pki/switchca/cacert.pem");
     ca.certificate += &read_file(dir, "pki/controllerca/cacert.pem");
     let server = Server::with_identity(&dir.join("db"), &ca, &server_identity);
     let material = tls_material(&ca, &client_identity);
 
-    let client = spawn_client(&server, material.clone(), ServerNames::Verify);
+    let client = spawn_client(&server, material.clone(), ServerVerification::Verify);
     wait_for_error(&client, "--ovsdb-verify=chain").await;
 
-    let client = spawn_client(&server, material, ServerNames::ChainOnly);
+    let client = spawn_client(&server, material, ServerVerification::ChainOnly);
     wait_for_connection(&client).await;
 }

@@ -8,13 +8,13 @@ use crate::history;
 use test_support::central::{Shape, write_server_certificates};
 use test_support::daemon::run;
 use test_support::kube_api::SECRET;
-use test_support::pki::{Authority, Files};
-use test_support::proxy::Line;
+use test_support::pki::{CertificateAuthority, TlsFiles};
+use test_support::proxy::ProxyMode;
 use test_support::until;
 use test_support::world::{GATEWAY_LABEL, SOON, World};
 
 /// Whether a server takes a client with these files.
-fn is_taken(world: &World, files: &Files) -> Result<String, String> {
+fn is_taken(world: &World, files: &TlsFiles) -> Result<String, String> {
     let mut tool = Command::new("ovsdb-client");
     tool.args(["--timeout=5", "list-dbs"])
         .arg(world.central.northbound.addresses())
@@ -45,23 +45,23 @@ fn a_secret_rotated_in_the_middle_of_a_drain_is_read_again_and_the_drain_ends() 
         copy
     };
     let client = world.central.client.clone();
-    let before = Files {
+    let before = TlsFiles {
         certificate: keep(&client.certificate),
         key: keep(&client.key),
-        authority: keep(&client.authority),
+        ca_certificate: keep(&client.ca_certificate),
     };
     is_taken(&world, &before).expect("the certificate is good before");
-    let authority = Authority::new("the next central");
+    let authority = CertificateAuthority::new("the next central");
     write_server_certificates(&authority, &folder, &world.central_name, &world.namespace);
     authority.write(&folder, "client", &authority.identity("client", None));
     world.central.authority = authority;
     for database in [&mut world.central.northbound, &mut world.central.southbound] {
-        database.set_lines(Line::Cut);
+        database.set_lines(ProxyMode::Cut);
         for member in &mut database.members {
             member.daemon.kill();
             member.daemon.start_again();
         }
-        database.set_lines(Line::Open);
+        database.set_lines(ProxyMode::Open);
     }
     until("the servers to take the new certificate", SOON, || {
         is_taken(&world, &client)

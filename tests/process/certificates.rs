@@ -11,7 +11,7 @@ use test_support::control_plane::base64;
 use test_support::daemon::{Daemon, Program, run};
 use test_support::kube_api::{self, Kind, OVN_CHASSIS_NODE, SECRET};
 use test_support::node::SimNode;
-use test_support::pki::{Authority, Files};
+use test_support::pki::{CertificateAuthority, TlsFiles};
 use test_support::world::{CHASSIS_LABEL, SOON, World};
 use test_support::{binaries, scratch, until};
 
@@ -32,7 +32,7 @@ const REQUEST: Kind = Kind {
 struct Scene {
     world: World,
     /// Signs the nodes' certificates.
-    authority: Authority,
+    authority: CertificateAuthority,
     /// Of the Southbound's connection with the role.
     port: u16,
     cert_manager: Option<Daemon>,
@@ -44,7 +44,7 @@ impl Scene {
         let port = scratch::free_port();
         let mut scene = Self {
             world,
-            authority: Authority::new("nodes"),
+            authority: CertificateAuthority::new("nodes"),
             port,
             cert_manager: None,
         };
@@ -188,7 +188,7 @@ impl Scene {
     }
 
     /// ovn-sbctl on the nodes' connection, with somebody's certificate.
-    fn sbctl_as(&self, who: &Files, arguments: &[&str]) -> Result<String, String> {
+    fn sbctl_as(&self, who: &TlsFiles, arguments: &[&str]) -> Result<String, String> {
         let mut tool = Command::new("ovn-sbctl");
         tool.arg(format!("--db=ssl:127.0.0.1:{}", self.port))
             .args(who.ovs_arguments())
@@ -310,7 +310,7 @@ fn a_node_registers_with_a_key_of_its_own_that_opens_nothing_but_its_own_rows() 
     let change = |id: &str| scene.sbctl_as(&stolen, &["set", "chassis", id, "other_config:test=1"]);
     change(&id_b).expect("a node may change its own row");
     refused("another node's row is changed", change(&id_a), "RBAC rules");
-    let delete = |who: &Files| scene.sbctl_as(who, &["chassis-del", &id_a]);
+    let delete = |who: &TlsFiles| scene.sbctl_as(who, &["chassis-del", &id_a]);
     refused(
         "another node's row is deleted",
         delete(&stolen),
@@ -321,7 +321,7 @@ fn a_node_registers_with_a_key_of_its_own_that_opens_nothing_but_its_own_rows() 
         delete(&world.central.client),
         "prohibit row deletion",
     );
-    let northbound = |who: &Files| {
+    let northbound = |who: &TlsFiles| {
         let mut tool = Command::new("ovn-nbctl");
         tool.arg(format!("--db={}", world.central.northbound.addresses()))
             .args(who.ovs_arguments());
@@ -413,7 +413,7 @@ fn a_node_waits_for_an_issuer_that_is_away_and_says_for_which() {
     );
     until("the node to be as desired", SOON, || {
         let record = scene.world.record(node).unwrap_or_default();
-        if record["reason"] == "AsDesired" {
+        if record["reason"] == "UpToDate" {
             Ok(())
         } else {
             Err(record.to_string())
@@ -476,7 +476,7 @@ fn a_certificate_is_renewed_and_ovn_controller_uses_the_new_one() {
     let before = std::fs::read_to_string(&files.key).unwrap();
 
     // Another authority signs the next one, and two thirds of the first one's life are over.
-    scene.authority = Authority::new("the next nodes");
+    scene.authority = CertificateAuthority::new("the next nodes");
     scene.write_issuer();
     let old = std::time::SystemTime::now() - Duration::from_secs(61 * 86_400);
     std::fs::File::options()
@@ -528,7 +528,9 @@ fn port_binds_after_hostname_change() {
     let id = node.system_id();
     let identity = scene.authority.identity(&id, None);
     let mut files = scene.authority.write(&node.folder, "node", &identity);
-    files.authority.clone_from(&world.central.client.authority);
+    files
+        .ca_certificate
+        .clone_from(&world.central.client.ca_certificate);
     let _switch = node.start_vswitchd();
     let _controller = Program::new("ovn-controller", "ovn-controller", &node.folder)
         .args(files.ovs_arguments())

@@ -9,7 +9,7 @@ use test_support::central::Shape;
 use test_support::control_plane::ControlPlane;
 use test_support::daemon::run;
 use test_support::kube_api::{CRD, DAEMON_SET, NAMESPACE, OVN_CHASSIS, POD};
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::scratch::Folder;
 use test_support::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
 use test_support::{binaries, until};
@@ -345,7 +345,7 @@ fn pull_policy_and_pull_secrets_reach_the_daemon_sets_and_the_pod_that_prints_a_
 
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    world.central.northbound.set_lines(Line::Cut);
+    world.central.northbound.set_lines(ProxyMode::Cut);
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
     let job = world.wait_job("evacuate", NODE, "Failed");
     let selector = format!(

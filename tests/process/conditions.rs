@@ -120,7 +120,10 @@ fn row17_a_missing_secret_and_an_expired_certificate_are_named() {
         &["Secret", "central-client"],
     );
 
-    let expired = world.central.authority.identity_until("client", None, 2021);
+    let expired = world
+        .central
+        .authority
+        .identity_expiring("client", None, 2021);
     let data = json!({"tls.crt": base64(expired.certificate.as_bytes()), "tls.key": base64(expired.key.as_bytes()), "ca.crt": base64(world.central.authority.certificate.as_bytes())});
     world.kube.create(
         SECRET,

@@ -22,7 +22,7 @@ fn steps() -> BTreeSet<String> {
                 collect(&path, found);
             } else if path.extension().is_some_and(|e| e == "rs") {
                 let text = std::fs::read_to_string(&path).unwrap();
-                for rest in text.split("step(\"").skip(1) {
+                for rest in text.split("fail_point(\"").skip(1) {
                     found.extend(rest.split('"').next().map(str::to_owned));
                 }
             }

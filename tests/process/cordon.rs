@@ -10,7 +10,7 @@ use crate::make_before_break::{priorities, wait_lowered, wait_restored};
 use crate::rollout_order::{set_ready, standby};
 use test_support::central::Shape;
 use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 use test_support::{until, until_true};
 
@@ -147,7 +147,7 @@ fn what_only_a_cordoned_gateway_could_take_stays_and_is_named() {
     cordon(&world, "both-b", true);
     wait_told(&world, "both-b", "Parked", "Parked");
     cordon(&world, "both-a", true);
-    let said = wait_told(&world, "both-a", "Parked", "PortsStay");
+    let said = wait_told(&world, "both-a", "Parked", "PortsNotMovable");
     assert!(said.contains("lr0-p0"), "{said}");
     world.wait_said(
         "MaintenanceReady",
@@ -294,7 +294,7 @@ fn a_node_that_leaves_with_virtual_machines_is_named() {
     world.wait_forgotten("machines-a");
     until("the event", SOON, || {
         let notes: Vec<String> = world
-            .events("WorkloadsCutOff")
+            .events("WorkloadsDisconnected")
             .iter()
             .map(|event| event.to_string())
             .collect();
@@ -416,7 +416,7 @@ fn orphan_without_northbound(nodes: [&str; 2], flags: &[&str]) -> (World, String
     annotate(&world, nodes[0], PARK, json!("true"));
     wait_lowered(&world, &a);
     world.controllers[0].kill();
-    world.central.northbound.set_lines(Line::Cut);
+    world.central.northbound.set_lines(ProxyMode::Cut);
     world
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
@@ -443,7 +443,7 @@ fn a_deletion_waits_for_the_northbound_to_restore_a_priority() {
         "MaintenanceDeferred",
         &["restored-a", "waiting for the Northbound"],
     );
-    world.central.northbound.set_lines(Line::Open);
+    world.central.northbound.set_lines(ProxyMode::Open);
     wait_deleted(&world);
     assert_eq!(priorities(&world, &a), [9]);
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::history;
 use test_support::central::Shape;
 use test_support::kube_api::{JOB, POD};
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 use test_support::{until, until_true};
 
@@ -58,7 +58,7 @@ fn log_pod(world: &World, job: &Value) -> Value {
     })
 }
 
-fn row05(line: Line) {
+fn row05(line: ProxyMode) {
     let world = world_with_deadline("row05", &["row05-a"], "3");
     let id = world.recorded_system_id("row05-a");
     world.seed_gateway_ports("lr0", 3, &[(&id, 1)]);
@@ -129,9 +129,9 @@ fn row05(line: Line) {
     // Nothing is tried again before somebody says so.
     let version = job["metadata"]["resourceVersion"].clone();
     // What is still on its way in a stalled line is lost with it and does not arrive after all.
-    world.central.northbound.set_lines(Line::Cut);
+    world.central.northbound.set_lines(ProxyMode::Cut);
     std::thread::sleep(Duration::from_millis(200));
-    world.central.northbound.set_lines(Line::Open);
+    world.central.northbound.set_lines(ProxyMode::Open);
     world.wait_connected("OVN_Northbound", connections);
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(
@@ -185,12 +185,12 @@ fn a_drain_whose_time_ran_out_while_nobody_led_is_finished_by_the_next_leader() 
 
 #[test]
 fn row05_northbound_that_refuses_connections_fails_the_job_in_time_and_says_why() {
-    row05(Line::Cut);
+    row05(ProxyMode::Cut);
 }
 
 #[test]
 fn row05_northbound_that_does_not_answer_fails_the_job_in_time_and_says_why() {
-    row05(Line::Stalled);
+    row05(ProxyMode::Stalled);
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn row05_southbound_out_of_reach_fails_chassis_del_and_a_deleted_job_completes()
     world.label("row05-s", &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated("row05-s");
     let connections = world.connections("OVN_Southbound");
-    world.central.southbound.set_lines(Line::Cut);
+    world.central.southbound.set_lines(ProxyMode::Cut);
     world.label("row05-s", &[(CHASSIS_LABEL, None)]);
     world.wait_job("chassis-del", "row05-s", "Failed");
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
@@ -218,7 +218,7 @@ fn row05_southbound_out_of_reach_fails_chassis_del_and_a_deleted_job_completes()
         "the id outlives the failure"
     );
 
-    world.central.southbound.set_lines(Line::Open);
+    world.central.southbound.set_lines(ProxyMode::Open);
     world.wait_connected("OVN_Southbound", connections);
     world.kube.delete(
         JOB,
@@ -236,7 +236,7 @@ fn row05_a_failed_job_that_is_deleted_in_the_middle_of_a_look_at_it_is_retried()
     let world = world_with_deadline("row05-look", &[NODE], "1");
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    world.central.northbound.set_lines(Line::Cut);
+    world.central.northbound.set_lines(ProxyMode::Cut);
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
     let (over, is_over) = channel::<()>();
     std::thread::scope(|scope| {

@@ -6,7 +6,7 @@ use test_support::central::{Central, Shape};
 use test_support::control_plane::ControlPlane;
 use test_support::kube_api::NODE;
 use test_support::node::SimNode;
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::scratch::Folder;
 use test_support::{until, until_true};
 
@@ -87,10 +87,10 @@ fn harness_proxy_cuts_and_mends() {
         )
     };
     ask().unwrap();
-    for line in [Line::Cut, Line::Stalled] {
+    for line in [ProxyMode::Cut, ProxyMode::Stalled] {
         central.northbound.set_lines(line);
         assert!(ask().is_err(), "{line:?}");
-        central.northbound.set_lines(Line::Open);
+        central.northbound.set_lines(ProxyMode::Open);
         until_true(
             "an answer after the line is open again",
             Duration::from_secs(5),

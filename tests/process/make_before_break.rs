@@ -9,7 +9,7 @@ use crate::gateways::{bind, lead_outside, register_with_network};
 use crate::history;
 use test_support::central::Shape;
 use test_support::kube_api::{OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::world::{GATEWAY_LABEL, SOON, World};
 use test_support::{until, until_true};
 
@@ -502,14 +502,14 @@ fn field20_a_new_leader_calls_nothing_evacuated_before_it_has_seen_the_southboun
     assert_eq!(world.central.gateway_rows(), ["other"]);
 
     bind(&world, "lr0-p0", &id);
-    world.central.southbound.set_lines(Line::Cut);
+    world.central.southbound.set_lines(ProxyMode::Cut);
     next_leader(&mut world, "");
     crate::gateways::wait_said(
         &world,
         NODE,
         &["waiting for the Southbound", "Southbound database"],
     );
-    world.central.southbound.set_lines(Line::Open);
+    world.central.southbound.set_lines(ProxyMode::Open);
     crate::gateways::wait_said(&world, NODE, &["waiting for the Southbound", "lr0-p0"]);
     assert_eq!(world.record(NODE).unwrap()["gatewayEvacuated"], Value::Null);
     bind(&world, "lr0-p0", "other");

@@ -379,11 +379,11 @@ fn field48_a_broken_certificate_is_named_and_the_last_good_one_stays_in_use() {
     world
         .central
         .northbound
-        .set_lines(test_support::proxy::Line::Cut);
+        .set_lines(test_support::proxy::ProxyMode::Cut);
     world
         .central
         .northbound
-        .set_lines(test_support::proxy::Line::Open);
+        .set_lines(test_support::proxy::ProxyMode::Open);
     world.label("field48-a", &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated("field48-a");
     assert_eq!(world.central.gateway_rows(), [] as [String; 0]);

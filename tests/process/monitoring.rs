@@ -43,7 +43,7 @@ fn the_metrics_tell_of_a_drain_the_databases_and_the_certificate() {
         world.namespace, world.chassis
     );
     let expected = [
-        "ovn_chassis_controller_leading".to_owned(),
+        "ovn_chassis_controller_is_leader".to_owned(),
         "ovn_chassis_controller_nodes{phase=\"Evacuated\",reason=\"NorthboundConfirmed\"}"
             .to_owned(),
         "ovn_chassis_controller_drain_duration_seconds_count".to_owned(),

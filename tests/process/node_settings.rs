@@ -318,7 +318,7 @@ fn field08_the_southbound_away_is_said_in_a_condition_and_restarts_nothing() {
     world
         .central
         .southbound
-        .set_lines(test_support::proxy::Line::Cut);
+        .set_lines(test_support::proxy::ProxyMode::Cut);
     until("ControllerReady to say why", SOON, || {
         let node = world.chassis_node("field08-a").unwrap_or(Value::Null);
         let shown = kube_api::show_condition(&node, "ControllerReady");
@@ -331,7 +331,7 @@ fn field08_the_southbound_away_is_said_in_a_condition_and_restarts_nothing() {
     world
         .central
         .southbound
-        .set_lines(test_support::proxy::Line::Open);
+        .set_lines(test_support::proxy::ProxyMode::Open);
     assert_eq!(pids(&world), before.0);
     assert_eq!(
         world.node("field08-a").vsctl(&["list", "open_vswitch"]),

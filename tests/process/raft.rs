@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::history;
 use test_support::central::Shape;
 use test_support::monitor::RowMonitor;
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::until_true;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World, job_has};
 
@@ -75,7 +75,7 @@ fn row08_leaders_killed_during_each_transaction() {
             &world.central.southbound
         };
         let leader = database.leader();
-        database.members[leader].proxy.set(Line::Stalled);
+        database.members[leader].proxy.set_mode(ProxyMode::Stalled);
         world.label("row08-d", &[(label, None)]);
         until_true("the Job to run", SOON, || {
             world
@@ -89,7 +89,7 @@ fn row08_leaders_killed_during_each_transaction() {
             &mut world.central.southbound
         };
         database.members[leader].daemon.kill();
-        database.members[leader].proxy.set(Line::Open);
+        database.members[leader].proxy.set_mode(ProxyMode::Open);
         world.wait_job(kind, "row08-d", "Complete");
         let database = if kind == "evacuate" {
             &mut world.central.northbound
@@ -155,10 +155,10 @@ fn field30_a_lagging_follower_is_never_the_ground_of_a_decision() {
     north.members[lagging].daemon.pause();
     world.seed_gateway_ports("lr1", 5, &[(&id, 2), ("foreign", 1)]);
     for (index, member) in north.members.iter().enumerate() {
-        member.proxy.set(if index == lagging {
-            Line::Open
+        member.proxy.set_mode(if index == lagging {
+            ProxyMode::Open
         } else {
-            Line::Cut
+            ProxyMode::Cut
         });
     }
     // The follower wakes up cut off from what was written: its view shows no row of this chassis, which would pass for an evacuated one.
@@ -181,7 +181,7 @@ fn field30_a_lagging_follower_is_never_the_ground_of_a_decision() {
         if index != lagging {
             member.daemon.resume();
         }
-        member.proxy.set(Line::Open);
+        member.proxy.set_mode(ProxyMode::Open);
     }
     world.wait_evacuated("field30-a");
     assert!(world.central.gateway_rows().iter().all(|n| n == "foreign"));

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use ovn_chassis::api::{Handover, OVNChassis, OVNChassisNodeSpec, Role};
 use ovn_chassis::controller::resources::{
-    OwnImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
+    ControllerImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
 };
 use ovn_chassis::model::ids::NodeName;
 use ovn_chassis::model::names::JobKind;
@@ -25,10 +25,10 @@ const ROLE_BINDING: Kind = Kind {
 
 fn context() -> RenderContext {
     RenderContext {
-        image: OwnImage {
+        image: ControllerImage {
             reference: "registry.example/ovn-chassis:1".to_owned(),
             pull_secrets: ["registry".to_owned()].into(),
-            ..OwnImage::default()
+            ..ControllerImage::default()
         },
         node_client_secret: Some("ovn-client".to_owned()),
         ..RenderContext::default()
@@ -207,7 +207,7 @@ fn the_cause_pod_and_the_controller_fit_a_restricted_namespace() {
     let pod = apply(
         api,
         POD,
-        &jobs::cause_pod(&live, &context().image, "no leader; $(HOME)"),
+        &jobs::failure_log_pod(&live, &context().image, "no leader; $(HOME)"),
     );
 
     // `kubectl logs job/…` looks for pods by the Job's selector.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::gateways::bind;
 use test_support::central::Shape;
 use test_support::kube_api::{DAEMON_SET, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
-use test_support::proxy::Line;
+use test_support::proxy::ProxyMode;
 use test_support::world::{GATEWAY_LABEL, SOON, World};
 use test_support::{until, until_true};
 
@@ -196,16 +196,16 @@ fn a_node_whose_flows_never_came_gets_the_ovn_controller_that_may_bring_them_and
 
 #[test]
 fn a_roll_of_ovn_controller_waits_for_the_southbound_and_says_so() {
-    southbound_is_away("turns-southbound", Line::Cut);
+    southbound_is_away("turns-southbound", ProxyMode::Cut);
 }
 
 /// Its connection still looks as if it worked.
 #[test]
 fn a_roll_of_ovn_controller_waits_for_a_southbound_that_fell_silent_just_now() {
-    southbound_is_away("turns-silent", Line::Stalled);
+    southbound_is_away("turns-silent", ProxyMode::Stalled);
 }
 
-fn southbound_is_away(name: &str, how: Line) {
+fn southbound_is_away(name: &str, how: ProxyMode) {
     let world = World::ready(name, Shape::default().without_northd(), &["away-a"], &[]);
     world.central.southbound.set_lines(how);
     standby(&world, "away-a", "ovn-controller");
@@ -222,7 +222,7 @@ fn southbound_is_away(name: &str, how: Line) {
             .all(|version| grants(&version.object).is_null()),
         "it would start without its flows"
     );
-    world.central.southbound.set_lines(Line::Open);
+    world.central.southbound.set_lines(ProxyMode::Open);
     until_true("the grant", SOON, || {
         grants(&world.chassis_node("away-a").unwrap()).is_array()
     });

@@ -11,7 +11,7 @@ use super::{Inputs, Verdict, hostname};
 use crate::agent::database::LocalDatabase;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::conditions::node;
-use crate::model::lists::count;
+use crate::model::lists::format_count;
 use crate::model::names::OVERWRITE_ANNOTATION;
 use crate::ovs::vsctl::DatabaseChange;
 
@@ -200,7 +200,7 @@ fn check_applied(
         return Verdict::new(false, "WaitingForCentral", message);
     }
     if inputs.repairs > 0 {
-        let times = count(inputs.repairs as usize, "time");
+        let times = format_count(inputs.repairs as usize, "time");
         let keys = inputs.repaired.join(", ");
         let message = format!("drift repaired {times}, last: {keys}");
         return Verdict::new(true, "DriftRepaired", message);

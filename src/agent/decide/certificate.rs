@@ -26,12 +26,14 @@ pub struct InstalledCertificate {
 
 impl InstalledCertificate {
     fn lifetime(&self) -> SignedDuration {
-        self.certificate.until.duration_since(self.certificate.from)
+        self.certificate
+            .not_after
+            .duration_since(self.certificate.not_before)
     }
 
     /// The time of renewal, if the clocks of the node and the issuer agree.
     pub fn renew_at(&self) -> Timestamp {
-        self.certificate.from + self.lifetime() * 2 / 3
+        self.certificate.not_before + self.lifetime() * 2 / 3
     }
 
     /// Whether to request a new certificate.
@@ -65,11 +67,11 @@ pub fn certificate_condition(
             let message = format!("waiting for {issuer} to sign this node's certificate");
             Verdict::new(false, "WaitingForCertificate", message)
         }
-        Some(InstalledCertificate { certificate, .. }) if now >= certificate.until => {
+        Some(InstalledCertificate { certificate, .. }) if now >= certificate.not_after => {
             let message = format!(
                 "the certificate expired at {}, so ovn-controller cannot connect until {issuer} \
                  signs a new one; if that time is in the future, this node's clock is wrong",
-                certificate.until
+                certificate.not_after
             );
             Verdict::new(false, "CertificateExpired", message)
         }
@@ -79,7 +81,7 @@ pub fn certificate_condition(
             } else {
                 format!("renewal due at {}", installed.renew_at())
             };
-            let message = format!("valid until {}; {renewal}", installed.certificate.until);
+            let message = format!("valid until {}; {renewal}", installed.certificate.not_after);
             Verdict::new(true, "CertificateValid", message)
         }
     };
@@ -104,8 +106,8 @@ mod tests {
             certificate: Certificate {
                 name: "id-a".into(),
                 public_key: Vec::new(),
-                from: at(issued_at),
-                until: at(issued_at + lifetime),
+                not_before: at(issued_at),
+                not_after: at(issued_at + lifetime),
             },
             issuer: ISSUER.into(),
             installed_at: at(installed_at),

@@ -9,7 +9,7 @@ use super::setting::Setting;
 use crate::agent::database::LocalDatabase;
 use crate::agent::host::Address;
 use crate::api::{DatapathType, OVNChassisNode, OVNChassisNodeSpec};
-use crate::model::lists::some_of;
+use crate::model::lists::format_name_list;
 use crate::model::service_names::canonical_service_name;
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
 use crate::ovsdb::endpoint::Endpoint;
@@ -28,7 +28,7 @@ pub enum InvalidSetting {
     #[error(
         "spec.encapCIDRs: found {:?}, expected a network in which this node has an address; it \
          has {}"
-    , .cidrs.join(", "), some_of(.addresses))]
+    , .cidrs.join(", "), format_name_list(.addresses))]
     NoAddressInCidrs {
         cidrs: Vec<String>,
         addresses: Vec<String>,

@@ -262,7 +262,7 @@ fn ovn_versions(inputs: &Inputs) -> OvnVersions<'_> {
 
 fn checks_passed(problems: &Problems) -> Verdict {
     if problems.reported.is_empty() {
-        Verdict::new(true, "NothingFound", "no known misconfiguration found")
+        Verdict::new(true, "NoProblemsFound", "no known misconfiguration found")
     } else {
         Verdict::new(false, "ProblemsFound", problems.reported.join("; "))
     }

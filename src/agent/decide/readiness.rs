@@ -4,7 +4,7 @@ use super::record::Record;
 use super::{Inputs, Verdict};
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::node;
-use crate::model::lists::some_of;
+use crate::model::lists::format_name_list;
 
 /// Explains why the local database is unreachable.
 pub(super) fn database_unreachable(inputs: &Inputs) -> Verdict {
@@ -23,7 +23,7 @@ pub(super) fn database_unreachable(inputs: &Inputs) -> Verdict {
         Some(error) => format!("ovsdb-server is not responding: {error}"),
         None => "ovsdb-server is not responding".to_owned(),
     };
-    Verdict::new(false, "DatabaseAway", message)
+    Verdict::new(false, "DatabaseUnreachable", message)
 }
 
 pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
@@ -43,7 +43,7 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
         Ok(version) => format!("Open vSwitch {version} is running"),
         Err(error) => {
             let message = format!("ovs-vswitchd is not responding: {error}");
-            return Verdict::new(false, "NotAnswering", message);
+            return Verdict::new(false, "NotResponding", message);
         }
     };
 
@@ -53,12 +53,12 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
         return Verdict::new(false, node::FLOW_RESTORE_WAIT, message);
     }
     if !probes.pending_tunnels.is_empty() {
-        let tunnels = some_of(&probes.pending_tunnels);
+        let tunnels = format_name_list(&probes.pending_tunnels);
         let message = format!(
             "{running}; tunnels that forwarded before its restart and have no BFD session yet: \
              {tunnels}"
         );
-        return Verdict::new(false, "TunnelsOnTheirWay", message);
+        return Verdict::new(false, "BFDSessionsPending", message);
     }
     if inputs.vswitchd_restart == Some(Phase::Overdue) {
         let message = format!(
@@ -73,7 +73,7 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
             .iter()
             .map(|broken| format!("{} on {}: {}", broken.name, broken.bridge, broken.error))
             .collect();
-        let message = format!("{running}, but cannot set up {}", some_of(&broken));
+        let message = format!("{running}, but cannot set up {}", format_name_list(&broken));
         return Verdict::new(false, "InterfaceError", message);
     }
 
@@ -107,7 +107,7 @@ pub(super) fn controller_ready(inputs: &Inputs) -> Verdict {
         Ok(status) => status,
         Err(error) => {
             let message = format!("ovn-controller is not responding: {error}");
-            return Verdict::new(false, "NotAnswering", message);
+            return Verdict::new(false, "NotResponding", message);
         }
     };
     if status != "connected" {
@@ -124,7 +124,7 @@ pub(super) fn controller_ready(inputs: &Inputs) -> Verdict {
         Some(Phase::Stopping | Phase::Held) => {
             let message =
                 "ovn-controller is restarting and has not installed its flows in br-int yet";
-            Verdict::new(false, "FlowsOnTheirWay", message)
+            Verdict::new(false, "FlowsPending", message)
         }
         Some(Phase::Overdue) => {
             let message = "ovn-controller is connected to the Southbound database, but has not \

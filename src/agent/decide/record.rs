@@ -12,7 +12,7 @@ use super::hostname::InheritedHostname;
 use super::setting::{CMS_OPTIONS, Setting, extra_settings};
 use crate::agent::database::LocalDatabase;
 use crate::api::{OVNChassisNodeSpec, Role};
-use crate::model::lists::cut;
+use crate::model::lists::truncate_text;
 
 /// The maximum number of foreign bridges, ports and settings to record.
 const MAX_FOREIGN_ITEMS: usize = 256;
@@ -307,8 +307,8 @@ fn is_ignored(setting: &Setting) -> bool {
 fn format_difference(name: &str, current: &str, desired: Option<&str>) -> String {
     format!(
         "{name} is {}, would become {}",
-        cut(current, MAX_VALUE_LENGTH),
-        cut(desired.unwrap_or("nothing"), MAX_VALUE_LENGTH)
+        truncate_text(current, MAX_VALUE_LENGTH),
+        truncate_text(desired.unwrap_or("nothing"), MAX_VALUE_LENGTH)
     )
 }
 

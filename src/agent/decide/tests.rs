@@ -149,7 +149,7 @@ fn each_failure_sets_one_condition() {
         assert_eq!(versions.ovn.as_deref(), Some("23.03.1"));
     }
     assert_reports("Applied", "True/Applied", "", |_| {});
-    assert_reports("ChecksPassed", "True/NothingFound", "", |_| {});
+    assert_reports("ChecksPassed", "True/NoProblemsFound", "", |_| {});
     assert_reports("ChecksPassed", "False/ProblemsFound", "no port", |case| {
         case.problems.reported = vec!["no port".into()]
     });
@@ -165,10 +165,10 @@ fn each_failure_sets_one_condition() {
     );
     // The condition is False from the stop of the old ovn-controller until the new flows are
     // installed.
-    assert_reports("ControllerReady", "False/FlowsOnTheirWay", "", |case| {
+    assert_reports("ControllerReady", "False/FlowsPending", "", |case| {
         case.controller_restart = Some(Phase::Stopping)
     });
-    assert_reports("ControllerReady", "False/FlowsOnTheirWay", "", |case| {
+    assert_reports("ControllerReady", "False/FlowsPending", "", |case| {
         case.controller_restart = Some(Phase::Held)
     });
     assert_reports("ControllerReady", "False/FlowsOverdue", "", |case| {
@@ -192,13 +192,13 @@ fn each_failure_sets_one_condition() {
     });
     assert_reports(
         "OVSReady",
-        "False/NotAnswering",
+        "False/NotResponding",
         "responding: timed out",
         |case| case.probes.vswitchd = Err(ProbeError::Request("timed out".into())),
     );
     assert_reports(
         "OVSReady",
-        "False/TunnelsOnTheirWay",
+        "False/BFDSessionsPending",
         "no BFD session yet: ovn-b-0, ovn-c-0",
         |case| {
             case.probes.pending_tunnels = vec!["ovn-b-0".into(), "ovn-c-0".into()];
@@ -253,7 +253,11 @@ fn outage_keeps_last_status() {
     case.last_database = None;
     assert_eq!(case.status().observed, None);
     for type_ in ["Applied", "OVSReady"] {
-        case.assert_condition(type_, "False/DatabaseAway", "no connection to db.sock");
+        case.assert_condition(
+            type_,
+            "False/DatabaseUnreachable",
+            "no connection to db.sock",
+        );
     }
 }
 

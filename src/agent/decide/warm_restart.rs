@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::hook::warm_restart::{ARRIVAL_AT_MOST, FLAG_AT_MOST, HandOver, Phase};
+use crate::hook::warm_restart::{FLOW_INSTALL_TIMEOUT, FLOW_RESTORE_WAIT_TIMEOUT, Handover, Phase};
 
 /// The flow tables are stable once this many consecutive samples have the same rule count.
 const MIN_STABLE_SAMPLES: u32 = 4;
@@ -28,9 +28,9 @@ pub struct Facts {
     /// `other_config:flow-restore-wait`, or `None` if the database is unreachable.
     pub flow_restore_wait: Option<bool>,
     /// The restart of `ovs-vswitchd`, until its flows are known to be installed.
-    pub vswitchd: Option<HandOver>,
+    pub vswitchd: Option<Handover>,
     /// The restart of `ovn-controller`, until its flows are known to be installed.
-    pub controller: Option<HandOver>,
+    pub controller: Option<Handover>,
     pub controller_running: bool,
     /// `ovn-controller` is connected to the Southbound database.
     pub connected: bool,
@@ -67,7 +67,7 @@ impl Facts {
                 .any(|restart| self.is_stable(history, restart))
     }
 
-    fn restarts(&self) -> impl Iterator<Item = HandOver> {
+    fn restarts(&self) -> impl Iterator<Item = Handover> {
         [self.vswitchd, self.controller].into_iter().flatten()
     }
 
@@ -83,7 +83,7 @@ impl Facts {
 
     /// Whether the flow tables are stable. An overdue restart counts as stable, because the tables
     /// of a busy chassis never settle.
-    fn is_stable(&self, history: &History, restart: HandOver) -> bool {
+    fn is_stable(&self, history: &History, restart: Handover) -> bool {
         restart.phase == Phase::Overdue || history.stable_for(self.now) >= self.stable_period()
     }
 
@@ -91,7 +91,7 @@ impl Facts {
     ///
     /// The rule count alone proves nothing. The oldest flow must be younger than the restart, and
     /// at least as old as the stable period. Otherwise it may be the old flows that were stable.
-    fn are_flows_installed(&self, history: &History, restart: HandOver) -> bool {
+    fn are_flows_installed(&self, history: &History, restart: Handover) -> bool {
         let expected_age = self.stable_period()..=restart.age(self.now);
         self.is_stable(history, restart)
             && self
@@ -183,11 +183,11 @@ pub fn check_flow_restore_wait(facts: &Facts, history: &History) -> Option<Compl
             return None;
         }
         let age = facts.now.saturating_sub(history.flag_since?);
-        return (age >= FLAG_AT_MOST).then_some(Completion::Overdue);
+        return (age >= FLOW_RESTORE_WAIT_TIMEOUT).then_some(Completion::Overdue);
     };
 
     let age = held.age(facts.now);
-    if age >= FLAG_AT_MOST {
+    if age >= FLOW_RESTORE_WAIT_TIMEOUT {
         return Some(Completion::Overdue);
     }
     (is_cleared && age >= MONITOR_LAG_THRESHOLD).then_some(Completion::ClearedExternally)
@@ -200,7 +200,8 @@ pub fn check_controller(facts: &Facts, history: &History) -> Option<Completion> 
         return Some(Completion::FlowsInstalled);
     }
 
-    let has_timed_out = restart.phase == Phase::Held && restart.age(facts.now) >= ARRIVAL_AT_MOST;
+    let has_timed_out =
+        restart.phase == Phase::Held && restart.age(facts.now) >= FLOW_INSTALL_TIMEOUT;
     has_timed_out.then_some(Completion::Overdue)
 }
 
@@ -216,8 +217,8 @@ mod tests {
         Duration::from_millis(milliseconds)
     }
 
-    fn restart(phase: Phase) -> Option<HandOver> {
-        Some(HandOver {
+    fn restart(phase: Phase) -> Option<Handover> {
+        Some(Handover {
             phase,
             since: RESTARTED_AT,
         })
@@ -387,7 +388,7 @@ mod tests {
             |facts, after| {
                 facts.rules = facts.rules.filter(|_| after < ms(2000) || after > ms(4000));
                 if after > ms(3000) {
-                    facts.controller = Some(HandOver {
+                    facts.controller = Some(Handover {
                         phase: Phase::Held,
                         since: RESTARTED_AT + ms(3000),
                     });

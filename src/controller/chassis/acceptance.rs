@@ -17,7 +17,7 @@ use k8s_openapi::jiff::Timestamp;
 use crate::api::{OVNChassis, OVNChassisStatus};
 use crate::model::conditions::chassis::{READY, SPEC_ACCEPTED};
 use crate::model::conditions::{ConditionSpec, set_condition};
-use crate::model::lists::some_of;
+use crate::model::lists::format_name_list;
 use crate::model::names::{CONFIRM_SPEC_ANNOTATION, ObjectKey};
 
 const CRD_REPLACED: &str = "CRDReplaced";
@@ -56,7 +56,7 @@ impl Suspension {
                     "the installed OVNChassis CRD prunes {}. Nodes keep their settings; drains \
                      and rollouts are suspended. Reinstall the CRD of this ovn-chassis version, \
                      {confirm}",
-                    some_of(fields)
+                    format_name_list(fields)
                 ),
             ),
             Self::ConfirmationRequired => (
@@ -100,7 +100,7 @@ fn unsupported_field(chassis: &OVNChassis) -> Option<&'static str> {
 
 /// Whether the status shows that the spec may have been pruned since it was last accepted.
 pub fn needs_confirmation(chassis: &OVNChassis) -> bool {
-    let status = chassis.shown();
+    let status = chassis.status_or_default();
     let Some(condition) = status.conditions.iter().find(|c| c.type_ == SPEC_ACCEPTED) else {
         return false;
     };
@@ -142,7 +142,7 @@ pub fn suspended_status(
     condition: &ConditionSpec,
     now: Timestamp,
 ) -> OVNChassisStatus {
-    let mut status = chassis.shown().clone();
+    let mut status = chassis.status_or_default().clone();
     let generation = chassis.metadata.generation;
     set_condition(&mut status.conditions, condition, generation, &Time(now));
 

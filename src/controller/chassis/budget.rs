@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::rollout::Stage;
 use crate::api::Role;
-use crate::controller::node::gateway_ports::PortsAround;
+use crate::controller::node::gateway_ports::FailoverPlan;
 use crate::model::ids::SystemId;
 
 /// This many nodes may always leave within an hour, however small the cluster is.
@@ -77,7 +77,7 @@ pub enum Hold {
     /// These ports can only move to these chassis, which are busy.
     Successors(Vec<String>, BTreeSet<SystemId>),
     /// Too many nodes have left within the last hour.
-    TooManyLeave,
+    DisruptionBudgetExceeded,
 }
 
 /// What a node may do now.
@@ -92,7 +92,7 @@ pub struct Decision {
 }
 
 /// Returns the possible successors for the gateway ports of a chassis, or `None` if unknown.
-pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<PortsAround>;
+pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<FailoverPlan>;
 
 /// Returns one decision per node. Earlier nodes use up the budget first.
 ///
@@ -184,7 +184,7 @@ impl<'a> Budget<'a> {
             return None;
         }
         if self.remaining_departures == 0 && !node.is_forced {
-            return Some(Hold::TooManyLeave);
+            return Some(Hold::DisruptionBudgetExceeded);
         }
         self.remaining_departures = self.remaining_departures.saturating_sub(1);
         None
@@ -214,10 +214,10 @@ impl<'a> Budget<'a> {
         check_successors(&ports, &unavailable).is_none()
     }
 
-    fn gateway_ports(&self, node: &Node) -> Option<PortsAround> {
+    fn gateway_ports(&self, node: &Node) -> Option<FailoverPlan> {
         match &node.id {
             Some(id) => (self.lookup)(id),
-            None => Some(PortsAround::default()),
+            None => Some(FailoverPlan::default()),
         }
     }
 }
@@ -231,7 +231,7 @@ fn system_ids(nodes: &[Node], predicate: impl Fn(&Node) -> bool) -> BTreeSet<&Sy
 }
 
 /// Holds a gateway if some of its ports have only `busy` successors.
-fn check_successors(ports: &PortsAround, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
+fn check_successors(ports: &FailoverPlan, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
     let mut blocked_ports = Vec::new();
     let mut awaited = BTreeSet::new();
     for (port, successors) in &ports.successors {

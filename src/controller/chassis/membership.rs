@@ -11,12 +11,12 @@ use kube::ResourceExt;
 use super::rollout::{self, Health, RollingNode};
 use super::versions;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
-use crate::controller::central::CONNECT_TIME;
+use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
 use crate::controller::context::Context;
 use crate::controller::node::facts;
 use crate::controller::resources::daemon_sets;
 use crate::k8s::pods::{self, PodView};
-use crate::k8s::{By, ObjectKey, call};
+use crate::k8s::{IndexKey, ObjectKey, call};
 use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
 use crate::model::names::OWNER_LABEL;
 use crate::model::reason::Reason;
@@ -65,7 +65,7 @@ impl<'a> Membership<'a> {
         Self {
             ctx,
             chassis,
-            key: ObjectKey::of(chassis),
+            key: ObjectKey::from_object(chassis),
             members: Vec::new(),
             new_nodes: Vec::new(),
             southbound_available: true,
@@ -92,7 +92,7 @@ impl<'a> Membership<'a> {
 
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub fn max_unavailable(&self) -> usize {
-        daemon_sets::most_rolling(self.chassis, self.members.len() + self.new_nodes.len())
+        daemon_sets::max_handovers(self.chassis, self.members.len() + self.new_nodes.len())
     }
 
     /// Reads the members and updates `timers`.
@@ -100,13 +100,13 @@ impl<'a> Membership<'a> {
         let now = call::now();
         let is_synced = self
             .ctx
-            .link(&self.key)
+            .databases(&self.key)
             .is_some_and(|link| link.southbound.is_synced());
         timers.southbound_since = is_synced.then(|| timers.southbound_since.unwrap_or(now));
         let healthy_since = std::mem::take(&mut timers.healthy_since);
 
         let mut pods_by_node = group_by_node(pods);
-        let chassis_nodes = self.ctx.objects_of(&self.key);
+        let chassis_nodes = self.ctx.chassis_nodes_of(&self.key);
         let gateways_paused = chassis_nodes
             .iter()
             .any(|node| is_paused_gateway(node, &pods_by_node));
@@ -147,11 +147,11 @@ impl<'a> Membership<'a> {
     /// Triggers the node reconciler if another chassis has taken or released the node's tunnel
     /// address. No watch event does that.
     fn check_tunnel_address(&self, chassis_node: &Arc<OVNChassisNode>) {
-        let is_taken = facts::address_taken(self.ctx, chassis_node).is_some();
+        let is_taken = facts::find_address_conflict(self.ctx, chassis_node).is_some();
         let is_reported = chassis_node.reason() == Some(Reason::TunnelAddressTaken);
         if is_taken != is_reported {
-            let key = ObjectKey::of(&**chassis_node);
-            self.ctx.node_reconciler.wake([key]);
+            let key = ObjectKey::from_object(&**chassis_node);
+            self.ctx.node_reconciler.enqueue([key]);
         }
     }
 
@@ -161,8 +161,12 @@ impl<'a> Membership<'a> {
         let mut oldest_first = self.ctx.chassis.all();
         // With `targetClusterRef`, the selector refers to the nodes of another cluster.
         oldest_first.retain(|chassis| chassis.spec.target_cluster_ref.is_none());
-        oldest_first
-            .sort_by_key(|chassis| (chassis.creation_timestamp(), ObjectKey::of(&**chassis)));
+        oldest_first.sort_by_key(|chassis| {
+            (
+                chassis.creation_timestamp(),
+                ObjectKey::from_object(&**chassis),
+            )
+        });
 
         let owner_label = self.key.owner_label_value();
         let mut owned_elsewhere = Vec::new();
@@ -183,7 +187,7 @@ impl<'a> Membership<'a> {
     }
 
     fn needs_chassis_node(&self, node: &Node, owner_label: &String) -> bool {
-        if self.chassis.role_of(node) != Role::None {
+        if self.chassis.desired_role(node) != Role::None {
             return true;
         }
         // A node that has our label but lost its OVNChassisNode needs a new one in order to leave.
@@ -194,13 +198,18 @@ impl<'a> Membership<'a> {
     /// selects it.
     fn find_owner(&self, node: &Node, oldest_first: &[Arc<OVNChassis>]) -> Option<ObjectKey> {
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        if let Some(chassis_node) = self.ctx.objects.find(&By::Node(name.into())).first() {
+        if let Some(chassis_node) = self
+            .ctx
+            .chassis_nodes
+            .find(&IndexKey::Node(name.into()))
+            .first()
+        {
             return Some(chassis_node.owner());
         }
         oldest_first
             .iter()
-            .find(|chassis| chassis.role_of(node) != Role::None)
-            .map(|chassis| ObjectKey::of(&**chassis))
+            .find(|chassis| chassis.desired_role(node) != Role::None)
+            .map(|chassis| ObjectKey::from_object(&**chassis))
     }
 
     /// Probes the Southbound database if an ovn-controller standby is waiting for a grant. Returns
@@ -212,13 +221,13 @@ impl<'a> Membership<'a> {
         }
 
         // `None` while the probe has no result yet.
-        let is_reachable = match self.ctx.link(&self.key) {
-            Some(link) => link.southbound_answers(),
+        let is_reachable = match self.ctx.databases(&self.key) {
+            Some(link) => link.is_southbound_responsive(),
             None => Some(false),
         };
         if is_reachable != Some(true) {
             self.southbound_available = false;
-            self.requeue_within(CONNECT_TIME);
+            self.requeue_within(OUTAGE_REPORT_THRESHOLD);
         }
 
         if is_reachable == Some(false) {
@@ -235,7 +244,10 @@ fn group_by_node(pods: &[Arc<Pod>]) -> PodsByNode<'_> {
     let mut by_node = PodsByNode::new();
     for pod in pods {
         if let Some(node) = pods::node_name(pod) {
-            by_node.entry(node).or_default().push(PodView::of(pod));
+            by_node
+                .entry(node)
+                .or_default()
+                .push(PodView::from_pod(pod));
         }
     }
     by_node

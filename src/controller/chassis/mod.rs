@@ -27,7 +27,7 @@ use crate::controller::context::Context;
 use crate::controller::resources::RenderContext;
 use crate::k8s::{NOW, ObjectKey, Result, call, pods};
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, FINALIZER};
-use crate::ops::step;
+use crate::ops::fail_point;
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
 /// stopped rejecting a request.
@@ -69,7 +69,11 @@ async fn reconcile_lifecycle(
     chassis: &OVNChassis,
     state: &mut State,
 ) -> Result<Duration> {
-    if chassis.is_deleted() && ctx.objects_of(&ObjectKey::of(chassis)).is_empty() {
+    if chassis.is_deleted()
+        && ctx
+            .chassis_nodes_of(&ObjectKey::from_object(chassis))
+            .is_empty()
+    {
         set_finalizer(ctx, chassis, None).await?;
         return Ok(RESYNC_INTERVAL);
     }
@@ -85,7 +89,7 @@ async fn reconcile_lifecycle(
 
     if !chassis.is_deleted() && !chassis.is_managed() {
         set_finalizer(ctx, chassis, Some(FINALIZER)).await?;
-        step("finalizer-set");
+        fail_point("finalizer-set");
         return Ok(NOW);
     }
     reconcile_nodes(ctx, chassis, state).await
@@ -96,7 +100,7 @@ async fn reconcile_nodes(
     chassis: &OVNChassis,
     state: &mut State,
 ) -> Result<Duration> {
-    let key = ObjectKey::of(chassis);
+    let key = ObjectKey::from_object(chassis);
     let (central, central_error) = state.central.connect(ctx, chassis).await;
     let pods = ctx.pods_of(&key);
 
@@ -112,7 +116,7 @@ async fn reconcile_nodes(
     tokio::task::yield_now().await;
 
     let (gone, nodes) = ctx
-        .objects_of(&key)
+        .chassis_nodes_of(&key)
         .into_iter()
         .partition(|node| node.phase() == NodePhase::Gone);
     let facts = ChassisFacts {
@@ -121,10 +125,10 @@ async fn reconcile_nodes(
         dns_warning: state.central.dns.warning(),
         client_secret: central
             .as_ref()
-            .and_then(|central| central.access.client_secret.clone()),
-        node_list_error: ctx.nodes.refusal(),
+            .and_then(|central| central.databases.client_secret.clone()),
+        node_list_error: ctx.nodes.access_error(),
         pod_failures: state.pod_failures.publish(ctx, &key),
-        unready_pods: pods::silent(pods.iter().map(Arc::as_ref), call::now()),
+        unready_pods: pods::unreachable_agents(pods.iter().map(Arc::as_ref), call::now()),
         nodes,
         gone,
         pods,
@@ -158,8 +162,8 @@ fn render_context(membership: &Membership<'_>, central: Central) -> RenderContex
     RenderContext {
         image: ctx.image.clone(),
         node_client_secret: central.node_secret,
-        most_rolling: membership.max_unavailable(),
-        held_up: blocked_standbys.into(),
+        max_handovers: membership.max_unavailable(),
+        blocked_standbys: blocked_standbys.into(),
         api_server: api_server_host.zip(ctx.settings.agent_api_server_port),
     }
 }

@@ -18,12 +18,12 @@ use crate::controller::node::facts::is_replaced;
 use crate::controller::resources::{RenderContext, config_map, daemon_sets, rbac};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{
-    By, Cache, ClusterError, NEVER, NOW, Namespaced, ObjectKey, Result, call, difference,
+    Cache, IndexKey, KubeError, NEVER, NOW, Namespaced, ObjectKey, Result, call, merge_patch,
 };
 use crate::model::conditions::chassis::{CONTROLLER_READY, OVS_READY};
 use crate::model::ids::SystemId;
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
-use crate::ops::step;
+use crate::ops::fail_point;
 
 /// The minimum time between status writes for a change that a client may be waiting for.
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(200);
@@ -79,7 +79,7 @@ pub async fn write(
     let mut writer = Writer {
         ctx,
         chassis,
-        key: ObjectKey::of(chassis),
+        key: ObjectKey::from_object(chassis),
         facts,
         state,
     };
@@ -115,7 +115,7 @@ pub async fn write(
 pub fn rejection_message(result: Result<()>) -> Result<Option<String>> {
     match result {
         Ok(()) => Ok(None),
-        Err(error) if error.is_refusal() => Ok(Some(error.to_string())),
+        Err(error) if error.is_rejection() => Ok(Some(error.to_string())),
         Err(error) => Err(error),
     }
 }
@@ -130,14 +130,14 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn child_key(&self, suffix: &str) -> ObjectKey {
-        ObjectKey::new(&self.key.namespace, self.key.named(suffix))
+        ObjectKey::new(&self.key.namespace, self.key.resource_name(suffix))
     }
 
     /// Writes the ConfigMap and then the status, because a client that waits for the status may
     /// read the ConfigMap next. Returns when to try again if the write was postponed.
     async fn write_status(&mut self) -> Result<Duration> {
         let ctx = self.ctx;
-        let current = self.chassis.shown();
+        let current = self.chassis.status_or_default();
         let desired = self.desired_status();
         // A ConfigMap that has lost its owner counts as missing, so it is adopted again.
         let live_map = ctx.config_maps.get(&self.child_key("nodes"));
@@ -163,11 +163,11 @@ impl Writer<'_> {
             return Ok(NOW);
         }
 
-        if let Some(patch) = difference(current, &desired) {
-            step("before-status");
+        if let Some(patch) = merge_patch(current, &desired) {
+            fail_point("before-status");
             let patch = json!({ "status": patch });
             ctx.api.patch(&ctx.chassis, self.chassis, patch).await?;
-            step("status-written");
+            fail_point("status-written");
         }
         for node in &desired.departed {
             if node.returned && !current.departed.contains(node) {
@@ -186,7 +186,7 @@ impl Writer<'_> {
 
     fn desired_status(&self) -> OVNChassisStatus {
         let ctx = self.ctx;
-        let link = ctx.link(&self.key);
+        let link = ctx.databases(&self.key);
         let now = call::now();
 
         let mut departed =
@@ -197,7 +197,7 @@ impl Writer<'_> {
                 .as_ref()
                 .and_then(|link| link.southbound.read(|sb| sb.registered(&id).is_some()));
             node.returned =
-                is_registered.unwrap_or(node.returned) && ctx.objects_with_id(&id).is_empty();
+                is_registered.unwrap_or(node.returned) && ctx.chassis_nodes_with_id(&id).is_empty();
         }
 
         let status = status::render(self.chassis, self.facts, &self.state.errors, departed, now);
@@ -248,7 +248,7 @@ impl Writer<'_> {
             Ok(map) => map,
             Err(error) => return Ok(Some(error.to_string())),
         };
-        let key = ObjectKey::of(&desired);
+        let key = ObjectKey::from_object(&desired);
 
         if live.is_none() {
             // A ConfigMap without our label may come from a backup or from a previous operator.
@@ -269,9 +269,9 @@ impl Writer<'_> {
         };
         let desired = self.with_inherited_entries(desired, &live);
         if !has_same_data(&live, &desired) {
-            let patch = json!({ "data": difference(&live.data, &desired.data) });
+            let patch = json!({ "data": merge_patch(&live.data, &desired.data) });
             api.patch(cache, &live, patch).await?;
-            step("nodes-view-written");
+            fail_point("nodes-view-written");
         }
         Ok(None)
     }
@@ -283,8 +283,12 @@ impl Writer<'_> {
     /// Whether a node is selected but has no OVNChassisNode yet. They are created in batches.
     fn awaits_chassis_node(&self, name: &str) -> bool {
         let node = self.ctx.nodes.get(&ObjectKey::new("", name));
-        node.is_some_and(|node| self.chassis.role_of(&node) != Role::None)
-            && self.ctx.objects.keys(&By::Node(name.into())).is_empty()
+        node.is_some_and(|node| self.chassis.desired_role(&node) != Role::None)
+            && self
+                .ctx
+                .chassis_nodes
+                .keys(&IndexKey::Node(name.into()))
+                .is_empty()
     }
 
     /// Applies an object if its manifest or the live object has changed since the last apply.
@@ -292,7 +296,7 @@ impl Writer<'_> {
         let key = format!("{} {}", K::kind(&()), object.name_any());
         let manifest = json!(object).to_string();
         if let Some(last) = self.state.applied.get(&key)
-            && let Some(live) = cache.get(&ObjectKey::of(object))
+            && let Some(live) = cache.get(&ObjectKey::from_object(object))
             && last.manifest == manifest
             && last.revision == revision(&*live)
         {
@@ -306,7 +310,7 @@ impl Writer<'_> {
         };
         self.state.applied.insert(key, last);
         cache.put(applied);
-        step("object-applied");
+        fail_point("object-applied");
         Ok(())
     }
 
@@ -327,7 +331,7 @@ impl Writer<'_> {
 
     /// Applies a DaemonSet. A rejection is reported in the condition of type `condition`.
     async fn apply_daemon_set(&mut self, condition: &'static str, set: DaemonSet) -> Result<()> {
-        let key = ObjectKey::of(&set);
+        let key = ObjectKey::from_object(&set);
         let is_ours = self.ctx.daemon_sets.get(&key).is_some();
 
         let message = match self.apply(&self.ctx.daemon_sets, &set).await {
@@ -336,13 +340,13 @@ impl Writer<'_> {
                 return Ok(());
             }
             // The selector is immutable, so applying over another operator's DaemonSet fails.
-            Err(error @ ClusterError::Invalid { .. }) if !is_ours => format!(
+            Err(error @ KubeError::Invalid { .. }) if !is_ours => format!(
                 "{error}. If the DaemonSet belongs to another operator, stop that operator, run \
                  kubectl -n {} delete daemonset {} --cascade=orphan, and then delete its pods \
                  node by node. The new pods start once the old ones have terminated",
                 key.namespace, key.name
             ),
-            Err(error) if error.is_refusal() => error.to_string(),
+            Err(error) if error.is_rejection() => error.to_string(),
             Err(error) => return Err(error),
         };
 
@@ -386,7 +390,7 @@ impl Writer<'_> {
 
     /// Returns the latest `FailedCreate` message, unless a pod has been created since.
     async fn fetch_create_failure(&self, set: &DaemonSet) -> Result<Option<String>> {
-        let key = ObjectKey::of(set);
+        let key = ObjectKey::from_object(set);
         let uid = set.uid().unwrap_or_default();
         let selector = format!("involvedObject.uid={uid},reason=FailedCreate");
         let events: Vec<Event> = self.ctx.api.list(&key, &selector).await?;

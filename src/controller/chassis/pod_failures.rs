@@ -14,8 +14,8 @@ use kube::ResourceExt;
 use tokio::time::timeout;
 
 use crate::controller::context::Context;
-use crate::k8s::{By, ObjectKey, call, pods};
-use crate::model::lists::cut;
+use crate::k8s::{IndexKey, ObjectKey, call, pods};
+use crate::model::lists::truncate_text;
 
 /// How long a pod may take to start before its Events are read.
 const START_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(5);
@@ -54,17 +54,17 @@ struct PolledPod {
 impl PodFailures {
     /// Returns the failures by node name, and passes them to the node reconciler.
     pub fn publish(&self, ctx: &Context, chassis: &ObjectKey) -> BTreeMap<String, String> {
-        let new = self.by_node(&ctx.pods.find(&By::Owner(chassis.clone())));
-        let shared = ctx.shared(chassis);
+        let new = self.by_node(&ctx.pods.find(&IndexKey::Owner(chassis.clone())));
+        let shared = ctx.shared_state(chassis);
         let old = &shared.pod_failures;
         if *old != new {
-            ctx.share(chassis, |shared| shared.pod_failures.clone_from(&new));
+            ctx.update_shared_state(chassis, |shared| shared.pod_failures.clone_from(&new));
             let changed = old
                 .keys()
                 .chain(new.keys())
                 .filter(|node| old.get(*node) != new.get(*node));
             ctx.node_reconciler
-                .wake(changed.map(|node| ObjectKey::new(&chassis.namespace, node)));
+                .enqueue(changed.map(|node| ObjectKey::new(&chassis.namespace, node)));
         }
         new
     }
@@ -80,7 +80,12 @@ impl PodFailures {
         }
         messages
             .into_iter()
-            .map(|(node, all)| (node.to_owned(), cut(&all.join("; "), MAX_MESSAGE_BYTES)))
+            .map(|(node, all)| {
+                (
+                    node.to_owned(),
+                    truncate_text(&all.join("; "), MAX_MESSAGE_BYTES),
+                )
+            })
             .collect()
     }
 
@@ -102,7 +107,7 @@ impl PodFailures {
         let late: BTreeMap<_, _> = pods
             .iter()
             .filter(|pod| needs_events(pod, now))
-            .filter_map(|pod| Some((pod.uid()?, ObjectKey::of(&**pod))))
+            .filter_map(|pod| Some((pod.uid()?, ObjectKey::from_object(&**pod))))
             .collect();
         self.by_uid.retain(|uid, _| late.contains_key(uid));
 
@@ -157,7 +162,7 @@ fn current_failure(events: &[Event]) -> Option<String> {
         failure.reason.as_ref()?,
         failure.message.as_ref()?
     );
-    Some(cut(&text, MAX_MESSAGE_BYTES))
+    Some(truncate_text(&text, MAX_MESSAGE_BYTES))
 }
 
 fn latest<'a>(events: &'a [Event], reasons: &[&str]) -> Option<&'a Event> {

@@ -205,7 +205,7 @@ impl RollingNode {
     }
 
     fn has_taken_over(&self, pod: &PodView) -> bool {
-        pod.ready && !pod.ending && !self.has_predecessor(pod)
+        pod.ready && !pod.terminating && !self.has_predecessor(pod)
     }
 
     /// Whether a standby is next in line on this node.
@@ -235,7 +235,7 @@ impl RollingNode {
         pods.any(|pod| {
             let has_settled = (pod.ready && daemon_is_up) || is_superseded;
             let is_taking_over = !has_settled || self.has_predecessor(pod);
-            pod.ending || (self.is_granted(pod) && is_taking_over)
+            pod.terminating || (self.is_granted(pod) && is_taking_over)
         })
     }
 
@@ -258,7 +258,9 @@ impl RollingNode {
         let Some(uid) = &self.reported_by else {
             return true;
         };
-        self.pods.iter().any(|pod| pod.uid == *uid && !pod.ending)
+        self.pods
+            .iter()
+            .any(|pod| pod.uid == *uid && !pod.terminating)
     }
 
     /// Whether the node holds a slot, is unhealthy, and lacks the standby that may fix it.

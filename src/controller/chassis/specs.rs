@@ -17,12 +17,12 @@ use crate::api::{
 use crate::controller::context::Context;
 use crate::controller::node::facts;
 use crate::controller::resources::node::chassis_node;
-use crate::k8s::nodes::{is_annotated, machine_of};
-use crate::k8s::{ClusterError, NOW, ObjectKey, Result, call, difference};
+use crate::k8s::nodes::{is_annotated, system_uuid};
+use crate::k8s::{KubeError, NOW, ObjectKey, Result, call, merge_patch};
 use crate::model::ids::NodeName;
 use crate::model::names::{ALLOW_LEAVING_ANNOTATION, FORCE_DRAIN_ANNOTATION, SYSTEM_ID_ANNOTATION};
 use crate::model::reason::Reason;
-use crate::ops::step;
+use crate::ops::fail_point;
 
 /// How long a node counts against the budget after it left or gave up the gateway role.
 const BUDGET_PERIOD: SignedDuration = SignedDuration::from_hours(1);
@@ -54,7 +54,7 @@ pub async fn write(membership: &mut Membership<'_>) -> Result<()> {
         .zip(decisions)
         .filter_map(|(member, decision)| {
             let spec = desired_spec(member, &decision, membership.southbound_available);
-            let patch = difference(&member.chassis_node.spec, &spec)?;
+            let patch = merge_patch(&member.chassis_node.spec, &spec)?;
             Some(patch_spec(ctx, &member.chassis_node, patch).boxed())
         });
     let creations = membership
@@ -84,7 +84,7 @@ fn desired_spec(
     southbound_available: bool,
 ) -> OVNChassisNodeSpec {
     let current = &member.chassis_node.spec;
-    let machine = member.node.as_deref().and_then(machine_of);
+    let machine = member.node.as_deref().and_then(system_uuid);
     // A gateway's handover starts without grants, because its traffic must move first.
     let handover = decision.has_rollout_slot.then(|| Handover {
         grants: member.rolling.grants(southbound_available),
@@ -109,7 +109,7 @@ async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Resul
             Ok(())
         }
         // The next reconcile sees the newer version.
-        Err(error) if error.is_outdated() => Ok(()),
+        Err(error) if error.is_stale() => Ok(()),
         Err(error) => Err(error),
     }
 }
@@ -120,25 +120,25 @@ async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Resul
 /// Only the disruption budget removes a role.
 async fn create_chassis_node(ctx: &Context, chassis: &OVNChassis, node: &Node) -> Result<()> {
     let name = node.name_any();
-    let previous = chassis.entry(&name).cloned().unwrap_or_default();
+    let previous = chassis.node_record(&name).cloned().unwrap_or_default();
     let previous_role = if previous.gateway {
         Role::Gateway
     } else {
         Role::Chassis
     };
-    let role = chassis.role_of(node).max(previous_role);
+    let role = chassis.desired_role(node).max(previous_role);
 
-    let mut desired = chassis_node(chassis, &NodeName::new(name), role, machine_of(node));
+    let mut desired = chassis_node(chassis, &NodeName::new(name), role, system_uuid(node));
     let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
     desired.spec.system_id = previous.system_id.filter(|id| annotated_id == Some(id));
 
     match ctx.api.create(&desired).await {
-        Ok(created) => ctx.objects.put(created),
+        Ok(created) => ctx.chassis_nodes.put(created),
         // Another OVNChassis in the namespace created it first.
-        Err(ClusterError::AlreadyExists { .. }) => {}
+        Err(KubeError::AlreadyExists { .. }) => {}
         Err(error) => return Err(error),
     }
-    step("node-object-created");
+    fail_point("node-object-created");
     Ok(())
 }
 
@@ -146,7 +146,7 @@ async fn create_chassis_node(ctx: &Context, chassis: &OVNChassis, node: &Node) -
 fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decision> {
     let ctx = membership.ctx;
     let key = &membership.key;
-    let previous = ctx.shared(key);
+    let previous = ctx.shared_state(key);
 
     let new_revisions = rollout::standby_revisions(members.iter().map(|member| &member.rolling));
     let nodes: Vec<_> = members
@@ -154,7 +154,14 @@ fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decisio
         .map(|member| budget_node(membership, member, &new_revisions))
         .collect();
     let decisions = budget::plan(&nodes, &read_limits(membership), &|id| {
-        facts::ports_around(ctx, previous.link.as_ref()?, id, &BTreeSet::new(), false).ok()
+        facts::read_failover_plan(
+            ctx,
+            previous.databases.as_ref()?,
+            id,
+            &BTreeSet::new(),
+            false,
+        )
+        .ok()
     });
 
     let previous_holds = previous.held.as_ref();
@@ -173,11 +180,11 @@ fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decisio
     let is_rolling_out = nodes
         .iter()
         .any(|node| matches!(node.stage, Stage::Waiting | Stage::TakingOver));
-    ctx.share(key, |shared| {
+    ctx.update_shared_state(key, |shared| {
         shared.depends_on_databases = is_rolling_out || !holds.is_empty();
         shared.held = Some(holds);
     });
-    ctx.node_reconciler.wake(changed);
+    ctx.node_reconciler.enqueue(changed);
     decisions
 }
 
@@ -198,8 +205,8 @@ fn budget_node(
     let is_recovering = spec.role == Role::Gateway && !rolling.may_unpark;
 
     budget::Node {
-        id: facts::own_id(membership.ctx, &member.chassis_node),
-        desired_role: node.map_or(Role::None, |node| chassis.role_of(node)),
+        id: facts::owned_system_id(membership.ctx, &member.chassis_node),
+        desired_role: node.map_or(Role::None, |node| chassis.desired_role(node)),
         role: spec.role,
         is_deleted: node.is_none(),
         is_replaced: node.is_none() && facts::is_replaced(membership.ctx, &member.chassis_node),
@@ -214,7 +221,7 @@ fn budget_node(
 
 fn read_limits(membership: &Membership<'_>) -> Limits {
     let chassis = membership.chassis;
-    let departures_since = period_start(membership, Reason::TooManyLeave);
+    let departures_since = period_start(membership, Reason::DisruptionBudgetExceeded);
     let evacuations_since = period_start(membership, Reason::LastGateway);
     let mut recent_departures = 0;
     let mut recent_evacuations = 0;
@@ -231,7 +238,7 @@ fn read_limits(membership: &Membership<'_>) -> Limits {
 
     let new_nodes = membership.new_nodes.iter();
     let joining: BTreeSet<_> = new_nodes.map(|node| node.name_any()).collect();
-    for departed in &chassis.shown().departed {
+    for departed in &chassis.status_or_default().departed {
         if membership.contains(&departed.name) || joining.contains(&departed.name) {
             continue;
         }

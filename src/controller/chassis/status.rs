@@ -13,7 +13,7 @@ use crate::api::{
 };
 use crate::k8s::pods;
 use crate::model::conditions::{ConditionSpec, chassis, maintenance, node, set_condition};
-use crate::model::lists::{count, cut, some_of};
+use crate::model::lists::{format_count, format_name_list, truncate_text};
 use crate::model::reason::Reason;
 
 /// Limit for any text that is copied from an agent's report.
@@ -87,8 +87,7 @@ impl<'a> From<&'a NodeRecord> for DrainState<'a> {
 }
 
 /// Renders a node's entry in `status.nodes`. A node that is `Gone` has none.
-#[deprecated(note = "render_record")]
-pub fn entry(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Option<NodeRecord> {
+pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Option<NodeRecord> {
     let phase = node.phase();
     if phase == NodePhase::Gone {
         return None;
@@ -105,16 +104,15 @@ pub fn entry(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Option<NodeR
         system_id: node.spec.system_id.clone(),
         // This stays true until the evacuation is confirmed, so both fields change in one write.
         gateway: !gateway_evacuated && (is_gateway || was_gateway),
-        config_hash: applied_hash.map(|hash| cut(hash, MAX_MESSAGE_BYTES)),
+        config_hash: applied_hash.map(|hash| truncate_text(hash, MAX_MESSAGE_BYTES)),
         gateway_evacuated,
         leaving: node.spec.role == Role::None,
     })
 }
 
 /// Whether the stored entry reflects the node's current [`DrainState`].
-#[deprecated(note = "is_record_current")]
-pub fn is_shown(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> bool {
-    let current = entry(node, stored);
+pub fn is_record_current(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> bool {
+    let current = render_record(node, stored);
     current.as_ref().map(DrainState::from) == stored.map(DrainState::from)
 }
 
@@ -125,7 +123,7 @@ pub fn departed_nodes(
     is_replaced: impl Fn(&OVNChassisNode) -> bool,
     now: Timestamp,
 ) -> Vec<DepartedNode> {
-    let stored = chassis.shown().departed.iter();
+    let stored = chassis.status_or_default().departed.iter();
     let mut by_name: BTreeMap<_, _> = stored.map(|node| (&node.name, node.clone())).collect();
 
     for node in facts.nodes.iter().chain(&facts.gone) {
@@ -147,7 +145,7 @@ pub fn departed_nodes(
                 time: Time(now),
                 gateway: node.drain().gateway_evacuated,
                 replaced: is_replaced(node),
-                result: result.map(|result| cut(result, MAX_DEPARTED_RESULT_BYTES)),
+                result: result.map(|result| truncate_text(result, MAX_DEPARTED_RESULT_BYTES)),
                 returned: false,
             },
         };
@@ -156,7 +154,8 @@ pub fn departed_nodes(
 
     // The disruption budget counts these entries, so none expires while it holds a node.
     let mut reasons = facts.nodes.iter().filter_map(|node| node.reason());
-    let has_hold = reasons.any(|r| matches!(r, Reason::TooManyLeave | Reason::LastGateway));
+    let has_hold =
+        reasons.any(|r| matches!(r, Reason::DisruptionBudgetExceeded | Reason::LastGateway));
     let mut departed: Vec<_> = by_name
         .into_values()
         .filter(|node| has_hold || node.returned || node.time.0 > now - DEPARTED_RETENTION_PERIOD)
@@ -186,7 +185,7 @@ pub fn render(
     departed: Vec<DepartedNode>,
     now: Timestamp,
 ) -> OVNChassisStatus {
-    let stored = chassis.shown();
+    let stored = chassis.status_or_default();
     let generation = chassis.metadata.generation;
     let desired_nodes: Vec<_> = facts.desired_nodes().collect();
 
@@ -228,7 +227,7 @@ pub fn render(
         nodes: facts
             .nodes
             .iter()
-            .filter_map(|node| entry(node, chassis.entry(&node.spec.node_name)))
+            .filter_map(|node| render_record(node, chassis.node_record(&node.spec.node_name)))
             .collect(),
         conditions,
         departed,
@@ -284,7 +283,7 @@ impl ChassisFacts {
             let message = format!(
                 "ignoring nodes owned by another OVNChassis: {}; narrow spec.nodeSelector or \
                  delete the other OVNChassis",
-                some_of(&self.owned_elsewhere)
+                format_name_list(&self.owned_elsewhere)
             );
             return Err(("NodeOwnedElsewhere", message));
         }
@@ -308,8 +307,8 @@ impl ChassisFacts {
             .map(|node| node.spec.node_name.clone())
             .collect();
         if !pending.is_empty() {
-            let number = count(pending.len(), "node");
-            let names = some_of(&pending);
+            let number = format_count(pending.len(), "node");
+            let names = format_name_list(&pending);
             let message = format!("settings are not applied on {number}: {names}");
             return Err(("NodesNotApplied", message));
         }
@@ -318,7 +317,7 @@ impl ChassisFacts {
             let message = "no node matches spec.nodeSelector".to_owned();
             return Err(("NoMatchingNodes", message));
         }
-        Ok(("NodesRendered", count(self.nodes.len(), "node")))
+        Ok(("NodesRendered", format_count(self.nodes.len(), "node")))
     }
 
     /// Aggregates the nodes' conditions of one type into the OVNChassis condition of that type.
@@ -327,7 +326,7 @@ impl ChassisFacts {
             return Err(("DaemonSetError", error.clone()));
         }
 
-        let total = count(self.desired_nodes().count(), "node");
+        let total = format_count(self.desired_nodes().count(), "node");
         let failures: Vec<_> = self
             .desired_nodes()
             .filter_map(|node| self.daemon_failure(node, type_))
@@ -341,7 +340,7 @@ impl ChassisFacts {
         } else {
             "DaemonSetError"
         };
-        let details = some_of(&failures);
+        let details = format_name_list(&failures);
         let message = format!("not ready on {} of {total}: {details}", failures.len());
         Err((reason, message))
     }
@@ -353,7 +352,7 @@ impl ChassisFacts {
         let message = match (node.condition(type_), unready_pod) {
             (Some(condition), _) if condition.status == "True" => unready_pod?.clone(),
             // The agent's message is more specific than the readiness of its pod.
-            (Some(condition), _) => cut(&condition.message, MAX_MESSAGE_BYTES),
+            (Some(condition), _) => truncate_text(&condition.message, MAX_MESSAGE_BYTES),
             (None, Some(pod_message)) => format!("not reported yet; {pod_message}"),
             (None, None) => "not reported yet".to_owned(),
         };
@@ -377,7 +376,7 @@ impl ChassisFacts {
         if !self.waiting_for_southbound.is_empty() {
             let message = format!(
                 "the rollout of ovn-controller is waiting for the Southbound database: {}",
-                some_of(&self.waiting_for_southbound)
+                format_name_list(&self.waiting_for_southbound)
             );
             states.push((DEFERRED, message));
         }
@@ -400,8 +399,8 @@ impl ChassisFacts {
             .collect();
 
         match worst {
-            ERROR | JOB_FAILED => Err((worst, some_of(&messages))),
-            _ => Ok((worst, some_of(&messages))),
+            ERROR | JOB_FAILED => Err((worst, format_name_list(&messages))),
+            _ => Ok((worst, format_name_list(&messages))),
         }
     }
 }
@@ -461,7 +460,7 @@ fn describe_unready_handover(node: &OVNChassisNode) -> Option<String> {
         .into_iter()
         .filter_map(|type_| node.condition(type_))
         .find(|condition| condition.status != "True")?;
-    let message = cut(&condition.message, MAX_MESSAGE_BYTES);
+    let message = truncate_text(&condition.message, MAX_MESSAGE_BYTES);
     Some(format!("the new pods are not ready yet: {message}"))
 }
 

@@ -7,15 +7,15 @@ use super::acceptance::{Suspension, accepted_status, suspended_status};
 use crate::api::{OVNChassis, OVNChassisStatus};
 use crate::controller::context::Context;
 use crate::k8s::events::{reference, warning};
-use crate::k8s::{ObjectKey, Result, call, difference};
+use crate::k8s::{ObjectKey, Result, call, merge_patch};
 use crate::model::names::{COMPONENT_OVS, CONFIRM_SPEC_ANNOTATION};
 
 /// Reports a suspension in the status, the log and an event, unless the status already shows it.
 pub async fn report(ctx: &Context, chassis: &OVNChassis, suspension: &Suspension) -> Result<()> {
-    let key = ObjectKey::of(chassis);
+    let key = ObjectKey::from_object(chassis);
     let condition = suspension.condition(&key);
     let status = suspended_status(chassis, &condition, call::now());
-    if status == *chassis.shown() {
+    if status == *chassis.status_or_default() {
         return Ok(());
     }
 
@@ -45,7 +45,7 @@ pub async fn consume_confirmation(
     ctx.api.patch(&ctx.chassis, chassis, patch).await?;
 
     if suspension == Some(&Suspension::ConfirmationRequired)
-        && let Some(chassis) = ctx.chassis.get(&ObjectKey::of(chassis))
+        && let Some(chassis) = ctx.chassis.get(&ObjectKey::from_object(chassis))
     {
         if let Some(directory) = deployed_database_directory(ctx, &chassis)
             && directory != chassis.spec.database_directory()
@@ -58,7 +58,7 @@ pub async fn consume_confirmation(
             ctx.events.publish_later(reference(&*chassis), event);
             return Ok(true);
         }
-        let status = accepted_status(&chassis, chassis.shown().clone(), call::now());
+        let status = accepted_status(&chassis, chassis.status_or_default().clone(), call::now());
         write_status(ctx, &chassis, &status).await?;
     }
     Ok(true)
@@ -67,8 +67,8 @@ pub async fn consume_confirmation(
 /// The database directory of the live DaemonSet. The CRD cannot keep the field immutable once it
 /// has been pruned.
 fn deployed_database_directory(ctx: &Context, chassis: &OVNChassis) -> Option<String> {
-    let key = ObjectKey::of(chassis);
-    let key = ObjectKey::new(&key.namespace, key.named(COMPONENT_OVS));
+    let key = ObjectKey::from_object(chassis);
+    let key = ObjectKey::new(&key.namespace, key.resource_name(COMPONENT_OVS));
     let daemon_set = ctx.daemon_sets.get(&key)?;
     let pod = daemon_set.spec.as_ref()?.template.spec.as_ref()?;
     let mut variables = pod.containers.iter().flat_map(|c| c.env.iter().flatten());
@@ -80,7 +80,7 @@ async fn write_status(
     chassis: &OVNChassis,
     status: &OVNChassisStatus,
 ) -> Result<()> {
-    let Some(patch) = difference(chassis.shown(), status) else {
+    let Some(patch) = merge_patch(chassis.status_or_default(), status) else {
         return Ok(());
     };
     ctx.api

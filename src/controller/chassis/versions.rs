@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::api::OVNChassisNode;
 use crate::model::conditions::versions::{COMPATIBLE, DOWNGRADE, OLDER_THAN_NORTHD, PINNED};
 use crate::model::conditions::{ConditionSpec, chassis, node};
-use crate::model::lists::{cut, some_of};
+use crate::model::lists::{format_name_list, truncate_text};
 
 /// Limit for a message that is copied from an agent.
 const MAX_MESSAGE_BYTES: usize = 512;
@@ -47,8 +47,8 @@ fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<C
         .map(|(message, names)| {
             format!(
                 "{} (on {})",
-                cut(message, MAX_MESSAGE_BYTES),
-                some_of(names)
+                truncate_text(message, MAX_MESSAGE_BYTES),
+                format_name_list(names)
             )
         })
         .collect();
@@ -56,6 +56,6 @@ fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<C
         type_: chassis::VERSIONS_COMPATIBLE,
         status,
         reason,
-        message: some_of(&problems),
+        message: format_name_list(&problems),
     })
 }

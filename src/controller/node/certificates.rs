@@ -129,7 +129,7 @@ async fn create_request(
     request: &CertificateRequest,
     now: Timestamp,
 ) -> Result<Option<Wait>> {
-    if let Some(until) = ctx.shared(owner).no_cert_manager_until
+    if let Some(until) = ctx.shared_state(owner).cert_manager_retry_at
         && until > now
     {
         let cause = "cert-manager is not installed: install it, or unset spec.nodeCertificates";
@@ -140,8 +140,8 @@ async fn create_request(
     match ctx.api.create(request).await {
         Ok(created) => ctx.certificate_requests.put(created),
         Err(error) if error.is_not_found() => {
-            ctx.share(owner, |shared| {
-                shared.no_cert_manager_until = Some(retry_at)
+            ctx.update_shared_state(owner, |shared| {
+                shared.cert_manager_retry_at = Some(retry_at)
             });
         }
         Err(error) if error.is_retryable() => return Err(error),
@@ -151,8 +151,7 @@ async fn create_request(
 }
 
 /// Returns the key of the OVNChassisNode that owns a CertificateRequest.
-#[deprecated(note = "owner_key")]
-pub fn node_of(request: &CertificateRequest) -> Option<ObjectKey> {
+pub fn owner_key(request: &CertificateRequest) -> Option<ObjectKey> {
     let owner = request.owner_references().first()?;
     Some(ObjectKey::new(request.namespace()?, &owner.name))
 }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use super::gateway_ports::{Availability, Peer, PortsAround, plan_failover};
+use super::gateway_ports::{Availability, FailoverPlan, Peer, plan_failover};
 use super::hostname;
 use super::identity::{self, Holder, IdentityError};
 use super::jobs::{self, Jobs};
 use crate::api::{GatewayPorts, NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::controller::context::Context;
-use crate::controller::databases::Link;
-use crate::k8s::nodes::{is_annotated, is_unschedulable, machine_of};
-use crate::k8s::{By, ObjectKey, call, pods};
+use crate::controller::databases::DatabaseClients;
+use crate::k8s::nodes::{is_annotated, is_unschedulable, system_uuid};
+use crate::k8s::{IndexKey, ObjectKey, call, pods};
 use crate::model::ids::{NodeName, SystemId};
 use crate::model::names::{JobKind, PARK_ANNOTATION};
 use crate::ovn::indexed::NotSynced;
@@ -54,7 +54,7 @@ pub fn find_jobs(ctx: &Context, chassis_node: &OVNChassisNode) -> Jobs {
     for kind in JobKind::ALL {
         let key = ObjectKey::new(&owner.namespace, owner.job(kind, &node_name));
         if let Some(job) = ctx.jobs.get(&key)
-            && jobs::node_of(&job).is_some()
+            && jobs::node_name(&job).is_some()
         {
             found.insert(kind, job);
         }
@@ -69,8 +69,8 @@ pub fn is_replaced(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
     }
 
     if let Some(machine) = &chassis_node.spec.machine {
-        for node in ctx.nodes.keys(&By::Machine(machine.clone())) {
-            let replacements = ctx.objects.find(&By::Node(node.name));
+        for node in ctx.nodes.keys(&IndexKey::Machine(machine.clone())) {
+            let replacements = ctx.chassis_nodes.find(&IndexKey::Node(node.name));
             if replacements
                 .iter()
                 .any(|other| other.spec.system_id.is_some())
@@ -81,7 +81,7 @@ pub fn is_replaced(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
     }
 
     match &chassis_node.spec.node_ip {
-        Some(ip) => !ctx.nodes.keys(&By::Address(ip.clone())).is_empty(),
+        Some(ip) => !ctx.nodes.keys(&IndexKey::Address(ip.clone())).is_empty(),
         None => false,
     }
 }
@@ -89,15 +89,14 @@ pub fn is_replaced(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
 /// Returns the system-id whose database rows belong to the node.
 ///
 /// Returns `None` if the node has no system-id, or if it leaves and another node has taken it over.
-#[deprecated(note = "owned_system_id")]
-pub fn own_id(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<SystemId> {
+pub fn owned_system_id(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<SystemId> {
     let id = SystemId::parse(chassis_node.spec.system_id.as_deref()?).ok()?;
     let is_deleted = ctx.node_of(chassis_node).is_none();
     if !is_deleted && chassis_node.spec.role > Role::None {
         return Some(id);
     }
 
-    for other in ctx.objects_with_id(&id) {
+    for other in ctx.chassis_nodes_with_id(&id) {
         let outlives_node = is_deleted || other.spec.role > Role::None;
         if other.uid() != chassis_node.uid() && outlives_node {
             return None;
@@ -138,9 +137,9 @@ fn find_holder(
     node: &Node,
     id: &SystemId,
 ) -> Holder {
-    let others = ctx.objects_with_id(id);
+    let others = ctx.chassis_nodes_with_id(id);
     if !others.is_empty() {
-        let machine = machine_of(node);
+        let machine = system_uuid(node);
         for other in others {
             let is_same_machine = machine.is_some() && other.spec.machine == machine;
             let is_predecessor = is_same_machine && ctx.node_of(&other).is_none();
@@ -151,7 +150,7 @@ fn find_holder(
         return Holder::Unused;
     }
 
-    let Some(link) = ctx.link(&chassis_node.owner()) else {
+    let Some(link) = ctx.databases(&chassis_node.owner()) else {
         return Holder::Unknown;
     };
     let Some(registration) = link.southbound.read(|index| index.registered(id).cloned()) else {
@@ -168,19 +167,21 @@ fn find_holder(
 
 /// Finds another chassis that is registered with the node's tunnel address. The chassis of a
 /// deleted Node is ignored.
-#[deprecated(note = "find_address_conflict")]
-pub fn address_taken(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<AddressConflict> {
+pub fn find_address_conflict(
+    ctx: &Context,
+    chassis_node: &OVNChassisNode,
+) -> Option<AddressConflict> {
     let address = chassis_node.observed()?.encap_ip.as_ref()?;
     let id = chassis_node.spec.system_id.as_ref()?;
-    let link = ctx.link(&chassis_node.owner())?;
+    let link = ctx.databases(&chassis_node.owner())?;
     let holder = link
         .southbound
-        .read(|index| index.with_address(address).cloned())??;
+        .read(|index| index.chassis_by_encap_ip(address).cloned())??;
     if holder.as_str() == id {
         return None;
     }
 
-    let holders = ctx.objects_with_id(&holder);
+    let holders = ctx.chassis_nodes_with_id(&holder);
     if !holders.is_empty() && holders.iter().all(|other| ctx.node_of(other).is_none()) {
         return None;
     }
@@ -194,7 +195,7 @@ pub fn address_taken(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<Add
 /// Returns whether the user wants gateway traffic off a node, either with the `park` annotation or
 /// with a cordon under the `MoveGateways` policy.
 pub fn wants_parking(chassis: &OVNChassis, node: &Node) -> bool {
-    (chassis.follows_cordon() && is_unschedulable(node)) || is_annotated(node, PARK_ANNOTATION)
+    (chassis.parks_on_cordon() && is_unschedulable(node)) || is_annotated(node, PARK_ANNOTATION)
 }
 
 /// Returns whether the node is a gateway for which [`wants_parking`] holds.
@@ -214,7 +215,7 @@ pub fn gateway_wants_parking(ctx: &Context, chassis_node: &OVNChassisNode) -> bo
 
 /// Returns the node name of a chassis, or its system-id if this controller does not manage it.
 pub fn display_name(ctx: &Context, id: &SystemId) -> String {
-    match ctx.objects_with_id(id).first() {
+    match ctx.chassis_nodes_with_id(id).first() {
         Some(chassis_node) => chassis_node.name_any(),
         None => id.to_string(),
     }
@@ -223,10 +224,12 @@ pub fn display_name(ctx: &Context, id: &SystemId) -> String {
 /// Returns whether a registered chassis can take gateway ports now. With `must_yield`, it has to
 /// take them even while it is moving its own.
 fn availability(ctx: &Context, id: &SystemId, must_yield: bool) -> Availability {
-    let Some(peer) = ctx.objects_with_id(id).into_iter().next() else {
+    let Some(peer) = ctx.chassis_nodes_with_id(id).into_iter().next() else {
         return Availability::Available;
     };
-    if !pods::silent(ctx.pods_on(&peer).iter().map(|pod| &**pod), call::now()).is_empty() {
+    if !pods::unreachable_agents(ctx.pods_on(&peer).iter().map(|pod| &**pod), call::now())
+        .is_empty()
+    {
         return Availability::Down;
     }
 
@@ -254,7 +257,7 @@ fn is_cordoned_or_parked(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
 }
 
 /// Returns the physical networks of a chassis, or `None` if it is not known to be registered.
-fn read_networks(link: &Link, id: &SystemId) -> Option<BTreeSet<String>> {
+fn read_networks(link: &DatabaseClients, id: &SystemId) -> Option<BTreeSet<String>> {
     link.southbound
         .read(|index| Some(index.registered(id)?.networks.clone()))?
 }
@@ -265,16 +268,15 @@ fn read_networks(link: &Link, id: &SystemId) -> Option<BTreeSet<String>> {
 /// # Errors
 ///
 /// Fails while the data that the plan needs has not been read from the databases.
-#[deprecated(note = "read_failover_plan")]
-pub fn ports_around(
+pub fn read_failover_plan(
     ctx: &Context,
-    link: &Link,
+    link: &DatabaseClients,
     chassis: &SystemId,
     moving: &BTreeSet<String>,
     wants_parking: bool,
-) -> Result<PortsAround, PlanError> {
+) -> Result<FailoverPlan, PlanError> {
     let bound = link.southbound.try_read(|index| {
-        let in_transit = moving.iter().filter(|port| index.is_nowhere(port)).cloned();
+        let in_transit = moving.iter().filter(|port| index.is_unbound(port)).cloned();
         in_transit
             .chain(index.ports_on(chassis))
             .collect::<BTreeSet<_>>()
@@ -334,12 +336,16 @@ pub fn ports_around(
 
 /// Returns the gateway ports that a chassis hosts, grouped by successor, or `None` while the
 /// databases cannot be read.
-pub fn read_gateway_ports(ctx: &Context, link: &Link, id: &SystemId) -> Option<Vec<GatewayPorts>> {
+pub fn read_gateway_ports(
+    ctx: &Context,
+    link: &DatabaseClients,
+    id: &SystemId,
+) -> Option<Vec<GatewayPorts>> {
     let mut bound = link.southbound.read(|index| index.ports_on(id))?;
     // Since OVN 25.03, a router port may have a second binding, named after its peer switch port.
     link.northbound
         .read(|index| bound.retain(|port| !index.candidates_of(port).is_empty()))?;
-    let plan = ports_around(ctx, link, id, &BTreeSet::new(), false).ok()?;
+    let plan = read_failover_plan(ctx, link, id, &BTreeSet::new(), false).ok()?;
 
     let mut by_successor: BTreeMap<Option<&SystemId>, Vec<String>> = BTreeMap::new();
     for port in bound {

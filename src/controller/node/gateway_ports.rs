@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ids::SystemId;
-use crate::model::lists::{count, some_of};
+use crate::model::lists::{format_count, format_name_list};
 use crate::ovn::northbound::{
     Candidate, GatewayPort, GatewayView, Lowering, PhysicalNetworks, plan_lowering,
 };
@@ -34,8 +34,7 @@ pub struct Peer {
 
 /// What happens to the gateway ports of a chassis when it stops hosting them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated(note = "FailoverPlan")]
-pub struct PortsAround {
+pub struct FailoverPlan {
     /// Ports that are still bound to the chassis, although another one could take them.
     pub bound: Vec<String>,
     /// Ports that no other chassis can take, keyed by the cause as it appears in messages, such as
@@ -54,7 +53,7 @@ pub struct PortsAround {
     pub would_fail_back: bool,
 }
 
-impl PortsAround {
+impl FailoverPlan {
     /// Returns the names of the ports that no other chassis can take.
     pub fn stranded_names(&self) -> Vec<String> {
         self.stranded.values().flatten().cloned().collect()
@@ -64,8 +63,11 @@ impl PortsAround {
     pub fn format_stranded(&self) -> String {
         let mut parts = Vec::new();
         for (cause, ports) in &self.stranded {
-            let number = count(ports.len(), "port");
-            parts.push(format!("{number} will be left {cause}: {}", some_of(ports)));
+            let number = format_count(ports.len(), "port");
+            parts.push(format!(
+                "{number} will be left {cause}: {}",
+                format_name_list(ports)
+            ));
         }
         parts.join("; ")
     }
@@ -95,7 +97,7 @@ pub fn plan_failover(
     bound: &BTreeSet<String>,
     peers: &BTreeMap<SystemId, Peer>,
     wants_parking: bool,
-) -> PortsAround {
+) -> FailoverPlan {
     let mut planner = Planner {
         chassis: &northbound.chassis,
         bound,
@@ -103,7 +105,7 @@ pub fn plan_failover(
         wants_parking,
         missing_networks: find_missing_networks(northbound, networks, peers),
         without_available_peer: BTreeSet::new(),
-        plan: PortsAround::default(),
+        plan: FailoverPlan::default(),
     };
     for port in &northbound.ports {
         planner.add_port(port);
@@ -128,7 +130,7 @@ fn find_missing_networks<'a>(
 ) -> BTreeMap<Uuid, &'a String> {
     let mut missing = BTreeMap::new();
     for port in &northbound.ports {
-        let Some(network) = networks.of(port) else {
+        let Some(network) = networks.get(port) else {
             continue;
         };
         for candidate in port.others(&northbound.chassis) {
@@ -151,7 +153,7 @@ struct Planner<'a> {
     missing_networks: BTreeMap<Uuid, &'a String>,
     /// The ports whose successors are all busy or a last resort.
     without_available_peer: BTreeSet<Uuid>,
-    plan: PortsAround,
+    plan: FailoverPlan,
 }
 
 impl Planner<'_> {
@@ -271,7 +273,11 @@ fn system_ids(candidates: &[&Candidate]) -> Vec<SystemId> {
 
 /// Formats ports that have yet to move, and the busy chassis that they wait for.
 pub fn format_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
-    let waiting = format!("{}: {}", count(ports.len(), "gateway port"), some_of(ports));
+    let waiting = format!(
+        "{}: {}",
+        format_count(ports.len(), "gateway port"),
+        format_name_list(ports)
+    );
     if busy.is_empty() {
         return waiting;
     }
@@ -279,7 +285,7 @@ pub fn format_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
     let busy: Vec<_> = busy.iter().map(|id| format!("chassis {id}")).collect();
     format!(
         "{waiting}; the drain or rollout of {} must finish first",
-        some_of(&busy)
+        format_name_list(&busy)
     )
 }
 

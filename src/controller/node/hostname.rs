@@ -5,7 +5,7 @@ use kube::ResourceExt;
 
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode};
 use crate::model::ids::is_hostname;
-use crate::model::lists::cut;
+use crate::model::lists::truncate_text;
 use crate::model::names::HOSTNAME_ANNOTATION;
 
 /// Longer than any valid hostname. The agent reports an invalid one.
@@ -15,7 +15,7 @@ const MAX_ANNOTATION_BYTES: usize = 300;
 /// administrator can set either.
 pub fn configured(chassis: &OVNChassis, node: &Node) -> Option<String> {
     if let Some(name) = node.annotations().get(HOSTNAME_ANNOTATION) {
-        return Some(cut(name, MAX_ANNOTATION_BYTES));
+        return Some(truncate_text(name, MAX_ANNOTATION_BYTES));
     }
 
     let template = chassis.spec.hostname_template.as_ref()?;
@@ -35,7 +35,7 @@ pub fn configured(chassis: &OVNChassis, node: &Node) -> Option<String> {
 pub fn to_register(chassis_node: &OVNChassisNode) -> Option<&str> {
     let may_use_rbac = chassis_node.spec.certificate.is_some();
     let is_stopping = chassis_node.phase() >= NodePhase::Stopping;
-    if !may_use_rbac || !chassis_node.has_settings() || is_stopping {
+    if !may_use_rbac || !chassis_node.has_current_settings() || is_stopping {
         return None;
     }
 

@@ -9,16 +9,16 @@ use super::observation::Observation;
 use super::report;
 use crate::api::DrainFailure;
 use crate::controller::context::Context;
-use crate::controller::resources::jobs::{cause_pod, job};
+use crate::controller::resources::jobs::{failure_log_pod, job};
 use crate::k8s::events::{reference, warning};
-use crate::k8s::jobs::{completed, failed, started};
-use crate::k8s::{ClusterError, ObjectKey, Result};
+use crate::k8s::jobs::{completed_patch, failed_patch, started_patch};
+use crate::k8s::{KubeError, ObjectKey, Result};
 use crate::model::names::{JobKind, PORTS_ANNOTATION};
-use crate::ops::step;
+use crate::ops::fail_point;
 
 /// Brings the Jobs of a node in line with its phase. Returns whether anything had to change.
 pub async fn sync(ctx: &Context, observed: &Observation) -> Result<bool> {
-    let entry = observed.chassis.entry(observed.name.as_str());
+    let entry = observed.chassis.node_record(observed.name.as_str());
     let changes = jobs::plan(&observed.chassis_node, entry, &observed.jobs);
 
     // The first error in plan order wins, so that every reconcile reports the same one.
@@ -33,7 +33,7 @@ pub async fn sync(ctx: &Context, observed: &Observation) -> Result<bool> {
         .iter()
         .any(|(_, change)| matches!(change, Step::Complete(_)))
     {
-        step("job-complete");
+        fail_point("job-complete");
     }
     Ok(!changes.is_empty())
 }
@@ -46,8 +46,8 @@ async fn apply(ctx: &Context, observed: &Observation, kind: JobKind, change: &St
     let patch = match change {
         Step::Create => return Ok(()),
         Step::Delete => return ctx.api.delete(&ctx.jobs, job).await,
-        Step::Start => started(observed.now),
-        Step::Complete(message) => completed(job, observed.now, message),
+        Step::Start => started_patch(observed.now),
+        Step::Complete(message) => completed_patch(job, observed.now, message),
         Step::Fail(failure) => return fail(ctx, observed, job, failure).await,
     };
     ctx.api.patch(&ctx.jobs, job, patch).await
@@ -64,10 +64,10 @@ async fn create(ctx: &Context, observed: &Observation, kind: JobKind) -> Result<
     );
 
     let created = match ctx.api.create(&job).await {
-        Err(error @ ClusterError::AlreadyExists { .. }) => {
-            match ctx.api.get::<Job>(&ObjectKey::of(&job)).await? {
+        Err(error @ KubeError::AlreadyExists { .. }) => {
+            match ctx.api.get::<Job>(&ObjectKey::from_object(&job)).await? {
                 // This controller created it, but it is not in the cache yet.
-                Some(existing) if jobs::node_of(&existing).is_some() => existing,
+                Some(existing) if jobs::node_name(&existing).is_some() => existing,
                 Some(existing) if jobs::is_leftover(&existing, &observed.chassis) => {
                     return ctx.api.delete(&ctx.jobs, &existing).await;
                 }
@@ -78,7 +78,7 @@ async fn create(ctx: &Context, observed: &Observation, kind: JobKind) -> Result<
     };
 
     ctx.jobs.put(created);
-    step("job-created");
+    fail_point("job-created");
     Ok(())
 }
 
@@ -99,17 +99,17 @@ async fn fail(
     });
     ctx.api.patch(&ctx.jobs, job, patch).await?;
 
-    let Some(job) = &ctx.jobs.get(&ObjectKey::of(job)) else {
+    let Some(job) = &ctx.jobs.get(&ObjectKey::from_object(job)) else {
         return Ok(());
     };
     match ctx
         .api
-        .create(&cause_pod(job, &ctx.image, &failure.message))
+        .create(&failure_log_pod(job, &ctx.image, &failure.message))
         .await
     {
-        Ok(_) | Err(ClusterError::AlreadyExists { .. }) => {}
+        Ok(_) | Err(KubeError::AlreadyExists { .. }) => {}
         // The Job, the status and the event still report the cause.
-        Err(error) if error.is_refusal() => {
+        Err(error) if error.is_rejection() => {
             tracing::warn!(%error, "failed to create the pod that logs the cause");
         }
         Err(error) => return Err(error),
@@ -122,6 +122,6 @@ async fn fail(
         .publish(&reference(&*observed.chassis), &event)
         .await;
 
-    let patch = failed(job, observed.now, &failure.reason, &failure.message);
+    let patch = failed_patch(job, observed.now, &failure.reason, &failure.message);
     ctx.api.patch(&ctx.jobs, job, patch).await
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 
 use crate::api::{DrainFailure, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, Role};
-use crate::controller::chassis::status::is_shown;
+use crate::controller::chassis::status::is_record_current;
 use crate::k8s::jobs::{JobPhase, phase};
 use crate::model::names::{JOB_MANAGED_BY, JobKind, NODE_ANNOTATION};
 
@@ -40,8 +40,7 @@ enum Desired {
 
 /// Returns the name of the node that a Job belongs to, or `None` if this controller does not manage
 /// the Job.
-#[deprecated(note = "node_name")]
-pub fn node_of(job: &Job) -> Option<&str> {
+pub fn node_name(job: &Job) -> Option<&str> {
     if job.spec.as_ref()?.managed_by.as_deref() != Some(JOB_MANAGED_BY) {
         return None;
     }
@@ -50,7 +49,7 @@ pub fn node_of(job: &Job) -> Option<&str> {
 
 /// Returns whether this controller manages the Job for this node.
 pub fn belongs_to(job: &Job, chassis_node: &OVNChassisNode) -> bool {
-    node_of(job) == Some(&chassis_node.spec.node_name)
+    node_name(job) == Some(&chassis_node.spec.node_name)
 }
 
 /// Returns whether a foreign Job may be replaced: a previous operator ran it for the same
@@ -151,7 +150,7 @@ fn plan_completion(
     let node = &spec.node_name;
 
     let message = match kind {
-        JobKind::Apply if chassis_node.has_settings() => {
+        JobKind::Apply if chassis_node.has_current_settings() => {
             let hash = entry?.config_hash.as_ref()?;
             if *hash != spec.config_hash {
                 return None;
@@ -160,7 +159,7 @@ fn plan_completion(
         }
         // The drain continued without the agent, so the settings were never applied.
         JobKind::Apply => return (spec.role == Role::None).then_some(Step::Delete),
-        _ if !is_shown(chassis_node, entry) => return None,
+        _ if !is_record_current(chassis_node, entry) => return None,
         JobKind::Evacuate => {
             format!("no gateway row of node {node} is left in the Northbound database")
         }
@@ -175,9 +174,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::controller::chassis::status::entry;
+    use crate::controller::chassis::status::render_record;
     use crate::controller::resources::{jobs::job, tests::chassis};
-    use crate::k8s::jobs::{completed, failed, started};
+    use crate::k8s::jobs::{completed_patch, failed_patch, started_patch};
 
     const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -204,9 +203,9 @@ mod tests {
         let patch = match step {
             Step::Delete => return,
             Step::Create => json!({}),
-            Step::Start => started(NOW),
-            Step::Complete(message) => completed(&job, NOW, &message),
-            Step::Fail(failure) => failed(&job, NOW, &failure.reason, &failure.message),
+            Step::Start => started_patch(NOW),
+            Step::Complete(message) => completed_patch(&job, NOW, &message),
+            Step::Fail(failure) => failed_patch(&job, NOW, &failure.reason, &failure.message),
         };
         job.status = serde_json::from_value(patch["status"].clone()).unwrap();
         jobs.insert(kind, Arc::new(job));
@@ -221,7 +220,7 @@ mod tests {
     ) -> [Option<JobPhase>; 3] {
         let chassis_node = chassis_node(node_phase, role);
         let entry = if is_reported {
-            entry(&chassis_node, None)
+            render_record(&chassis_node, None)
         } else {
             Some(NodeRecord::default())
         };

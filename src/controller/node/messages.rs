@@ -1,7 +1,7 @@
 //! Explains why a node is in its phase, for `status.drain`. This module is pure.
 
 use super::facts::AddressConflict;
-use super::gateway_ports::{PortsAround, format_waiting};
+use super::gateway_ports::{FailoverPlan, format_waiting};
 use super::observation::Observation;
 use super::phase::GatewayRows;
 use super::row_backoff::RowBackoff;
@@ -9,10 +9,10 @@ use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
 use crate::api::Role;
 use crate::controller::chassis::budget::Hold;
-use crate::model::lists::{count, some_of};
+use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::ALLOW_LEAVING_ANNOTATION;
 use crate::model::reason::Reason;
-use crate::ops::chain;
+use crate::ops::format_error_chain;
 
 /// Splits the message of `Evacuated`. The part before it is written once, when the phase begins.
 const SINCE_DRAIN: &str = "since the drain: ";
@@ -45,14 +45,14 @@ impl Explanation {
 pub fn default_reason(phase: NodePhase, observed: &Observation) -> Reason {
     match phase {
         Pending => Reason::SettingsChanged,
-        Active => Reason::AsDesired,
+        Active => Reason::UpToDate,
         MovingTraffic | Parked if observed.wants_parking => Reason::Parked,
         MovingTraffic if observed.facts.role != Role::Gateway => Reason::MovingTraffic,
         MovingTraffic | Parked => Reason::RollingGateway,
         ClearingFlag => Reason::GatewayFlag,
         RemovingRows => Reason::MovingGateways,
         Evacuated => Reason::NorthboundConfirmed,
-        Stopping => Reason::PodsEnding,
+        Stopping => Reason::PodsTerminating,
         Deregistering | Gone => Reason::DeletingRows,
     }
 }
@@ -96,7 +96,7 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
         ClearingFlag => "waiting for the node's agent to remove the gateway flag".into(),
         RemovingRows if are_rows_handled => {
             let pending = match &observed.failover {
-                Some(plan) => some_of(&plan.bound),
+                Some(plan) => format_name_list(&plan.bound),
                 None => database_error.to_owned(),
             };
             format!("the Northbound database confirmed; waiting for the Southbound: {pending}")
@@ -108,7 +108,7 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
     Explanation::new(reason, message)
 }
 
-fn explain_move(reason: Reason, plan: &PortsAround, last_error: &str) -> Explanation {
+fn explain_move(reason: Reason, plan: &FailoverPlan, last_error: &str) -> Explanation {
     let subject = match reason {
         Reason::Parked => "parking is waiting",
         Reason::RollingGateway => "the rollout is waiting",
@@ -151,10 +151,10 @@ fn explain_parked_by_user(observed: &Observation) -> Explanation {
 
     let message = format!(
         "{summary}, except for {} that no other gateway can take: {}",
-        count(stranded.len(), "port"),
-        some_of(&stranded),
+        format_count(stranded.len(), "port"),
+        format_name_list(&stranded),
     );
-    Explanation::new(Reason::PortsStay, message).with_ports(stranded)
+    Explanation::new(Reason::PortsNotMovable, message).with_ports(stranded)
 }
 
 /// Explains what keeps the node's settings from taking effect, if anything does.
@@ -176,7 +176,7 @@ fn explain_settings(observed: &Observation) -> Explanation {
     if observed.facts.is_applied {
         match &observed.certificate_error {
             Some(error) => Explanation::new(Reason::CertificateNotSigned, error),
-            None => Explanation::new(Reason::AsDesired, ""),
+            None => Explanation::new(Reason::UpToDate, ""),
         }
     } else if observed.chassis_node.observed().is_some() {
         Explanation::new(
@@ -203,7 +203,7 @@ fn explain_evacuated(observed: &Observation, backoff: &RowBackoff) -> Explanatio
     let initial = initial.trim_end_matches("; ");
 
     let settings = explain_settings(observed);
-    let removals = count(backoff.removals(), "time");
+    let removals = format_count(backoff.removals(), "time");
     let removed = format!("recreated gateway rows were removed {removals}");
 
     let mut explanation = if backoff.is_exhausted() {
@@ -211,7 +211,7 @@ fn explain_evacuated(observed: &Observation, backoff: &RowBackoff) -> Explanatio
             "{removed} and are now left in place; stop the client that recreates them, then add \
              the node's gateway label and remove it again"
         );
-        Explanation::new(Reason::RowsComeBack, message)
+        Explanation::new(Reason::GatewayRowsRecreated, message)
     } else if matches!(
         settings.reason,
         Reason::TunnelAddressTaken | Reason::CertificateNotSigned
@@ -236,10 +236,10 @@ pub fn explain_hold(hold: &Hold) -> Explanation {
                  can be read"
                     .to_owned()
             } else {
-                let number = count(ports.len(), "port");
+                let number = format_count(ports.len(), "port");
                 format!(
                     "{number} would be left without a gateway: {}",
-                    some_of(ports)
+                    format_name_list(ports)
                 )
             };
             let message = format!(
@@ -252,14 +252,14 @@ pub fn explain_hold(hold: &Hold) -> Explanation {
             let message = format!("waiting until other chassis have taken over {waiting}");
             Explanation::new(Reason::SuccessorBusy, message).with_ports(ports.clone())
         }
-        Hold::TooManyLeave => {
+        Hold::DisruptionBudgetExceeded => {
             let message = format!(
                 "more than a quarter of the nodes would leave within an hour, which looks like a \
                  mistake, so this node stays. If it is intended, set how many may leave, including \
                  those that already left: \
                  kubectl annotate ovnchassis NAME {ALLOW_LEAVING_ANNOTATION}=N"
             );
-            Explanation::new(Reason::TooManyLeave, message).with_ports(Vec::new())
+            Explanation::new(Reason::DisruptionBudgetExceeded, message).with_ports(Vec::new())
         }
     }
 }
@@ -267,7 +267,7 @@ pub fn explain_hold(hold: &Hold) -> Explanation {
 /// Formats the error of the last transaction. Returns an empty string if there is none.
 pub fn format_last_error(state: &NodeState) -> String {
     match &state.phase.last_error {
-        Some(error) => format!("last error: {}", chain(error)),
+        Some(error) => format!("last error: {}", format_error_chain(error)),
         None => String::new(),
     }
 }
@@ -277,7 +277,7 @@ pub fn format_list(label: &str, items: &[String]) -> String {
     if items.is_empty() {
         return String::new();
     }
-    format!("{label}: {}", some_of(items))
+    format!("{label}: {}", format_name_list(items))
 }
 
 /// Joins the non-empty parts of a message with semicolons.

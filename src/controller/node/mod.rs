@@ -37,9 +37,9 @@ use crate::controller::context::Context;
 use crate::controller::resources::node::with_settings;
 use crate::k8s::events::{reference, warning};
 use crate::k8s::nodes::{internal_ip, is_annotated};
-use crate::k8s::{ClusterError, NEVER, NOW, ObjectKey, Result, call, difference};
+use crate::k8s::{KubeError, NEVER, NOW, ObjectKey, Result, call, merge_patch};
 use crate::model::names::OVERWRITE_ANNOTATION;
-use crate::ops::{chain, step};
+use crate::ops::{fail_point, format_error_chain};
 use crate::ovn::OvnError;
 
 /// The maximum number of iterations per reconcile, so that a node that never converges does not
@@ -68,19 +68,19 @@ pub async fn reconcile(
     chassis_node: Arc<OVNChassisNode>,
     state: &mut NodeState,
 ) -> Result<Duration> {
-    let key = ObjectKey::of(&*chassis_node);
+    let key = ObjectKey::from_object(&*chassis_node);
     for _ in 0..MAX_ITERATIONS {
-        let Some(chassis_node) = ctx.objects.get(&key) else {
+        let Some(chassis_node) = ctx.chassis_nodes.get(&key) else {
             return Ok(NEVER);
         };
         match reconcile_once(ctx, chassis_node, state).await {
-            Ok(NOW) | Err(ClusterError::Conflict { .. }) => {}
+            Ok(NOW) | Err(KubeError::Conflict { .. }) => {}
             result => return result,
         }
     }
 
     tracing::warn!(node = %key, "reconcile did not converge");
-    Ok(call::LONGEST_PAUSE)
+    Ok(call::MAX_BACKOFF)
 }
 
 async fn reconcile_once(
@@ -123,7 +123,7 @@ async fn reconcile_once(
         && error.needs_administrator()
     {
         // Jobs cannot be created in a terminating namespace, so no drain can run in it.
-        let is_terminating = matches!(error, ClusterError::NamespaceTerminating { .. });
+        let is_terminating = matches!(error, KubeError::NamespaceTerminating { .. });
         if is_terminating && iteration.observed.chassis.is_deleted() {
             return orphan(ctx, &iteration.observed.chassis_node, iteration.state).await;
         }
@@ -153,13 +153,13 @@ async fn orphan(
 
     if let Err(error) = transactions::restore_orphan_priority(ctx, chassis_node).await {
         let owner = chassis_node.owner();
-        let may_connect = ctx.link(&owner).is_some() || ctx.chassis.get(&owner).is_some();
+        let may_connect = ctx.databases(&owner).is_some() || ctx.chassis.get(&owner).is_some();
         if may_connect && orphaned_at.elapsed() < ctx.settings.job_deadline() {
             patch_drain_status(ctx, chassis_node, report::restoring(chassis_node)).await?;
             return Ok(TRANSACTION_RETRY_DELAY);
         }
 
-        let note = report::format_not_restored(chassis_node, &chain(&error));
+        let note = report::format_not_restored(chassis_node, &format_error_chain(&error));
         tracing::warn!("{note}");
         let event = warning("GatewayPriorityNotRestored", &note);
         ctx.events.publish(&reference(chassis_node), &event).await;
@@ -226,7 +226,7 @@ impl Iteration<'_> {
                 let Some(error) = &self.state.phase.last_error else {
                     return Ok(NOW);
                 };
-                tracing::warn!(node = %name, error = %chain(error), "transaction failed, retrying");
+                tracing::warn!(node = %name, error = %format_error_chain(error), "transaction failed, retrying");
                 self.observed.requeue(TRANSACTION_RETRY_DELAY);
             }
             Next::Wait(what) => tracing::debug!(node = %name, %phase, "waiting for {what}"),
@@ -243,7 +243,7 @@ impl Iteration<'_> {
         }
 
         let mut spec = chassis_node.spec.clone();
-        let central = self.ctx.shared(&chassis_node.owner()).central.clone();
+        let central = self.ctx.shared_state(&chassis_node.owner()).central.clone();
         spec.northd_version = central.northd_version.or(spec.northd_version);
 
         // The agent applies nothing without a system-id, so these fields wait for one.
@@ -254,7 +254,7 @@ impl Iteration<'_> {
             // A node keeps its `ovn-remote` until the controller has read the Southbound database
             // of the new central.
             let initial_remote = central.ovn_remote.filter(|_| spec.ovn_remote.is_none());
-            if let Some(remote) = central.proven_remote.or(initial_remote) {
+            if let Some(remote) = central.verified_remote.or(initial_remote) {
                 spec.ovn_remote = Some(remote.resolved);
                 spec.unresolved_remote = remote.unresolved;
             }
@@ -269,11 +269,11 @@ impl Iteration<'_> {
         }
 
         let spec = with_settings(&observed.chassis, spec);
-        let Some(patch) = difference(&chassis_node.spec, &spec) else {
+        let Some(patch) = merge_patch(&chassis_node.spec, &spec) else {
             return Ok(false);
         };
         self.ctx.patch_spec(chassis_node, patch).await?;
-        step("settings-written");
+        fail_point("settings-written");
         Ok(true)
     }
 
@@ -339,7 +339,7 @@ impl Iteration<'_> {
             }
         }
         patch_drain_status(self.ctx, &observed.chassis_node, transition.drain).await?;
-        step("phase-stored");
+        fail_point("phase-stored");
 
         self.record_transition(next);
         Ok(())
@@ -358,7 +358,7 @@ impl Iteration<'_> {
         match link.fetch_pins(id, hostname).await {
             Ok(pins) => pins,
             Err(error) => {
-                let error = chain(&error);
+                let error = format_error_chain(&error);
                 tracing::warn!(node = %observed.name, %error, "failed to read pinned objects");
                 Vec::new()
             }
@@ -387,13 +387,13 @@ impl Iteration<'_> {
     /// Reports what the node is waiting for, or fails the drain if the phase has timed out.
     async fn wait(&mut self) -> Result<Duration> {
         if let Some(job) = jobs::running(&self.observed.chassis_node, &self.observed.jobs) {
-            let leader_age = self.ctx.leads_since.get().map(Instant::elapsed);
+            let leader_age = self.ctx.leader_since.get().map(Instant::elapsed);
             let grace = NEW_LEADER_GRACE_PERIOD.saturating_sub(leader_age.unwrap_or_default());
             let time_left = self.time_left().max(grace);
 
             let failure_reason = match self.state.phase.last_error {
                 // A retry cannot succeed against an unknown schema.
-                Some(OvnError::Row(_)) => Some("WorkRefused"),
+                Some(OvnError::Row(_)) => Some("TransactionRejected"),
                 _ if time_left.is_zero() => Some("DeadlineExceeded"),
                 _ => None,
             };
@@ -432,7 +432,7 @@ impl Iteration<'_> {
 
     /// Writes what the node is waiting for to `status.drain`. `rejection` is the error of a request
     /// that the API server rejected.
-    async fn update_status(&mut self, rejection: Option<&ClusterError>) -> Result<()> {
+    async fn update_status(&mut self, rejection: Option<&KubeError>) -> Result<()> {
         let Some(mut drain) = report::waiting(&self.observed, self.state, rejection) else {
             return Ok(());
         };

@@ -7,7 +7,7 @@ use super::observation::Observation;
 use super::report;
 use crate::api::{DrainReport, NodePhase, OVNChassisNode};
 use crate::controller::context::Context;
-use crate::k8s::{Result, difference};
+use crate::k8s::{Result, merge_patch};
 use crate::model::names::{
     FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL, SYSTEM_ID_ANNOTATION,
 };
@@ -22,18 +22,20 @@ pub async fn patch_drain_status(
     chassis_node: &OVNChassisNode,
     drain: DrainReport,
 ) -> Result<()> {
-    let Some(drain) = difference(chassis_node.drain(), &report::truncate(drain)) else {
+    let Some(drain) = merge_patch(chassis_node.drain(), &report::truncate(drain)) else {
         return Ok(());
     };
     let patch = json!({ "status": { "drain": drain } });
-    ctx.api.patch(&ctx.objects, chassis_node, patch).await
+    ctx.api.patch(&ctx.chassis_nodes, chassis_node, patch).await
 }
 
 /// Removes the finalizers of an OVNChassisNode and deletes it.
 pub async fn delete_chassis_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
     let patch = json!({ "metadata": { "finalizers": null } });
-    ctx.api.patch(&ctx.objects, chassis_node, patch).await?;
-    ctx.api.delete(&ctx.objects, chassis_node).await
+    ctx.api
+        .patch(&ctx.chassis_nodes, chassis_node, patch)
+        .await?;
+    ctx.api.delete(&ctx.chassis_nodes, chassis_node).await
 }
 
 /// Keeps the owner label and the system-id on the Node for as long as its pods are needed. Returns
@@ -53,7 +55,7 @@ pub async fn sync_node_metadata(ctx: &Context, observed: &Observation) -> Result
     let id = chassis_node.spec.system_id.as_ref().or(annotated_id);
     // `force-drain` applies to one drain. It stays if the labels already request the next step.
     let is_drained = observed.phase == NodePhase::Evacuated
-        && observed.chassis.role_of(node) == chassis_node.spec.role;
+        && observed.chassis.desired_role(node) == chassis_node.spec.role;
 
     let metadata = if is_drained && node.annotations().contains_key(FORCE_DRAIN_ANNOTATION) {
         json!({ "annotations": { FORCE_DRAIN_ANNOTATION: null } })

@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::facts::{self, ADDRESSES_UNKNOWN, AddressConflict};
-use super::gateway_ports::PortsAround;
+use super::gateway_ports::FailoverPlan;
 use super::identity::IdentityError;
 use super::jobs::Jobs;
 use super::phase::{Facts, GatewayRows, PortStatus};
@@ -18,9 +18,9 @@ use super::row_backoff::RowBackoff;
 use super::state::NodeState;
 use crate::api::{LastGateway, NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::controller::chassis::budget::Hold;
-use crate::controller::chassis::status::is_shown;
+use crate::controller::chassis::status::is_record_current;
 use crate::controller::context::Context;
-use crate::controller::databases::Link;
+use crate::controller::databases::DatabaseClients;
 use crate::k8s::nodes::is_annotated;
 use crate::k8s::{NEVER, call, pods};
 use crate::model::conditions::node::APPLIED;
@@ -49,9 +49,9 @@ pub struct Observation {
     pub identity: Result<SystemId, IdentityError>,
     /// The system-id whose database rows belong to the node: see [`facts::owned_system_id`].
     pub id: Option<SystemId>,
-    pub link: Option<Arc<Link>>,
+    pub link: Option<Arc<DatabaseClients>>,
     /// `None` while the ports do not have to move, or the databases cannot be read.
-    pub failover: Option<PortsAround>,
+    pub failover: Option<FailoverPlan>,
     /// The number of gateway ports that are bound to the node.
     pub bindings: Option<usize>,
     /// The number of ports that have moved, by the node that hosts them now.
@@ -82,22 +82,24 @@ impl Observation {
         state: &mut NodeState,
     ) -> Self {
         let now = call::now();
-        let shared = ctx.shared(&chassis_node.owner());
+        let shared = ctx.shared_state(&chassis_node.owner());
         let node = ctx.node_of(&chassis_node);
         let node_name = &chassis_node.spec.node_name;
 
         let pods = ctx
             .pods_on(&chassis_node)
             .iter()
-            .filter(|pod| !pods::is_over(pod))
+            .filter(|pod| !pods::is_terminated(pod))
             .map(|pod| pod.name_any())
             .collect();
-        let database_error = match &shared.link {
+        let database_error = match &shared.databases {
             Some(_) => shared.central.problem.clone(),
             None => Some(ADDRESSES_UNKNOWN.to_owned()),
         };
-        let is_link_unusable = match &shared.link {
-            Some(link) => link.northbound.is_unfit() || link.southbound.is_unfit(),
+        let is_link_unusable = match &shared.databases {
+            Some(link) => {
+                link.northbound.is_server_unusable() || link.southbound.is_server_unusable()
+            }
             None => true,
         };
 
@@ -110,8 +112,8 @@ impl Observation {
             phase: chassis_node.phase(),
             phase_age: state.phase.sync(&chassis_node, now),
             identity: facts::resolve_system_id(ctx, &chassis, &chassis_node, node.as_deref()),
-            id: facts::own_id(ctx, &chassis_node),
-            link: shared.link.clone(),
+            id: facts::owned_system_id(ctx, &chassis_node),
+            link: shared.databases.clone(),
             failover: None,
             bindings: None,
             moved_ports: BTreeMap::new(),
@@ -121,7 +123,7 @@ impl Observation {
                 .held
                 .as_ref()
                 .and_then(|held| held.get(node_name).cloned()),
-            address_conflict: facts::address_taken(ctx, &chassis_node),
+            address_conflict: facts::find_address_conflict(ctx, &chassis_node),
             certificate_error: None,
             wants_parking: facts::gateway_wants_parking(ctx, &chassis_node),
             is_blocked: shared.central.problem.is_some() || is_link_unusable,
@@ -207,7 +209,7 @@ impl Observation {
     fn read_objects(&mut self, agent_timeout: Duration) {
         let chassis_node = &self.chassis_node;
         let spec = &chassis_node.spec;
-        let entry = self.chassis.entry(&spec.node_name);
+        let entry = self.chassis.node_record(&spec.node_name);
         let leaves = spec.role == Role::None;
         let is_clearing_flag = self.phase == NodePhase::ClearingFlag;
 
@@ -225,7 +227,7 @@ impl Observation {
         facts.is_gateway = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
             is_applied(chassis_node) || (is_clearing_flag && has_cleared_flag(chassis_node));
-        facts.is_status_current = is_shown(chassis_node, entry);
+        facts.is_status_current = is_record_current(chassis_node, entry);
         facts.is_reported_evacuated = entry.is_some_and(|entry| entry.gateway_evacuated);
 
         let is_unresponsive = self.node.is_none() || (is_clearing_flag && !facts.is_applied);
@@ -247,7 +249,9 @@ impl Observation {
         }
 
         for port in port_move.ports() {
-            let host = link.southbound.read(|index| index.carrier(port).cloned());
+            let host = link
+                .southbound
+                .read(|index| index.bound_chassis(port).cloned());
             if let Some(host) = host.flatten() {
                 *self
                     .moved_ports
@@ -257,7 +261,7 @@ impl Observation {
         }
 
         let mut plan =
-            match facts::ports_around(ctx, link, id, port_move.ports(), self.wants_parking) {
+            match facts::read_failover_plan(ctx, link, id, port_move.ports(), self.wants_parking) {
                 Ok(plan) => plan,
                 Err(error) => {
                     self.database_error = Some(error.to_string());
@@ -305,7 +309,7 @@ fn is_applied(chassis_node: &OVNChassisNode) -> bool {
     let Some(generation) = status.and_then(|status| status.observed_generation) else {
         return false;
     };
-    chassis_node.has_settings() && chassis_node.metadata.generation == Some(generation)
+    chassis_node.has_current_settings() && chassis_node.metadata.generation == Some(generation)
 }
 
 /// Returns whether the agent has removed the gateway flag. A drain does not wait for other

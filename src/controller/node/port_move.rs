@@ -16,7 +16,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::gateway_ports::PortsAround;
+use super::gateway_ports::FailoverPlan;
 use super::phase::PortStatus;
 use crate::api::{NodePhase, Role};
 
@@ -75,7 +75,7 @@ enum State {
 #[derive(Clone, Copy, Debug)]
 pub struct Input<'a> {
     /// The ports as both databases show them now.
-    pub plan: &'a PortsAround,
+    pub plan: &'a FailoverPlan,
     /// The node keeps the gateway role, so it is being parked rather than drained.
     pub stays_gateway: bool,
     /// The gateway priority of the chassis is known to be lowered.

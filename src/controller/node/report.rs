@@ -6,22 +6,22 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::runtime::events::Event;
 
-use super::gateway_ports::PortsAround;
+use super::gateway_ports::FailoverPlan;
 use super::jobs;
 use super::messages::{self, Explanation, format_last_error, format_list, join};
 use super::observation::Observation;
 use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
-use crate::api::{DrainFailure, DrainReport, MOST_CHARACTERS, OVNChassisNode, Role};
-use crate::k8s::ClusterError;
+use crate::api::{DrainFailure, DrainReport, MAX_STATUS_STRING_LENGTH, OVNChassisNode, Role};
+use crate::k8s::KubeError;
 use crate::k8s::events::{normal, warning};
 use crate::model::conditions::node::APPLIED;
 use crate::model::ids::NodeName;
-use crate::model::lists::{count, cut};
+use crate::model::lists::{format_count, truncate_text};
 use crate::model::names::PORTS_ANNOTATION;
 use crate::model::reason::Reason;
-use crate::ops::chain;
-use crate::ovn::northbound::priority::ORIGINAL;
+use crate::ops::format_error_chain;
+use crate::ovn::northbound::priority::ORIGINAL_PRIORITY_KEY;
 
 /// The maximum number of entries in `status.drain.ports`.
 const MAX_PORTS: usize = 64;
@@ -40,13 +40,13 @@ pub struct Transition {
 /// Truncates a report to the limits of the CRD, and unsets empty texts.
 pub fn truncate(mut drain: DrainReport) -> DrainReport {
     drain.ports.truncate(MAX_PORTS);
-    drain.message = drain.message.and_then(|text| truncate_text(&text));
-    drain.result = drain.result.and_then(|text| truncate_text(&text));
+    drain.message = drain.message.and_then(|text| bounded_text(&text));
+    drain.result = drain.result.and_then(|text| bounded_text(&text));
     drain
 }
 
-fn truncate_text(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| cut(text, MOST_CHARACTERS))
+fn bounded_text(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| truncate_text(text, MAX_STATUS_STRING_LENGTH))
 }
 
 /// Builds the transition to the phase `next`. `pins` lists the objects pinned to the chassis.
@@ -87,7 +87,10 @@ pub fn entering(
         }
         ClearingFlag => {
             for (successor, ports) in &observed.moved_ports {
-                results.push(format!("{} moved to {successor}", count(*ports, "port")));
+                results.push(format!(
+                    "{} moved to {successor}",
+                    format_count(*ports, "port")
+                ));
             }
         }
         RemovingRows if observed.phase == ClearingFlag && !observed.facts.is_applied => {
@@ -95,19 +98,22 @@ pub fn entering(
                 "node {name} is leaving and its agent does not respond: the drain continues \
                  without it"
             );
-            events.push(warning("AgentGivenUp", &note));
+            events.push(warning("AgentUnresponsive", &note));
         }
         Evacuated => {
-            let stranded = count(drain.ports.len(), "port");
+            let stranded = format_count(drain.ports.len(), "port");
             let stranded = format!("{stranded} without a working gateway now");
             let stranded = format_list(&stranded, &drain.ports);
-            let pinned = count(pins.len(), "object");
+            let pinned = format_count(pins.len(), "object");
             let pinned = format_list(&format!("{pinned} pinned to it and left unchanged"), pins);
             drain.message = Some(join(&[&stranded, &pinned]));
             drain.gateway_ports.clear();
 
             if deleted_rows > 0 {
-                results.push(format!("{} removed", count(deleted_rows, "Northbound row")));
+                results.push(format!(
+                    "{} removed",
+                    format_count(deleted_rows, "Northbound row")
+                ));
             }
             if !pins.is_empty() {
                 let note = format!("draining node {name}: {pinned}");
@@ -118,7 +124,10 @@ pub fn entering(
         }
         Stopping => events.extend(workloads_warning(observed)),
         Gone if deleted_rows > 0 => {
-            results.push(format!("{} deleted", count(deleted_rows, "Southbound row")));
+            results.push(format!(
+                "{} deleted",
+                format_count(deleted_rows, "Southbound row")
+            ));
         }
         RemovingRows | Deregistering | Gone => {}
     }
@@ -133,7 +142,7 @@ pub fn entering(
 }
 
 /// Returns the failover plan if entering `next` leaves ports without a gateway.
-fn stranding_plan(observed: &Observation, next: NodePhase) -> Option<PortsAround> {
+fn stranding_plan(observed: &Observation, next: NodePhase) -> Option<FailoverPlan> {
     let gives_up_ports = match next {
         ClearingFlag => true,
         RemovingRows => observed.phase <= Active,
@@ -163,7 +172,7 @@ fn workloads_warning(observed: &Observation) -> Option<Event> {
         "node {} leaves, which disconnects {workloads}",
         observed.name
     );
-    Some(warning("WorkloadsCutOff", &note))
+    Some(warning("WorkloadsDisconnected", &note))
 }
 
 /// Returns whether a previous leader held the node and this one has not evaluated the disruption
@@ -171,7 +180,7 @@ fn workloads_warning(observed: &Observation) -> Option<Event> {
 fn has_inherited_hold(observed: &Observation) -> bool {
     let was_held = matches!(
         observed.chassis_node.reason(),
-        Some(Reason::TooManyLeave | Reason::LastGateway | Reason::SuccessorBusy)
+        Some(Reason::DisruptionBudgetExceeded | Reason::LastGateway | Reason::SuccessorBusy)
     );
     was_held && !observed.is_budget_evaluated
 }
@@ -181,7 +190,7 @@ fn has_inherited_hold(observed: &Observation) -> bool {
 pub fn waiting(
     observed: &Observation,
     state: &NodeState,
-    rejection: Option<&ClusterError>,
+    rejection: Option<&KubeError>,
 ) -> Option<DrainReport> {
     if has_inherited_hold(observed) && rejection.is_none() {
         return None;
@@ -189,14 +198,14 @@ pub fn waiting(
 
     let mut drain = observed.chassis_node.drain().clone();
     let mut explanation = match (rejection, &drain.failure) {
-        (Some(error @ ClusterError::AlreadyExists { .. }), _) => Explanation::new(
+        (Some(error @ KubeError::AlreadyExists { .. }), _) => Explanation::new(
             Reason::JobNameTaken,
             format!(
                 "{error} and is not managed by this controller (see spec.managedBy), so it is \
                  left untouched: rename or delete it"
             ),
         ),
-        (Some(error), _) => Explanation::new(Reason::NotAllowed, error.to_string()),
+        (Some(error), _) => Explanation::new(Reason::PermissionDenied, error.to_string()),
         (None, Some(failure)) => {
             let failure = format_job_failure(failure, &observed.name);
             let message = format!("{failure}; fix the cause, then delete the Job to try again");
@@ -246,7 +255,7 @@ fn format_job_name_collision(observed: &Observation) -> Option<String> {
     let other = observed
         .jobs
         .values()
-        .filter_map(|job| jobs::node_of(job))
+        .filter_map(|job| jobs::node_name(job))
         .find(|other| *other != observed.name.as_str())?;
     Some(format!(
         "drained without Jobs: node {other} has the same Job names"
@@ -266,7 +275,7 @@ pub fn failing(observed: &Observation, state: &NodeState, job: &Job, reason: &st
         let summary = format!(
             "the Southbound database still shows {} on node {} although other chassis could take \
              over; check that they are running and reachable over their tunnels",
-            count(plan.bound.len(), "gateway port"),
+            format_count(plan.bound.len(), "gateway port"),
             observed.name,
         );
         // The names come last, because an event is truncated after 1,000 characters.
@@ -276,7 +285,7 @@ pub fn failing(observed: &Observation, state: &NodeState, job: &Job, reason: &st
         );
         join(&[&summary, &format_last_error(state), &names])
     } else if let Some(error) = &state.phase.last_error {
-        chain(error)
+        format_error_chain(error)
     } else if let Some(error) = &observed.database_error {
         error.clone()
     } else {
@@ -287,7 +296,7 @@ pub fn failing(observed: &Observation, state: &NodeState, job: &Job, reason: &st
         job: job.name_any(),
         uid: job.uid().unwrap_or_default(),
         reason: reason.into(),
-        message: cut(&cause, MOST_CHARACTERS),
+        message: truncate_text(&cause, MAX_STATUS_STRING_LENGTH),
         role: observed.facts.role,
     });
     drain
@@ -298,7 +307,7 @@ fn format_agent_timeout(observed: &Observation) -> String {
     let last_report = match chassis_node.condition(APPLIED) {
         Some(applied) if applied.status != "True" => {
             let text = format!("it last reported {}: {}", applied.reason, applied.message);
-            cut(&text, MAX_CONDITION_BYTES)
+            truncate_text(&text, MAX_CONDITION_BYTES)
         }
         _ if chassis_node.observed().is_some() => {
             "its last report is about earlier settings".into()
@@ -337,6 +346,6 @@ pub fn format_not_restored(chassis_node: &OVNChassisNode, cause: &str) -> String
     format!(
         "node {name} may keep a lowered gateway priority: {cause}. The Northbound rows of chassis \
          {id} have the original priority in external_ids:{}",
-        ORIGINAL
+        ORIGINAL_PRIORITY_KEY
     )
 }

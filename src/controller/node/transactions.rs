@@ -11,7 +11,7 @@ use crate::api::{LastGateway, NodePhase, OVNChassisNode};
 use crate::controller::context::Context;
 use crate::k8s::Result;
 use crate::k8s::events::{normal, reference};
-use crate::ops::{chain, step};
+use crate::ops::{fail_point, format_error_chain};
 use crate::ovn::OvnError;
 use crate::ovn::southbound::commit_hostname;
 
@@ -43,16 +43,16 @@ pub async fn run(
             let Some(lowering) = failover.and_then(|plan| plan.lowering.as_ref()) else {
                 return Ok(());
             };
-            step("before-lowering");
+            fail_point("before-lowering");
             link.lower_priority(lowering, timeout).await?;
-            step("priority-lowered");
+            fail_point("priority-lowered");
 
             let note = format!("lowered the gateway priority of node {name} to move its ports");
             normal("GatewayPriorityLowered", &note)
         }
         Work::RestorePriority => {
             link.restore_priority(id, timeout).await?;
-            step("priority-restored");
+            fail_point("priority-restored");
 
             let note = format!("restored the gateway priority of node {name}");
             normal("GatewayPriorityRestored", &note)
@@ -60,9 +60,9 @@ pub async fn run(
         Work::RemoveGatewayRows => {
             let is_evacuation = observed.phase == NodePhase::RemovingRows;
             let hold = is_evacuation && observed.chassis.last_gateway() == Some(LastGateway::Hold);
-            step("before-evacuation");
+            fail_point("before-evacuation");
             let rows = link.remove_gateway_rows(id, hold, timeout).await?;
-            step("evacuated");
+            fail_point("evacuated");
 
             // `Deregistering` needs a confirmation from the Southbound database instead.
             state.phase.is_confirmed = is_evacuation;
@@ -75,7 +75,7 @@ pub async fn run(
         }
         Work::DeleteRegistration => {
             let rows = link.delete_registration(id, timeout).await?;
-            step("deregistered");
+            fail_point("deregistered");
 
             state.phase.is_confirmed = true;
             state.phase.deleted_rows += rows;
@@ -99,15 +99,15 @@ pub async fn restore_orphan_priority(
     ctx: &Context,
     chassis_node: &OVNChassisNode,
 ) -> Result<(), OvnError> {
-    let Some(id) = facts::own_id(ctx, chassis_node) else {
+    let Some(id) = facts::owned_system_id(ctx, chassis_node) else {
         return Ok(());
     };
     let phase = chassis_node.phase();
     let may_be_lowered = phase.is_evacuating() || phase == NodePhase::Parked;
 
-    let Some(link) = ctx.link(&chassis_node.owner()) else {
+    let Some(link) = ctx.databases(&chassis_node.owner()) else {
         if may_be_lowered {
-            return Err(OvnError::Unread(ADDRESSES_UNKNOWN.into()));
+            return Err(OvnError::NotConfigured(ADDRESSES_UNKNOWN.into()));
         }
         return Ok(());
     };
@@ -141,7 +141,7 @@ pub async fn sync_hostname(
 
         let client = &link.southbound.client;
         if let Err(error) = commit_hostname(client, &row, desired, TRANSACTION_TIMEOUT).await {
-            tracing::warn!(node = %observed.name, error = %chain(&error), "cannot update hostname");
+            tracing::warn!(node = %observed.name, error = %format_error_chain(&error), "cannot update hostname");
         }
     }
 

@@ -34,7 +34,7 @@ pub fn nodes_config_map<'a>(
         .into_iter()
         .map(|node| (node.node_name.clone(), node_entry(node)))
         .collect();
-    let name = ObjectKey::of(chassis).named("nodes");
+    let name = ObjectKey::from_object(chassis).resource_name("nodes");
     let bytes: usize = data
         .iter()
         .map(|(key, value)| key.len() + value.len())

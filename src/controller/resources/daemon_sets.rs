@@ -136,8 +136,7 @@ pub fn ovn_controller_daemon_set(chassis: &OVNChassis, context: &RenderContext) 
 }
 
 /// Returns how many of `nodes` nodes may be in a handover at once. The result is at least one.
-#[deprecated(note = "max_handovers")]
-pub fn most_rolling(chassis: &OVNChassis, nodes: usize) -> usize {
+pub fn max_handovers(chassis: &OVNChassis, nodes: usize) -> usize {
     let max_unavailable = chassis
         .spec
         .update_strategy
@@ -170,8 +169,8 @@ impl PodBuilder<'_> {
         volume: Option<Value>,
     ) -> DaemonSet {
         let Self { chassis, context } = self;
-        let key = ObjectKey::of(*chassis);
-        let service_account = agent.is_some().then(|| key.named("agent"));
+        let key = ObjectKey::from_object(*chassis);
+        let service_account = agent.is_some().then(|| key.resource_name("agent"));
 
         let mut init_containers = Vec::new();
         let mut volumes = Vec::new();
@@ -216,7 +215,7 @@ impl PodBuilder<'_> {
         });
 
         let mut set: DaemonSet = manifest(json!({
-            "metadata": metadata(chassis, key.named(component), component),
+            "metadata": metadata(chassis, key.resource_name(component), component),
             "spec": {
                 "selector": { "matchLabels": selector_labels(chassis, component) },
                 "updateStrategy": self.update_strategy(component),
@@ -260,8 +259,13 @@ impl PodBuilder<'_> {
             let max_unavailable = strategy.max_unavailable.unwrap_or(IntOrString::Int(1));
             json!({ "maxSurge": 0, "maxUnavailable": max_unavailable })
         } else {
-            let blocked = self.context.held_up.get(component).copied().unwrap_or(0);
-            let max_surge = self.context.most_rolling.max(1) + blocked;
+            let blocked = self
+                .context
+                .blocked_standbys
+                .get(component)
+                .copied()
+                .unwrap_or(0);
+            let max_surge = self.context.max_handovers.max(1) + blocked;
             json!({ "maxSurge": max_surge, "maxUnavailable": 0 })
         };
         json!({ "type": "RollingUpdate", "rollingUpdate": rolling_update })
@@ -500,7 +504,7 @@ mod tests {
             (
                 json!({}),
                 RenderContext {
-                    most_rolling: 4,
+                    max_handovers: 4,
                     ..context()
                 },
                 rolling_update(4, 0),
@@ -518,7 +522,7 @@ mod tests {
             (
                 json!({}),
                 RenderContext {
-                    held_up,
+                    blocked_standbys: held_up,
                     ..context()
                 },
                 rolling_update(3, 0),
@@ -545,7 +549,7 @@ mod tests {
             (json!({"maxUnavailable": "20%"}), 100, 20),
         ] {
             let chassis = chassis(json!({ "updateStrategy": strategy }));
-            assert_eq!(most_rolling(&chassis, nodes), expected, "{strategy}");
+            assert_eq!(max_handovers(&chassis, nodes), expected, "{strategy}");
         }
     }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use super::{OwnImage, labels, manifest, metadata};
+use super::{ControllerImage, labels, manifest, metadata};
 use crate::api::OVNChassis;
 use crate::model::hash::hash8;
 use crate::model::ids::NodeName;
@@ -19,14 +19,14 @@ use crate::model::names::{
 /// Builds the Job of the given kind for a node.
 pub fn job(
     chassis: &OVNChassis,
-    image: &OwnImage,
+    image: &ControllerImage,
     deadline_seconds: i64,
     kind: JobKind,
     node: &NodeName,
 ) -> Job {
     let mut metadata = metadata(
         chassis,
-        ObjectKey::of(chassis).job(kind, node),
+        ObjectKey::from_object(chassis).job(kind, node),
         &kind.to_string(),
     );
     metadata.annotations = Some([(NODE_ANNOTATION.to_owned(), node.to_string())].into());
@@ -56,8 +56,7 @@ pub fn job(
 ///
 /// `job` must be the live object, because the API server generates the selector. The name is
 /// derived from the Job's UID, which makes creating the pod idempotent.
-#[deprecated(note = "failure_log_pod")]
-pub fn cause_pod(job: &Job, image: &OwnImage, cause: &str) -> Pod {
+pub fn failure_log_pod(job: &Job, image: &ControllerImage, cause: &str) -> Pod {
     let spec = job.spec.clone().unwrap_or_default();
     let mut labels = spec
         .template
@@ -88,7 +87,7 @@ pub fn cause_pod(job: &Job, image: &OwnImage, cause: &str) -> Pod {
 
 /// Builds the spec of a pod that prints `text` and exits. It meets the `restricted` Pod Security
 /// Standard and has no credentials.
-fn print_pod_spec(image: &OwnImage, text: &str) -> Value {
+fn print_pod_spec(image: &ControllerImage, text: &str) -> Value {
     // Kubernetes expands `$(NAME)` in arguments. `$$` is an escaped dollar sign.
     let text = text.replace('$', "$$");
     json!({
@@ -143,7 +142,7 @@ mod tests {
             JobKind::Evacuate,
             &"node-a".into(),
         );
-        let pod = json!(cause_pod(&job, &image, "price $(HOME) $x"));
+        let pod = json!(failure_log_pod(&job, &image, "price $(HOME) $x"));
         let command = &pod["spec"]["containers"][0]["command"];
         assert_eq!(
             *command,
@@ -151,7 +150,7 @@ mod tests {
         );
         assert_eq!(
             pod["metadata"]["name"],
-            cause_pod(&job, &image, "another text").name_any()
+            failure_log_pod(&job, &image, "another text").name_any()
         );
     }
 }

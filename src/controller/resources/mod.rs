@@ -31,16 +31,14 @@ use crate::model::names::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RenderContext {
     /// Provides the `ovn-chassis` binary, and also the daemons if `spec.image` is unset.
-    pub image: OwnImage,
+    pub image: ControllerImage,
     /// The Secret with the nodes' client certificate. `None` for a `tcp:` Southbound address.
     pub node_client_secret: Option<String>,
     /// The maximum number of concurrent handovers.
-    #[deprecated(note = "max_handovers")]
-    pub most_rolling: usize,
+    pub max_handovers: usize,
     /// By component, the number of standbys that are blocked by something other than the wait for a
     /// rollout slot. `maxSurge` is raised by this number so that they do not stall the rollout.
-    #[deprecated(note = "blocked_standbys")]
-    pub held_up: BTreeMap<&'static str, usize>,
+    pub blocked_standbys: BTreeMap<&'static str, usize>,
     /// Overrides the API server host and port that the kubelet injects into the agent. This is for
     /// nodes without kube-proxy, or where kube-proxy itself depends on the datapath.
     pub api_server: Option<(String, u16)>,
@@ -49,14 +47,14 @@ pub struct RenderContext {
 /// The controller's image and its pull settings. The pods that the controller creates inherit these
 /// settings, so that a private registry is configured in one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnImage {
+pub struct ControllerImage {
     pub reference: String,
     pub pull_policy: String,
     /// The names of Secrets in the namespace of the pulling pod.
     pub pull_secrets: BTreeSet<String>,
 }
 
-impl Default for OwnImage {
+impl Default for ControllerImage {
     fn default() -> Self {
         Self {
             reference: String::new(),
@@ -66,7 +64,7 @@ impl Default for OwnImage {
     }
 }
 
-impl OwnImage {
+impl ControllerImage {
     /// Reads the controller's own pod. A service mesh may inject containers at any position, so
     /// this returns `None` if there are several and none is named `controller`.
     pub fn from_pod(pod: PodSpec) -> Option<Self> {
@@ -159,12 +157,12 @@ pub(crate) mod tests {
 
     pub fn context() -> RenderContext {
         RenderContext {
-            image: OwnImage {
+            image: ControllerImage {
                 reference: "registry.example/ovn-chassis:1".to_owned(),
-                ..OwnImage::default()
+                ..ControllerImage::default()
             },
             node_client_secret: Some("ovn-client".to_owned()),
-            most_rolling: 1,
+            max_handovers: 1,
             ..RenderContext::default()
         }
     }
@@ -176,7 +174,7 @@ pub(crate) mod tests {
                 {"name": "istio-proxy", "image": "proxy:1"},
                 {"name": name, "image": "ours:1"},
             ]});
-            let image = OwnImage::from_pod(serde_json::from_value(spec).unwrap());
+            let image = ControllerImage::from_pod(serde_json::from_value(spec).unwrap());
             assert_eq!(image.map(|image| image.reference).as_deref(), expected);
         }
     }
@@ -187,13 +185,13 @@ pub(crate) mod tests {
             "containers": [{"name": "c", "image": "a:1", "imagePullPolicy": "Never"}],
             "imagePullSecrets": [{"name": "b"}],
         });
-        let expected = OwnImage {
+        let expected = ControllerImage {
             reference: "a:1".to_owned(),
             pull_policy: "Never".to_owned(),
             pull_secrets: ["b".to_owned()].into(),
         };
         assert_eq!(
-            OwnImage::from_pod(serde_json::from_value(spec).unwrap()),
+            ControllerImage::from_pod(serde_json::from_value(spec).unwrap()),
             Some(expected)
         );
     }
@@ -201,7 +199,7 @@ pub(crate) mod tests {
     #[test]
     fn defaults_pull_settings() {
         let spec = serde_json::json!({"containers": [{"name": "c", "image": "a:1"}]});
-        let image = OwnImage::from_pod(serde_json::from_value(spec).unwrap()).unwrap();
+        let image = ControllerImage::from_pod(serde_json::from_value(spec).unwrap()).unwrap();
         assert_eq!(image.pull_policy, "IfNotPresent");
         assert_eq!(image.pull_secrets(), None);
     }

@@ -14,15 +14,19 @@ pub const AGENT_CLUSTER_ROLE: &str = "ovn-chassis-agent";
 
 /// The agents' ServiceAccount.
 pub fn agent_service_account(chassis: &OVNChassis) -> ServiceAccount {
-    let metadata = metadata(chassis, ObjectKey::of(chassis).named("agent"), "agent");
+    let metadata = metadata(
+        chassis,
+        ObjectKey::from_object(chassis).resource_name("agent"),
+        "agent",
+    );
     // Only the agent container gets a token, through an explicit projected volume.
     manifest(json!({ "metadata": metadata, "automountServiceAccountToken": false }))
 }
 
 /// Grants [`AGENT_CLUSTER_ROLE`] to the agents' ServiceAccount in the namespace of the OVNChassis.
 pub fn agent_role_binding(chassis: &OVNChassis) -> RoleBinding {
-    let key = ObjectKey::of(chassis);
-    let name = key.named("agent");
+    let key = ObjectKey::from_object(chassis);
+    let name = key.resource_name("agent");
     manifest(json!({
         "metadata": metadata(chassis, name.clone(), "agent"),
         "roleRef": {

@@ -14,7 +14,7 @@ fn agent(name: &str, ready: &str, second: i64) -> Pod {
 }
 
 fn messages(pods: &[Pod]) -> Vec<String> {
-    silent(pods, Timestamp::from_second(100).unwrap())
+    unreachable_agents(pods, Timestamp::from_second(100).unwrap())
         .into_values()
         .collect()
 }

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ids::SystemId;
 use crate::model::links::{Links, set_entry, set_link};
-use crate::ovn::indexed::{Concerned, Index};
-use crate::ovsdb::{Condition, Datum, Followed, Row, Uuid, ValueError};
+use crate::ovn::indexed::{Affected, Index};
+use crate::ovsdb::{Condition, Datum, MonitorRequest, Row, Uuid, ValueError};
 
 use super::priority::{
-    ORIGINAL, Originals, RAISED_FOR_KEY, RAISED_KEY, parse_original, parse_raised,
+    ORIGINAL_PRIORITY_KEY, Originals, RAISED_FOR_KEY, RAISED_KEY, parse_original, parse_raised,
 };
 use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView};
 
@@ -55,13 +55,13 @@ pub struct GatewayIndex {
 }
 
 /// Monitors `columns` of the rows in which at least one of `non_empty` is set.
-fn where_any_set(columns: &[&str], non_empty: &[&str]) -> Followed {
-    Followed {
+fn where_any_set(columns: &[&str], non_empty: &[&str]) -> MonitorRequest {
+    MonitorRequest {
         any_of: non_empty
             .iter()
-            .map(|column| Condition::differs(column, Datum::empty()))
+            .map(|column| Condition::not_equals(column, Datum::empty()))
             .collect(),
-        ..Followed::columns(columns)
+        ..MonitorRequest::columns(columns)
     }
 }
 
@@ -69,8 +69,8 @@ impl Index for GatewayIndex {
     const DATABASE: &str = "Northbound";
 
     /// All candidates and groups, but only the ports that have gateway chassis.
-    fn tables() -> BTreeMap<String, Followed> {
-        let candidates = Followed::columns(&["chassis_name", "priority", "external_ids"]);
+    fn tables() -> BTreeMap<String, MonitorRequest> {
+        let candidates = MonitorRequest::columns(&["chassis_name", "priority", "external_ids"]);
         let both = ["gateway_chassis", "ha_chassis_group"];
 
         BTreeMap::from([
@@ -78,7 +78,7 @@ impl Index for GatewayIndex {
             ("HA_Chassis".to_owned(), candidates),
             (
                 "HA_Chassis_Group".to_owned(),
-                Followed::columns(&["ha_chassis"]),
+                MonitorRequest::columns(&["ha_chassis"]),
             ),
             (
                 "Logical_Router_Port".to_owned(),
@@ -98,7 +98,7 @@ impl Index for GatewayIndex {
         uuid: Uuid,
         row: &Row,
         present: bool,
-    ) -> Result<Concerned, ValueError> {
+    ) -> Result<Affected, ValueError> {
         // A removed row's relations must be collected while it is still indexed.
         let before_removal = (!present).then(|| self.related_chassis(uuid));
 
@@ -126,9 +126,9 @@ impl Index for GatewayIndex {
         }
 
         let chassis = before_removal.unwrap_or_else(|| self.related_chassis(uuid));
-        Ok(Concerned {
+        Ok(Affected {
             chassis,
-            ..Concerned::default()
+            ..Affected::default()
         })
     }
 }
@@ -262,7 +262,7 @@ fn parse_candidate(table: &str, uuid: Uuid, row: &Row) -> Result<CandidateRow, V
         row: uuid,
         in_group: table == "HA_Chassis",
     };
-    let original = row.map_entry("external_ids", ORIGINAL)?;
+    let original = row.map_entry("external_ids", ORIGINAL_PRIORITY_KEY)?;
     let raised = row.map_entry("external_ids", RAISED_KEY)?;
     let raised_for = row.map_entry("external_ids", RAISED_FOR_KEY)?;
 
@@ -398,7 +398,7 @@ mod tests {
         northbound.put(
             "Gateway_Chassis",
             2,
-            candidate("gw2", 0, &[(ORIGINAL, "9")]),
+            candidate("gw2", 0, &[(ORIGINAL_PRIORITY_KEY, "9")]),
         );
         assert!(northbound.index.is_lowered(&gw2) && !northbound.index.is_lowered(&"gw1".into()));
         assert_eq!(

@@ -18,8 +18,7 @@ use crate::ovn::{OvnError, commit};
 use crate::ovsdb::{Client, Condition, Datum, Mutation, Operation, Row, Uuid};
 
 /// The `external_ids` key that holds the original priority of a lowered row.
-#[deprecated(note = "ORIGINAL_PRIORITY_KEY")]
-pub const ORIGINAL: &str = "ovn-chassis-priority";
+pub const ORIGINAL_PRIORITY_KEY: &str = "ovn-chassis-priority";
 /// The `external_ids` key that names the chassis on whose behalf a row was raised.
 pub const RAISED_FOR_KEY: &str = "ovn-chassis-raised-for";
 /// The `external_ids` key that holds the old and new priority of a raised row, such as `1 to 4`.
@@ -202,7 +201,11 @@ impl Lowering {
 
         for row in self.lowered() {
             let original = row.priority.to_string();
-            plan.push(set_priority(row, MIN_PRIORITY, &[(ORIGINAL, &original)]));
+            plan.push(set_priority(
+                row,
+                MIN_PRIORITY,
+                &[(ORIGINAL_PRIORITY_KEY, &original)],
+            ));
         }
         for (row, target) in self.raised() {
             let change = format!("{} to {target}", row.priority);
@@ -263,7 +266,10 @@ fn plan_restoration(chassis: &SystemId, originals: &Originals) -> Vec<Operation>
     let mut plan = Vec::new();
     for (table, original) in &originals.lowered {
         let text = original.to_string();
-        let rows = vec![names_chassis(chassis), has_marker(ORIGINAL, &text)];
+        let rows = vec![
+            names_chassis(chassis),
+            has_marker(ORIGINAL_PRIORITY_KEY, &text),
+        ];
         let untouched = [
             rows.clone(),
             vec![Condition::equals("priority", MIN_PRIORITY)],
@@ -277,7 +283,7 @@ fn plan_restoration(chassis: &SystemId, originals: &Originals) -> Vec<Operation>
         plan.push(Operation::mutate(
             table,
             rows,
-            vec![remove_markers(&[ORIGINAL])],
+            vec![remove_markers(&[ORIGINAL_PRIORITY_KEY])],
         ));
     }
 
@@ -300,11 +306,15 @@ fn plan_restoration(chassis: &SystemId, originals: &Originals) -> Vec<Operation>
         if *from > MIN_PRIORITY {
             // If the row has since been lowered itself, its marker holds the raised priority.
             // Correct it, or that priority would be restored later.
-            let lowered_since = [raised_rows, vec![has_marker(ORIGINAL, &to.to_string())]].concat();
+            let lowered_since = [
+                raised_rows,
+                vec![has_marker(ORIGINAL_PRIORITY_KEY, &to.to_string())],
+            ]
+            .concat();
             plan.push(Operation::mutate(
                 table,
                 lowered_since,
-                set_markers(&[(ORIGINAL, &from.to_string())]),
+                set_markers(&[(ORIGINAL_PRIORITY_KEY, &from.to_string())]),
             ));
         }
     }

@@ -21,8 +21,7 @@ pub struct PhysicalNetworks {
 
 impl PhysicalNetworks {
     /// The physical network of `port`, if it has one.
-    #[deprecated(note = "get")]
-    pub fn of(&self, port: &GatewayPort) -> Option<&String> {
+    pub fn get(&self, port: &GatewayPort) -> Option<&String> {
         self.switched
             .get(&port.uuid)
             .or_else(|| self.routed.get(&port.name))
@@ -160,7 +159,7 @@ mod tests {
 
         let network_by_port = [port, elsewhere].map(|uuid| {
             let port = GatewayPort::new(uuid, "ext".into(), vec![]);
-            networks.of(&port).cloned()
+            networks.get(&port).cloned()
         });
         assert_eq!(network_by_port, [Some("physnet1".to_owned()), None]);
     }

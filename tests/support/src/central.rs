@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::daemon::{Daemon, Program, run};
-use super::pki::{Authority, Files};
-use super::proxy::{Line, Proxy};
+use super::pki::{CertificateAuthority, TlsFiles};
+use super::proxy::{Proxy, ProxyMode};
 use super::{scratch, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct Database {
 }
 
 impl Database {
-    fn start(schema: Schema, members: usize, folder: &Path, tls: &Files) -> Self {
+    fn start(schema: Schema, members: usize, folder: &Path, tls: &TlsFiles) -> Self {
         let raft: Vec<u16> = (0..members).map(|_| scratch::free_port()).collect();
         let clustered = members > 1;
         let mut database = Self {
@@ -120,9 +120,9 @@ impl Database {
     }
 
     /// Cuts, stalls or opens the way to every member.
-    pub fn set_lines(&self, line: Line) {
+    pub fn set_lines(&self, line: ProxyMode) {
         for member in &self.members {
-            member.proxy.set(line);
+            member.proxy.set_mode(line);
         }
     }
 
@@ -163,7 +163,7 @@ impl Database {
     }
 }
 
-fn member(name: &str, folder: &Path, tls: &Files, database: &str) -> Member {
+fn member(name: &str, folder: &Path, tls: &TlsFiles, database: &str) -> Member {
     let (socket, control, port) = (
         folder.join(format!("{name}.sock")),
         folder.join(format!("{name}.ctl")),
@@ -179,7 +179,7 @@ fn member(name: &str, folder: &Path, tls: &Files, database: &str) -> Member {
         .start();
     Member {
         daemon,
-        proxy: Proxy::to(port),
+        proxy: Proxy::for_port(port),
         socket,
         control,
     }
@@ -237,11 +237,11 @@ impl Shape {
 /// Writes the certificates that CobaltCore issues for the Northbound, Southbound and relay of the
 /// OVNCentral `name`.
 pub fn write_server_certificates(
-    authority: &Authority,
+    authority: &CertificateAuthority,
     directory: &Path,
     name: &str,
     namespace: &str,
-) -> [Files; 3] {
+) -> [TlsFiles; 3] {
     ["nb", "sb", "sb-relay"].map(|suffix| {
         let identity = authority.service_identity(&format!("{name}-{suffix}"), namespace);
         authority.write(directory, suffix, &identity)
@@ -253,9 +253,9 @@ pub struct Central {
     pub southbound: Database,
     pub relay: Option<Member>,
     pub northd: Option<Daemon>,
-    pub authority: Authority,
+    pub authority: CertificateAuthority,
     /// The client certificate that a central's `clientSecretName` holds.
-    pub client: Files,
+    pub client: TlsFiles,
 }
 
 impl Central {
@@ -265,7 +265,7 @@ impl Central {
 
     /// Starts the databases with the certificates that CobaltCore issues for this OVNCentral.
     pub fn start_named(shape: Shape, folder: &Path, name: &str, namespace: &str) -> Self {
-        let authority = Authority::new("ovn-central");
+        let authority = CertificateAuthority::new("ovn-central");
         let [nb_tls, sb_tls, relay_tls] =
             write_server_certificates(&authority, folder, name, namespace);
         let client = authority.write(folder, "client", &authority.identity("client", None));

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::daemon::{Daemon, Program, run};
 use super::kube_api::{self, KubeApi};
-use super::pki::Authority;
+use super::pki::CertificateAuthority;
 use super::{binaries, runtime, scratch, until};
 
 /// How many tests run at once. Two cores carry two API servers; more only makes every wait longer.
@@ -20,7 +20,7 @@ pub struct ControlPlane {
     pub url: String,
     pub admin: KubeApi,
     pub admin_kubeconfig: PathBuf,
-    pub authority: Authority,
+    pub authority: CertificateAuthority,
     pub etcd: Daemon,
     pub api_server: Daemon,
 }
@@ -30,7 +30,7 @@ impl ControlPlane {
     pub fn start(name: &str, extra: &[&str]) -> Self {
         let folder = scratch::root().join(name);
         std::fs::create_dir_all(&folder).expect("a folder for the control plane");
-        let authority = Authority::new("process-test");
+        let authority = CertificateAuthority::new("process-test");
         let server = authority.write(
             &folder,
             "apiserver",
@@ -79,7 +79,7 @@ impl ControlPlane {
             ])
             .args([
                 "--client-ca-file",
-                &file(&server.authority),
+                &file(&server.ca_certificate),
                 "--tls-cert-file",
                 &file(&server.certificate),
             ])

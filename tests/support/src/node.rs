@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::central::Central;
 use super::daemon::{Daemon, Program, run};
-use super::pki::Files;
+use super::pki::TlsFiles;
 use super::{binaries, until};
 
 pub struct SimNode {
@@ -140,13 +140,13 @@ impl SimNode {
     }
 
     /// Key, certificate and CA where the agent keeps those of the node's own.
-    pub fn own_certificate(&self) -> Files {
+    pub fn own_certificate(&self) -> TlsFiles {
         let [certificate, key, authority] =
             ["tls.crt", "tls.key", "ca.crt"].map(|name| self.run_dir.join("tls").join(name));
-        Files {
+        TlsFiles {
             certificate,
             key,
-            authority,
+            ca_certificate: authority,
         }
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::pki::{Authority, Identity};
+use crate::pki::{CertificateAuthority, Identity};
 use crate::until;
 
 const CLIENT_PORT: u16 = 6641;
@@ -67,7 +67,7 @@ fn run(command: &mut Command) -> String {
 pub enum Transport<'a> {
     Tcp,
     /// TLS, with a certificate that this CA issues for the server's IP address.
-    Tls(&'a Authority),
+    Tls(&'a CertificateAuthority),
 }
 
 /// An `ovsdb-server` that serves one database on a Unix socket and a TCP port.
@@ -98,7 +98,7 @@ impl Server {
         server
     }
 
-    fn configure_tls(&mut self, ca: &Authority, identity: &Identity) {
+    fn configure_tls(&mut self, ca: &CertificateAuthority, identity: &Identity) {
         let files = ca.write(&self.directory, "server", identity);
         self.tls_arguments = Some(files.ovs_arguments());
     }
@@ -112,7 +112,7 @@ impl Server {
     }
 
     /// Starts a standalone Northbound server that presents `identity` and trusts `ca`.
-    pub fn with_identity(directory: &Path, ca: &Authority, identity: &Identity) -> Self {
+    pub fn with_identity(directory: &Path, ca: &CertificateAuthority, identity: &Identity) -> Self {
         let mut server = Self::new(directory, NORTHBOUND, Transport::Tcp);
         server.configure_tls(ca, identity);
         server.ovsdb_tool("create", &[NORTHBOUND.schema_path]);

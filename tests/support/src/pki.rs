@@ -10,8 +10,7 @@ use rcgen::{
 const DEFAULT_EXPIRY_YEAR: i32 = 2100;
 
 /// A self-signed CA. The certificates it issues are valid for both clients and servers.
-#[deprecated(note = "CertificateAuthority")]
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     /// The CA certificate in PEM.
     pub certificate: String,
@@ -26,15 +25,13 @@ pub struct Identity {
 
 /// The paths of an identity and its CA certificate.
 #[derive(Clone, Debug)]
-#[deprecated(note = "TlsFiles")]
-pub struct Files {
+pub struct TlsFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
-    #[deprecated(note = "ca_certificate")]
-    pub authority: PathBuf,
+    pub ca_certificate: PathBuf,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Generates a CA with the common name `name`.
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -61,12 +58,11 @@ impl Authority {
 
     /// Issues a certificate for 127.0.0.1, `localhost` and `kubernetes.default.svc`.
     pub fn identity(&self, common_name: &str, organization: Option<&str>) -> Identity {
-        self.identity_until(common_name, organization, DEFAULT_EXPIRY_YEAR)
+        self.identity_expiring(common_name, organization, DEFAULT_EXPIRY_YEAR)
     }
 
     /// Like [`Self::identity`], but the certificate expires on January 1 of `expiry_year`.
-    #[deprecated(note = "identity_expiring")]
-    pub fn identity_until(
+    pub fn identity_expiring(
         &self,
         common_name: &str,
         organization: Option<&str>,
@@ -125,26 +121,26 @@ impl Authority {
     }
 
     /// Writes `NAME.crt`, `NAME.key` and `ca.crt` to `directory`.
-    pub fn write(&self, directory: &Path, name: &str, identity: &Identity) -> Files {
-        let files = Files {
+    pub fn write(&self, directory: &Path, name: &str, identity: &Identity) -> TlsFiles {
+        let files = TlsFiles {
             certificate: directory.join(format!("{name}.crt")),
             key: directory.join(format!("{name}.key")),
-            authority: directory.join("ca.crt"),
+            ca_certificate: directory.join("ca.crt"),
         };
         std::fs::write(&files.certificate, &identity.certificate).unwrap();
         std::fs::write(&files.key, &identity.key).unwrap();
-        std::fs::write(&files.authority, &self.certificate).unwrap();
+        std::fs::write(&files.ca_certificate, &self.certificate).unwrap();
         files
     }
 }
 
-impl Files {
+impl TlsFiles {
     /// Returns the TLS options that all OVS and OVN binaries accept.
     pub fn ovs_arguments(&self) -> [String; 3] {
         [
             format!("--private-key={}", self.key.display()),
             format!("--certificate={}", self.certificate.display()),
-            format!("--ca-cert={}", self.authority.display()),
+            format!("--ca-cert={}", self.ca_certificate.display()),
         ]
     }
 }

@@ -17,8 +17,7 @@ const MAX_BIND_ATTEMPTS: usize = 20;
 
 /// How a [`Proxy`] treats its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated(note = "ProxyMode")]
-pub enum Line {
+pub enum ProxyMode {
     /// Traffic is forwarded.
     Open,
     /// Existing connections are closed, and new ones are closed as soon as they are accepted.
@@ -38,7 +37,7 @@ pub struct Proxy {
 /// The state shared between a proxy and its connections.
 struct Shared {
     target: SocketAddr,
-    mode: watch::Sender<Line>,
+    mode: watch::Sender<ProxyMode>,
     bytes: AtomicU64,
     connections: AtomicU64,
     server_output: watch::Sender<Vec<u8>>,
@@ -52,8 +51,7 @@ enum Direction {
 
 impl Proxy {
     /// Starts a proxy on 127.0.0.1 that forwards to `target_port` on the same address.
-    #[deprecated(note = "for_port")]
-    pub fn to(target_port: u16) -> Self {
+    pub fn for_port(target_port: u16) -> Self {
         let target = SocketAddr::from((Ipv4Addr::LOCALHOST, target_port));
         // Another process may take a free port before it is bound here.
         for _ in 0..MAX_BIND_ATTEMPTS {
@@ -76,7 +74,7 @@ impl Proxy {
 
         let shared = Arc::new(Shared {
             target,
-            mode: watch::Sender::new(Line::Open),
+            mode: watch::Sender::new(ProxyMode::Open),
             bytes: AtomicU64::new(0),
             connections: AtomicU64::new(0),
             server_output: watch::Sender::new(Vec::new()),
@@ -95,8 +93,7 @@ impl Proxy {
     }
 
     /// Changes the mode of existing and future connections.
-    #[deprecated(note = "set_mode")]
-    pub fn set(&self, mode: Line) {
+    pub fn set_mode(&self, mode: ProxyMode) {
         self.shared.mode.send_replace(mode);
     }
 
@@ -118,7 +115,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.set(Line::Cut);
+        self.set_mode(ProxyMode::Cut);
         self.task.abort();
     }
 }
@@ -126,7 +123,7 @@ impl Drop for Proxy {
 impl Shared {
     async fn accept_connections(self: Arc<Self>, listener: TcpListener) {
         while let Ok((client, _)) = listener.accept().await {
-            if *self.mode.borrow() == Line::Cut {
+            if *self.mode.borrow() == ProxyMode::Cut {
                 continue;
             }
             self.connections.fetch_add(1, Ordering::Relaxed);
@@ -160,15 +157,15 @@ impl Shared {
         loop {
             let result = tokio::select! {
                 result = reader.read(&mut buffer) => result,
-                _ = mode.wait_for(|mode| *mode == Line::Cut) => return,
+                _ = mode.wait_for(|mode| *mode == ProxyMode::Cut) => return,
             };
             let Ok(length @ 1..) = result else { return };
             let chunk = &buffer[..length];
 
             let is_open = mode
-                .wait_for(|mode| *mode != Line::Stalled)
+                .wait_for(|mode| *mode != ProxyMode::Stalled)
                 .await
-                .is_ok_and(|mode| *mode == Line::Open);
+                .is_ok_and(|mode| *mode == ProxyMode::Open);
             if !is_open {
                 return;
             }

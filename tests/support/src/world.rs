@@ -145,7 +145,7 @@ impl World {
     pub fn client_secret_data(&self) -> Value {
         let read = |path: &PathBuf| base64(&std::fs::read(path).expect("certificate file"));
         let client = &self.central.client;
-        json!({"tls.crt": read(&client.certificate), "tls.key": read(&client.key), "ca.crt": read(&client.authority)})
+        json!({"tls.crt": read(&client.certificate), "tls.key": read(&client.key), "ca.crt": read(&client.ca_certificate)})
     }
 
     pub fn write_client_secret(&self, namespace: &str, name: &str) {

@@ -40,17 +40,17 @@ fn unlabeled_chassis() -> Node {
     }
 }
 
-pub fn no_ports(_: &SystemId) -> Option<PortsAround> {
-    Some(PortsAround::default())
+pub fn no_ports(_: &SystemId) -> Option<FailoverPlan> {
+    Some(FailoverPlan::default())
 }
 
-fn unknown_ports(_: &SystemId) -> Option<PortsAround> {
+fn unknown_ports(_: &SystemId) -> Option<FailoverPlan> {
     None
 }
 
 /// One port with these successors. Without any, the port is stranded.
-fn port_with(successors: Vec<SystemId>) -> Option<PortsAround> {
-    let mut ports = PortsAround::default();
+fn port_with(successors: Vec<SystemId>) -> Option<FailoverPlan> {
+    let mut ports = FailoverPlan::default();
     if successors.is_empty() {
         let stranded = vec!["port".into()];
         ports
@@ -63,7 +63,7 @@ fn port_with(successors: Vec<SystemId>) -> Option<PortsAround> {
 }
 
 /// `a` and `b` are each other's only successor.
-fn mutual_successors(id: &SystemId) -> Option<PortsAround> {
+fn mutual_successors(id: &SystemId) -> Option<FailoverPlan> {
     let other = if id.as_str() == "a" { "b" } else { "a" };
     port_with(vec![other.into()])
 }

@@ -12,7 +12,7 @@ fn pod(uid: &str, component: &str, ready: bool, created: i64) -> PodView {
         component: component.into(),
         running: true,
         ready,
-        ending: false,
+        terminating: false,
         created: Timestamp::new(created, 0).ok(),
         revision: String::new(),
     }
@@ -114,7 +114,7 @@ fn ovs_hands_over_first() {
     assert_grants(&granted, "a: o-new");
 
     let terminating = PodView {
-        ending: true,
+        terminating: true,
         ..ovs("o-old", true, 1)
     };
     let pods = vec![terminating, ovs("o-new", true, 2)];

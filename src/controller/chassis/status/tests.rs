@@ -32,7 +32,7 @@ fn facts_with(node: OVNChassisNode) -> ChassisFacts {
 }
 
 fn healthy_facts() -> ChassisFacts {
-    facts_with(chassis_node(Reason::AsDesired))
+    facts_with(chassis_node(Reason::UpToDate))
 }
 
 fn forbidden() -> String {
@@ -129,7 +129,7 @@ fn reports_maintenance(#[case] reason: Reason, #[case] expected: &str) {
 
 #[test]
 fn rollout_names_unready_node() {
-    let mut node = chassis_node(Reason::AsDesired);
+    let mut node = chassis_node(Reason::UpToDate);
     node.spec.handover = Some(Default::default());
     let controller = &mut node.status.as_mut().unwrap().conditions[1];
     controller.status = "False".into();

@@ -24,7 +24,7 @@ fn peer(id: &SystemId) -> Peer {
 
 /// Plans the failover of `gw1`. Each entry of `ports` lists the candidates of one port with their
 /// priorities. The ports are named `lrp-0`, `lrp-1` and so on.
-pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> PortsAround {
+pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> FailoverPlan {
     let northbound = view(ports);
     let peers = northbound
         .other_chassis()
@@ -46,7 +46,7 @@ pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> PortsAro
 }
 
 /// Summarizes a plan in one line.
-fn summarize(plan: &PortsAround) -> String {
+fn summarize(plan: &FailoverPlan) -> String {
     let mut parts = Vec::new();
     if !plan.stranded.is_empty() {
         parts.push(plan.format_stranded());
@@ -139,9 +139,9 @@ fn parking_skips_cordoned_peers() {
 
 #[test]
 fn lost_node_strands_bound_ports() {
-    let mut plan = PortsAround {
+    let mut plan = FailoverPlan {
         bound: vec!["a".to_owned()],
-        ..PortsAround::default()
+        ..FailoverPlan::default()
     };
     plan.strand_bound_ports();
 

@@ -4,16 +4,16 @@ use super::*;
 use crate::controller::node::gateway_ports::tests::plan_for;
 
 /// The node has the highest priority, and its port is bound to it.
-fn bound() -> PortsAround {
+fn bound() -> FailoverPlan {
     plan_for(&["gw1 2, gw2 1"], &["lrp-0"], false)
 }
 
 /// The port is bound elsewhere, and nothing would bring it back.
-fn vacated() -> PortsAround {
-    PortsAround::default()
+fn vacated() -> FailoverPlan {
+    FailoverPlan::default()
 }
 
-fn draining(plan: &PortsAround) -> Input<'_> {
+fn draining(plan: &FailoverPlan) -> Input<'_> {
     Input {
         plan,
         stays_gateway: false,
@@ -22,7 +22,7 @@ fn draining(plan: &PortsAround) -> Input<'_> {
     }
 }
 
-fn parking(plan: &PortsAround) -> Input<'_> {
+fn parking(plan: &FailoverPlan) -> Input<'_> {
     Input {
         stays_gateway: true,
         wants_parking: true,
