@@ -4,10 +4,12 @@ use super::change::{find_overrides, find_wrong_datapaths, plan_change};
 use super::desired::{
     DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, without_equivalent_remote,
 };
+use super::hostname;
+use super::inputs::Inputs;
 use super::readiness::database_unreachable;
 use super::record::{Record, find_differences};
 use super::setting::Setting;
-use super::{Inputs, Verdict, hostname};
+use super::verdict::Verdict;
 use crate::agent::database::LocalDatabase;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::conditions::node;

@@ -2,7 +2,7 @@
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::Verdict;
+use super::verdict::Verdict;
 use crate::api::NodeCertificate;
 use crate::model::certificates::Certificate;
 use crate::model::conditions::{ConditionSpec, node};

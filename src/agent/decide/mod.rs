@@ -7,102 +7,25 @@ pub mod change;
 pub mod checks;
 pub mod desired;
 pub mod hostname;
+mod inputs;
 mod readiness;
 pub mod record;
 pub mod setting;
+mod verdict;
 mod versions;
 pub mod warm_restart;
 
-use std::path::PathBuf;
-
 use super::database::LocalDatabase;
-use super::probe::Probes;
-use crate::api::{NodeVersions, OVNChassisNode, OVNChassisNodeStatus, ObservedSettings};
-use crate::hook::warm_restart::Phase;
+use crate::api::{NodeVersions, OVNChassisNodeStatus, ObservedSettings};
 use crate::model::conditions::{ConditionSpec, node};
 use crate::ovs::vsctl::DatabaseChange;
-use crate::ovsdb::ValueError;
 use applied::plan_settings;
-use certificate::CertificateStatus;
 use checks::Problems;
+pub use inputs::{DatabaseError, Inputs};
 use record::Record;
 use setting::{CMS_OPTIONS, Setting};
+use verdict::Verdict;
 use versions::{OvnVersions, is_pinned};
-
-/// The reason why the local database cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum DatabaseError {
-    #[error("no connection to {}", .0.display())]
-    NotConnected(PathBuf),
-    #[error("invalid database contents: {0}")]
-    InvalidContents(#[from] ValueError),
-}
-
-/// The inputs of [`decide`].
-#[derive(Debug, Default)]
-pub struct Inputs {
-    pub object: OVNChassisNode,
-    /// The latest snapshot of the local database. It is stale while `database_error` is set.
-    pub last_database: Option<LocalDatabase>,
-    pub database_error: Option<DatabaseError>,
-    /// The ID in `system-id.conf`, used if the database has none.
-    pub system_id_file: Option<String>,
-    /// The pod's `status.hostIP` at startup.
-    pub host_ip: String,
-    pub kernel_hostname: Option<String>,
-    /// The record of this database or of the previous one.
-    pub record: Option<Record>,
-    pub probes: Probes,
-    pub problems: Problems,
-    /// `None` unless the node has its own certificate.
-    pub certificate: Option<CertificateStatus>,
-    /// The phase of the `ovs-vswitchd` restart in progress.
-    pub vswitchd_restart: Option<Phase>,
-    /// The phase of the `ovn-controller` restart in progress.
-    pub controller_restart: Option<Phase>,
-    /// The error message of the last write, if it failed.
-    pub write_error: Option<String>,
-    /// The last status in which all settings were applied.
-    pub last_applied: Option<OVNChassisNodeStatus>,
-    /// How often drift from the current settings was repaired.
-    pub repairs: u32,
-    /// The keys of the last repair.
-    pub repaired: Vec<String>,
-}
-
-impl Inputs {
-    /// Returns the database only while it is reachable, so that no write is based on stale data.
-    pub fn database(&self) -> Option<&LocalDatabase> {
-        match self.database_error {
-            None => self.last_database.as_ref(),
-            Some(_) => None,
-        }
-    }
-
-    /// Updates the state after a decision has been executed.
-    pub fn commit(&mut self, decision: &Decision) {
-        let status = &decision.report.status;
-        if status.applied_hash.is_some() {
-            if let Some(last) = &self.last_applied
-                && last.applied_hash != status.applied_hash
-            {
-                self.repairs = 0;
-            }
-            self.last_applied = Some(status.clone());
-        }
-
-        if decision.is_repair {
-            self.repairs = self.repairs.saturating_add(1);
-            self.repaired = decision.change.names();
-        }
-    }
-
-    /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.
-    fn is_takeover_pending(&self) -> bool {
-        self.database_error.is_some()
-            && (self.probes.foreign.is_some() || self.probes.ovsdb_blocker.is_some())
-    }
-}
 
 /// The desired status of the OVNChassisNode.
 #[derive(Debug, Clone, PartialEq)]
@@ -126,28 +49,22 @@ pub struct Decision {
     pub report: Report,
 }
 
-/// A condition without its type.
-struct Verdict {
-    status: bool,
-    reason: &'static str,
-    message: String,
-}
-
-impl Verdict {
-    fn new(status: bool, reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            status,
-            reason,
-            message: message.into(),
+impl Inputs {
+    /// Updates the state after a decision has been executed.
+    pub fn commit(&mut self, decision: &Decision) {
+        let status = &decision.report.status;
+        if status.applied_hash.is_some() {
+            if let Some(last) = &self.last_applied
+                && last.applied_hash != status.applied_hash
+            {
+                self.repairs = 0;
+            }
+            self.last_applied = Some(status.clone());
         }
-    }
 
-    fn into_condition(self, type_: &'static str) -> ConditionSpec {
-        ConditionSpec {
-            type_,
-            status: self.status,
-            reason: self.reason,
-            message: self.message,
+        if decision.is_repair {
+            self.repairs = self.repairs.saturating_add(1);
+            self.repaired = decision.change.names();
         }
     }
 }

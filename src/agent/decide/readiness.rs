@@ -1,7 +1,8 @@
 //! Computes the `OVSReady` and `ControllerReady` conditions.
 
+use super::inputs::Inputs;
 use super::record::Record;
-use super::{Inputs, Verdict};
+use super::verdict::Verdict;
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::node;
 use crate::model::lists::format_name_list;

@@ -2,7 +2,8 @@ use super::desired::{DesiredSettings, desired_settings};
 use super::*;
 use crate::agent::host::tests::address;
 use crate::agent::probe::{ProbeError, SchemaVersions};
-use crate::api::{OVNChassisNodeSpec, Role};
+use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
+use crate::hook::warm_restart::Phase;
 use std::collections::BTreeMap;
 
 /// A minimal spec.

@@ -1,0 +1,69 @@
+//! Everything that the agent has observed about the node.
+
+use std::path::PathBuf;
+
+use super::certificate::CertificateStatus;
+use super::checks::Problems;
+use super::record::Record;
+use crate::agent::database::LocalDatabase;
+use crate::agent::probe::Probes;
+use crate::api::{OVNChassisNode, OVNChassisNodeStatus};
+use crate::hook::warm_restart::Phase;
+use crate::ovsdb::ValueError;
+
+/// The reason why the local database cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum DatabaseError {
+    #[error("no connection to {}", .0.display())]
+    NotConnected(PathBuf),
+    #[error("invalid database contents: {0}")]
+    InvalidContents(#[from] ValueError),
+}
+
+/// The inputs of [`super::decide`].
+#[derive(Debug, Default)]
+pub struct Inputs {
+    pub object: OVNChassisNode,
+    /// The latest snapshot of the local database. It is stale while `database_error` is set.
+    pub last_database: Option<LocalDatabase>,
+    pub database_error: Option<DatabaseError>,
+    /// The ID in `system-id.conf`, used if the database has none.
+    pub system_id_file: Option<String>,
+    /// The pod's `status.hostIP` at startup.
+    pub host_ip: String,
+    pub kernel_hostname: Option<String>,
+    /// The record of this database or of the previous one.
+    pub record: Option<Record>,
+    pub probes: Probes,
+    pub problems: Problems,
+    /// `None` unless the node has its own certificate.
+    pub certificate: Option<CertificateStatus>,
+    /// The phase of the `ovs-vswitchd` restart in progress.
+    pub vswitchd_restart: Option<Phase>,
+    /// The phase of the `ovn-controller` restart in progress.
+    pub controller_restart: Option<Phase>,
+    /// The error message of the last write, if it failed.
+    pub write_error: Option<String>,
+    /// The last status in which all settings were applied.
+    pub last_applied: Option<OVNChassisNodeStatus>,
+    /// How often drift from the current settings was repaired.
+    pub repairs: u32,
+    /// The keys of the last repair.
+    pub repaired: Vec<String>,
+}
+
+impl Inputs {
+    /// Returns the database only while it is reachable, so that no write is based on stale data.
+    pub fn database(&self) -> Option<&LocalDatabase> {
+        match self.database_error {
+            None => self.last_database.as_ref(),
+            Some(_) => None,
+        }
+    }
+
+    /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.
+    pub(super) fn is_takeover_pending(&self) -> bool {
+        self.database_error.is_some()
+            && (self.probes.foreign.is_some() || self.probes.ovsdb_blocker.is_some())
+    }
+}
