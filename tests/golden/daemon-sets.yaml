@@ -76,9 +76,7 @@ spec:
           preStop:
             exec:
               command:
-              - /usr/local/bin/ovn-chassis
-              - hook
-              - pre-stop
+              - /opt/ovn-chassis/hooks/pre-stop
               - ovsdb-server
         name: ovsdb-server
         resources:
@@ -147,9 +145,7 @@ spec:
           preStop:
             exec:
               command:
-              - /usr/local/bin/ovn-chassis
-              - hook
-              - pre-stop
+              - /opt/ovn-chassis/hooks/pre-stop
               - ovs-vswitchd
         name: ovs-vswitchd
         readinessProbe:
@@ -406,9 +402,7 @@ spec:
           preStop:
             exec:
               command:
-              - /usr/local/bin/ovn-chassis
-              - hook
-              - pre-stop
+              - /opt/ovn-chassis/hooks/pre-stop
               - ovn-controller
         name: ovn-controller
         readinessProbe:

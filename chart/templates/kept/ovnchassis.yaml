@@ -39,15 +39,16 @@ spec:
         properties:
           spec:
             description: |-
-              A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
+              The desired state of a set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 
-              Nodes that carry the labels of `nodeSelector` become chassis; those that also carry the labels of
-              `gateway.nodeSelector` announce themselves as gateway chassis. Taking the labels away drains the node.
+              Nodes that match `nodeSelector` become chassis. Those that also match `gateway.nodeSelector`
+              become gateway chassis. Removing the labels from a node drains it.
             properties:
               availabilityZones:
                 description: |-
-                  Availability zones of the nodes, as the CMS knows them: the token `availability-zones=` of `external_ids:ovn-cms-options`.
-                  Nodes of different zones need an OVNChassis for each. Unset: a token that is on the node stays as it is.
+                  Availability zones of the nodes, written as `availability-zones=` in
+                  `external_ids:ovn-cms-options`. Use a separate OVNChassis for nodes in different zones. If
+                  unset, an existing value on the node is preserved.
                 items:
                   maxLength: 255
                   type: string
@@ -55,27 +56,29 @@ spec:
                 type: array
                 x-kubernetes-validations:
                 - message: >-
-                    spec.availabilityZones must hold names without ',', ':' and '=', which separate
-                    them in ovn-cms-options, and without blanks at their ends
+                    spec.availabilityZones must contain names without ',', ':' and '=', which
+                    separate them in ovn-cms-options, and without leading or trailing spaces
                   rule: self.all(zone, zone.matches('^[^\\s,:=]+( [^\\s,:=]+)*$'))
               bridgeMappings:
-                description: >-
-                  Physical networks and the bridges that reach them
-                  (`external_ids:ovn-bridge-mappings`). Missing bridges are created.
+                description: |-
+                  Maps physical networks to bridges (`external_ids:ovn-bridge-mappings`). Missing bridges are
+                  created.
                 items:
-                  description: A physical network and the bridge that reaches it.
+                  description: Maps a physical network to a bridge.
                   properties:
                     bridge:
-                      description: Name of the bridge. Linux allows 15 characters; `br-int` is OVN's own.
+                      description: Name of the bridge. At most 15 characters. `br-int` is reserved for OVN.
                       maxLength: 64
                       type: string
                       x-kubernetes-validations:
                       - message: >-
                           spec.bridgeMappings[].bridge must be 1 to 15 letters, digits, '_', '.' and '-',
-                          not start with '.' or '-', and not be br-int, which is OVN's own
+                          not start with '.' or '-', and not be br-int, which is reserved for OVN
                         rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && self != 'br-int'
                     physicalNetwork:
-                      description: Name of the physical network, as in the Northbound's `network_name`.
+                      description: >-
+                        Name of the physical network, as in the `network_name` option of a localnet
+                        port.
                       maxLength: 256
                       type: string
                       x-kubernetes-validations:
@@ -95,14 +98,14 @@ spec:
                 - message: "spec.bridgeMappings names a bridge twice: give each physical network a bridge of its own"
                   rule: self.all(m, self.exists_one(n, n.bridge == m.bridge))
               central:
-                description: >-
-                  Addresses of the databases, for clusters without an OVNCentral. Takes the place
-                  of `centralRef`.
+                description: |-
+                  Addresses of the OVN databases, for clusters without an OVNCentral. Mutually exclusive with
+                  `centralRef`.
                 properties:
                   clientSecretName:
-                    description: >-
-                      Secret in the same namespace with `tls.crt`, `tls.key` and `ca.crt`. Needed
-                      with `ssl:`.
+                    description: |-
+                      Name of a Secret in the same namespace with `tls.crt`, `tls.key` and `ca.crt`. Required for
+                      `ssl:` addresses.
                     type: string
                     x-kubernetes-validations:
                     - message: >-
@@ -110,9 +113,9 @@ spec:
                         namespace (lower case letters, digits, '-' and '.')
                       rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$') && size(self) <= 253
                   northbound:
-                    description: >-
-                      Northbound database, comma-separated `ssl:HOST:PORT` or `tcp:HOST:PORT`
-                      (ovsdb(7)).
+                    description: |-
+                      Address of the Northbound database, as a comma-separated list of `ssl:HOST:PORT` or
+                      `tcp:HOST:PORT` (see ovsdb(7)).
                     maxLength: 1024
                     type: string
                     x-kubernetes-validations:
@@ -123,8 +126,8 @@ spec:
                         self.matches('^(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(,(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))*$')
                   southbound:
                     description: |-
-                      Southbound database, in the same syntax. Nodes get it as `ovn-remote`, with DNS names
-                      resolved by the controller.
+                      Address of the Southbound database, in the same format as `northbound`. Nodes receive it as
+                      `ovn-remote`, with DNS names resolved by the controller.
                     maxLength: 1024
                     type: string
                     x-kubernetes-validations:
@@ -134,7 +137,9 @@ spec:
                       rule: >-
                         self.matches('^(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(,(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))*$')
                   southboundForNodes:
-                    description: "The Southbound database as nodes reach it: a relay, or a connection with `role=ovn-controller`. Unset: `southbound`."
+                    description: |-
+                      Southbound address for the nodes, such as a relay or a listener with `role=ovn-controller`.
+                      Defaults to `southbound`.
                     maxLength: 1024
                     type: string
                     x-kubernetes-validations:
@@ -148,14 +153,14 @@ spec:
                 - southbound
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.central.clientSecretName is needed for ssl: addresses: name a Secret with tls.crt, tls.key and ca.crt"
+                - message: "spec.central.clientSecretName is required for ssl: addresses: name a Secret with tls.crt, tls.key and ca.crt"
                   rule: >-
                     has(self.clientSecretName) || !(self.northbound.contains('ssl:') ||
                     self.southbound.contains('ssl:'))
               centralRef:
-                description: >-
-                  The OVNCentral, in the same namespace, whose databases the chassis register
-                  with. Its name cannot be changed later.
+                description: |-
+                  Reference to the OVNCentral, in the same namespace, whose databases the chassis register
+                  with. Exactly one of `centralRef` and `central` must be set. The name is immutable.
                 properties:
                   name:
                     description: Name of the OVNCentral in the same namespace.
@@ -167,9 +172,9 @@ spec:
                       rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$') && size(self) <= 253
                   southboundForNodes:
                     description: |-
-                      Southbound address for the nodes, such as a listener with `role=ovn-controller`:
-                      comma-separated `ssl:HOST:PORT` or `tcp:HOST:PORT`. Unset: the OVNCentral's
-                      `status.relayAddress`, or else its `status.southbound.internalDbAddress`.
+                      Southbound address for the nodes, such as a listener with `role=ovn-controller`, as a
+                      comma-separated list of `ssl:HOST:PORT` or `tcp:HOST:PORT`. Defaults to the OVNCentral's
+                      `status.relayAddress` if set, and otherwise to its `status.southbound.internalDbAddress`.
                     maxLength: 1024
                     type: string
                     x-kubernetes-validations:
@@ -183,8 +188,8 @@ spec:
                 type: object
               cmsOptions:
                 description: |-
-                  Extra tokens for `external_ids:ovn-cms-options` on every node, each `NAME` or `NAME=VALUE`.
-                  A token that is removed from this list is removed from the nodes.
+                  Additional entries for `external_ids:ovn-cms-options` on every node, each `NAME` or
+                  `NAME=VALUE`. Removing an entry from this list removes it from the nodes.
                 items:
                   maxLength: 255
                   type: string
@@ -192,20 +197,20 @@ spec:
                 type: array
                 x-kubernetes-validations:
                 - message: >-
-                    spec.cmsOptions must hold one NAME or NAME=VALUE per item, without commas or
+                    spec.cmsOptions must contain one NAME or NAME=VALUE per item, without commas or
                     spaces, like enable-chassis-as-extport-host
                   rule: self.all(o, o.matches('^[A-Za-z0-9_.-]+(=[[:graph:]]+)?$') && !o.contains(','))
-                - message: "spec.cmsOptions must not hold enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"
+                - message: "spec.cmsOptions must not contain enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"
                   rule: "!self.exists(o, o.matches('^(enable-chassis-as-gw|availability-zones)(=|$)'))"
-                - message: spec.cmsOptions must hold each option name only once
+                - message: spec.cmsOptions must contain each option name only once
                   rule: self.all(a, self.exists_one(b, a.find('^[^=]*') == b.find('^[^=]*')))
               controller:
-                description: The container of ovn-controller.
+                description: Settings of the ovn-controller container.
                 properties:
                   logLevel:
                     description: |-
-                      Log level of `ovn-controller`: `err`, `warn`, `info` or `dbg`.
-                      A change starts a rollout. Unset: `info`.
+                      Log level of `ovn-controller`: `err`, `warn`, `info` or `dbg`. Changing it triggers a
+                      rollout. Defaults to `info`.
                     enum:
                     - err
                     - warn
@@ -217,7 +222,9 @@ spec:
                     additionalProperties:
                       maxLength: 2048
                       type: string
-                    description: Extra annotations of the `ovn-controller` pods. A change starts a rollout.
+                    description: >-
+                      Additional annotations for the `ovn-controller` pods. Changing them triggers a
+                      rollout.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -229,7 +236,9 @@ spec:
                     additionalProperties:
                       maxLength: 256
                       type: string
-                    description: Extra labels of the `ovn-controller` pods. A change starts a rollout.
+                    description: >-
+                      Additional labels for the `ovn-controller` pods. Changing them triggers a
+                      rollout.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -243,10 +252,12 @@ spec:
                       rule: >-
                         self.all(k,
                         self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
-                    - message: "spec.controller.podLabels may hold any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"
+                    - message: "spec.controller.podLabels may contain any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"
                       rule: "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', 'controller-revision-hash', 'pod-template-generation'])"
                   resources:
-                    description: Requests and limits. Where they name no `cpu`, `ovn-controller` requests 100m.
+                    description: >-
+                      Compute resources of `ovn-controller`. If no `cpu` is specified, it requests
+                      100m.
                     properties:
                       claims:
                         description: |-
@@ -363,25 +374,31 @@ spec:
                 type: object
               datapathType:
                 default: system
-                description: "Datapath of the bridges: `system` (kernel) or `netdev` (userspace, rolled by stopping first)."
+                description: |-
+                  Datapath of the bridges: `system` (kernel) or `netdev` (userspace). With `netdev`, a rollout
+                  stops the old daemon before it starts the new one. Defaults to `system`.
                 enum:
                 - system
                 - netdev
                 type: string
               deletionPolicy:
                 default: Orphan
-                description: "What deleting this object does: `Orphan` leaves the rows in the databases, `Drain` lets each node leave first."
+                description: |-
+                  What happens when this object is deleted. `Orphan` leaves the rows in the OVN databases.
+                  `Drain` drains every node first. Defaults to `Orphan`.
                 enum:
                 - Orphan
                 - Drain
                 type: string
               drain:
-                description: What a drain may do.
+                description: Policy for draining gateways.
                 properties:
                   lastGateway:
                     description: |-
-                      When ports would be left without any gateway: `Proceed` names them and goes on, `Hold` stops before anything is taken away.
-                      Unset: a single gateway may go; when several lose their role within an hour, ports keep their last one.
+                      What to do if a drain would leave ports without a gateway. `Proceed` reports the ports and
+                      continues. `Hold` stops before anything is removed. If unset, the drain of a single gateway
+                      proceeds, but ports keep their last gateway when several gateways lose their role within an
+                      hour.
                     enum:
                     - Proceed
                     - Hold
@@ -390,8 +407,9 @@ spec:
                   onCordon:
                     default: Ignore
                     description: |-
-                      What a cordon (`kubectl cordon`, `kubectl drain`) means to a gateway. `MoveGateways`: its traffic moves to other gateways
-                      until the node is uncordoned and healthy; its rows and its registration stay. `Ignore`: nothing.
+                      What to do when a gateway is cordoned (`kubectl cordon`, `kubectl drain`). `MoveGateways`
+                      moves its traffic to other gateways until the node is uncordoned and healthy, and keeps its
+                      gateway rows and registration. `Ignore` does nothing. Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - MoveGateways
@@ -399,19 +417,19 @@ spec:
                 type: object
               encapCIDRs:
                 description: |-
-                  Networks for tunnels, as `10.20.0.0/24`: a node's own address in one of them becomes `external_ids:ovn-encap-ip`.
-                  Unset: the Node's `InternalIP`.
+                  CIDRs of the tunnel networks, such as `10.20.0.0/24`. The node's address in one of them is
+                  used as `external_ids:ovn-encap-ip`. Defaults to using the Node's `InternalIP`.
                 items:
                   maxLength: 64
                   type: string
                 maxItems: 16
                 type: array
                 x-kubernetes-validations:
-                - message: spec.encapCIDRs must hold networks like 10.20.0.0/24 or 2001:db8::/64
+                - message: spec.encapCIDRs must contain networks like 10.20.0.0/24 or 2001:db8::/64
                   rule: self.all(c, isCIDR(c))
               encapType:
                 default: geneve
-                description: Tunnel protocol (`external_ids:ovn-encap-type`).
+                description: "Tunnel protocol (`external_ids:ovn-encap-type`): `geneve` or `vxlan`. Defaults to `geneve`."
                 enum:
                 - geneve
                 - vxlan
@@ -423,12 +441,12 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               gateway:
-                description: "Which of the chassis are gateways. Unset: none."
+                description: Selects the chassis that act as gateways. If unset, there are no gateways.
                 properties:
                   cmsOptions:
                     description: |-
-                      Like `spec.cmsOptions`, for gateways only: the tokens are added and removed together with
-                      `enable-chassis-as-gw`. They override tokens of the same name in `spec.cmsOptions`.
+                      Like `spec.cmsOptions`, but for gateways only. The entries are added and removed together
+                      with `enable-chassis-as-gw`, and override entries of the same name in `spec.cmsOptions`.
                     items:
                       maxLength: 255
                       type: string
@@ -436,26 +454,26 @@ spec:
                     type: array
                     x-kubernetes-validations:
                     - message: >-
-                        spec.gateway.cmsOptions must hold one NAME or NAME=VALUE per item, without
+                        spec.gateway.cmsOptions must contain one NAME or NAME=VALUE per item, without
                         commas or spaces, like enable-chassis-as-extport-host
                       rule: self.all(o, o.matches('^[A-Za-z0-9_.-]+(=[[:graph:]]+)?$') && !o.contains(','))
-                    - message: "spec.gateway.cmsOptions must not hold enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"
+                    - message: "spec.gateway.cmsOptions must not contain enable-chassis-as-gw or availability-zones: use spec.gateway.nodeSelector and spec.availabilityZones"
                       rule: "!self.exists(o, o.matches('^(enable-chassis-as-gw|availability-zones)(=|$)'))"
-                    - message: spec.gateway.cmsOptions must hold each option name only once
+                    - message: spec.gateway.cmsOptions must contain each option name only once
                       rule: self.all(a, self.exists_one(b, a.find('^[^=]*') == b.find('^[^=]*')))
                   nodeSelector:
                     additionalProperties:
                       maxLength: 256
                       type: string
-                    description: Labels that make a chassis a gateway. At least one.
+                    description: Selects the chassis that become gateways. Must contain 1 to 16 labels.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
-                    - message: "spec.gateway.nodeSelector must hold at least one label, for example openstack.c5c3.io/gateway: \"true\""
+                    - message: "spec.gateway.nodeSelector must contain at least one label, for example openstack.c5c3.io/gateway: \"true\""
                       rule: size(self) > 0
-                    - message: "spec.gateway.nodeSelector must hold at most 16 labels: label the nodes with one label of their own instead"
+                    - message: "spec.gateway.nodeSelector must contain at most 16 labels: give the nodes a dedicated label instead"
                       rule: size(self) <= 16
-                    - message: "spec.gateway.nodeSelector must hold labels as nodes carry them: a key like openstack.c5c3.io/gateway, a value of at most 63 letters, digits, '-', '_' and '.'"
+                    - message: "spec.gateway.nodeSelector must contain valid labels: a key like openstack.c5c3.io/gateway, a value of at most 63 letters, digits, '-', '_' and '.'"
                       rule: >-
                         self.all(k,
                         k.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$') &&
@@ -465,11 +483,11 @@ spec:
                 type: object
               hostnameTemplate:
                 description: |-
-                  Hostname of each chassis (`external_ids:hostname`), such as `{nodeName}.example.org`. It
-                  must equal Nova's `host`, or ports do not bind. `{nodeName}` is the name of the Node,
-                  `{shortName}` the part before its first dot. The Node annotation
-                  `ovn.openstack.c5c3.io/hostname` overrides it. Unset: a migrated chassis keeps its
-                  hostname, and any other uses the name of its Node.
+                  Template for the hostname of each chassis (`external_ids:hostname`), such as
+                  `{nodeName}.example.org`. The result must equal Nova's `host`, or ports do not bind.
+                  `{nodeName}` is the name of the Node, and `{shortName}` the part before its first dot. The
+                  Node annotation `ovn.openstack.c5c3.io/hostname` takes precedence. If unset, a migrated
+                  chassis keeps its hostname and any other uses the name of its Node.
                 maxLength: 253
                 type: string
                 x-kubernetes-validations:
@@ -479,10 +497,12 @@ spec:
                   rule: >-
                     self.matches('^([A-Za-z0-9_][A-Za-z0-9_-]*[.]?)*[{](nodeName|shortName)[}]([.]?[A-Za-z0-9_-]+)*$')
               image:
-                description: "Image that holds Open vSwitch and OVN. Unset: the image of this software, which holds both."
+                description: |-
+                  Container image that provides Open vSwitch and OVN. Defaults to the ovn-chassis image, which
+                  includes both.
                 properties:
                   digest:
-                    description: "`sha256:` and 64 hexadecimal digits."
+                    description: "Image digest: `sha256:` followed by 64 hexadecimal digits."
                     type: string
                     x-kubernetes-validations:
                     - message: "spec.image.digest must be sha256: followed by 64 lower case hexadecimal digits"
@@ -498,7 +518,7 @@ spec:
                     - null
                     type: string
                   repository:
-                    description: Registry and path, without tag or digest.
+                    description: Registry and path of the image, without a tag or digest.
                     type: string
                     x-kubernetes-validations:
                     - message: "spec.image.repository must be a registry and path without a tag: put the tag into spec.image.tag"
@@ -506,7 +526,7 @@ spec:
                         self.matches('^[A-Za-z0-9][A-Za-z0-9._:/-]*$') && !self.matches(':[^/]*$') &&
                         size(self) <= 512
                   tag:
-                    description: For example `24.03`.
+                    description: Image tag, such as `24.03`.
                     type: string
                     x-kubernetes-validations:
                     - message: "spec.image.tag must be an image tag: letters, digits, '_', '.' and '-', at most 128"
@@ -518,40 +538,48 @@ spec:
                 - message: spec.image needs exactly one of tag and digest
                   rule: has(self.tag) != has(self.digest)
               jobs:
-                description: "Preserved for CobaltCore's operator and ignored: our Jobs do their work without pods."
+                description: |-
+                  Preserved for CobaltCore's operator and ignored, because the Jobs of ovn-chassis have no
+                  pods.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               nodeCertificates:
                 description: |-
-                  Each node gets a client certificate of its own for the Southbound database, with its system-id as the common name. What
-                  the databases need for it: docs/security.md.
+                  Issues each node its own client certificate for the Southbound database, with the system-id
+                  as the common name. Mutually exclusive with `nodeClientSecretName`. See docs/security.md for
+                  the required database configuration.
                 properties:
                   duration:
                     description: |-
-                      Lifetime of a certificate, for example `720h`. A stolen key works for that long: the databases cannot revoke it. The
-                      agent renews it after two thirds. Unset: what cert-manager gives, 90 days.
+                      Lifetime of a certificate, such as `720h`. Must be at least one hour. The databases do not
+                      support revocation, so a stolen key remains usable for this long. The agent renews the
+                      certificate after two thirds of its lifetime. Defaults to cert-manager's default of 90 days.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: spec.nodeCertificates.duration must be a time of at least one hour, like 720h
+                    - message: >-
+                        spec.nodeCertificates.duration must be a duration of at least one hour, like
+                        720h
                       rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1h')
                   issuerRef:
-                    description: >-
-                      The cert-manager issuer that signs the certificates. The Southbound servers
-                      have to trust its CA; the Northbound servers must not.
+                    description: |-
+                      The cert-manager issuer that signs the certificates. The Southbound servers must trust its
+                      CA, and the Northbound servers must not.
                     properties:
                       group:
                         default: cert-manager.io
-                        description: API group of that kind.
+                        description: API group of the issuer. Defaults to `cert-manager.io`.
                         maxLength: 253
                         type: string
                       kind:
                         default: Issuer
-                        description: "`Issuer`, `ClusterIssuer`, or the kind of another operator's issuer."
+                        description: |-
+                          Kind of the issuer: `Issuer`, `ClusterIssuer` or that of an external issuer. Defaults to
+                          `Issuer`.
                         maxLength: 63
                         type: string
                       name:
-                        description: Its name. An `Issuer` is in the namespace of the OVNChassis.
+                        description: Name of the issuer. An `Issuer` must be in the namespace of the OVNChassis.
                         type: string
                         x-kubernetes-validations:
                         - message: >-
@@ -566,8 +594,9 @@ spec:
                 type: object
               nodeClientSecretName:
                 description: |-
-                  Secret with the client certificate (`tls.crt`, `tls.key`, `ca.crt`) that nodes use for the Southbound database.
-                  Unset: the central's one, which with an OVNCentral opens the Northbound database as well.
+                  Name of the Secret with the client certificate (`tls.crt`, `tls.key`, `ca.crt`) that nodes
+                  use for the Southbound database. Defaults to the central's client Secret; that of an
+                  OVNCentral also grants access to the Northbound database.
                 type: string
                 x-kubernetes-validations:
                 - message: >-
@@ -578,21 +607,21 @@ spec:
                 additionalProperties:
                   maxLength: 256
                   type: string
-                description: Labels of the nodes that become chassis. At least one.
+                description: Selects the nodes that become chassis. Must contain 1 to 16 labels.
                 maxProperties: 64
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.nodeSelector must hold at least one label, for example openstack.c5c3.io/chassis: \"true\""
+                - message: "spec.nodeSelector must contain at least one label, for example openstack.c5c3.io/chassis: \"true\""
                   rule: size(self) > 0
-                - message: "spec.nodeSelector must hold at most 16 labels: label the nodes with one label of their own instead"
+                - message: "spec.nodeSelector must contain at most 16 labels: give the nodes a dedicated label instead"
                   rule: size(self) <= 16
-                - message: "spec.nodeSelector must hold labels as nodes carry them: a key like openstack.c5c3.io/chassis, a value of at most 63 letters, digits, '-', '_' and '.'"
+                - message: "spec.nodeSelector must contain valid labels: a key like openstack.c5c3.io/chassis, a value of at most 63 letters, digits, '-', '_' and '.'"
                   rule: >-
                     self.all(k,
                     k.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$') &&
                     self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
               ovs:
-                description: The containers of ovsdb-server and ovs-vswitchd.
+                description: Settings of the ovsdb-server and ovs-vswitchd containers.
                 properties:
                   databaseDirectory:
                     description: |-
@@ -617,9 +646,10 @@ spec:
                       maxLength: 1024
                       type: string
                     description: |-
-                      More keys for `external_ids` in the `Open_vSwitch` table of each node, such as `ovn-monitor-all: "true"` (ovn-controller(8)).
-                      What must differ between nodes, such as `ovn-chassis-mac-mappings`, takes a key for each: `KEY-SYSTEM_ID`. A key that
-                      leaves this map leaves the nodes.
+                      Additional `external_ids` for the `Open_vSwitch` table of each node, such as
+                      `ovn-monitor-all: "true"` (see ovn-controller(8)). For values that differ between nodes,
+                      such as `ovn-chassis-mac-mappings`, use one key of the form `KEY-SYSTEM_ID` per node.
+                      Removing a key from this map removes it from the nodes.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -627,23 +657,25 @@ spec:
                         spec.ovs.externalIDs must have keys of 1 to 128 letters, digits, '_', '.' and
                         '-'
                       rule: self.all(k, k.matches('^[A-Za-z0-9_.-]{1,128}$'))
-                    - message: "spec.ovs.externalIDs must not hold what other fields set: for ovn-remote use spec.centralRef or spec.central, for ovn-remote-probe-interval spec.remoteProbeIntervalMs, for ovn-encap-type spec.encapType, for ovn-encap-ip spec.encapCIDRs, for ovn-bridge-mappings spec.bridgeMappings, for ovn-bridge-datapath-type spec.datapathType, for ovn-cms-options spec.cmsOptions, spec.availabilityZones and spec.gateway"
+                    - message: "spec.ovs.externalIDs must not contain keys that other fields set: for ovn-remote use spec.centralRef or spec.central, for ovn-remote-probe-interval spec.remoteProbeIntervalMs, for ovn-encap-type spec.encapType, for ovn-encap-ip spec.encapCIDRs, for ovn-bridge-mappings spec.bridgeMappings, for ovn-bridge-datapath-type spec.datapathType, for ovn-cms-options spec.cmsOptions, spec.availabilityZones and spec.gateway"
                       rule: "!self.exists(k, k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings|bridge-datapath-type|cms-options)(-|$)'))"
-                    - message: "spec.ovs.externalIDs must not hold system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or belong to restarts of its daemons, and are set for you; for hostname use spec.hostnameTemplate"
+                    - message: "spec.ovs.externalIDs must not contain system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or control daemon restarts, and are managed automatically; for hostname use spec.hostnameTemplate"
                       rule: "!self.exists(k, k in ['system-id', 'hostname', 'rundir', 'ovn-bridge', 'ovn-ofctrl-wait-before-clear', 'ovn-managed-flow-restore-wait'])"
                   localPort:
                     description: |-
-                      TCP port on which `ovsdb-server` also listens, on 127.0.0.1 only. os-vif connects to 6640 by
-                      default. The listener has no authentication. Unset: no listener.
+                      TCP port on which `ovsdb-server` additionally listens, on 127.0.0.1 only. os-vif connects to
+                      6640 by default. The listener has no authentication. If unset, there is no TCP listener.
                     format: int32
                     type: integer
                     x-kubernetes-validations:
-                    - message: spec.ovs.localPort must be a port from 1024 to 65535, usually 6640
-                      rule: self >= 1024 && self <= 65535
+                    - message: >-
+                        spec.ovs.localPort must be a port from 1024 to 65535 other than the agent's
+                        9478, usually 6640
+                      rule: self >= 1024 && self <= 65535 && self != 9478
                   logLevel:
                     description: |-
-                      Log level of `ovsdb-server` and `ovs-vswitchd`: `err`, `warn`, `info` or `dbg`.
-                      A change starts a rollout. Unset: `info`.
+                      Log level of `ovsdb-server` and `ovs-vswitchd`: `err`, `warn`, `info` or `dbg`. Changing it
+                      triggers a rollout. Defaults to `info`.
                     enum:
                     - err
                     - warn
@@ -656,8 +688,9 @@ spec:
                       maxLength: 1024
                       type: string
                     description: |-
-                      More keys for `other_config` in the `Open_vSwitch` table of each node, such as `hw-offload: "true"` or `max-idle: "10000"`
-                      (ovs-vswitchd.conf.db(5), which also says which of them need a restart of `ovs-vswitchd`). A key that leaves this map leaves the nodes.
+                      Additional `other_config` for the `Open_vSwitch` table of each node, such as `hw-offload:
+                      "true"` or `max-idle: "10000"`. See ovs-vswitchd.conf.db(5) for the keys that require a
+                      restart of `ovs-vswitchd`. Removing a key from this map removes it from the nodes.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -665,15 +698,15 @@ spec:
                         spec.ovs.otherConfig must have keys of 1 to 128 letters, digits, '_', '.' and
                         '-'
                       rule: self.all(k, k.matches('^[A-Za-z0-9_.-]{1,128}$'))
-                    - message: "spec.ovs.otherConfig must not hold n-revalidator-threads: use spec.ovs.revalidatorThreads"
+                    - message: "spec.ovs.otherConfig must not contain n-revalidator-threads: use spec.ovs.revalidatorThreads"
                       rule: "!('n-revalidator-threads' in self)"
-                    - message: "spec.ovs.otherConfig must not hold flow-restore-wait, vlan-limit or ovn-chassis-idx-…: they belong to restarts of the daemons and to ovn-controller, and are set for you"
+                    - message: "spec.ovs.otherConfig must not contain flow-restore-wait, vlan-limit or ovn-chassis-idx-…: they control daemon restarts or belong to ovn-controller, and are managed automatically"
                       rule: "!self.exists(k, k in ['flow-restore-wait', 'vlan-limit'] || k.startsWith('ovn-chassis-idx-'))"
                   podAnnotations:
                     additionalProperties:
                       maxLength: 2048
                       type: string
-                    description: Extra annotations of the `ovs` pods. A change starts a rollout.
+                    description: Additional annotations for the `ovs` pods. Changing them triggers a rollout.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -685,7 +718,7 @@ spec:
                     additionalProperties:
                       maxLength: 256
                       type: string
-                    description: Extra labels of the `ovs` pods. A change starts a rollout.
+                    description: Additional labels for the `ovs` pods. Changing them triggers a rollout.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -699,12 +732,12 @@ spec:
                       rule: >-
                         self.all(k,
                         self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
-                    - message: "spec.ovs.podLabels may hold any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"
+                    - message: "spec.ovs.podLabels may contain any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"
                       rule: "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', 'controller-revision-hash', 'pod-template-generation'])"
                   resources:
-                    description: >-
-                      Requests and limits. Where they name no `cpu`, `ovs-vswitchd` requests 100m,
-                      `ovsdb-server` 10m.
+                    description: |-
+                      Compute resources of the containers. If no `cpu` is specified, `ovs-vswitchd` requests 100m
+                      and `ovsdb-server` requests 10m.
                     properties:
                       claims:
                         description: |-
@@ -820,8 +853,9 @@ spec:
                     type: object
                   revalidatorThreads:
                     description: |-
-                      Threads of `ovs-vswitchd` that check and expire the flows of the datapath (`other_config:n-revalidator-threads`,
-                      ovs-vswitchd.conf.db(5)). Unset: 2, and a node that has another number already keeps it.
+                      Number of revalidator threads of `ovs-vswitchd` (`other_config:n-revalidator-threads`, see
+                      ovs-vswitchd.conf.db(5)). If unset, an existing value on the node is preserved, and other
+                      nodes use 2.
                     format: int64
                     type: integer
                     x-kubernetes-validations:
@@ -829,21 +863,20 @@ spec:
                       rule: self >= 1 && self <= 1024
                   socketGroup:
                     description: |-
-                      Id of the group that may use the sockets in /run/openvswitch, besides root. Unset: 42424, as which Neutron's and Nova's
-                      pods run.
+                      ID of the group that may use the sockets in /run/openvswitch, in addition to root. Defaults
+                      to 42424, the group of the Neutron and Nova pods.
                     format: int64
                     type: integer
                     x-kubernetes-validations:
-                    - message: >-
-                        spec.ovs.socketGroup must be the number of a group, from 0 (root alone) to
-                        2147483647
+                    - message: spec.ovs.socketGroup must be a group ID from 0 (root only) to 2147483647
                       rule: self >= 0 && self <= 2147483647
                 type: object
               remoteProbeIntervalMs:
                 default: 60000
                 description: |-
-                  Milliseconds of silence after which ovn-controller probes the Southbound database
-                  (`external_ids:ovn-remote-probe-interval`); 0 turns probes off. OVN rounds values below 1000 up to it.
+                  Inactivity probe interval of ovn-controller's Southbound connection, in milliseconds
+                  (`external_ids:ovn-remote-probe-interval`). Must be 0, which disables probes, or between
+                  1000 and 3600000. Defaults to 60000.
                 format: int64
                 type: integer
                 x-kubernetes-validations:
@@ -853,9 +886,9 @@ spec:
                   rule: self == 0 || (self >= 1000 && self <= 3600000)
               seLinuxType:
                 description: |-
-                  SELinux type of the node pods (`securityContext.seLinuxOptions.type`). Where the container
-                  runtime enforces SELinux, they need `spc_t` to write to host paths. Unset: the runtime's
-                  default.
+                  SELinux type of the node pods (`securityContext.seLinuxOptions.type`). If the container
+                  runtime enforces SELinux, the pods need `spc_t` to write to host paths. Defaults to the
+                  runtime's default.
                 type: string
                 x-kubernetes-validations:
                 - message: "spec.seLinuxType must be an SELinux type like spc_t, without user, role or level: a letter, then at most 127 letters, digits, '_', '.' and '-'"
@@ -867,7 +900,9 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               tolerations:
-                description: "Not needed: the pods tolerate every taint, and the way off a node is its label. Accepted for manifests that have it."
+                description: |-
+                  Accepted for compatibility with existing manifests. The pods already tolerate every taint;
+                  to take them off a node, remove the node's label.
                 items:
                   description: >-
                     The pod this Toleration is attached to tolerates any taint that matches the
@@ -909,45 +944,48 @@ spec:
                 x-kubernetes-validations:
                 - message: spec.tolerations[].operator must be Exists or Equal
                   rule: self.all(t, !has(t.operator) || t.operator in ['', 'Equal', 'Exists'])
-                - message: "spec.tolerations[].value must be left out with operator: Exists, which tolerates every value"
+                - message: "spec.tolerations[].value must be empty with operator: Exists, which tolerates every value"
                   rule: >-
                     self.all(t, !has(t.operator) || t.operator != 'Exists' || !has(t.value) ||
                     t.value == '')
-                - message: "spec.tolerations[].key is needed with operator Equal; without a key set operator: Exists, which tolerates every taint"
+                - message: "spec.tolerations[].key is required with operator Equal; without a key set operator: Exists, which tolerates every taint"
                   rule: >-
                     self.all(t, (has(t.key) && t.key != '') || (has(t.operator) && t.operator ==
                     'Exists'))
                 - message: >-
                     spec.tolerations[].effect must be NoSchedule, PreferNoSchedule or NoExecute, or
-                    left out for all of them
+                    empty to match all effects
                   rule: >-
                     self.all(t, !has(t.effect) || t.effect in ['', 'NoSchedule',
                     'PreferNoSchedule', 'NoExecute'])
-                - message: "spec.tolerations[].tolerationSeconds goes with effect: NoExecute only: remove it or set the effect"
+                - message: "spec.tolerations[].tolerationSeconds requires effect: NoExecute: remove it or set the effect"
                   rule: >-
                     self.all(t, !has(t.tolerationSeconds) || (has(t.effect) && t.effect ==
                     'NoExecute'))
               updateStrategy:
-                description: "How pods are replaced when their template changes. Unset: hand-over rolls, over which the kernel goes on forwarding."
+                description: |-
+                  Strategy for replacing pods when their template changes. Defaults to a rolling update in
+                  which each pod hands over to its replacement while the kernel keeps forwarding.
                 properties:
                   maxUnavailable:
                     description: |-
-                      How many nodes may hand over to their new pods at the same time: a number or a percentage (unset: 5%, at least one).
-                      A roll begins with one node and gets faster while all goes well; gateways go one at a time.
+                      Maximum number of nodes that hand over to new pods at the same time, as a number or a
+                      percentage. A rollout starts with one node and speeds up while the updated nodes stay
+                      healthy. Gateways are updated one at a time. Defaults to 5%, and at least one node.
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
                     - message: "spec.updateStrategy.maxUnavailable must be a number above 0 or a percentage from 1% to 100%: with 0 no pod would ever be replaced"
                       rule: "type(self) == int ? self > 0 : self.matches('^([1-9][0-9]?|100)%$')"
                   type:
                     default: RollingUpdate
-                    description: "`RollingUpdate` or `OnDelete`."
+                    description: "Type of the strategy: `RollingUpdate` or `OnDelete`. Defaults to `RollingUpdate`."
                     enum:
                     - RollingUpdate
                     - OnDelete
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.updateStrategy.maxUnavailable goes with type RollingUpdate only: remove it or set type: RollingUpdate"
+                - message: "spec.updateStrategy.maxUnavailable requires type RollingUpdate: remove it or set type: RollingUpdate"
                   rule: "!has(self.maxUnavailable) || self.type == 'RollingUpdate'"
               verticalAutoscaling:
                 description: |-
@@ -972,14 +1010,17 @@ spec:
                 has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) ||
                 self.centralRef.name == oldSelf.centralRef.name)
           status:
-            description: What was observed and done.
+            description: The observed state of an OVNChassis.
             properties:
               clientSecretName:
-                description: "Secret with a client certificate for the databases, in the same namespace: other pods may mount it."
+                description: |-
+                  Name of a Secret in the same namespace with a client certificate for the databases. Other
+                  pods may mount it.
                 type: string
               conditions:
                 description: |-
-                  `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`, `ControllerReady`, `MaintenanceReady` and `Ready`, which sums them up.
+                  The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
+                  `ControllerReady`, `MaintenanceReady`, and `Ready`, which summarizes them.
                   `VersionsCompatible` is a warning and does not affect `Ready`.
                 items:
                   description: >-
@@ -1031,33 +1072,37 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               departed:
-                description: Nodes that left within a day, so that a registration that comes back is noticed.
+                description: >-
+                  Nodes that left within the last day. Used to detect a chassis that registers
+                  again.
                 items:
                   description: A node that was deregistered.
                   properties:
                     gateway:
-                      description: It had been drained as a gateway before it left.
+                      description: Whether the node was drained as a gateway before it left.
                       type: boolean
                     name:
-                      description: Name the Node had.
+                      description: Name of the Node.
                       type: string
                     replaced:
-                      description: >-
-                        Its machine is there under another name. Such a node does not count towards the
-                        number that may leave within an hour.
+                      description: |-
+                        Whether the same machine rejoined under another name. Such a node does not count against the
+                        hourly disruption budget.
                       type: boolean
                     result:
-                      description: What its drain did, for people.
+                      description: Human-readable summary of the drain.
                       maxLength: 256
                       type: string
                     returned:
-                      description: "The registration came back since. It is left alone: it may be somebody else's by now."
+                      description: |-
+                        Whether the chassis has registered again. The new registration is not deleted, because it
+                        may belong to another host.
                       type: boolean
                     systemID:
-                      description: The id whose rows were deleted.
+                      description: The system-id whose rows were deleted.
                       type: string
                     time:
-                      description: When they were deleted.
+                      description: Time at which the rows were deleted.
                       format: date-time
                       type: string
                   required:
@@ -1070,36 +1115,40 @@ spec:
                 x-kubernetes-list-type: atomic
               desiredNumberScheduled:
                 default: 0
-                description: Nodes that should run the daemons.
+                description: Number of nodes that should run the daemons.
                 format: int32
                 type: integer
               installedImage:
-                description: Image that every ready pod runs.
+                description: The image that all ready pods run.
                 type: string
               nodes:
-                description: >-
-                  One entry for each node, sorted by name; gone once the node is forgotten. The
-                  OVNChassisNode of the same name says more.
+                description: |-
+                  One entry per node, sorted by name. An entry is removed once the node has left. See the
+                  OVNChassisNode of the same name for details.
                 items:
-                  description: What is recorded of one node.
+                  description: A summary of one node.
                   properties:
                     configHash:
                       description: Hash of the settings that the node last applied.
                       type: string
                     gateway:
-                      description: "The node holds gateway duties: what it last applied, held at true until an evacuation is confirmed."
+                      description: |-
+                        Whether the node is a gateway according to its last applied settings. Remains true until an
+                        evacuation is confirmed.
                       type: boolean
                     gatewayEvacuated:
-                      description: The databases confirmed that no gateway duty is left on the node.
+                      description: Whether the databases confirmed that the node has no gateway assignments left.
                       type: boolean
                     leaving:
-                      description: The node lost its chassis label, or is gone, and is being deregistered.
+                      description: >-
+                        Whether the node is being deregistered because it lost its chassis label or was
+                        deleted.
                       type: boolean
                     name:
                       description: Name of the Node.
                       type: string
                     systemID:
-                      description: The id under which the node registers in the Southbound database.
+                      description: The system-id under which the node registers in the Southbound database.
                       type: string
                   required:
                   - name
@@ -1108,11 +1157,11 @@ spec:
                 x-kubernetes-list-type: atomic
               numberReady:
                 default: 0
-                description: Nodes whose daemons run and whose settings are applied.
+                description: Number of nodes whose daemons are running and whose settings are applied.
                 format: int32
                 type: integer
               observedGeneration:
-                description: Generation of the specification that the conditions speak of.
+                description: The generation of the spec that this status reflects.
                 format: int64
                 type: integer
               resolvedAddresses:
@@ -1135,7 +1184,7 @@ spec:
         title: OVNChassis
         type: object
         x-kubernetes-validations:
-        - message: "metadata.name must have at most 42 characters, because Job names are made of it: use a shorter name"
+        - message: "metadata.name must have at most 42 characters, because Job names are derived from it: use a shorter name"
           rule: size(self.metadata.name) <= 42
         - message: "spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"
           rule: "(has(self.spec.ovs) && has(self.spec.ovs.databaseDirectory) ? self.spec.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.spec.ovs) && has(oldSelf.spec.ovs.databaseDirectory) ? oldSelf.spec.ovs.databaseDirectory : '/var/lib/openvswitch') || has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.reason in ['CRDReplaced', 'ConfirmationRequired'])"

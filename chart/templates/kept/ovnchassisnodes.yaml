@@ -56,17 +56,18 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          What one chassis node is to be, and what it is. Written by the controller and
-          the node's agent; not for editing.
+          The desired and observed state of one chassis node. Managed by the controller
+          and the node's agent; do not edit.
         properties:
           spec:
             description: |-
-              What one node is to be, and what it is.
+              The desired state of one chassis node.
 
-              The controller writes `spec` and `status.drain`; the node's agent writes the rest of `status`. Nobody else writes.
+              The controller writes `spec` and `status.drain`, and the node's agent writes the rest of
+              `status`. No other client should modify this object.
             properties:
               availabilityZones:
-                description: Availability zones, in the order of the alphabet.
+                description: Availability zones, sorted alphabetically.
                 items:
                   type: string
                 maxItems: 16
@@ -74,19 +75,21 @@ spec:
               bridgeMappings:
                 description: Physical networks and their bridges.
                 items:
-                  description: A physical network and the bridge that reaches it.
+                  description: Maps a physical network to a bridge.
                   properties:
                     bridge:
-                      description: Name of the bridge. Linux allows 15 characters; `br-int` is OVN's own.
+                      description: Name of the bridge. At most 15 characters. `br-int` is reserved for OVN.
                       maxLength: 64
                       type: string
                       x-kubernetes-validations:
                       - message: >-
                           spec.bridgeMappings[].bridge must be 1 to 15 letters, digits, '_', '.' and '-',
-                          not start with '.' or '-', and not be br-int, which is OVN's own
+                          not start with '.' or '-', and not be br-int, which is reserved for OVN
                         rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && self != 'br-int'
                     physicalNetwork:
-                      description: Name of the physical network, as in the Northbound's `network_name`.
+                      description: >-
+                        Name of the physical network, as in the `network_name` option of a localnet
+                        port.
                       maxLength: 256
                       type: string
                       x-kubernetes-validations:
@@ -101,16 +104,18 @@ spec:
                 maxItems: 64
                 type: array
               certificate:
-                description: The node has a certificate of its own for the Southbound database.
+                description: Set if the node uses a per-node certificate for the Southbound database.
                 properties:
                   authority:
-                    description: CA certificates of the databases' servers, in PEM.
+                    description: PEM-encoded CA certificates of the database servers.
                     type: string
                   issuer:
-                    description: Who signs it. The agent asks for another certificate when this changes.
+                    description: >-
+                      The issuer of the certificate. The agent requests a new certificate when this
+                      changes.
                     type: string
                   signed:
-                    description: The certificate that was signed last, in PEM.
+                    description: The most recently issued certificate, PEM-encoded.
                     type: string
                 required:
                 - issuer
@@ -120,15 +125,15 @@ spec:
                 type: string
               cmsOptions:
                 description: >-
-                  Extra tokens of `ovn-cms-options`. Of two with the same name, the later one
-                  applies.
+                  Additional entries for `ovn-cms-options`. If two have the same name, the later
+                  one wins.
                 items:
                   type: string
                 maxItems: 32
                 type: array
               configHash:
                 default: ""
-                description: Hash over everything above that the agent applies.
+                description: Hash of the settings that the agent applies.
                 type: string
               datapathType:
                 default: system
@@ -138,7 +143,9 @@ spec:
                 - netdev
                 type: string
               encapCIDRs:
-                description: "The tunnel address is the node's own in one of these networks. Empty: `nodeIP`."
+                description: >-
+                  CIDRs from which the node's tunnel address is selected. If empty, `nodeIP` is
+                  used.
                 items:
                   type: string
                 maxItems: 16
@@ -153,27 +160,33 @@ spec:
               externalIDs:
                 additionalProperties:
                   type: string
-                description: More keys of `external_ids`.
+                description: Additional `external_ids`.
                 type: object
               gateway:
                 default: false
-                description: Announce `enable-chassis-as-gw`.
+                description: Whether to set `enable-chassis-as-gw`.
                 type: boolean
               handover:
-                description: "It is the node's turn in a rollout: which standby pods may take over."
+                description: >-
+                  Set while the node has a rollout slot. Lists the standby pods that may take
+                  over.
                 properties:
                   grants:
-                    description: UIDs of the pods that may turn Ready and take over.
+                    description: UIDs of the pods that may become ready and take over.
                     items:
                       type: string
                     maxItems: 8
                     type: array
                 type: object
               hostname:
-                description: "The configured hostname. Unset: the one from before a migration, or else `nodeName`."
+                description: |-
+                  Hostname of the chassis. If unset, a migrated chassis keeps its hostname and any other uses
+                  `nodeName`.
                 type: string
               machine:
-                description: "The machine (`status.nodeInfo.systemUUID` of the Node): it may come back under another name."
+                description: |-
+                  The Node's `status.nodeInfo.systemUUID`. Identifies a machine that rejoins under another
+                  name.
                 type: string
               nodeIP:
                 description: The Node's first `InternalIP`.
@@ -189,42 +202,44 @@ spec:
               otherConfig:
                 additionalProperties:
                   type: string
-                description: More keys of `other_config`.
+                description: Additional `other_config`.
                 type: object
               overwriteSettings:
-                description: >-
-                  The administrator agrees that settings of an earlier installation are
-                  overwritten.
+                description: Whether the settings of a previous installation may be overwritten.
                 type: boolean
               ovnRemote:
                 description: >-
-                  Where ovn-controller finds the Southbound database. Unset while the central is
-                  not ready.
+                  Address of the Southbound database for ovn-controller. Unset while the central
+                  is not ready.
                 type: string
               park:
-                description: A gateway that has to be without gateway traffic for the time being.
+                description: Whether gateway traffic must be temporarily moved off the node.
                 type: boolean
               remoteProbeIntervalMs:
                 default: 0
-                description: >-
-                  Milliseconds of silence after which ovn-controller probes the Southbound
-                  database.
+                description: Inactivity probe interval of the Southbound connection, in milliseconds.
                 format: int64
                 type: integer
               revalidatorThreads:
-                description: "Threads that check and expire the flows of the datapath. Unset: 2, unless the node has another number already."
+                description: |-
+                  Number of revalidator threads. If unset, an existing value on the node is preserved, and
+                  other nodes use 2.
                 format: int64
                 type: integer
               role:
                 default: Chassis
-                description: "`Gateway`, `Chassis` or `None`: what the labels ask for, as far as it may happen now."
+                description: |-
+                  The role that the node's labels select, subject to the disruption budget and the drain
+                  policy: `Gateway`, `Chassis` or `None`.
                 enum:
                 - Chassis
                 - Gateway
                 - None
                 type: string
               systemID:
-                description: "The id under which the node registers. Unset until it is known: a node may bring one along."
+                description: |-
+                  The system-id under which the node registers. Unset until the agent has reported whether the
+                  node already has one.
                 type: string
               unresolvedRemote:
                 description: |-
@@ -236,20 +251,21 @@ spec:
             - nodeName
             type: object
           status:
-            description: What the node is.
+            description: The observed state of one chassis node.
             properties:
               appliedHash:
-                description: Hash of the settings that the agent applied last.
+                description: Hash of the settings that the agent last applied.
                 maxLength: 4096
                 type: string
               certificateRequest:
-                description: "The signing request (PKCS #10, in PEM) for the certificate that the agent waits for. Unset: it waits for none."
+                description: "PEM-encoded PKCS #10 request for the certificate that the agent is waiting for, if any."
                 maxLength: 4096
                 type: string
               conditions:
                 description: |-
-                  `Applied`, `OVSReady`, `ControllerReady`, `CertificateReady` for a node with a certificate of its own, and `ChecksPassed`, which names common mistakes and on which nothing depends.
-                  `VersionsCompatible` is also only a warning.
+                  The agent's latest observations: `Applied`, `OVSReady`, `ControllerReady` and, with a
+                  per-node certificate, `CertificateReady`. `ChecksPassed` reports common misconfigurations;
+                  like `VersionsCompatible`, it is informational only.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -305,35 +321,35 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               drain:
-                description: Where the node is on its way; written by the controller.
+                description: The node's lifecycle phase and drain progress. Written by the controller.
                 properties:
                   failure:
-                    description: >-
-                      What went wrong. Nothing is tried again before its Job is deleted or the labels
+                    description: |-
+                      Set if the drain failed. It is not retried until its Job is deleted or the node's labels
                       change.
                     properties:
                       job:
-                        description: Name of the Job that stands for it.
+                        description: Name of the Job that represents the drain.
                         maxLength: 4096
                         type: string
                       message:
-                        description: Why, for people.
+                        description: Human-readable details about the failure.
                         maxLength: 4096
                         type: string
                       reason:
-                        description: Why, in one word.
+                        description: Machine-readable, CamelCase reason for the failure.
                         maxLength: 4096
                         type: string
                       role:
                         default: Chassis
-                        description: What the node was to be then.
+                        description: The node's desired role at the time of the failure.
                         enum:
                         - Chassis
                         - Gateway
                         - None
                         type: string
                       uid:
-                        description: "Its uid: another Job of the same name is a new try."
+                        description: UID of the Job. A new Job with the same name is a new attempt.
                         maxLength: 4096
                         type: string
                     required:
@@ -343,27 +359,29 @@ spec:
                     - uid
                     type: object
                   gatewayEvacuated:
-                    description: >-
-                      Both databases confirmed that the node has no gateway duties; until it has the
-                      role again.
+                    description: |-
+                      Whether both databases confirmed that the node has no gateway assignments. Reset when the
+                      node becomes a gateway again.
                     type: boolean
                   gatewayPorts:
                     description: |-
-                      The gateway ports that a gateway carries now, by who would take them over. At most 1,000 names in all; written at most
-                      twice a minute.
+                      The gateway ports that the node currently hosts, grouped by successor. Lists at most 1,000
+                      names in total. Updated at most twice a minute.
                     items:
-                      description: Gateway ports with one successor.
+                      description: Gateway ports that have the same successor.
                       properties:
                         count:
-                          description: How many.
+                          description: Number of ports.
                           format: int32
                           type: integer
                         next:
-                          description: "The node that would take them over, or the system-id of a chassis that is no node. Unset: nobody could."
+                          description: |-
+                            The node that would take over the ports, or the system-id of a chassis that is not a node.
+                            Unset if there is no successor.
                           maxLength: 4096
                           type: string
                         ports:
-                          description: Their names.
+                          description: Names of the ports.
                           items:
                             maxLength: 4096
                             type: string
@@ -375,15 +393,15 @@ spec:
                     maxItems: 64
                     type: array
                   lastTransitionTime:
-                    description: When the phase last changed.
+                    description: Time of the last phase change.
                     format: date-time
                     type: string
                   message:
-                    description: Why, for people.
+                    description: Human-readable details about the phase.
                     maxLength: 4096
                     type: string
                   phase:
-                    description: How far a node has come.
+                    description: The phase of a node in its lifecycle.
                     enum:
                     - Pending
                     - Active
@@ -397,24 +415,24 @@ spec:
                     - Gone
                     type: string
                   ports:
-                    description: "Ports that it is about, at most 64 of them: those that are still here, or that are left without any gateway."
+                    description: "Up to 64 affected ports: those still bound to the node, or those left without a gateway."
                     items:
                       maxLength: 4096
                       type: string
                     maxItems: 64
                     type: array
                   reason:
-                    description: Why, in one word.
+                    description: Machine-readable, CamelCase reason for the phase.
                     maxLength: 4096
                     type: string
                   remainingBindings:
-                    description: Gateway ports whose binding is still on the node.
+                    description: Number of gateway ports that are still bound to the node.
                     format: int32
                     type: integer
                   result:
-                    description: >-
-                      What the last drain did, for people, as `1 port moved to node-b, 2 Northbound
-                      rows removed`.
+                    description: |-
+                      Human-readable summary of the last drain, such as `1 port moved to node-b, 2 Northbound rows
+                      removed`.
                     maxLength: 4096
                     type: string
                 type: object
@@ -428,63 +446,63 @@ spec:
                 maxItems: 64
                 type: array
               observed:
-                description: What the node's own database says.
+                description: The settings in the node's local Open vSwitch database.
                 properties:
                   bridgeMappings:
-                    description: "`ovn-bridge-mappings`."
+                    description: The value of `ovn-bridge-mappings`.
                     maxLength: 4096
                     type: string
                   cmsOptions:
-                    description: "`ovn-cms-options`, whole."
+                    description: The full value of `ovn-cms-options`.
                     maxLength: 4096
                     type: string
                   encapIP:
-                    description: "`ovn-encap-ip`."
+                    description: The value of `ovn-encap-ip`.
                     maxLength: 4096
                     type: string
                   encapType:
-                    description: "`ovn-encap-type`."
+                    description: The value of `ovn-encap-type`.
                     maxLength: 4096
                     type: string
                   gateway:
-                    description: "`enable-chassis-as-gw` is among `ovn-cms-options`."
+                    description: Whether `ovn-cms-options` contains `enable-chassis-as-gw`.
                     type: boolean
                   hostname:
-                    description: "`hostname`."
+                    description: The value of `hostname`.
                     maxLength: 4096
                     type: string
                   ovnRemote:
-                    description: "`ovn-remote`."
+                    description: The value of `ovn-remote`.
                     maxLength: 4096
                     type: string
                   systemID:
-                    description: "`system-id`; unset when the database holds none."
+                    description: The value of `system-id`, if any.
                     maxLength: 4096
                     type: string
                 type: object
               observedGeneration:
-                description: Generation of the specification that `appliedHash` belongs to.
+                description: The generation of the spec that `appliedHash` corresponds to.
                 format: int64
                 type: integer
               reportedBy:
-                description: >-
-                  UID of the pod whose agent says all this. Once another pod has taken over, it
-                  is about one that is gone.
+                description: |-
+                  UID of the pod whose agent reported this status. If another pod has taken over since, the
+                  status is stale.
                 maxLength: 4096
                 type: string
               versions:
                 description: Versions of the daemons.
                 properties:
                   agent:
-                    description: Of the agent.
+                    description: Version of the agent.
                     maxLength: 4096
                     type: string
                   ovn:
-                    description: Of OVN.
+                    description: Version of OVN.
                     maxLength: 4096
                     type: string
                   ovs:
-                    description: Of Open vSwitch.
+                    description: Version of Open vSwitch.
                     maxLength: 4096
                     type: string
                 type: object
@@ -499,8 +517,8 @@ spec:
                 type: array
               workloads:
                 description: |-
-                  Number of virtual machines on the node. They lose their network with the node's chassis
-                  role. Counted at most twice a minute.
+                  Number of virtual machines on the node. They lose connectivity if the node stops being a
+                  chassis. Updated at most twice a minute.
                 format: int32
                 type: integer
             type: object
