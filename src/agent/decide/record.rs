@@ -29,7 +29,7 @@ const IGNORED_EXTERNAL_IDS: [&str; 4] = [
     "ovn-ofctrl-wait-before-clear",
 ];
 
-/// The contents of `ovn-chassis.json`.
+/// The contents of `ovn-chassis.json`. The aliases are the keys that earlier versions wrote.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
@@ -42,10 +42,10 @@ pub struct Record {
     #[serde(default)]
     pub applied: BTreeMap<String, Option<String>>,
     /// Previously managed databases, newest first. One of them may be restored from a backup.
-    #[serde(default)]
+    #[serde(default, alias = "earlier")]
     pub previous_databases: Vec<String>,
     /// `next_cfg` when `foreign` last changed. A lower value means the database was rolled back.
-    #[serde(default)]
+    #[serde(default, alias = "changes")]
     pub next_cfg: i64,
     /// `enable-chassis-as-gw` was already set. It is kept until the node has had the gateway label.
     #[serde(default)]
@@ -54,10 +54,10 @@ pub struct Record {
     #[serde(default)]
     pub inherited_hostname: Option<InheritedHostname>,
     /// The [`extra_settings`] that the agent owns, and removes when they disappear from the spec.
-    #[serde(default)]
+    #[serde(default, alias = "written")]
     pub owned: BTreeSet<Setting>,
     /// Descriptions of the bridges, ports and settings that other clients configured.
-    #[serde(default)]
+    #[serde(default, alias = "ofOthers")]
     pub foreign: BTreeMap<String, String>,
     /// The [`OVNChassisNodeSpec::config_hash`] at the time the database was replaced.
     #[serde(default)]
@@ -473,6 +473,26 @@ mod tests {
             record.keeps_gateway_flag,
             "the inherited flag survives the loss"
         );
+    }
+
+    #[test]
+    fn reads_earlier_format() {
+        let json = serde_json::json!({
+            "database": "2",
+            "earlier": ["1"],
+            "changes": 7,
+            "written": [{"otherConfig": "hw-offload"}],
+            "ofOthers": {"port eth1": "on br-ex"},
+        });
+        let expected = Record {
+            database: "2".into(),
+            previous_databases: vec!["1".into()],
+            next_cfg: 7,
+            owned: [Setting::OtherConfig("hw-offload".into())].into(),
+            foreign: pairs(&[("port eth1", "on br-ex")]),
+            ..Record::default()
+        };
+        assert_eq!(serde_json::from_value::<Record>(json).unwrap(), expected);
     }
 
     #[test]
