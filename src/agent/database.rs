@@ -37,7 +37,7 @@ pub struct LocalDatabase {
     /// `ovs-vswitchd` has no datapath for at least one bridge.
     pub lacks_datapath: bool,
     /// Bridges without a port in [`Self::ports`].
-    pub without_ports: BTreeSet<String>,
+    pub bridges_without_ports: BTreeSet<String>,
     /// The name of the bridge that `ovn-controller` creates and programs.
     pub integration_bridge: String,
     /// Ports added by the user, with the details needed to recreate them. Excludes ports on the
@@ -48,7 +48,7 @@ pub struct LocalDatabase {
     pub has_physical_network: bool,
     /// Interfaces that `ovs-vswitchd` failed to set up and that a tunnel or physical network
     /// depends on. Excludes workload interfaces.
-    pub broken: Vec<BrokenInterface>,
+    pub broken_interfaces: Vec<BrokenInterface>,
 }
 
 /// An interface with an `error` (ovs-vswitchd.conf.db(5)).
@@ -79,7 +79,7 @@ impl LocalDatabase {
         for bridge in replica.table("Bridge").values() {
             database.parse_bridge(replica, bridge)?;
         }
-        database.broken.sort();
+        database.broken_interfaces.sort();
         Ok(database)
     }
 
@@ -117,7 +117,7 @@ impl LocalDatabase {
         self.bridges
             .insert(bridge.to_owned(), datapath_type.to_owned());
         self.lacks_datapath |= row.text("datapath_version")?.is_empty();
-        self.without_ports.insert(bridge.to_owned());
+        self.bridges_without_ports.insert(bridge.to_owned());
 
         for id in row.uuids("ports")? {
             if let Some(port) = replica.row("Port", id) {
@@ -146,7 +146,7 @@ impl LocalDatabase {
             .any(|(key, _)| *key == "ovn-localnet-port");
         let is_managed_by_ovn = external_ids.iter().any(|(key, _)| key.starts_with("ovn-"));
         if name != bridge && bridge != self.integration_bridge && !is_managed_by_ovn {
-            self.without_ports.remove(bridge);
+            self.bridges_without_ports.remove(bridge);
             let description = format_port(bridge, port, &interfaces)?;
             self.ports.insert(name.to_owned(), description);
         }
@@ -169,7 +169,7 @@ impl LocalDatabase {
         let is_on_mapped_bridge = self.bridge_mappings().any(|(_, mapped)| mapped == bridge);
         let is_tunnel = matches!(kind, "geneve" | "vxlan" | "stt");
         if is_on_mapped_bridge || is_tunnel || name == bridge {
-            self.broken.push(BrokenInterface {
+            self.broken_interfaces.push(BrokenInterface {
                 name: name.to_owned(),
                 kind: kind.to_owned(),
                 bridge: bridge.to_owned(),
@@ -232,11 +232,18 @@ pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> 
     settings.max_backoff = MAX_RECONNECT_BACKOFF;
     let client = Client::spawn(settings);
 
-    let mut interfaces = MonitorRequest::columns(&["name", "type", "error", "external_ids"]);
-    // Skip healthy workload interfaces. They have external_ids, and there may be thousands.
-    let without_ids = Condition::equals("external_ids", Datum::Map(Vec::new()));
-    interfaces.any_of = vec![Condition::not_equals("error", Datum::empty()), without_ids];
-    let ports = [
+    let view = client
+        .monitor(monitor_requests())
+        .await
+        .context("cannot monitor the local database")?;
+    Ok((client, view))
+}
+
+fn monitor_requests() -> BTreeMap<String, MonitorRequest> {
+    let root =
+        MonitorRequest::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]);
+    let bridges = MonitorRequest::columns(&["name", "datapath_type", "datapath_version", "ports"]);
+    let ports = MonitorRequest::columns(&[
         "name",
         "interfaces",
         "external_ids",
@@ -244,28 +251,23 @@ pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> 
         "trunks",
         "bond_mode",
         "lacp",
-    ];
-    let tables = [
-        (
-            "Open_vSwitch",
-            MonitorRequest::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]),
-        ),
-        (
-            "Bridge",
-            MonitorRequest::columns(&["name", "datapath_type", "datapath_version", "ports"]),
-        ),
-        ("Port", MonitorRequest::columns(&ports)),
-        ("Interface", interfaces),
-    ];
-    let tables = tables
-        .map(|(table, followed)| (table.to_owned(), followed))
-        .into();
+    ]);
 
-    let view = client
-        .monitor(tables)
-        .await
-        .context("cannot monitor the local database")?;
-    Ok((client, view))
+    // Skip healthy workload interfaces. They have `external_ids`, and there may be thousands.
+    let interfaces = MonitorRequest {
+        any_of: vec![
+            Condition::not_equals("error", Datum::empty()),
+            Condition::equals("external_ids", Datum::Map(Vec::new())),
+        ],
+        ..MonitorRequest::columns(&["name", "type", "error", "external_ids"])
+    };
+
+    BTreeMap::from([
+        ("Open_vSwitch".to_owned(), root),
+        ("Bridge".to_owned(), bridges),
+        ("Port".to_owned(), ports),
+        ("Interface".to_owned(), interfaces),
+    ])
 }
 
 /// Waits for the next database change. Never returns if the client has terminated; the reconcile

@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    /// Returns description the pod `uid` writes at the given time.
+    /// Returns the status that the pod `uid` writes at the given time.
     fn plan(
         report: Report,
         uid: &str,

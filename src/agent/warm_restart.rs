@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::database::{LocalDatabase, next_change};
 use super::decide::warm_restart::{
-    Completion, Facts, History, check_controller, check_flow_restore_wait,
+    Completion, History, Observation, check_controller, check_flow_restore_wait,
 };
 use crate::hook::changes::Changes;
 use crate::hook::claim::Claim;
@@ -96,51 +96,51 @@ async fn poll(
     let snapshot = view
         .current()
         .and_then(|replica| LocalDatabase::parse(&replica).ok());
-    let mut facts = Facts {
+    let mut observed = Observation {
         now: uptime(),
         flow_restore_wait: snapshot.as_ref().map(|snapshot| snapshot.flow_restore_wait),
         vswitchd: restarts.vswitchd.filter(has_started),
         controller: restarts.controller.filter(has_started),
-        ..Facts::default()
+        ..Observation::default()
     };
-    if !facts.needs_polling() || !claim.is_held().unwrap_or(false) {
+    if !observed.needs_polling() || !claim.is_held().unwrap_or(false) {
         *history = History::default();
         return None;
     }
 
-    query_daemons(node, database, &mut facts).await;
-    history.record(&facts);
+    query_daemons(node, database, &mut observed).await;
+    history.record(&observed);
 
-    let dump_flows = facts.should_dump_flows(history);
+    let dump_flows = observed.should_dump_flows(history);
     if dump_flows {
         let bridge = match &snapshot {
             Some(snapshot) => snapshot.integration_bridge.as_str(),
             None => datapath::INTEGRATION_BRIDGE,
         };
         // A failed dump is retried by the next poll.
-        facts.oldest_flow = datapath::fetch_oldest_flow_age(&node.dirs, bridge)
+        observed.oldest_flow = datapath::fetch_oldest_flow_age(&node.dirs, bridge)
             .await
             .ok()
             .flatten();
         // Flow ages refer to the time of the dump. On a busy machine that is well after the start
         // of this poll.
-        facts.now = uptime();
+        observed.now = uptime();
     }
 
-    if let Some(completion) = check_flow_restore_wait(&facts, history) {
+    if let Some(completion) = check_flow_restore_wait(&observed, history) {
         let result = node
             .release_flows(completion != Completion::FlowsInstalled)
             .await;
-        log_completion("flow-restore-wait", completion, result, &facts);
+        log_completion("flow-restore-wait", completion, result, &observed);
     }
-    if let Some(completion) = check_controller(&facts, history) {
+    if let Some(completion) = check_controller(&observed, history) {
         let result = node
             .finish_flow_install(completion == Completion::Overdue)
             .await;
-        log_completion("ovn-controller startup", completion, result, &facts);
+        log_completion("ovn-controller startup", completion, result, &observed);
     }
 
-    if facts.is_all_overdue() {
+    if observed.is_all_overdue() {
         Some(OVERDUE_POLL_INTERVAL)
     } else if dump_flows {
         Some(FLOW_DUMP_INTERVAL)
@@ -154,7 +154,7 @@ fn has_started(restart: &Handover) -> bool {
     restart.phase != Phase::Stopping
 }
 
-async fn query_daemons(node: &Node, database: &Client, facts: &mut Facts) {
+async fn query_daemons(node: &Node, database: &Client, observed: &mut Observation) {
     let holds_lock = node
         .state_dir
         .is_running(Daemon::OvnController)
@@ -167,19 +167,19 @@ async fn query_daemons(node: &Node, database: &Client, facts: &mut Facts) {
     );
 
     // During a migration the flows come from the previous installation's ovn-controller.
-    facts.controller_running = holds_lock || status.is_ok();
-    facts.connected = status.is_ok_and(|status| status == "connected");
-    facts.nb_cfg_pending = nb_cfg_pending.unwrap_or(false);
-    facts.rules = rules.ok().flatten();
+    observed.controller_running = holds_lock || status.is_ok();
+    observed.connected = status.is_ok_and(|status| status == "connected");
+    observed.nb_cfg_pending = nb_cfg_pending.unwrap_or(false);
+    observed.rules = rules.ok().flatten();
 }
 
 fn log_completion(
     step: &str,
     completion: Completion,
     result: Result<(), impl std::fmt::Display>,
-    facts: &Facts,
+    observed: &Observation,
 ) {
-    let rules = match facts.rules {
+    let rules = match observed.rules {
         Some(count) => count.to_string(),
         None => "an unknown number of".to_owned(),
     };

@@ -14,6 +14,7 @@ use serde_with::skip_serializing_none;
 use super::chassis_status::{NodeRecord, OVNChassisStatus, Role};
 use super::validation::{
     CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, DATABASE_DIRECTORY_UNCHANGED,
+    DATABASE_DIRECTORY_UNRESERVED, EXTERNAL_IDS_UNRESERVED, HOSTNAME_TEMPLATE, IMAGE_REPOSITORY,
     LABEL_VALUES, METADATA_KEYS, POD_LABELS_UNRESERVED,
 };
 use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
@@ -175,7 +176,7 @@ pub struct OVNChassisSpec {
     /// Node annotation `ovn.openstack.c5c3.io/hostname` takes precedence. If unset, a migrated
     /// chassis keeps its hostname and any other uses the name of its Node.
     #[schemars(length(max = 253))]
-    #[x_kube(validation = Rule::new("self.matches('^([A-Za-z0-9_][A-Za-z0-9_-]*[.]?)*[{](nodeName|shortName)[}]([.]?[A-Za-z0-9_-]+)*$')")
+    #[x_kube(validation = Rule::new(HOSTNAME_TEMPLATE)
         .message("spec.hostnameTemplate must be a hostname (letters, digits, '-', '_' and '.') \
             with exactly one {nodeName} or {shortName}, like {nodeName}.example.org"))]
     pub hostname_template: Option<String>,
@@ -496,7 +497,7 @@ pub struct GatewayRole {
     .message("spec.image needs exactly one of tag and digest"))]
 pub struct ImageRef {
     /// Registry and path of the image, without a tag or digest.
-    #[x_kube(validation = Rule::new(r"self.matches('^[A-Za-z0-9][A-Za-z0-9._:/-]*$') && !self.matches(':[^/]*$') && size(self) <= 512")
+    #[x_kube(validation = Rule::new(IMAGE_REPOSITORY)
         .message("spec.image.repository must be a registry and path without a tag: put the tag \
             into spec.image.tag"))]
     pub repository: String,
@@ -687,7 +688,7 @@ pub struct OvsSettings {
         .message("spec.ovs.databaseDirectory must be /run/openvswitch or a directory below /var, \
             /etc, /opt, /srv, /mnt or /data, made of letters, digits, '_', '.' and '-', without a \
             trailing slash"))]
-    #[x_kube(validation = Rule::new("!self.matches('^/(var/run|etc/ovn-chassis|opt/ovn-chassis)(/|$)')")
+    #[x_kube(validation = Rule::new(DATABASE_DIRECTORY_UNRESERVED)
         .message("spec.ovs.databaseDirectory must be outside /var/run, /etc/ovn-chassis and \
             /opt/ovn-chassis, which the pods use for other volumes"))]
     pub database_directory: Option<String>,
@@ -715,8 +716,7 @@ pub struct OvsSettings {
     #[x_kube(validation = Rule::new(SETTING_KEYS)
         .message("spec.ovs.externalIDs must have keys of 1 to 128 letters, digits, '_', '.' and \
             '-'"))]
-    #[x_kube(validation = Rule::new("!self.exists(k, \
-        k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings|bridge-datapath-type|cms-options)(-|$)'))")
+    #[x_kube(validation = Rule::new(EXTERNAL_IDS_UNRESERVED)
         .message("spec.ovs.externalIDs must not contain keys that other fields set: for ovn-remote \
             use spec.centralRef or spec.central, for ovn-remote-probe-interval \
             spec.remoteProbeIntervalMs, for ovn-encap-type spec.encapType, for ovn-encap-ip \

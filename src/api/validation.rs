@@ -1,4 +1,4 @@
-//! CEL rules that several fields share.
+//! CEL rules that are long or shared by several fields.
 
 /// Each item is one token of the comma-separated `ovn-cms-options`.
 pub const CMS_OPTION_SYNTAX: &str =
@@ -24,6 +24,25 @@ pub const POD_LABELS_UNRESERVED: &str = concat!(
     "'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', ",
     "'controller-revision-hash', 'pod-template-generation'])",
 );
+
+/// A hostname with exactly one placeholder.
+pub const HOSTNAME_TEMPLATE: &str = concat!(
+    "self.matches('^([A-Za-z0-9_][A-Za-z0-9_-]*[.]?)*[{](nodeName|shortName)[}]",
+    "([.]?[A-Za-z0-9_-]+)*$')",
+);
+/// An image name without a tag or digest.
+pub const IMAGE_REPOSITORY: &str = concat!(
+    "self.matches('^[A-Za-z0-9][A-Za-z0-9._:/-]*$')",
+    " && !self.matches(':[^/]*$') && size(self) <= 512",
+);
+/// No key of `external_ids` is one that another field manages.
+pub const EXTERNAL_IDS_UNRESERVED: &str = concat!(
+    "!self.exists(k, k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings",
+    "|bridge-datapath-type|cms-options)(-|$)'))",
+);
+/// The directory is outside the other volumes of the pods.
+pub const DATABASE_DIRECTORY_UNRESERVED: &str =
+    "!self.matches('^/(var/run|etc/ovn-chassis|opt/ovn-chassis)(/|$)')";
 
 /// A transition rule for the whole OVNChassis. The exception lets an administrator restore a value
 /// that another CRD has pruned. `orValue()` would exceed the API server's cost budget.

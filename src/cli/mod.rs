@@ -65,7 +65,7 @@ pub enum Command {
     /// Run the entrypoint, preStop hook or readiness probe of a daemon's container.
     #[command(hide = true)]
     Hook(crate::hook::HookArgs),
-    /// Copy this binary to DIR/ovn-chassis, for containers that use another image.
+    /// Copy this binary and the preStop hook to DIR, for containers that use another image.
     #[command(hide = true)]
     Install(crate::hook::install::InstallArgs),
     /// Print the CustomResourceDefinitions as YAML, for `kubectl apply -f -`.

@@ -28,7 +28,7 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
             let successor = group.next.as_deref().unwrap_or("<none>");
             unlisted += (group.count.unsigned_abs() as usize).saturating_sub(group.ports.len());
             for port in &group.ports {
-                if args.port.as_ref().is_none_or(|wanted| wanted == port) {
+                if args.port.as_ref().is_none_or(|name| name == port) {
                     rows.push(vec![port.clone(), active.clone(), successor.to_owned()]);
                 }
             }

@@ -111,7 +111,7 @@ fn ensure_reachable(goal: Goal, view: &NodeView, initial: &NodeView) -> Result<(
         Goal::Gone if role != Role::None => {
             bail!("node/{name}: another client restored its chassis label")
         }
-        Goal::Ready(wanted) if role != wanted => {
+        Goal::Ready(desired) if role != desired => {
             bail!("node/{name}: another client changed its labels")
         }
         Goal::Unparked if view.is_parked_by_cordon() => bail!(

@@ -89,7 +89,9 @@ impl Runner {
         match &result {
             Ok(()) => print_progress(&view.name, message),
             Err(error) if error.is_rejection() => match previous {
-                Some(line) => _ = self.record(&view.name, line),
+                Some(line) => {
+                    self.record(&view.name, line);
+                }
                 None => self.mark_unchanged(&view.name),
             },
             Err(_) => {}

@@ -84,10 +84,10 @@ impl Node {
     pub(super) async fn restore_bfd_status(&self, server: &mut Child) {
         // On error, ovs-vswitchd is not running, or it hangs and will write the status later.
         let current = self.fetch_bfd_sessions().await.unwrap_or_default();
-        let up: Vec<&String> = current
+        let up: Vec<&str> = current
             .iter()
             .filter(|(_, session)| session.is_up)
-            .map(|(name, _)| name)
+            .map(|(name, _)| name.as_str())
             .collect();
         if up.is_empty() {
             return;

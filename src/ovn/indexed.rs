@@ -134,8 +134,8 @@ impl<I: Index> Indexed<I> {
     /// Whether the server is reachable but has no Raft leader or lags behind its cluster.
     pub fn is_server_unusable(&self) -> bool {
         match &*self.client.status().borrow() {
-            Status::Disconnected { cause: fault, .. } => {
-                matches!(**fault, ConnectionError::Unusable(_))
+            Status::Disconnected { cause, .. } => {
+                matches!(**cause, ConnectionError::Unusable(_))
             }
             _ => false,
         }
@@ -144,18 +144,14 @@ impl<I: Index> Indexed<I> {
     /// Describes why the connection is down. Returns `None` while connected and before the first
     /// attempt has finished.
     pub fn connection_error(&self) -> Option<String> {
-        let Status::Disconnected {
-            endpoint,
-            cause: fault,
-        } = self.client.status().borrow().clone()
-        else {
+        let Status::Disconnected { endpoint, cause } = self.client.status().borrow().clone() else {
             return None;
         };
-        if matches!(*fault, ConnectionError::NotConnectedYet) {
+        if matches!(*cause, ConnectionError::NotConnectedYet) {
             return None;
         }
 
-        Some(format!("{} database: {endpoint}: {fault}", I::DATABASE))
+        Some(format!("{} database: {endpoint}: {cause}", I::DATABASE))
     }
 
     /// Waits until the index is in sync and satisfies `predicate`. Returns false on timeout.

@@ -32,8 +32,11 @@ pub enum OvnError {
     Row(#[from] ValueError),
     /// Another client changed rows that the transaction depends on, so it was aborted. Plan it
     /// again from the current state.
-    #[error("{what}: {source}")]
-    Conflict { what: String, source: ClientError },
+    #[error("{context}: {source}")]
+    Conflict {
+        context: String,
+        source: ClientError,
+    },
 }
 
 /// Commits a guarded transaction and returns the number of deleted rows.
@@ -49,7 +52,7 @@ async fn commit(
         Ok(outcomes) => outcomes,
         Err(source) if is_conflict(&source) => {
             return Err(OvnError::Conflict {
-                what: describe_conflict(),
+                context: describe_conflict(),
                 source,
             });
         }

@@ -35,9 +35,10 @@ const FLOW_DUMP_TIMEOUT: Duration = Duration::from_secs(5);
 pub const MANAGED_FLOW_RESTORE_WAIT_KEY: &str = "ovn-managed-flow-restore-wait";
 const FLOW_RESTORE_WAIT_KEY: &str = "flow-restore-wait";
 
-/// The key and value (in milliseconds) that make a new `ovn-controller` keep the old flows while it
-/// computes new ones. Releases from 25.09 on ignore it and wait as long as necessary.
-const WAIT_BEFORE_CLEAR: (&str, &str) = ("ovn-ofctrl-wait-before-clear", "8000");
+/// The `external_ids` key that makes a new `ovn-controller` keep the old flows while it computes
+/// new ones. Releases from 25.09 on ignore it and wait as long as necessary.
+const WAIT_BEFORE_CLEAR_KEY: &str = "ovn-ofctrl-wait-before-clear";
+const WAIT_BEFORE_CLEAR_MS: &str = "8000";
 
 /// The key in the integration bridge's `external_ids` under which `ovn-controller` reports the
 /// Southbound `nb_cfg` whose flows are installed. It writes the key only while no Southbound
@@ -201,7 +202,7 @@ fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
 /// Does nothing if there are no flows to keep, or if an administrator has set a value.
 pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
     let (settings, _) = fetch_rows(dirs).await?;
-    if external_id(&settings, WAIT_BEFORE_CLEAR.0).is_some() {
+    if external_id(&settings, WAIT_BEFORE_CLEAR_KEY).is_some() {
         return Ok(());
     }
 
@@ -213,7 +214,8 @@ pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
         return Ok(());
     }
 
-    let insert = Mutation::insert("external_ids", Datum::map([WAIT_BEFORE_CLEAR]));
+    let entry = Datum::map([(WAIT_BEFORE_CLEAR_KEY, WAIT_BEFORE_CLEAR_MS)]);
+    let insert = Mutation::insert("external_ids", entry);
     mutate_settings(dirs, vec![insert]).await
 }
 
@@ -222,7 +224,8 @@ pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
 /// Call this before `ovs-vswitchd` starts with empty tables, which a running `ovn-controller`
 /// should fill immediately. Releases before 23.06.4, 23.09.4 and 24.03.2 would wait again.
 pub async fn remove_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
-    let delete = Mutation::delete("external_ids", Datum::map([WAIT_BEFORE_CLEAR]));
+    let entry = Datum::map([(WAIT_BEFORE_CLEAR_KEY, WAIT_BEFORE_CLEAR_MS)]);
+    let delete = Mutation::delete("external_ids", entry);
     mutate_settings(dirs, vec![delete]).await
 }
 

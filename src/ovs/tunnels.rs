@@ -58,13 +58,13 @@ pub async fn set_forwarding(
 /// state.
 pub async fn mark_sessions_up(
     database: &Path,
-    names: &[&String],
+    names: &[&str],
     timeout: Duration,
 ) -> Result<(), AppctlError> {
     let operations: Vec<Operation> = names
         .iter()
         .map(|name| {
-            let has_name = Condition::equals("name", name.as_str());
+            let has_name = Condition::equals("name", *name);
             let insert_state = Mutation::insert("bfd_status", Datum::map([("state", "up")]));
             Operation::mutate("Interface", vec![has_name], vec![insert_state])
         })

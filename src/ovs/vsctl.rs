@@ -26,11 +26,12 @@ pub(super) async fn vsctl(
     seconds: u64,
     arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
 ) -> Result<(), RunError> {
-    let mut call = Command::new("ovs-vsctl");
-    call.env("OVS_RUNDIR", &dirs.ovs)
+    let mut command = Command::new("ovs-vsctl");
+    command
+        .env("OVS_RUNDIR", &dirs.ovs)
         .arg(format!("--db={}", dirs.db_remote()))
         .arg(format!("--timeout={seconds}"));
-    run(call.args(arguments), Duration::from_secs(seconds + 2))
+    run(command.args(arguments), Duration::from_secs(seconds + 2))
         .await
         .map(drop)
 }
@@ -44,16 +45,16 @@ pub struct DatabaseChange {
     pub expect: BTreeMap<String, String>,
     /// `external_ids` to set only if absent, so that another client's value is preserved.
     pub add: BTreeMap<String, String>,
-    /// New values in `external_ids`. None removes the key.
+    /// New values in `external_ids`. `None` removes the key.
     pub external_ids: BTreeMap<String, Option<String>>,
-    /// The same for `other_config`.
+    /// New values in `other_config`. `None` removes the key.
     pub other_config: BTreeMap<String, Option<String>>,
-    /// Bridges to create, each with its `datapath_type`. None is the kernel datapath.
+    /// Bridges to create, each with its `datapath_type`. `None` is the kernel datapath.
     pub bridges: BTreeMap<String, Option<String>>,
 }
 
 impl DatabaseChange {
-    /// True when there is nothing to write.
+    /// Whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
         self.names().is_empty()
     }

@@ -130,10 +130,7 @@ impl Client {
             Status::Connected { endpoint, .. } => {
                 (endpoint.clone(), Arc::new(ConnectionError::NotConnectedYet))
             }
-            Status::Disconnected {
-                endpoint,
-                cause: error,
-            } => (endpoint.clone(), error.clone()),
+            Status::Disconnected { endpoint, cause } => (endpoint.clone(), cause.clone()),
         }
     }
 

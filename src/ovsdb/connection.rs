@@ -107,10 +107,7 @@ impl fmt::Display for Status {
                 let suffix = if *synced { "" } else { ", syncing" };
                 write!(f, "connected to {endpoint}{suffix}")
             }
-            Self::Disconnected {
-                endpoint,
-                cause: error,
-            } => write!(f, "{endpoint}: {error}"),
+            Self::Disconnected { endpoint, cause } => write!(f, "{endpoint}: {cause}"),
         }
     }
 }

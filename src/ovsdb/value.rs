@@ -294,7 +294,7 @@ impl Row {
         ))
     }
 
-    /// Reads a column that holds index most one value.
+    /// Reads a column that holds at most one value.
     fn optional<'a, T>(
         &'a self,
         column: &str,
@@ -308,7 +308,7 @@ impl Row {
         };
         found
             .map(Some)
-            .ok_or_else(|| self.type_error(column, &format!("index most one {kind}")))
+            .ok_or_else(|| self.type_error(column, &format!("at most one {kind}")))
     }
 
     /// Reads a column that holds one value.
@@ -442,11 +442,11 @@ mod tests {
         let row = Row::parse(json!({"name": 7})).unwrap();
         assert_eq!(
             row.text("name").unwrap_err().to_string(),
-            "column `name`: expected index most one string, found 7"
+            "column `name`: expected at most one string, found 7"
         );
         assert_eq!(
             row.integer("other").unwrap_err().to_string(),
-            "column `other`: expected index most one integer, found no such column"
+            "column `other`: expected at most one integer, found no such column"
         );
         let message = Row::parse(json!({"x": ["set", [["uuid", "nonsense"]]]}))
             .unwrap_err()

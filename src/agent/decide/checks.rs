@@ -81,7 +81,7 @@ fn is_module_needed(module: &str, database: &LocalDatabase, probes: &Probes) -> 
         return probes.vswitchd.is_ok() && database.lacks_datapath;
     }
     database
-        .broken
+        .broken_interfaces
         .iter()
         .any(|broken| broken.kind == module && uses_kernel_datapath(database, &broken.bridge))
 }
@@ -102,7 +102,7 @@ fn find_bridges_without_port(database: &LocalDatabase, probes: &Probes) -> Vec<S
             .addresses
             .iter()
             .any(|address| address.device == bridge);
-        if database.without_ports.contains(bridge) && !is_routed {
+        if database.bridges_without_ports.contains(bridge) && !is_routed {
             problems.push(format!(
                 "bridge {bridge} has no physical port, so the physical network {network} is \
                  unreachable: ovs-vsctl add-port {bridge} DEVICE"
@@ -176,7 +176,7 @@ mod tests {
         let database = LocalDatabase {
             external_ids: pairs(&ids),
             bridges: pairs(&[("br-ex", ""), ("br-int", "")]),
-            without_ports: ["br-int".to_owned()].into(),
+            bridges_without_ports: ["br-int".to_owned()].into(),
             ..LocalDatabase::default()
         };
         let probes = Probes {
@@ -228,7 +228,7 @@ mod tests {
         assert_finds(&[], |_, _| {});
         // The bridge's own device has an address: the host routes for it.
         assert_finds(&[], |database, probes| {
-            database.without_ports.insert("br-ex".into());
+            database.bridges_without_ports.insert("br-ex".into());
             probes.addresses[0].device = "br-ex".into();
         });
         // The workload may be on the physical network.
@@ -254,7 +254,7 @@ mod tests {
         assert_finds(&[], |database, probes| {
             database.bridges.insert("br-int".into(), "netdev".into());
             probes.missing_modules = vec!["openvswitch", "geneve"];
-            database.broken = vec![broken_tunnel()];
+            database.broken_interfaces = vec![broken_tunnel()];
         });
     }
 
@@ -267,7 +267,7 @@ mod tests {
                 "ovs-vsctl add-port br-ex",
             ],
             |database, _| {
-                database.without_ports.insert("br-ex".into());
+                database.bridges_without_ports.insert("br-ex".into());
             },
         );
         assert_finds(&["eth1", "10.20.0.11", "1558", "1499"], |_, probes| {
@@ -283,7 +283,7 @@ mod tests {
             probes.missing_modules = vec!["openvswitch"];
         });
         assert_finds(&["modprobe geneve"], |database, probes| {
-            database.broken = vec![broken_tunnel()];
+            database.broken_interfaces = vec![broken_tunnel()];
             probes.missing_modules = vec!["geneve"];
         });
         assert_finds(

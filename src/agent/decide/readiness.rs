@@ -68,9 +68,9 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
         );
         return Verdict::new(false, node::FLOW_RESTORE_OVERDUE, message);
     }
-    if !database.broken.is_empty() {
+    if !database.broken_interfaces.is_empty() {
         let broken: Vec<String> = database
-            .broken
+            .broken_interfaces
             .iter()
             .map(|broken| format!("{} on {}: {}", broken.name, broken.bridge, broken.error))
             .collect();

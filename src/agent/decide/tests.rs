@@ -29,19 +29,17 @@ pub fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 pub fn database(external_ids: &[(&str, &str)]) -> LocalDatabase {
-    let id = "1".into();
-    let ovs_version = Some("2.17.0".into());
     LocalDatabase {
-        id,
+        id: "1".into(),
         external_ids: pairs(external_ids),
-        ovs_version,
+        ovs_version: Some("2.17.0".into()),
         ..Default::default()
     }
 }
 
 /// A database to which [`spec`] has been applied.
 pub fn applied() -> LocalDatabase {
-    let external_ids = database(&[
+    let base = database(&[
         ("system-id", "id-a"),
         ("hostname", "node-a"),
         ("ovn-remote", "ssl:192.0.2.1:6642"),
@@ -51,7 +49,7 @@ pub fn applied() -> LocalDatabase {
     ]);
     LocalDatabase {
         other_config: pairs(&[("n-revalidator-threads", "2")]),
-        ..external_ids
+        ..base
     }
 }
 

@@ -37,7 +37,7 @@ impl OvnVersions<'_> {
     }
 
     /// Only applies to a migration. Later, the `ovn-controller` pod may be upgraded before ours, so
-    /// the agent's image says nothing about what replaces the running daemon.
+    /// the agent's image does not determine what replaces the running daemon.
     fn find_downgrade(&self) -> Option<(&'static str, String)> {
         let image = self.image?;
         let running = self.running.filter(|_| self.is_waiting)?;

@@ -22,7 +22,7 @@ const MONITOR_LAG_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// One observation of the node.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Facts {
+pub struct Observation {
     /// The machine's uptime.
     pub now: Duration,
     /// `other_config:flow-restore-wait`, or `None` if the database is unreachable.
@@ -42,7 +42,7 @@ pub struct Facts {
     pub oldest_flow: Option<Duration>,
 }
 
-impl Facts {
+impl Observation {
     /// Whether `flow-restore-wait` is set or a restart is in progress.
     pub fn needs_polling(&self) -> bool {
         self.flow_restore_wait == Some(true) || self.restarts().next().is_some()
@@ -114,16 +114,16 @@ pub struct History {
 
 impl History {
     /// Records one observation.
-    pub fn record(&mut self, facts: &Facts) {
-        match facts.flow_restore_wait {
-            Some(true) => self.flag_since = self.flag_since.or(Some(facts.now)),
+    pub fn record(&mut self, observed: &Observation) {
+        match observed.flow_restore_wait {
+            Some(true) => self.flag_since = self.flag_since.or(Some(observed.now)),
             Some(false) => self.flag_since = None,
             None => {}
         }
 
-        let restarted_at = facts.restarts().map(|restart| restart.since).max();
+        let restarted_at = observed.restarts().map(|restart| restart.since).max();
         let is_same_restart = restarted_at == self.restarted_at;
-        match facts.rules {
+        match observed.rules {
             // A timeout is no evidence of a change. Sampling continues with the next response.
             None if is_same_restart => {}
             Some(rules) if is_same_restart && self.is_within_tolerance(rules) => {
@@ -131,7 +131,7 @@ impl History {
             }
             rules => {
                 self.restarted_at = restarted_at;
-                self.rules_since = facts.now;
+                self.rules_since = observed.now;
                 self.rules = rules.unwrap_or_default();
                 self.samples = u32::from(rules.is_some());
             }
@@ -161,17 +161,17 @@ pub enum Completion {
     Overdue,
 }
 
-/// Returns the reason to remove `flow-restore-wait` now, if any. `history` must include `facts`.
-pub fn check_flow_restore_wait(facts: &Facts, history: &History) -> Option<Completion> {
-    let held = facts
+/// Returns the reason to remove `flow-restore-wait` now, if any. `history` must include `observed`.
+pub fn check_flow_restore_wait(observed: &Observation, history: &History) -> Option<Completion> {
+    let held = observed
         .vswitchd
         .filter(|restart| restart.phase == Phase::Held);
-    let is_cleared = facts.flow_restore_wait == Some(false);
+    let is_cleared = observed.flow_restore_wait == Some(false);
 
     // A new ovs-vswitchd starts with empty tables, so all of its flows are new.
-    if let Some(restart) = facts.vswitchd
+    if let Some(restart) = observed.vswitchd
         && (held.is_some() || is_cleared)
-        && facts.are_flows_installed(history, restart)
+        && observed.are_flows_installed(history, restart)
     {
         return Some(Completion::FlowsInstalled);
     }
@@ -179,14 +179,14 @@ pub fn check_flow_restore_wait(facts: &Facts, history: &History) -> Option<Compl
     let Some(held) = held else {
         // Our entrypoint did not set the flag, or its restart is overdue. The flag gets the full
         // timeout and no more, because it blocks new connections.
-        if facts.flow_restore_wait != Some(true) {
+        if observed.flow_restore_wait != Some(true) {
             return None;
         }
-        let age = facts.now.saturating_sub(history.flag_since?);
+        let age = observed.now.saturating_sub(history.flag_since?);
         return (age >= FLOW_RESTORE_WAIT_TIMEOUT).then_some(Completion::Overdue);
     };
 
-    let age = held.age(facts.now);
+    let age = held.age(observed.now);
     if age >= FLOW_RESTORE_WAIT_TIMEOUT {
         return Some(Completion::Overdue);
     }
@@ -194,14 +194,14 @@ pub fn check_flow_restore_wait(facts: &Facts, history: &History) -> Option<Compl
 }
 
 /// Returns the reason to stop waiting for the flows of a new `ovn-controller`, if any.
-pub fn check_controller(facts: &Facts, history: &History) -> Option<Completion> {
-    let restart = facts.controller?;
-    if facts.are_flows_installed(history, restart) {
+pub fn check_controller(observed: &Observation, history: &History) -> Option<Completion> {
+    let restart = observed.controller?;
+    if observed.are_flows_installed(history, restart) {
         return Some(Completion::FlowsInstalled);
     }
 
     let has_timed_out =
-        restart.phase == Phase::Held && restart.age(facts.now) >= FLOW_INSTALL_TIMEOUT;
+        restart.phase == Phase::Held && restart.age(observed.now) >= FLOW_INSTALL_TIMEOUT;
     has_timed_out.then_some(Completion::Overdue)
 }
 
@@ -233,10 +233,10 @@ mod tests {
 
     /// Polls every 400 ms, starting one second into the restart, until a wait completes. Unless
     /// `change` overrides it, the node is healthy and its flows were installed after 500 ms.
-    fn simulate(change: impl Fn(&mut Facts, Duration)) -> Option<Outcome> {
+    fn simulate(change: impl Fn(&mut Observation, Duration)) -> Option<Outcome> {
         let mut history = History::default();
         (1000..110_000).step_by(400).find_map(|after| {
-            let mut facts = Facts {
+            let mut observed = Observation {
                 now: RESTARTED_AT + ms(after),
                 flow_restore_wait: Some(true),
                 vswitchd: restart(Phase::Held),
@@ -247,17 +247,17 @@ mod tests {
                 rules: Some(3),
                 oldest_flow: Some(ms(after - 500)),
             };
-            change(&mut facts, ms(after));
-            if !facts.needs_polling() {
+            change(&mut observed, ms(after));
+            if !observed.needs_polling() {
                 return None;
             }
-            history.record(&facts);
-            if !facts.should_dump_flows(&history) {
-                facts.oldest_flow = None;
+            history.record(&observed);
+            if !observed.should_dump_flows(&history) {
+                observed.oldest_flow = None;
             }
 
-            let vswitchd = check_flow_restore_wait(&facts, &history);
-            let controller = check_controller(&facts, &history);
+            let vswitchd = check_flow_restore_wait(&observed, &history);
+            let controller = check_controller(&observed, &history);
             vswitchd.or(controller).map(|_| Outcome {
                 after_ms: after,
                 vswitchd,
@@ -273,7 +273,7 @@ mod tests {
             after: u64,
             expected: Completion,
             name: &str,
-            change: fn(&mut Facts, Duration),
+            change: fn(&mut Observation, Duration),
         ) {
             assert_eq!(
                 simulate(change),
@@ -290,55 +290,61 @@ mod tests {
             2600,
             FlowsInstalled,
             "one query times out",
-            |facts, after| facts.rules = (after != ms(1800)).then_some(3),
+            |observed, after| observed.rules = (after != ms(1800)).then_some(3),
         );
         // A restart of ovs-vswitchd alone does not depend on what ovn-controller reports.
-        assert_completes(2200, FlowsInstalled, "nb_cfg is pending", |facts, _| {
-            facts.nb_cfg_pending = true
+        assert_completes(2200, FlowsInstalled, "nb_cfg is pending", |observed, _| {
+            observed.nb_cfg_pending = true
         });
         // Cached flows must be stable for longer.
-        assert_completes(6200, FlowsInstalled, "no Southbound", |facts, _| {
-            facts.connected = false
+        assert_completes(6200, FlowsInstalled, "no Southbound", |observed, _| {
+            observed.connected = false
         });
-        assert_completes(2200, FlowsInstalled, "a busy chassis", |facts, after| {
-            facts.rules = Some(20_000 + 50 * after.as_secs())
-        });
-        assert_completes(60_200, Overdue, "many rules more", |facts, after| {
-            facts.rules = Some(20_000 + after.as_millis() as u64)
-        });
-        assert_completes(60_200, Overdue, "a few rules more", |facts, after| {
-            facts.rules = Some(20 + after.as_secs())
-        });
-        assert_completes(60_200, Overdue, "empty tables", |facts, _| {
-            facts.oldest_flow = None
+        assert_completes(2200, FlowsInstalled, "a busy chassis", |observed, after| {
+            observed.rules = Some(20_000 + 50 * after.as_secs())
         });
         assert_completes(
             60_200,
             Overdue,
-            "ovs-vswitchd does not answer",
-            |facts, _| facts.rules = None,
+            "large table keeps growing",
+            |observed, after| observed.rules = Some(20_000 + after.as_millis() as u64),
         );
-        assert_completes(60_200, Overdue, "ovn-controller is down", |facts, _| {
-            facts.controller_running = false
+        assert_completes(
+            60_200,
+            Overdue,
+            "small table keeps growing",
+            |observed, after| observed.rules = Some(20 + after.as_secs()),
+        );
+        assert_completes(60_200, Overdue, "empty tables", |observed, _| {
+            observed.oldest_flow = None
+        });
+        assert_completes(
+            60_200,
+            Overdue,
+            "ovs-vswitchd does not respond",
+            |observed, _| observed.rules = None,
+        );
+        assert_completes(60_200, Overdue, "ovn-controller is down", |observed, _| {
+            observed.controller_running = false
         });
         assert_completes(
             60_200,
             Overdue,
             "flows that keep being replaced",
-            |facts, _| facts.oldest_flow = Some(ms(300)),
+            |observed, _| observed.oldest_flow = Some(ms(300)),
         );
-        assert_completes(60_200, Overdue, "old flows", |facts, _| {
-            facts.oldest_flow = Some(ms(900_000))
+        assert_completes(60_200, Overdue, "old flows", |observed, _| {
+            observed.oldest_flow = Some(ms(900_000))
         });
-        assert_completes(5000, ClearedExternally, "removed by hand", |facts, _| {
-            facts.flow_restore_wait = Some(false);
-            facts.rules = None;
+        assert_completes(5000, ClearedExternally, "removed by hand", |observed, _| {
+            observed.flow_restore_wait = Some(false);
+            observed.rules = None;
         });
-        assert_completes(61_000, Overdue, "not set by us", |facts, _| {
-            facts.vswitchd = None
+        assert_completes(61_000, Overdue, "not set by us", |observed, _| {
+            observed.vswitchd = None
         });
-        assert_completes(61_000, Overdue, "overdue and set again", |facts, _| {
-            facts.vswitchd = restart(Phase::Overdue)
+        assert_completes(61_000, Overdue, "overdue and set again", |observed, _| {
+            observed.vswitchd = restart(Phase::Overdue)
         });
     }
 
@@ -349,16 +355,16 @@ mod tests {
             after: u64,
             expected: Completion,
             name: &str,
-            change: fn(&mut Facts, Duration),
+            change: fn(&mut Observation, Duration),
         ) {
-            let ended = simulate(|facts, at| {
-                facts.flow_restore_wait = Some(false);
-                facts.vswitchd = None;
-                facts.controller = restart(Phase::Held);
-                change(facts, at);
+            let outcome = simulate(|observed, at| {
+                observed.flow_restore_wait = Some(false);
+                observed.vswitchd = None;
+                observed.controller = restart(Phase::Held);
+                change(observed, at);
             });
             assert_eq!(
-                ended,
+                outcome,
                 Some(Outcome {
                     after_ms: after,
                     vswitchd: None,
@@ -369,63 +375,57 @@ mod tests {
         }
         assert_completes(2200, FlowsInstalled, "healthy", |_, _| {});
         // The old tables are full and stable, and prove nothing.
-        assert_completes(40_200, Overdue, "old flows", |facts, _| {
-            facts.oldest_flow = Some(ms(900_000))
+        assert_completes(40_200, Overdue, "old flows", |observed, _| {
+            observed.oldest_flow = Some(ms(900_000))
         });
         // The new flows are as many as the old ones. They must be stable themselves.
-        assert_completes(
-            6600,
-            FlowsInstalled,
-            "flows that come late",
-            |facts, after| {
-                facts.oldest_flow = Some(after.checked_sub(ms(5200)).unwrap_or(ms(900_000)));
-            },
-        );
+        assert_completes(6600, FlowsInstalled, "late flows", |observed, after| {
+            observed.oldest_flow = Some(after.checked_sub(ms(5200)).unwrap_or(ms(900_000)));
+        });
         assert_completes(
             5400,
             FlowsInstalled,
             "a second restart between two polls",
-            |facts, after| {
-                facts.rules = facts.rules.filter(|_| after < ms(2000) || after > ms(4000));
+            |observed, after| {
+                observed.rules = observed
+                    .rules
+                    .filter(|_| after < ms(2000) || after > ms(4000));
                 if after > ms(3000) {
-                    facts.controller = Some(Handover {
+                    observed.controller = Some(Handover {
                         phase: Phase::Held,
                         since: RESTARTED_AT + ms(3000),
                     });
-                    facts.oldest_flow = Some(after - ms(3000));
+                    observed.oldest_flow = Some(after - ms(3000));
                 }
             },
         );
-        // The flows of the first rounds are stable for eight seconds. Then the last answer comes.
+        // The flows of the first rounds are stable for eight seconds. Then the last one arrives.
         assert_completes(
             10_200,
             FlowsInstalled,
-            "a Southbound that answers late",
-            |facts, after| {
-                facts.nb_cfg_pending = after < ms(9000);
-                facts.rules = Some(if facts.nb_cfg_pending { 300 } else { 5000 });
+            "slow Southbound database",
+            |observed, after| {
+                observed.nb_cfg_pending = after < ms(9000);
+                observed.rules = Some(if observed.nb_cfg_pending { 300 } else { 5000 });
             },
         );
-        assert_completes(
-            11_000,
-            FlowsInstalled,
-            "a Southbound that counts from zero again",
-            |facts, _| facts.nb_cfg_pending = true,
-        );
+        assert_completes(11_000, FlowsInstalled, "nb_cfg was reset", |observed, _| {
+            observed.nb_cfg_pending = true
+        });
     }
 
     /// Includes flows installed before the timeout, and an ovs-vswitchd too busy to count its
     /// rules.
     #[test]
     fn late_flows_complete_restart() {
-        fn late(facts: &mut Facts, after: Duration) {
-            facts.flow_restore_wait = Some(false);
-            facts.vswitchd = restart(Phase::Overdue);
-            facts.controller = restart(Phase::Overdue);
-            facts.oldest_flow = after.checked_sub(ms(50_000));
+        fn late(observed: &mut Observation, after: Duration) {
+            observed.flow_restore_wait = Some(false);
+            observed.vswitchd = restart(Phase::Overdue);
+            observed.controller = restart(Phase::Overdue);
+            observed.oldest_flow = after.checked_sub(ms(50_000));
             // The rule count never settles.
-            facts.rules = Some(after.as_millis() as u64);
-            assert!(facts.is_all_overdue());
+            observed.rules = Some(after.as_millis() as u64);
+            assert!(observed.is_all_overdue());
         }
         let both = Some(Outcome {
             after_ms: 51_400,
@@ -434,9 +434,9 @@ mod tests {
         });
         assert_eq!(simulate(late), both);
 
-        fn busy(facts: &mut Facts, after: Duration) {
-            late(facts, after);
-            facts.rules = None;
+        fn busy(observed: &mut Observation, after: Duration) {
+            late(observed, after);
+            observed.rules = None;
         }
         assert_eq!(simulate(busy), both);
     }
@@ -446,28 +446,25 @@ mod tests {
     fn no_dump_while_tables_change() {
         let mut history = History::default();
         for second in 0..60 {
-            let now = RESTARTED_AT + ms(1000 * second);
-            let vswitchd = restart(Phase::Held);
-            let rules = Some(second);
-            let facts = Facts {
-                now,
-                vswitchd,
-                rules,
+            let observed = Observation {
+                now: RESTARTED_AT + ms(1000 * second),
+                vswitchd: restart(Phase::Held),
+                rules: Some(second),
                 controller_running: true,
                 connected: true,
-                ..Facts::default()
+                ..Observation::default()
             };
-            history.record(&facts);
-            assert!(!facts.should_dump_flows(&history));
+            history.record(&observed);
+            assert!(!observed.should_dump_flows(&history));
         }
     }
 
     #[test]
     fn idle_without_restart() {
         for flag in [Some(false), None] {
-            let outcome = simulate(|facts, _| {
-                facts.flow_restore_wait = flag;
-                facts.vswitchd = None;
+            let outcome = simulate(|observed, _| {
+                observed.flow_restore_wait = flag;
+                observed.vswitchd = None;
             });
             assert_eq!(outcome, None);
         }

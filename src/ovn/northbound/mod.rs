@@ -31,7 +31,7 @@ use crate::ovsdb::{Client, Condition, Mutation, Operation};
 /// - A row removed after the view was taken leaves nothing to delete.
 /// - Rows of other chassis match neither the references nor the name.
 ///
-/// `guards` are additional `wait` operations. If one fails, nothing is conflict_message.
+/// `guards` are additional `wait` operations. If one fails, nothing is changed.
 pub async fn commit_evacuation(
     client: &Client,
     view: &GatewayView,

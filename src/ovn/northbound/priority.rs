@@ -1,4 +1,4 @@
-//! Moves gateway ports off a chassis by lowering its priority, remove_markers deleting its rows.
+//! Moves gateway ports off a chassis by lowering its priority, without deleting its rows.
 //!
 //! Deleting the active row makes the successor start from scratch. Lowering the priority first lets
 //! the successor take over while the old chassis still forwards. The same transaction records the
@@ -359,11 +359,11 @@ mod tests {
     use rstest::rstest;
     use serde_json::json;
 
-    /// `gw1` to `gw3` are eligible, `unfit` is ineligible, and any other chassis is unregistered.
+    /// `gw1` to `gw3` are eligible, `busy` is ineligible, and any other chassis is unregistered.
     fn is_eligible(_: &GatewayPort, candidate: &Candidate) -> Option<bool> {
         match candidate.chassis.as_str() {
             "gw1" | "gw2" | "gw3" => Some(true),
-            "unfit" => Some(false),
+            "busy" => Some(false),
             _ => None,
         }
     }
@@ -389,12 +389,12 @@ mod tests {
     #[case::breaks_tie(&["gw1 0, gw2 0"], "gw2 0 to 1")]
     #[case::ignores_unregistered(&["gw1 5, dead 9, gw3 0"], "gw1 5 to 0, gw3 0 to 1")]
     #[case::only_unregistered(&["gw1 5, dead 9"], "nothing")]
-    #[case::outranks_ineligible(&["gw1 3, unfit 2, gw3 1"], "gw1 3 to 0, gw3 1 to 3")]
-    #[case::idempotent(&["gw1 0, unfit 2, gw3 3"], "nothing")]
-    #[case::successor_removed(&["gw1 0, unfit 2, gw3 1"], "gw3 1 to 3")]
-    #[case::only_ineligible(&["gw1 3, unfit 2"], "nothing")]
-    #[case::partly_movable(&["gw1 3, unfit 2", "gw1 3, gw2 2"], "gw1 3 to 0")]
-    #[case::partly_moved(&["gw1 3, unfit 2", "gw1 0, gw2 2"], "nothing")]
+    #[case::outranks_ineligible(&["gw1 3, busy 2, gw3 1"], "gw1 3 to 0, gw3 1 to 3")]
+    #[case::idempotent(&["gw1 0, busy 2, gw3 3"], "nothing")]
+    #[case::successor_removed(&["gw1 0, busy 2, gw3 1"], "gw3 1 to 3")]
+    #[case::only_ineligible(&["gw1 3, busy 2"], "nothing")]
+    #[case::partly_movable(&["gw1 3, busy 2", "gw1 3, gw2 2"], "gw1 3 to 0")]
+    #[case::partly_moved(&["gw1 3, busy 2", "gw1 0, gw2 2"], "nothing")]
     #[case::shared_group_and_both_tables(
         &["group gw1 4, gw2 0", "group gw1 4, gw2 0", "group gw1 4, gw2 0; gw1 4, gw3 6"],
         "gw1 4 to 0, gw1 4 to 0, gw2 0 to 1",
@@ -408,17 +408,17 @@ mod tests {
 
     #[test]
     fn active_chassis_keeps_its_port() {
-        // `unfit` is ineligible because its pods are being replaced, but it hosts the first port.
+        // `busy` is ineligible because its pods are being replaced, but it hosts the first port.
         fn is_bound_here(port: &GatewayPort) -> bool {
             port.name == "lrp-1"
         }
 
         assert_eq!(
-            plan(&["unfit 3, gw1 2, gw3 1", "gw1 9, gw2 3"], is_bound_here),
+            plan(&["busy 3, gw1 2, gw3 1", "gw1 9, gw2 3"], is_bound_here),
             "gw1 2 to 0, gw1 9 to 0"
         );
         assert_eq!(
-            plan(&["unfit 3, gw1 0, gw3 1", "gw1 0, gw2 3"], is_bound_here),
+            plan(&["busy 3, gw1 0, gw3 1", "gw1 0, gw2 3"], is_bound_here),
             "nothing",
             "idempotent"
         );
@@ -426,7 +426,7 @@ mod tests {
 
     #[test]
     fn guards_rows_and_skips_unmovable() {
-        let view = view(&["gw1 3, unfit 2", "gw1 3, gw2 0"]);
+        let view = view(&["gw1 3, busy 2", "gw1 3, gw2 0"]);
         let lowering = plan_lowering(&view, is_eligible, |_| true).unwrap();
 
         let operations = lowering.operations();
