@@ -10,7 +10,7 @@ use super::databases::{DatabaseConfig, Servers};
 use super::dns::{Resolver, Unresolved};
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
 use crate::controller::chassis::status::Explanation as Problem;
-use crate::k8s::{IndexKey, NEVER, NOW, ObjectKey};
+use crate::k8s::{IndexKey, ObjectKey, earliest};
 use crate::model::service_names::canonical_service_name;
 use crate::ops::format_error_chain;
 use crate::ovn::southbound::ChassisIndex;
@@ -468,14 +468,11 @@ impl Connection {
 
     /// Reads the Secrets again if that is due. Returns the requeue delay.
     pub async fn refresh(&mut self, ctx: &Context, chassis: &ObjectKey) -> Duration {
-        let max_delay = match self.down_since {
-            Some(_) => OUTAGE_REPORT_THRESHOLD,
-            None => NEVER,
-        };
+        let max_delay = self.down_since.map(|_| OUTAGE_REPORT_THRESHOLD);
         if let Some(read_at) = self.secrets_read_at
             && let Some(remaining) = self.poll_interval().checked_sub(read_at.elapsed())
         {
-            return remaining.min(max_delay);
+            return earliest(remaining, max_delay);
         }
 
         let previous_problem = self.secret_problem.take();
@@ -483,9 +480,9 @@ impl Connection {
         self.read_secrets(ctx, chassis).await;
 
         if self.secret_problem != previous_problem || self.material != previous_material {
-            return NOW;
+            return Duration::ZERO;
         }
-        self.poll_interval().min(max_delay)
+        earliest(self.poll_interval(), max_delay)
     }
 
     fn poll_interval(&self) -> Duration {

@@ -23,4 +23,4 @@ pub use call::{KubeError, Result, call, call_with_timeout};
 pub use connect::{connect, connect_to};
 pub use events::Events;
 pub use patch::merge_patch;
-pub use reconciler::{NEVER, NOW, Reconciler};
+pub use reconciler::{Reconciler, earliest};

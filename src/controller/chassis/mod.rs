@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kube::ResourceExt;
+use kube::runtime::controller::Action;
 use serde_json::json;
 
 use self::membership::{HealthTimers, Membership};
@@ -25,7 +26,7 @@ use crate::api::{NodePhase, OVNChassis};
 use crate::controller::central::{Central, Connection};
 use crate::controller::context::Context;
 use crate::controller::resources::RenderContext;
-use crate::k8s::{NOW, ObjectKey, Result, call, pods};
+use crate::k8s::{ObjectKey, Result, call, earliest, pods};
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, FINALIZER};
 use crate::ops::fail_point;
 
@@ -43,7 +44,7 @@ pub struct State {
     health: HealthTimers,
 }
 
-/// Reconciles an OVNChassis and returns when to requeue it.
+/// Reconciles an OVNChassis.
 ///
 /// A run that wrote no status then sleeps for as long as it took, so that a burst of changes is
 /// handled by one further run.
@@ -51,7 +52,7 @@ pub async fn reconcile(
     ctx: &Context,
     chassis: Arc<OVNChassis>,
     state: &mut State,
-) -> Result<Duration> {
+) -> Result<Action> {
     let started = Instant::now();
     let result = reconcile_lifecycle(ctx, &chassis, state).await;
     // The OVNChassis may have been deleted in the meantime.
@@ -68,38 +69,34 @@ async fn reconcile_lifecycle(
     ctx: &Context,
     chassis: &OVNChassis,
     state: &mut State,
-) -> Result<Duration> {
+) -> Result<Action> {
     if chassis.is_deleted()
         && ctx
             .chassis_nodes_of(&ObjectKey::from_object(chassis))
             .is_empty()
     {
         set_finalizer(ctx, chassis, None).await?;
-        return Ok(RESYNC_INTERVAL);
+        return Ok(Action::requeue(RESYNC_INTERVAL));
     }
 
     let suspension = ctx.suspension(chassis);
     if suspension::consume_confirmation(ctx, chassis, suspension.as_ref()).await? {
-        return Ok(NOW);
+        return Ok(Action::requeue(Duration::ZERO));
     }
     if let Some(suspension) = suspension {
         suspension::report(ctx, chassis, &suspension).await?;
-        return Ok(RESYNC_INTERVAL);
+        return Ok(Action::requeue(RESYNC_INTERVAL));
     }
 
     if !chassis.is_deleted() && !chassis.is_managed() {
         set_finalizer(ctx, chassis, Some(FINALIZER)).await?;
         fail_point("finalizer-set");
-        return Ok(NOW);
+        return Ok(Action::requeue(Duration::ZERO));
     }
     reconcile_nodes(ctx, chassis, state).await
 }
 
-async fn reconcile_nodes(
-    ctx: &Context,
-    chassis: &OVNChassis,
-    state: &mut State,
-) -> Result<Duration> {
+async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State) -> Result<Action> {
     let key = ObjectKey::from_object(chassis);
     let (central, central_error) = state.central.connect(ctx, chassis).await;
     let pods = ctx.pods_of(&key);
@@ -141,15 +138,13 @@ async fn reconcile_nodes(
     let daemon_sets = central.map(|central| render_context(&membership, central));
     let output_delay = output::write(ctx, chassis, &facts, daemon_sets, &mut state.output).await?;
     if state.pod_failures.fetch_events(ctx, &facts.pods).await {
-        membership.requeue_within(NOW);
+        membership.requeue_within(Duration::ZERO);
     }
 
     // This comes last, so that a slow response does not delay the status.
     let central_delay = state.central.refresh(ctx, &key).await;
-    Ok(membership
-        .requeue_after
-        .min(output_delay)
-        .min(central_delay))
+    membership.requeue_within(earliest(central_delay, output_delay));
+    Ok(Action::requeue(membership.requeue_after))
 }
 
 fn render_context(membership: &Membership<'_>, central: Central) -> RenderContext {

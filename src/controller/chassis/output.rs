@@ -18,7 +18,7 @@ use crate::controller::node::facts::is_replaced;
 use crate::controller::resources::{RenderContext, config_map, daemon_sets, rbac};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{
-    Cache, IndexKey, KubeError, NEVER, NOW, Namespaced, ObjectKey, Result, call, merge_patch,
+    Cache, IndexKey, KubeError, Namespaced, ObjectKey, Result, call, earliest, merge_patch,
 };
 use crate::model::conditions::chassis::{CONTROLLER_READY, OVS_READY};
 use crate::model::ids::SystemId;
@@ -65,7 +65,7 @@ struct StatusWrite {
     duration: Duration,
 }
 
-/// Writes whatever has changed, and returns when to requeue the OVNChassis.
+/// Writes whatever has changed, and returns when to requeue the OVNChassis, if at all.
 ///
 /// The DaemonSets are skipped if `render_context` is `None`.
 pub async fn write(
@@ -74,7 +74,7 @@ pub async fn write(
     facts: &ChassisFacts,
     render_context: Option<RenderContext>,
     state: &mut State,
-) -> Result<Duration> {
+) -> Result<Option<Duration>> {
     let previous_errors = state.errors.clone();
     let mut writer = Writer {
         ctx,
@@ -102,9 +102,9 @@ pub async fn write(
     let pods_are_missing = writer.check_missing_pods().await;
 
     if state.errors != previous_errors {
-        Ok(requeue_after.min(MIN_STATUS_INTERVAL))
+        Ok(Some(earliest(MIN_STATUS_INTERVAL, requeue_after)))
     } else if state.errors != WriteErrors::default() || pods_are_missing {
-        Ok(requeue_after.min(RETRY_INTERVAL))
+        Ok(Some(earliest(RETRY_INTERVAL, requeue_after)))
     } else {
         Ok(requeue_after)
     }
@@ -135,7 +135,7 @@ impl Writer<'_> {
 
     /// Writes the ConfigMap and then the status, because a client that waits for the status may
     /// read the ConfigMap next. Returns when to try again if the write was postponed.
-    async fn write_status(&mut self) -> Result<Duration> {
+    async fn write_status(&mut self) -> Result<Option<Duration>> {
         let ctx = self.ctx;
         let current = self.chassis.status_or_default();
         let desired = self.desired_status();
@@ -145,11 +145,11 @@ impl Writer<'_> {
 
         if desired == *current && !self.config_map_needs_write(live_map.as_deref()) {
             self.state.stale_since = None;
-            return Ok(NEVER);
+            return Ok(None);
         }
         let delay = self.write_delay(current, &desired);
         if !delay.is_zero() {
-            return Ok(delay);
+            return Ok(Some(delay));
         }
 
         let started = Instant::now();
@@ -160,7 +160,7 @@ impl Writer<'_> {
         };
         if self.state.errors.config_map.is_some() != had_error {
             // The status must be rendered again to reflect this.
-            return Ok(NOW);
+            return Ok(Some(Duration::ZERO));
         }
 
         if let Some(patch) = merge_patch(current, &desired) {
@@ -181,7 +181,7 @@ impl Writer<'_> {
             duration: started.elapsed(),
         });
         self.state.stale_since = None;
-        Ok(NEVER)
+        Ok(None)
     }
 
     fn desired_status(&self) -> OVNChassisStatus {
@@ -210,7 +210,7 @@ impl Writer<'_> {
         let batch_delay = STATUS_BATCH_DELAY.saturating_sub(stale_since.elapsed());
         let (elapsed, write_duration) = match self.state.last_write {
             Some(write) => (write.started.elapsed(), write.duration),
-            None => (NEVER, NOW),
+            None => (Duration::MAX, Duration::ZERO),
         };
 
         // The factors limit the share of time spent writing to a fifth and a third.

@@ -1,6 +1,7 @@
 //! Applies the disruption budget to the specs of the OVNChassisNodes, and creates missing ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::Node;
@@ -18,7 +19,7 @@ use crate::controller::context::Context;
 use crate::controller::node::facts;
 use crate::controller::resources::node::chassis_node;
 use crate::k8s::nodes::{is_annotated, system_uuid};
-use crate::k8s::{KubeError, NOW, ObjectKey, Result, call, merge_patch};
+use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
 use crate::model::ids::NodeName;
 use crate::model::names::{ALLOW_LEAVING_ANNOTATION, FORCE_DRAIN_ANNOTATION, SYSTEM_ID_ANNOTATION};
 use crate::model::reason::Reason;
@@ -74,7 +75,7 @@ pub async fn write(membership: &mut Membership<'_>) -> Result<()> {
         .collect()
         .await;
     results.into_iter().collect::<Result<()>>()?;
-    membership.requeue_within(NOW);
+    membership.requeue_within(Duration::ZERO);
     Ok(())
 }
 

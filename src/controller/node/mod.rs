@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use kube::runtime::controller::Action;
 use tokio::sync::MutexGuard;
 
 use self::objects::{delete_chassis_node, patch_drain_status, release_node};
@@ -37,7 +38,7 @@ use crate::controller::context::Context;
 use crate::controller::resources::node::with_settings;
 use crate::k8s::events::{reference, warning};
 use crate::k8s::nodes::{internal_ip, is_annotated};
-use crate::k8s::{KubeError, NEVER, NOW, ObjectKey, Result, call, merge_patch};
+use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
 use crate::model::names::OVERWRITE_ANNOTATION;
 use crate::ops::{fail_point, format_error_chain};
 use crate::ovn::OvnError;
@@ -57,7 +58,15 @@ const PORTS_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// How often that is retried while the databases cannot be read.
 const PORTS_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Reconciles a node until nothing is left to do, and returns the delay until the next reconcile.
+/// How an iteration of [`reconcile`] ended.
+enum Outcome {
+    /// It wrote something, so the node has to be observed again.
+    Changed,
+    /// Nothing is left to do for now.
+    Done(Action),
+}
+
+/// Reconciles a node until nothing is left to do.
 ///
 /// # Errors
 ///
@@ -67,33 +76,34 @@ pub async fn reconcile(
     ctx: &Context,
     chassis_node: Arc<OVNChassisNode>,
     state: &mut NodeState,
-) -> Result<Duration> {
+) -> Result<Action> {
     let key = ObjectKey::from_object(&*chassis_node);
     for _ in 0..MAX_ITERATIONS {
         let Some(chassis_node) = ctx.chassis_nodes.get(&key) else {
-            return Ok(NEVER);
+            return Ok(Action::await_change());
         };
         match reconcile_once(ctx, chassis_node, state).await {
-            Ok(NOW) | Err(KubeError::Conflict { .. }) => {}
-            result => return result,
+            Ok(Outcome::Changed) | Err(KubeError::Conflict { .. }) => {}
+            Ok(Outcome::Done(action)) => return Ok(action),
+            Err(error) => return Err(error),
         }
     }
 
     tracing::warn!(node = %key, "reconcile did not converge");
-    Ok(call::MAX_BACKOFF)
+    Ok(Action::requeue(call::MAX_BACKOFF))
 }
 
 async fn reconcile_once(
     ctx: &Context,
     chassis_node: Arc<OVNChassisNode>,
     state: &mut NodeState,
-) -> Result<Duration> {
+) -> Result<Outcome> {
     let Some(chassis) = find_owner(ctx, &chassis_node) else {
         return orphan(ctx, &chassis_node, state).await;
     };
     // This also delays a deletion, because `deletionPolicy: Drain` may have been pruned.
     if ctx.suspension(&chassis).is_some() {
-        return Ok(NEVER);
+        return Ok(Outcome::Done(Action::await_change()));
     }
     if chassis.orphans_nodes() {
         return orphan(ctx, &chassis_node, state).await;
@@ -105,7 +115,7 @@ async fn reconcile_once(
     if is_deleted_manually && is_steady && ctx.node_of(&chassis_node).is_some() {
         // The chassis reconciler recreates it.
         delete_chassis_node(ctx, &chassis_node).await?;
-        return Ok(NEVER);
+        return Ok(Outcome::Done(Action::await_change()));
     }
 
     let id_guard = match chassis_node.spec.system_id {
@@ -147,7 +157,7 @@ async fn orphan(
     ctx: &Context,
     chassis_node: &OVNChassisNode,
     state: &mut NodeState,
-) -> Result<Duration> {
+) -> Result<Outcome> {
     let orphaned_at = *state.orphaned_at.get_or_insert_with(Instant::now);
     ctx.api.claim.check("restore a gateway priority")?;
 
@@ -156,7 +166,7 @@ async fn orphan(
         let may_connect = ctx.databases(&owner).is_some() || ctx.chassis.get(&owner).is_some();
         if may_connect && orphaned_at.elapsed() < ctx.settings.job_deadline() {
             patch_drain_status(ctx, chassis_node, report::restoring(chassis_node)).await?;
-            return Ok(TRANSACTION_RETRY_DELAY);
+            return Ok(Outcome::Done(Action::requeue(TRANSACTION_RETRY_DELAY)));
         }
 
         let note = report::format_not_restored(chassis_node, &format_error_chain(&error));
@@ -172,7 +182,7 @@ async fn orphan(
         }
     }
     delete_chassis_node(ctx, chassis_node).await?;
-    Ok(NEVER)
+    Ok(Outcome::Done(Action::await_change()))
 }
 
 /// One iteration of [`reconcile`]. Methods that return a `bool` report whether they wrote anything.
@@ -185,10 +195,10 @@ struct Iteration<'a> {
 impl Iteration<'_> {
     /// Brings the spec and the related objects in line with the phase, then takes the step that
     /// [`phase::next`] chooses. `id_guard` is held until the system-id is written.
-    async fn run(&mut self, id_guard: Option<MutexGuard<'_, ()>>) -> Result<Duration> {
+    async fn run(&mut self, id_guard: Option<MutexGuard<'_, ()>>) -> Result<Outcome> {
         let ctx = self.ctx;
         if self.sync_spec().await? {
-            return Ok(NOW);
+            return Ok(Outcome::Changed);
         }
         drop(id_guard);
 
@@ -197,25 +207,25 @@ impl Iteration<'_> {
             || self.sync_certificate().await?
             || job_sync::sync(ctx, &self.observed).await?
         {
-            return Ok(NOW);
+            return Ok(Outcome::Changed);
         }
         transactions::sync_hostname(ctx, &mut self.observed, self.state).await?;
 
         let phase = self.observed.phase;
         if phase == NodePhase::Gone && self.observed.facts.is_status_current {
             delete_chassis_node(ctx, &self.observed.chassis_node).await?;
-            return Ok(NEVER);
+            return Ok(Outcome::Done(Action::await_change()));
         }
         if self.observed.chassis_node.drain().failure.is_some() {
             self.update_status(None).await?;
-            return Ok(NEVER);
+            return Ok(Outcome::Done(Action::await_change()));
         }
 
         let name = &self.observed.name;
         match phase::next(phase, &self.observed.facts) {
             Next::Enter(next) => {
                 self.enter(next).await?;
-                return Ok(NOW);
+                return Ok(Outcome::Changed);
             }
             Next::Do(work) => {
                 ctx.api.claim.check(&format!("{work:?} of node {name}"))?;
@@ -224,9 +234,10 @@ impl Iteration<'_> {
                 self.state.phase.last_error = result.await.err();
 
                 let Some(error) = &self.state.phase.last_error else {
-                    return Ok(NOW);
+                    return Ok(Outcome::Changed);
                 };
-                tracing::warn!(node = %name, error = %format_error_chain(error), "transaction failed, retrying");
+                let error = format_error_chain(error);
+                tracing::warn!(node = %name, %error, "transaction failed, retrying");
                 self.observed.requeue(TRANSACTION_RETRY_DELAY);
             }
             Next::Wait(what) => tracing::debug!(node = %name, %phase, "waiting for {what}"),
@@ -385,7 +396,7 @@ impl Iteration<'_> {
     }
 
     /// Reports what the node is waiting for, or fails the drain if the phase has timed out.
-    async fn wait(&mut self) -> Result<Duration> {
+    async fn wait(&mut self) -> Result<Outcome> {
         if let Some(job) = jobs::running(&self.observed.chassis_node, &self.observed.jobs) {
             let leader_age = self.ctx.leader_since.get().map(Instant::elapsed);
             let grace = NEW_LEADER_GRACE_PERIOD.saturating_sub(leader_age.unwrap_or_default());
@@ -401,7 +412,7 @@ impl Iteration<'_> {
                 // The next iteration fails the Job.
                 let drain = report::failing(&self.observed, self.state, job, reason);
                 patch_drain_status(self.ctx, &self.observed.chassis_node, drain).await?;
-                return Ok(NOW);
+                return Ok(Outcome::Changed);
             }
             self.observed.requeue(time_left);
         }
@@ -418,7 +429,7 @@ impl Iteration<'_> {
         {
             self.update_status(None).await?;
         }
-        Ok(self.observed.requeue_after)
+        Ok(Outcome::Done(self.observed.action()))
     }
 
     /// Returns the time until the current phase times out.

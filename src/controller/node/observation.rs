@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use kube::runtime::controller::Action;
 
 use super::facts::{self, ADDRESSES_UNKNOWN, AddressConflict};
 use super::gateway_ports::FailoverPlan;
@@ -22,7 +23,7 @@ use crate::controller::chassis::status::is_record_current;
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
 use crate::k8s::nodes::is_annotated;
-use crate::k8s::{NEVER, call, pods};
+use crate::k8s::{call, earliest, pods};
 use crate::model::conditions::node::APPLIED;
 use crate::model::ids::{NodeName, SystemId};
 use crate::model::names::FORCE_DRAIN_ANNOTATION;
@@ -70,7 +71,7 @@ pub struct Observation {
     /// The node is waiting for the central or another gateway, so its timeout does not run.
     is_blocked: bool,
     /// The delay until the next reconcile, unless an event triggers one earlier.
-    pub requeue_after: Duration,
+    requeue_after: Option<Duration>,
 }
 
 impl Observation {
@@ -127,7 +128,7 @@ impl Observation {
             certificate_error: None,
             wants_parking: facts::gateway_wants_parking(ctx, &chassis_node),
             is_blocked: shared.central.problem.is_some() || is_link_unusable,
-            requeue_after: NEVER,
+            requeue_after: None,
             now,
             node,
             chassis,
@@ -146,7 +147,15 @@ impl Observation {
 
     /// Requests another reconcile after `delay` at the latest.
     pub fn requeue(&mut self, delay: Duration) {
-        self.requeue_after = self.requeue_after.min(delay);
+        self.requeue_after = Some(earliest(delay, self.requeue_after));
+    }
+
+    /// Returns the action that satisfies all calls of [`Self::requeue`].
+    pub fn action(&self) -> Action {
+        match self.requeue_after {
+            Some(delay) => Action::requeue(delay),
+            None => Action::await_change(),
+        }
     }
 
     /// Returns whether `elapsed` has reached `period`. If not, requests a reconcile for that time.

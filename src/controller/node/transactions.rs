@@ -141,7 +141,8 @@ pub async fn sync_hostname(
 
         let client = &link.southbound.client;
         if let Err(error) = commit_hostname(client, &row, desired, TRANSACTION_TIMEOUT).await {
-            tracing::warn!(node = %observed.name, error = %format_error_chain(&error), "cannot update hostname");
+            let error = format_error_chain(&error);
+            tracing::warn!(node = %observed.name, %error, "cannot update hostname");
         }
     }
 
