@@ -101,7 +101,7 @@ impl<'a> Membership<'a> {
         let is_synced = self
             .ctx
             .databases(&self.key)
-            .is_some_and(|link| link.southbound.is_synced());
+            .is_some_and(|databases| databases.southbound.is_synced());
         timers.southbound_since = is_synced.then(|| timers.southbound_since.unwrap_or(now));
         let healthy_since = std::mem::take(&mut timers.healthy_since);
 
@@ -222,7 +222,7 @@ impl<'a> Membership<'a> {
 
         // `None` while the probe has no result yet.
         let is_reachable = match self.ctx.databases(&self.key) {
-            Some(link) => link.is_southbound_responsive(),
+            Some(databases) => databases.is_southbound_responsive(),
             None => Some(false),
         };
         if is_reachable != Some(true) {

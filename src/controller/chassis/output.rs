@@ -186,16 +186,16 @@ impl Writer<'_> {
 
     fn desired_status(&self) -> OVNChassisStatus {
         let ctx = self.ctx;
-        let link = ctx.databases(&self.key);
+        let databases = ctx.databases(&self.key);
         let now = call::now();
 
         let mut departed =
             status::departed_nodes(self.chassis, self.facts, |node| is_replaced(ctx, node), now);
         for node in &mut departed {
             let id = SystemId::new(&node.system_id);
-            let is_registered = link
+            let is_registered = databases
                 .as_ref()
-                .and_then(|link| link.southbound.read(|sb| sb.registered(&id).is_some()));
+                .and_then(|databases| databases.southbound.read(|sb| sb.registered(&id).is_some()));
             node.returned =
                 is_registered.unwrap_or(node.returned) && ctx.chassis_nodes_with_id(&id).is_empty();
         }

@@ -150,10 +150,13 @@ fn find_holder(
         return Holder::Unused;
     }
 
-    let Some(link) = ctx.databases(&chassis_node.owner()) else {
+    let Some(databases) = ctx.databases(&chassis_node.owner()) else {
         return Holder::Unknown;
     };
-    let Some(registration) = link.southbound.read(|index| index.registered(id).cloned()) else {
+    let Some(registration) = databases
+        .southbound
+        .read(|index| index.registered(id).cloned())
+    else {
         return Holder::Unknown;
     };
 
@@ -173,8 +176,8 @@ pub fn find_address_conflict(
 ) -> Option<AddressConflict> {
     let address = chassis_node.observed()?.encap_ip.as_ref()?;
     let id = chassis_node.spec.system_id.as_ref()?;
-    let link = ctx.databases(&chassis_node.owner())?;
-    let holder = link
+    let databases = ctx.databases(&chassis_node.owner())?;
+    let holder = databases
         .southbound
         .read(|index| index.chassis_by_encap_ip(address).cloned())??;
     if holder.as_str() == id {
@@ -257,8 +260,9 @@ fn is_cordoned_or_parked(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
 }
 
 /// Returns the physical networks of a chassis, or `None` if it is not known to be registered.
-fn read_networks(link: &DatabaseClients, id: &SystemId) -> Option<BTreeSet<String>> {
-    link.southbound
+fn read_networks(databases: &DatabaseClients, id: &SystemId) -> Option<BTreeSet<String>> {
+    databases
+        .southbound
         .read(|index| Some(index.registered(id)?.networks.clone()))?
 }
 
@@ -270,12 +274,12 @@ fn read_networks(link: &DatabaseClients, id: &SystemId) -> Option<BTreeSet<Strin
 /// Fails while the data that the plan needs has not been read from the databases.
 pub fn read_failover_plan(
     ctx: &Context,
-    link: &DatabaseClients,
+    databases: &DatabaseClients,
     chassis: &SystemId,
     moving: &BTreeSet<String>,
     wants_parking: bool,
 ) -> Result<FailoverPlan, PlanError> {
-    let bound = link.southbound.try_read(|index| {
+    let bound = databases.southbound.try_read(|index| {
         let in_transit = moving.iter().filter(|port| index.is_unbound(port)).cloned();
         in_transit
             .chain(index.ports_on(chassis))
@@ -285,7 +289,7 @@ pub fn read_failover_plan(
     // Another client may have removed the gateway row of a port that is still bound to the chassis,
     // so ports are also looked up by name.
     let port_names = bound.iter().flatten().chain(moving).cloned().collect();
-    let view = link
+    let view = databases
         .northbound
         .try_read(|index| index.view(chassis, &port_names))?;
 
@@ -303,7 +307,7 @@ pub fn read_failover_plan(
         // one with the smaller system-id goes first.
         let must_yield = chassis < id && !wants_parking;
         let availability = availability(ctx, id, must_yield);
-        if let Some(networks) = read_networks(link, id) {
+        if let Some(networks) = read_networks(databases, id) {
             peers.insert(
                 id.clone(),
                 Peer {
@@ -315,12 +319,12 @@ pub fn read_failover_plan(
     }
 
     // The physical networks of the ports only matter if a peer lacks one that this chassis has.
-    let own_networks = read_networks(link, chassis).unwrap_or_default();
+    let own_networks = read_networks(databases, chassis).unwrap_or_default();
     let peer_lacks_network = peers.values().any(|peer| {
         peer.availability != Availability::Down && !own_networks.is_subset(&peer.networks)
     });
     let networks = if peer_lacks_network {
-        link.networks().ok_or(PlanError::NetworksPending)?
+        databases.networks().ok_or(PlanError::NetworksPending)?
     } else {
         Arc::default()
     };
@@ -338,14 +342,15 @@ pub fn read_failover_plan(
 /// databases cannot be read.
 pub fn read_gateway_ports(
     ctx: &Context,
-    link: &DatabaseClients,
+    databases: &DatabaseClients,
     id: &SystemId,
 ) -> Option<Vec<GatewayPorts>> {
-    let mut bound = link.southbound.read(|index| index.ports_on(id))?;
+    let mut bound = databases.southbound.read(|index| index.ports_on(id))?;
     // Since OVN 25.03, a router port may have a second binding, named after its peer switch port.
-    link.northbound
+    databases
+        .northbound
         .read(|index| bound.retain(|port| !index.candidates_of(port).is_empty()))?;
-    let plan = read_failover_plan(ctx, link, id, &BTreeSet::new(), false).ok()?;
+    let plan = read_failover_plan(ctx, databases, id, &BTreeSet::new(), false).ok()?;
 
     let mut by_successor: BTreeMap<Option<&SystemId>, Vec<String>> = BTreeMap::new();
     for port in bound {

@@ -360,13 +360,13 @@ impl Iteration<'_> {
     /// not stop the drain.
     async fn fetch_pins(&self) -> Vec<String> {
         let observed = &self.observed;
-        let (Some(link), Some(id)) = (&observed.link, &observed.id) else {
+        let (Some(databases), Some(id)) = (&observed.databases, &observed.id) else {
             return Vec::new();
         };
         let settings = observed.chassis_node.observed();
         let hostname = settings.and_then(|settings| settings.hostname.as_deref());
 
-        match link.fetch_pins(id, hostname).await {
+        match databases.fetch_pins(id, hostname).await {
             Ok(pins) => pins,
             Err(error) => {
                 let error = format_error_chain(&error);
@@ -467,9 +467,9 @@ impl Iteration<'_> {
             return;
         }
 
-        if let Some(link) = &observed.link
+        if let Some(databases) = &observed.databases
             && let Some(id) = &observed.id
-            && let Some(ports) = facts::read_gateway_ports(self.ctx, link, id)
+            && let Some(ports) = facts::read_gateway_ports(self.ctx, databases, id)
         {
             drain.gateway_ports = ports;
             self.state.ports_refreshed_at = Some(Instant::now());

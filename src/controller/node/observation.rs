@@ -50,7 +50,7 @@ pub struct Observation {
     pub identity: Result<SystemId, IdentityError>,
     /// The system-id whose database rows belong to the node: see [`facts::owned_system_id`].
     pub id: Option<SystemId>,
-    pub link: Option<Arc<DatabaseClients>>,
+    pub databases: Option<Arc<DatabaseClients>>,
     /// `None` while the ports do not have to move, or the databases cannot be read.
     pub failover: Option<FailoverPlan>,
     /// The number of gateway ports that are bound to the node.
@@ -97,9 +97,10 @@ impl Observation {
             Some(_) => shared.central.problem.clone(),
             None => Some(ADDRESSES_UNKNOWN.to_owned()),
         };
-        let is_link_unusable = match &shared.databases {
-            Some(link) => {
-                link.northbound.is_server_unusable() || link.southbound.is_server_unusable()
+        let are_databases_unusable = match &shared.databases {
+            Some(databases) => {
+                databases.northbound.is_server_unusable()
+                    || databases.southbound.is_server_unusable()
             }
             None => true,
         };
@@ -114,7 +115,7 @@ impl Observation {
             phase_age: state.phase.sync(&chassis_node, now),
             identity: facts::resolve_system_id(ctx, &chassis, &chassis_node, node.as_deref()),
             id: facts::owned_system_id(ctx, &chassis_node),
-            link: shared.databases.clone(),
+            databases: shared.databases.clone(),
             failover: None,
             bindings: None,
             moved_ports: BTreeMap::new(),
@@ -127,7 +128,7 @@ impl Observation {
             address_conflict: facts::find_address_conflict(ctx, &chassis_node),
             certificate_error: None,
             wants_parking: facts::gateway_wants_parking(ctx, &chassis_node),
-            is_blocked: shared.central.problem.is_some() || is_link_unusable,
+            is_blocked: shared.central.problem.is_some() || are_databases_unusable,
             requeue_after: None,
             now,
             node,
@@ -180,11 +181,11 @@ impl Observation {
             self.bindings = Some(0);
             return;
         };
-        let Some(link) = &self.link else {
+        let Some(databases) = &self.databases else {
             return;
         };
 
-        let northbound = link
+        let northbound = databases
             .northbound
             .read(|index| (index.count(id), index.is_lowered(id)));
         if let Some((rows, is_lowered)) = northbound {
@@ -195,7 +196,7 @@ impl Observation {
             self.facts.is_lowered = Some(is_lowered);
         }
 
-        let southbound = link
+        let southbound = databases
             .southbound
             .read(|index| (index.count(id), index.ports_on(id).len()));
         if let Some((rows, bindings)) = southbound {
@@ -247,7 +248,7 @@ impl Observation {
 
     /// Sets the facts about the gateway ports, in the phases in which they have to move.
     fn read_ports(&mut self, ctx: &Context, port_move: &mut PortMove) {
-        let (Some(link), Some(id)) = (&self.link, &self.id) else {
+        let (Some(databases), Some(id)) = (&self.databases, &self.id) else {
             return;
         };
         let spec = &self.chassis_node.spec;
@@ -258,7 +259,7 @@ impl Observation {
         }
 
         for port in port_move.ports() {
-            let host = link
+            let host = databases
                 .southbound
                 .read(|index| index.bound_chassis(port).cloned());
             if let Some(host) = host.flatten() {
@@ -269,14 +270,19 @@ impl Observation {
             }
         }
 
-        let mut plan =
-            match facts::read_failover_plan(ctx, link, id, port_move.ports(), self.wants_parking) {
-                Ok(plan) => plan,
-                Err(error) => {
-                    self.database_error = Some(error.to_string());
-                    return;
-                }
-            };
+        let mut plan = match facts::read_failover_plan(
+            ctx,
+            databases,
+            id,
+            port_move.ports(),
+            self.wants_parking,
+        ) {
+            Ok(plan) => plan,
+            Err(error) => {
+                self.database_error = Some(error.to_string());
+                return;
+            }
+        };
 
         let stays_gateway = spec.role == Role::Gateway;
         if self.phase == NodePhase::MovingTraffic && !stays_gateway && self.holds_last_gateway() {

@@ -31,7 +31,7 @@ pub async fn run(
     time_left: Duration,
 ) -> Result<(), OvnError> {
     // `phase::next` only requests work after the rows were read, so both are set.
-    let (Some(link), Some(id)) = (&observed.link, &observed.id) else {
+    let (Some(databases), Some(id)) = (&observed.databases, &observed.id) else {
         return Ok(());
     };
     let name = &observed.name;
@@ -44,14 +44,14 @@ pub async fn run(
                 return Ok(());
             };
             fail_point("before-lowering");
-            link.lower_priority(lowering, timeout).await?;
+            databases.lower_priority(lowering, timeout).await?;
             fail_point("priority-lowered");
 
             let note = format!("lowered the gateway priority of node {name} to move its ports");
             normal("GatewayPriorityLowered", &note)
         }
         Work::RestorePriority => {
-            link.restore_priority(id, timeout).await?;
+            databases.restore_priority(id, timeout).await?;
             fail_point("priority-restored");
 
             let note = format!("restored the gateway priority of node {name}");
@@ -61,7 +61,7 @@ pub async fn run(
             let is_evacuation = observed.phase == NodePhase::RemovingRows;
             let hold = is_evacuation && observed.chassis.last_gateway() == Some(LastGateway::Hold);
             fail_point("before-evacuation");
-            let rows = link.remove_gateway_rows(id, hold, timeout).await?;
+            let rows = databases.remove_gateway_rows(id, hold, timeout).await?;
             fail_point("evacuated");
 
             // `Deregistering` needs a confirmation from the Southbound database instead.
@@ -74,7 +74,7 @@ pub async fn run(
             return Ok(());
         }
         Work::DeleteRegistration => {
-            let rows = link.delete_registration(id, timeout).await?;
+            let rows = databases.delete_registration(id, timeout).await?;
             fail_point("deregistered");
 
             state.phase.is_confirmed = true;
@@ -105,16 +105,16 @@ pub async fn restore_orphan_priority(
     let phase = chassis_node.phase();
     let may_be_lowered = phase.is_evacuating() || phase == NodePhase::Parked;
 
-    let Some(link) = ctx.databases(&chassis_node.owner()) else {
+    let Some(databases) = ctx.databases(&chassis_node.owner()) else {
         if may_be_lowered {
             return Err(OvnError::NotConfigured(ADDRESSES_UNKNOWN.into()));
         }
         return Ok(());
     };
 
-    let is_lowered = link.northbound.read(|index| index.is_lowered(&id));
+    let is_lowered = databases.northbound.read(|index| index.is_lowered(&id));
     if is_lowered.unwrap_or(may_be_lowered) {
-        link.restore_priority(&id, TRANSACTION_TIMEOUT).await?;
+        databases.restore_priority(&id, TRANSACTION_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -126,10 +126,13 @@ pub async fn sync_hostname(
     state: &mut NodeState,
 ) -> Result<()> {
     let desired = hostname::to_register(&observed.chassis_node);
-    let (Some(link), Some(id), Some(desired)) = (&observed.link, &observed.id, desired) else {
+    let (Some(databases), Some(id), Some(desired)) = (&observed.databases, &observed.id, desired)
+    else {
         return Ok(());
     };
-    let row = link.southbound.read(|index| index.registered(id).cloned());
+    let row = databases
+        .southbound
+        .read(|index| index.registered(id).cloned());
     let Some(row) = row.flatten().filter(|row| row.hostname != desired) else {
         return Ok(());
     };
@@ -139,7 +142,7 @@ pub async fn sync_hostname(
         ctx.api.claim.check("update the hostname of a chassis")?;
         state.hostname_updated_at = Some(Instant::now());
 
-        let client = &link.southbound.client;
+        let client = &databases.southbound.client;
         if let Err(error) = commit_hostname(client, &row, desired, TRANSACTION_TIMEOUT).await {
             let error = format_error_chain(&error);
             tracing::warn!(node = %observed.name, %error, "cannot update hostname");

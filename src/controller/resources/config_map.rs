@@ -52,7 +52,7 @@ pub fn nodes_config_map<'a>(
     })
 }
 
-/// Keeps the entries of `live` for nodes whose system-id we do not know yet. `is_expected` says
+/// Keeps the entries of `live` for nodes whose system-id we do not know yet. `is_expected` reports
 /// whether a node that is missing from `map` will be added.
 ///
 /// During a migration, CobaltCore's pods still configure their node from its entry when they start,
