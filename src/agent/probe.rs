@@ -15,6 +15,7 @@ use super::workloads::Workloads;
 use crate::hook::daemon::Daemon;
 use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::hook::pod::Node;
+use crate::ovs::appctl::AppctlError;
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
 use crate::ovsdb::endpoint::Endpoint;
@@ -40,9 +41,8 @@ pub enum ProbeError {
     NotProbed,
     #[error("empty version")]
     EmptyVersion,
-    /// Holds only the message, because results are cloned and compared.
-    #[error("{0}")]
-    Request(String),
+    #[error(transparent)]
+    Request(#[from] AppctlError),
 }
 
 /// Versions of the `Open_vSwitch` schema.
@@ -265,7 +265,7 @@ async fn query(daemon: Daemon, dirs: &RunDirs, command: &str) -> Result<String, 
     daemon
         .call_any_instance(dirs, command, QUERY_TIMEOUT)
         .await
-        .map_err(|error| ProbeError::Request(error.to_string()))
+        .map_err(ProbeError::Request)
 }
 
 async fn query_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, ProbeError> {

@@ -1,15 +1,18 @@
 //! Determines the addresses and client certificates of the OVN databases, and connects to them.
 
+mod error;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Secret;
 
+use self::error::{CentralError, NotReady, SecretError};
 use super::context::{CentralForNodes, Context, NodeRemote, SharedState};
 use super::databases::{DatabaseConfig, Servers};
 use super::dns::{Resolver, Unresolved};
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
-use crate::controller::chassis::status::Explanation as Problem;
+use crate::controller::chassis::status::Explanation;
 use crate::k8s::{IndexKey, ObjectKey, earliest};
 use crate::model::service_names::canonical_service_name;
 use crate::ops::format_error_chain;
@@ -64,11 +67,14 @@ struct Address {
 }
 
 impl Address {
-    fn parse(&self) -> Result<Endpoints, Problem> {
-        let Self { field, value } = self;
-        value
+    fn parse(&self) -> Result<Endpoints, CentralError> {
+        self.value
             .parse()
-            .map_err(|error| ("AddressInvalid", format!("{field} is {value:?}: {error}")))
+            .map_err(|cause| CentralError::InvalidAddress {
+                field: self.field.clone(),
+                value: self.value.clone(),
+                cause,
+            })
     }
 }
 
@@ -79,7 +85,7 @@ fn resolve(
     chassis: &OVNChassis,
     central: Option<&OVNCentral>,
     access_error: Option<String>,
-) -> Result<Central, Problem> {
+) -> Result<Central, CentralError> {
     let central_ref = chassis.spec.central_ref.as_ref();
     let (found, fields) = match &chassis.spec.central {
         Some(inline) => {
@@ -144,16 +150,12 @@ fn node_secret(
     chassis: &OVNChassis,
     remote: &Address,
     controller_secret: Option<&String>,
-) -> Result<Option<String>, Problem> {
+) -> Result<Option<String>, CentralError> {
     let uses_tls = remote.value.contains("ssl:");
     let has_node_certificates = chassis.spec.node_certificates.is_some();
     if has_node_certificates && !uses_tls {
-        let message = format!(
-            "spec.nodeCertificates needs an ssl: address of the Southbound database for the \
-             nodes, not {}",
-            remote.value
-        );
-        return Err(("AddressInvalid", message));
+        let address = remote.value.clone();
+        return Err(CentralError::TlsRequired { address });
     }
     if has_node_certificates || !uses_tls {
         return Ok(None);
@@ -161,12 +163,8 @@ fn node_secret(
 
     let secret = chassis.spec.node_client_secret_name.as_ref();
     let Some(secret) = secret.or(controller_secret) else {
-        let message = format!(
-            "{} is an ssl: address, but the nodes have no client certificate: set \
-             spec.nodeClientSecretName",
-            remote.field
-        );
-        return Err(("AddressInvalid", message));
+        let field = remote.field.clone();
+        return Err(CentralError::NoNodeCertificate { field });
     };
     Ok(Some(secret.clone()))
 }
@@ -199,51 +197,43 @@ fn servers(chassis: &OVNChassis, endpoints: Endpoints, database: &str) -> Server
 }
 
 /// Describes why a referenced OVNCentral is not in the cache.
-fn missing_central(name: &str, access_error: Option<String>) -> Problem {
-    if let Some(error) = access_error {
-        let message = format!(
-            "OVNCentral {name} cannot be read: {error}; grant the controller this permission"
-        );
-        return ("CentralReadError", message);
+fn missing_central(name: &str, access_error: Option<String>) -> CentralError {
+    let name = name.to_owned();
+    match access_error {
+        Some(cause) => CentralError::Forbidden { name, cause },
+        None => CentralError::NotFound { name },
     }
-    let message = format!(
-        "OVNCentral {name} does not exist in the namespace of this OVNChassis: create it (or \
-         install its CustomResourceDefinition), or set the addresses in spec.central"
-    );
-    ("CentralNotFound", message)
 }
 
-fn not_ready(name: &str, detail: &str) -> Problem {
-    ("CentralNotReady", format!("OVNCentral {name} {detail}"))
+fn not_ready(name: &str, cause: NotReady) -> CentralError {
+    let name = name.to_owned();
+    CentralError::NotReady { name, cause }
 }
 
-fn check_ready(name: &str, status: &OVNCentralStatus) -> Result<(), Problem> {
+fn check_ready(name: &str, status: &OVNCentralStatus) -> Result<(), CentralError> {
     let Some(ready) = status.conditions.iter().find(|c| c.type_ == "Ready") else {
-        return Err(not_ready(
-            name,
-            "has no Ready condition yet: its operator has not reported",
-        ));
+        return Err(not_ready(name, NotReady::NoCondition));
     };
     if ready.status == "True" || has_usable_addresses(status) {
         return Ok(());
     }
-    let detail = format!(
-        "is not Ready ({}: {}): check its conditions",
-        ready.reason, ready.message
-    );
-    Err(not_ready(name, &detail))
+    let cause = NotReady::Condition {
+        reason: ready.reason.clone(),
+        message: ready.message.clone(),
+    };
+    Err(not_ready(name, cause))
 }
 
 fn non_empty(value: Option<String>) -> Option<String> {
     value.filter(|value| !value.is_empty())
 }
 
-fn require_address(name: &str, database: &str, value: Option<String>) -> Result<String, Problem> {
-    non_empty(value).ok_or_else(|| {
-        let detail =
-            format!("has no status.{database}.internalDbAddress: its operator must publish it");
-        not_ready(name, &detail)
-    })
+fn require_address(
+    name: &str,
+    database: &'static str,
+    value: Option<String>,
+) -> Result<String, CentralError> {
+    non_empty(value).ok_or_else(|| not_ready(name, NotReady::NoAddress { database }))
 }
 
 /// Returns the addresses in the status of an OVNCentral, or the reason why they cannot be used.
@@ -251,7 +241,7 @@ fn published_endpoints(
     name: &str,
     central: Option<&OVNCentral>,
     access_error: Option<String>,
-) -> Result<CentralEndpoints, Problem> {
+) -> Result<CentralEndpoints, CentralError> {
     let central = central.ok_or_else(|| missing_central(name, access_error))?;
     let status = central.status.clone().unwrap_or_default();
 
@@ -259,11 +249,11 @@ fn published_endpoints(
     if let (Some(desired), Some(installed)) = (desired_image(central), &status.installed_image)
         && desired != *installed
     {
-        let message = format!(
-            "OVNCentral {name} is upgrading from {installed} to {desired}: the nodes are updated \
-             once it has finished"
-        );
-        return Err(("CentralUpgrading", message));
+        return Err(CentralError::Upgrading {
+            name: name.to_owned(),
+            installed: installed.clone(),
+            desired,
+        });
     }
     check_ready(name, &status)?;
 
@@ -278,10 +268,7 @@ fn published_endpoints(
         .any(|address| address.contains("ssl:"));
     let client_secret_name = non_empty(status.client_secret_name).filter(|_| uses_tls);
     if uses_tls && client_secret_name.is_none() {
-        return Err(not_ready(
-            name,
-            "has ssl: addresses and no status.clientSecretName",
-        ));
+        return Err(not_ready(name, NotReady::NoClientSecret));
     }
     Ok(CentralEndpoints {
         northbound,
@@ -330,7 +317,7 @@ pub struct Connection {
     pub dns: Resolver,
     secrets: SecretNames,
     secrets_read_at: Option<Instant>,
-    secret_problem: Option<Problem>,
+    secret_error: Option<SecretError>,
     /// Whether the Secrets have ever been valid. If so, a broken rotation keeps the connections.
     secrets_were_valid: bool,
     /// The controller's last valid certificate.
@@ -346,7 +333,7 @@ impl Connection {
         &mut self,
         ctx: &Context,
         chassis: &OVNChassis,
-    ) -> (Option<Central>, Option<Problem>) {
+    ) -> (Option<Central>, Option<Explanation>) {
         let key = ObjectKey::from_object(chassis);
         let result = self.try_connect(ctx, chassis, &key).await;
 
@@ -359,15 +346,18 @@ impl Connection {
 
         let outage = self.track_outage(&shared);
         match result {
-            Ok(central) => (Some(central), self.secret_problem.clone().or(outage)),
-            Err(problem) => (None, Some(problem)),
+            Ok(central) => {
+                let error = self.secret_error.clone().map(CentralError::Secret);
+                (Some(central), error.map(|error| error.explain()).or(outage))
+            }
+            Err(error) => (None, Some(error.explain())),
         }
     }
 
     fn central_for_nodes(
         &self,
         chassis: &OVNChassis,
-        result: &Result<Central, Problem>,
+        result: &Result<Central, CentralError>,
         shared: &SharedState,
     ) -> CentralForNodes {
         let previous = &shared.central;
@@ -395,7 +385,7 @@ impl Connection {
             .or_else(|| previous.northd_version.clone());
 
         CentralForNodes {
-            problem: result.as_ref().err().map(|(_, message)| message.clone()),
+            problem: result.as_ref().err().map(ToString::to_string),
             verified_remote: verified.clone(),
             ovn_remote,
             authority,
@@ -404,7 +394,7 @@ impl Connection {
     }
 
     /// Records whether a database is down, and returns a problem once it has been for long enough.
-    fn track_outage(&mut self, shared: &SharedState) -> Option<Problem> {
+    fn track_outage(&mut self, shared: &SharedState) -> Option<Explanation> {
         let error = shared.databases.as_ref().and_then(|databases| {
             databases
                 .northbound
@@ -425,7 +415,7 @@ impl Connection {
         ctx: &Context,
         chassis: &OVNChassis,
         key: &ObjectKey,
-    ) -> Result<Central, Problem> {
+    ) -> Result<Central, CentralError> {
         let central_ref = chassis.spec.central_ref.as_ref();
         let referenced = central_ref.and_then(|central| {
             ctx.centrals
@@ -439,9 +429,7 @@ impl Connection {
             &central.databases.northbound.endpoints,
         ];
         self.dns.track(&lists, chassis, &ctx.chassis_reconciler);
-        central
-            .resolve_names(&self.dns)
-            .map_err(|error| ("AddressNotResolved", error.to_string()))?;
+        central.resolve_names(&self.dns)?;
 
         let secrets = SecretNames {
             controller: central.databases.client_secret.clone(),
@@ -455,14 +443,13 @@ impl Connection {
             };
             self.refresh(ctx, key).await;
         }
-        if let Some(problem) = &self.secret_problem
+        if let Some(error) = &self.secret_error
             && !self.secrets_were_valid
         {
-            return Err(problem.clone());
+            return Err(error.clone().into());
         }
 
-        ctx.connect(key, &central.databases, self.material.clone())
-            .map_err(|error| ("DatabaseNotReachable", error.to_string()))?;
+        ctx.connect(key, &central.databases, self.material.clone())?;
         Ok(central)
     }
 
@@ -475,18 +462,18 @@ impl Connection {
             return earliest(remaining, max_delay);
         }
 
-        let previous_problem = self.secret_problem.take();
+        let previous_error = self.secret_error.take();
         let previous_material = self.material.clone();
         self.read_secrets(ctx, chassis).await;
 
-        if self.secret_problem != previous_problem || self.material != previous_material {
+        if self.secret_error != previous_error || self.material != previous_material {
             return Duration::ZERO;
         }
         earliest(self.poll_interval(), max_delay)
     }
 
     fn poll_interval(&self) -> Duration {
-        match self.secret_problem {
+        match self.secret_error {
             Some(_) => SECRET_RETRY_INTERVAL,
             None => SECRET_POLL_INTERVAL,
         }
@@ -500,8 +487,8 @@ impl Connection {
         for name in names {
             let material = match read_secret(ctx, &chassis.namespace, name).await {
                 Ok(material) => material,
-                Err(problem) => {
-                    self.secret_problem = Some(problem);
+                Err(error) => {
+                    self.secret_error = Some(error);
                     continue;
                 }
             };
@@ -510,37 +497,34 @@ impl Connection {
                 expiries.insert(name.clone(), expiry);
             }
             if let Err(error) = material.check() {
-                let message = format!("Secret {name}: {error}");
-                self.secret_problem = Some(("ClientSecretIncomplete", message));
+                self.secret_error = Some(SecretError::Invalid {
+                    name: name.clone(),
+                    cause: error.to_string(),
+                });
             } else if controller.as_ref() == Some(name) {
                 self.material = Some(material);
             }
         }
 
         ctx.update_shared_state(chassis, |shared| shared.certificate_expiries = expiries);
-        self.secrets_were_valid |= self.secret_problem.is_none();
+        self.secrets_were_valid |= self.secret_error.is_none();
         self.secrets_read_at = Some(Instant::now());
     }
 }
 
-async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMaterial, Problem> {
-    let secret = match ctx
-        .api
-        .get::<Secret>(&ObjectKey::new(namespace, name))
-        .await
-    {
+async fn read_secret(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+) -> Result<TlsMaterial, SecretError> {
+    let key = ObjectKey::new(namespace, name);
+    let name = name.to_owned();
+    let secret = match ctx.api.get::<Secret>(&key).await {
         Ok(Some(secret)) => secret,
-        Ok(None) => {
-            let message =
-                format!("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt");
-            return Err(("ClientSecretPending", message));
-        }
+        Ok(None) => return Err(SecretError::NotFound { name }),
         Err(error) => {
-            let message = format!(
-                "Secret {name} cannot be read: {}; grant the controller this permission",
-                format_error_chain(&error)
-            );
-            return Err(("ClientSecretReadError", message));
+            let cause = format_error_chain(&error);
+            return Err(SecretError::Unreadable { name, cause });
         }
     };
 
@@ -550,11 +534,10 @@ async fn read_secret(ctx: &Context, namespace: &str, name: &str) -> Result<TlsMa
         .filter(|key| data.get(*key).is_none_or(|value| value.0.is_empty()))
         .collect();
     if !missing.is_empty() {
-        let message = format!(
-            "Secret {name} lacks {}: add the missing keys",
-            missing.join(", ")
-        );
-        return Err(("ClientSecretIncomplete", message));
+        return Err(SecretError::MissingKeys {
+            name,
+            keys: missing,
+        });
     }
 
     let [certificate, key, ca] = SECRET_KEYS.map(|key| data.remove(key).unwrap_or_default().0);

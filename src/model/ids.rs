@@ -29,7 +29,7 @@ impl NodeName {
 pub struct SystemId(String);
 
 /// A string that is not a valid [`SystemId`]. The variants hold the (truncated) string.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseSystemIdError {
     #[error("invalid system-id \"\": must not be empty")]
     Empty,

@@ -19,7 +19,7 @@ use crate::ovsdb::{Operation, Outcome};
 const MAX_REPLY_BYTES: usize = 16 << 20;
 
 /// A failed request to a daemon.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppctlError {
     /// The daemon is not listening, so the command was not delivered.
     #[error("cannot connect to {0}")]

@@ -1,9 +1,10 @@
 use super::desired::{DesiredSettings, desired_settings};
 use super::*;
 use crate::agent::host::tests::address;
-use crate::agent::probe::{ProbeError, SchemaVersions};
+use crate::agent::probe::SchemaVersions;
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
 use crate::hook::warm_restart::Phase;
+use crate::ovs::appctl::AppctlError;
 use std::collections::BTreeMap;
 
 /// A minimal spec.
@@ -193,7 +194,7 @@ fn each_failure_sets_one_condition() {
         "OVSReady",
         "False/NotResponding",
         "responding: timed out",
-        |case| case.probes.vswitchd = Err(ProbeError::Request("timed out".into())),
+        |case| case.probes.vswitchd = Err(AppctlError::NoReply("timed out".into()).into()),
     );
     assert_reports(
         "OVSReady",

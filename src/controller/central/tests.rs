@@ -25,7 +25,7 @@ fn reason(central: Option<Value>, access_error: Option<String>) -> &'static str 
     let central: Option<OVNCentral> = central.map(|json| serde_json::from_value(json).unwrap());
     match resolve(&chassis(json!({})), central.as_ref(), access_error) {
         Ok(_) => "CentralResolved",
-        Err((reason, _)) => reason,
+        Err(error) => error.reason(),
     }
 }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
 use crate::api::ObservedSettings;
-use crate::model::ids::SystemId;
+use crate::model::ids::{ParseSystemIdError, SystemId};
 use crate::model::names::{ADOPT_ANNOTATION, SYSTEM_ID_ANNOTATION};
 use crate::model::reason::Reason;
 
@@ -31,7 +31,10 @@ pub enum IdentityError {
     #[error("the node's agent has not reported yet")]
     AgentNotReported,
     #[error("Open_vSwitch.external_ids of node {node}: {cause}; correct or remove it")]
-    Invalid { node: String, cause: String },
+    Invalid {
+        node: String,
+        cause: ParseSystemIdError,
+    },
     #[error(
         "nodes {node} and {other} both have the system-id {id}; give one of them a new one: on \
          that node, delete any system-id.conf next to conf.db, then run \
@@ -99,9 +102,9 @@ pub fn choose_system_id(
 
     let is_confirmed = annotation(node, ADOPT_ANNOTATION) == Some(claimed);
     let node = node.name_any();
-    let id = SystemId::parse(claimed).map_err(|error| IdentityError::Invalid {
+    let id = SystemId::parse(claimed).map_err(|cause| IdentityError::Invalid {
         node: node.clone(),
-        cause: error.to_string(),
+        cause,
     })?;
 
     match find_holder(&id) {
