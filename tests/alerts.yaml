@@ -1,14 +1,15 @@
-# promtool test rules tests/alerts.yaml: each alert fires for what it is about, and not for what is well.
+# Checks that each alert fires on its failure and stays silent on a healthy cluster.
+# Run with: promtool test rules tests/alerts.yaml
 rule_files: [../chart/files/alerts.yaml]
 evaluation_interval: 1m
 tests:
-- name: nothing fires while all is well
+- name: no alerts on a healthy cluster
   interval: 1m
   input_series:
   - {series: 'ovn_chassis_controller_is_leader{pod="a"}', values: 1x90}
   - {series: 'ovn_chassis_controller_is_leader{pod="b"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="MaintenanceReady", reason="MaintenanceIdle"}', values: 1x90}
-  - {series: 'ovn_chassis_agent_condition{node="a", condition="OVSReady"}', values: 1x20 0x5 1x60} # a roll
+  - {series: 'ovn_chassis_agent_condition{node="a", condition="OVSReady"}', values: 1x20 0x5 1x60} # a rollout
   - {series: 'ovn_chassis_controller_phase_start_timestamp_seconds{phase="Active"}', values: 0x90}
   - {series: 'ovn_chassis_controller_handovers_in_progress', values: 1x90}
   - {series: 'ovn_chassis_controller_handovers_total', values: 0+1x90}
@@ -32,7 +33,7 @@ tests:
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
   - {alertname: OVNChassisControllerDown, eval_time: 80m}
-- name: a rollout that cannot begin stands still
+- name: a rollout that cannot start is stalled
   interval: 1m
   input_series:
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="MaintenanceReady", reason="MaintenanceError"}', values: 0x90}
@@ -40,7 +41,7 @@ tests:
   - {series: 'ovn_chassis_controller_handovers_total', values: 5x90}
   promql_expr_test:
   - {expr: 'count(ALERTS{alertname="OVNChassisRolloutStalled", alertstate="firing"})', eval_time: 80m, exp_samples: [{value: 1}]}
-- name: each fires for its fault
+- name: each alert fires on its failure
   interval: 1m
   input_series:
   - {series: 'ovn_chassis_controller_is_leader{pod="a"}', values: 0x90}
@@ -70,51 +71,73 @@ tests:
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning, namespace: n, chassis: c}
-      exp_annotations: {summary: A node of OVNChassis n/c could not be drained, runbook: docs/troubleshooting.md#a-drain-does-not-end}
+      exp_annotations:
+        summary: A node of OVNChassis n/c could not be drained
+        runbook: docs/troubleshooting.md#a-drain-is-stuck
   - alertname: OVNChassisDrainSlow
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning, phase: MovingTraffic}
-      exp_annotations: {summary: A node has been in phase MovingTraffic for 1h 20m 0s, runbook: docs/troubleshooting.md#a-drain-does-not-end}
+      exp_annotations:
+        summary: A node has been in phase MovingTraffic for 1h 20m 0s
+        runbook: docs/troubleshooting.md#a-drain-is-stuck
   - alertname: OVNChassisNodeNotReady
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: critical, node: a, condition: OVSReady}
-      exp_annotations: {summary: OVSReady is False on node a, runbook: docs/troubleshooting.md#a-node-is-not-ready}
+      exp_annotations:
+        summary: OVSReady is False on node a
+        runbook: docs/troubleshooting.md#a-node-is-not-ready
   - alertname: OVNChassisRolloutStalled
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning}
-      exp_annotations: {summary: 'A rollout stands still, or cannot begin', runbook: docs/troubleshooting.md#a-roll-stands-still}
+      exp_annotations:
+        summary: 'A rollout is stalled or cannot start'
+        runbook: docs/troubleshooting.md#a-rollout-is-stalled
   - alertname: OVNChassisDatabaseUnreachable
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: critical, namespace: n, chassis: c, database: OVN_Northbound}
-      exp_annotations: {summary: The controller cannot use OVN_Northbound of OVNChassis n/c, runbook: docs/troubleshooting.md#a-database-is-out-of-reach}
+      exp_annotations:
+        summary: The controller cannot use OVN_Northbound of OVNChassis n/c
+        runbook: docs/troubleshooting.md#a-database-is-unreachable
     - exp_labels: {severity: critical, namespace: n, chassis: other}
-      exp_annotations: {summary: The controller cannot use the databases of OVNChassis n/other, runbook: docs/troubleshooting.md#a-database-is-out-of-reach}
+      exp_annotations:
+        summary: The controller cannot use the databases of OVNChassis n/other
+        runbook: docs/troubleshooting.md#a-database-is-unreachable
   - alertname: OVNChassisAgentDown
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning, node: a}
-      exp_annotations: {summary: The agent of node a does not answer on port 9478, runbook: docs/troubleshooting.md#a-node-is-not-ready}
+      exp_annotations:
+        summary: The agent on node a is unreachable on port 9478
+        runbook: docs/troubleshooting.md#a-node-is-not-ready
   - alertname: OVNChassisCertificateNotSigned
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning, phase: Active}
-      exp_annotations: {summary: 2 nodes wait for cert-manager to sign their certificates, runbook: docs/troubleshooting.md#a-certificate-expires}
+      exp_annotations:
+        summary: 2 nodes are waiting for cert-manager to sign their certificates
+        runbook: docs/troubleshooting.md#a-certificate-is-expiring
   - alertname: OVNChassisCertificateExpiring
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning, namespace: n, secret: s}
-      exp_annotations: {summary: The certificate in Secret n/s expires in 1d 0h 0m 0s, runbook: docs/troubleshooting.md#a-certificate-expires}
+      exp_annotations:
+        summary: The certificate in Secret n/s expires in 1d 0h 0m 0s
+        runbook: docs/troubleshooting.md#a-certificate-is-expiring
   - alertname: OVNChassisRegistrationRecreated
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning}
-      exp_annotations: {summary: A chassis registered again after its node had left, runbook: docs/troubleshooting.md#a-registration-comes-back}
+      exp_annotations:
+        summary: A chassis registered again after its node had left
+        runbook: docs/troubleshooting.md#a-deleted-chassis-registers-again
   - alertname: OVNChassisControllerDown
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning}
-      exp_annotations: {summary: 'No controller leads. Nodes go on forwarding, but none joins, leaves or rolls', runbook: docs/troubleshooting.md#no-controller-leads}
+      exp_annotations:
+        summary: 'The controller has no leader. Nodes keep forwarding, but cannot join, leave or be updated'
+        runbook: docs/troubleshooting.md#the-controller-has-no-leader

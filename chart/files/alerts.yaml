@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. The chart installs them with monitoring.enabled; without the Prometheus operator, add this file to
-# rule_files. tests/alerts.yaml has a case for each.
+# Prometheus alerting rules, installed by the chart if monitoring.enabled is set. Without the
+# Prometheus Operator, add this file to rule_files. Each rule is tested in tests/alerts.yaml.
 groups:
 - name: ovn-chassis
   rules:
@@ -9,14 +9,14 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: A node of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} could not be drained
-      runbook: docs/troubleshooting.md#a-drain-does-not-end
+      runbook: docs/troubleshooting.md#a-drain-is-stuck
   - alert: OVNChassisDrainSlow
     expr: |
       time() - min by (phase) (ovn_chassis_controller_phase_start_timestamp_seconds{phase=~"MovingTraffic|ClearingFlag|RemovingRows|Stopping|Deregistering"}) > 900
     labels: {severity: warning}
     annotations:
       summary: A node has been in phase {{ $labels.phase }} for {{ $value | humanizeDuration }}
-      runbook: docs/troubleshooting.md#a-drain-does-not-end
+      runbook: docs/troubleshooting.md#a-drain-is-stuck
   - alert: OVNChassisNodeNotReady
     expr: min by (node, condition) (ovn_chassis_agent_condition{condition=~"Applied|OVSReady|ControllerReady"}) == 0
     for: 10m
@@ -29,7 +29,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: The agent of node {{ $labels.node }} does not answer on port 9478
+      summary: The agent on node {{ $labels.node }} is unreachable on port 9478
       runbook: docs/troubleshooting.md#a-node-is-not-ready
   - alert: OVNChassisRolloutStalled
     expr: |
@@ -38,8 +38,8 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: A rollout stands still, or cannot begin
-      runbook: docs/troubleshooting.md#a-roll-stands-still
+      summary: A rollout is stalled or cannot start
+      runbook: docs/troubleshooting.md#a-rollout-is-stalled
   - alert: OVNChassisDatabaseUnreachable
     expr: |
       max by (namespace, chassis, database) (ovn_chassis_controller_database_connected) == 0
@@ -51,28 +51,28 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: The controller cannot use {{ or $labels.database "the databases" }} of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }}
-      runbook: docs/troubleshooting.md#a-database-is-out-of-reach
+      runbook: docs/troubleshooting.md#a-database-is-unreachable
   - alert: OVNChassisCertificateExpiring
     expr: min by (namespace, secret) (ovn_chassis_controller_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
     for: 1h
     labels: {severity: warning}
     annotations:
       summary: The certificate in Secret {{ $labels.namespace }}/{{ $labels.secret }} {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}
-      runbook: docs/troubleshooting.md#a-certificate-expires
+      runbook: docs/troubleshooting.md#a-certificate-is-expiring
   - alert: OVNChassisCertificateNotSigned
     expr: max by (phase) (ovn_chassis_controller_nodes{reason="CertificateNotSigned"}) > 0
     for: 1h
     labels: {severity: warning}
     annotations:
-      summary: "{{ $value }} nodes wait for cert-manager to sign their certificates"
-      runbook: docs/troubleshooting.md#a-certificate-expires
+      summary: "{{ $value }} nodes are waiting for cert-manager to sign their certificates"
+      runbook: docs/troubleshooting.md#a-certificate-is-expiring
   - alert: OVNChassisRegistrationRecreated
     expr: max(ovn_chassis_controller_recreated_registrations) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
       summary: A chassis registered again after its node had left
-      runbook: docs/troubleshooting.md#a-registration-comes-back
+      runbook: docs/troubleshooting.md#a-deleted-chassis-registers-again
   - alert: OVNChassisSuspended
     expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="SpecAccepted", reason!="UnsupportedField"}) == 0
     for: 5m
@@ -85,5 +85,5 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: No controller leads. Nodes go on forwarding, but none joins, leaves or rolls
-      runbook: docs/troubleshooting.md#no-controller-leads
+      summary: The controller has no leader. Nodes keep forwarding, but cannot join, leave or be updated
+      runbook: docs/troubleshooting.md#the-controller-has-no-leader

@@ -10,16 +10,18 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # Agents run in the namespaces of the OVNChassis.
+  # Agents run in the namespace of their OVNChassis.
   namespaceSelector: {any: true}
   selector:
     matchLabels: {app.kubernetes.io/name: ovn-chassis}
   podMetricsEndpoints:
-  # The controller. The label `namespace` of its metrics is that of the OVNChassis: honorLabels keeps it.
+  # The controller. honorLabels preserves the `namespace` label of its metrics, which refers to the
+  # OVNChassis.
   - port: http
     honorLabels: true
-  # The agents. Their pods declare no port, because it would be a port of the host, and a roll runs two of them on one node.
-  # These two are one target: they share the address, and the label `pod` goes.
+  # The agents. Their pods declare no port, because it would be a host port and a rollout runs two
+  # pods on one node. Both pods have the same address, so dropping the `pod` label merges them into
+  # one target.
   - relabelings:
     - {action: keep, sourceLabels: [__meta_kubernetes_pod_container_name], regex: agent}
     - {sourceLabels: [__meta_kubernetes_pod_ip], regex: "([^:]+)", replacement: "$1:9478", targetLabel: __address__}
@@ -47,7 +49,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     app.kubernetes.io/name: ovn-chassis
-    # By this label Grafana's sidecar finds dashboards.
+    # Grafana's sidecar discovers dashboards by this label.
     grafana_dashboard: "1"
 data:
   ovn-chassis.json: |

@@ -1,7 +1,8 @@
-# What chassis need with or without a controller: the CRDs, the rights of accounts on nodes, and the namespace, which may
-# hold objects of yours. Apply it before the overlay.
+# Resources that the nodes need even without a controller: the CRDs, the agent role, the admission
+# policies, and the namespace, which may contain your own objects. Apply this before the overlay.
 #
-# WARNING: deleting it deletes every OVNChassis and ends Open vSwitch and ovn-controller on all their nodes.
+# WARNING: Deleting these resources deletes every OVNChassis and stops Open vSwitch and
+# ovn-controller on all of their nodes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -4,6 +4,6 @@ metadata:
   name: ovn-chassis-system
   labels:
     app.kubernetes.io/name: ovn-chassis
-    # The controller needs nothing more. The pods of a chassis run in their OVNChassis' namespace, which has to allow
-    # `privileged`: they use the host's network.
+    # Sufficient for the controller. The node pods use the host network and run in the namespace of
+    # their OVNChassis, which must allow `privileged`.
     pod-security.kubernetes.io/enforce: restricted

@@ -9,8 +9,8 @@ spec:
   # The database addresses and the client certificate come from this OVNCentral.
   centralRef:
     name: controlplane-ovn
-  # CobaltCore's default central runs a newer OVN than our default image (see docs/upgrade.md).
-  # To run the same version, name the image in status.installedImage of the OVNCentral:
+  # CobaltCore's default central runs a newer OVN than the default image (see docs/upgrade.md).
+  # To run the same version, use the image in status.installedImage of the OVNCentral:
   # image:
   #   repository: registry.example/ovn
   #   tag: "26.03"
@@ -19,8 +19,8 @@ spec:
   gateway:
     nodeSelector:
       openstack.c5c3.io/gateway: "true"
-  # Our pods tolerate every taint. CobaltCore's metadata agent copies this list, and has to run on
-  # the same nodes.
+  # The node pods already tolerate every taint. This list is for CobaltCore's metadata agent, which
+  # copies it and must run on the same nodes.
   tolerations:
   - operator: Exists
   bridgeMappings:

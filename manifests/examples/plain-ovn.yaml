@@ -4,7 +4,7 @@
 #   kubectl label namespace ovn pod-security.kubernetes.io/enforce=privileged
 #   kubectl create secret generic ovn-client -n ovn \
 #     --from-file=tls.crt --from-file=tls.key --from-file=ca.crt
-# Server certificates made by ovs-pki need the chart value ovsdbVerify=chain (docs/security.md).
+# Server certificates from ovs-pki need the chart value ovsdbVerify=chain (docs/security.md).
 apiVersion: ovn.openstack.c5c3.io/v1alpha1
 kind: OVNChassis
 metadata:
@@ -23,11 +23,11 @@ spec:
   bridgeMappings:
   - physicalNetwork: physnet1
     bridge: br-ex
-  # Tunnels use the Node's InternalIP, unless you name a network for them:
+  # Tunnels use the Node's InternalIP, unless you specify a tunnel network:
   # encapCIDRs: [10.20.0.0/24]
   # If the hosts already keep conf.db outside /var/lib/openvswitch, set this now. It is immutable:
   # ovs:
   #   databaseDirectory: /etc/openvswitch
   drain:
-    # `kubectl drain` moves gateway traffic away, too.
+    # `kubectl drain` also moves gateway traffic off the node.
     onCordon: MoveGateways

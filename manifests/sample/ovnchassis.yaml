@@ -1,4 +1,4 @@
-# One OVNChassis. Nodes join it by labels:
+# A minimal OVNChassis. To add a node, label it:
 #   kubectl label node NODE openstack.c5c3.io/chassis=true openstack.c5c3.io/gateway=true
 apiVersion: ovn.openstack.c5c3.io/v1alpha1
 kind: OVNChassis
@@ -8,7 +8,7 @@ metadata:
 spec:
   centralRef:
     name: controlplane-ovn
-  # Without an OVNCentral, in place of centralRef:
+  # Without an OVNCentral, replace centralRef with:
   # central:
   #   northbound: ssl:192.0.2.1:6641,ssl:192.0.2.2:6641,ssl:192.0.2.3:6641
   #   southbound: ssl:192.0.2.1:6642,ssl:192.0.2.2:6642,ssl:192.0.2.3:6642
@@ -21,5 +21,6 @@ spec:
   bridgeMappings:
   - physicalNetwork: physnet1
     bridge: br-ex
-  # A certificate that opens the Southbound database only; without it nodes get the central's (docs/security.md).
+  # A certificate that grants access to the Southbound database only. By default, the nodes use the
+  # central's certificate (see docs/security.md).
   # nodeClientSecretName: ovn-node-client

@@ -1,10 +1,11 @@
-# An agent writes the status of the OVNChassisNode of the node its pod runs on, in its own namespace, of its own
-# OVNChassis, and there not the controller's part. What names the node is the token: the API server puts the node of the
-# pod that a token is bound to into the request's user (`authentication.kubernetes.io/node-name`), so a stolen root
-# file system of one node opens that node's object and no other.
+# Allows an agent to write only the status of its own node's OVNChassisNode, in its own namespace
+# and OVNChassis, excluding status.drain. The node is identified by the token: the API server adds
+# the node of the token's pod to the user info (`authentication.kubernetes.io/node-name`). A
+# compromised node can therefore write only its own object.
 #
-# Held to it is everybody who may write but not create OVNChassisNodes. That is what tells agents from the controller and
-# from administrators, whatever their accounts are called and however they came to the agents' role.
+# The policy applies to every user who can write but not create OVNChassisNodes. This distinguishes
+# agents from the controller and from administrators, regardless of their ServiceAccount names and
+# of how they were granted the agent role.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -1,5 +1,6 @@
-# Bound by the controller, per OVNChassis, to the ServiceAccount of its agents in its namespace. RBAC cannot say "the one
-# of your own node": the policy in agent-own-node.yaml does.
+# For each OVNChassis, the controller binds this role to the agents' ServiceAccount in that
+# namespace. RBAC cannot restrict an agent to its own node's object, so the policy in
+# agent-own-node.yaml does that.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

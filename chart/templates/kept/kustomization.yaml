@@ -1,5 +1,6 @@
-# What chassis need with or without a controller: the CRDs, and what accounts on nodes may do. `helm uninstall` leaves all of
-# it in the cluster. For kustomize, ../../../manifests/crds applies these files as they are: they use no values.
+# Resources that the nodes need even without a controller: the CRDs, the agent role and the
+# admission policies. `helm uninstall` keeps them. manifests/crds applies these files directly with
+# kustomize, so they must not use Helm values.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,12 +1,13 @@
-# Our labels and annotations on a Node decide who gets the daemons and, with them, the databases' certificate. A node's own
-# account (group system:nodes) may not write them. "Ours" is each key whose domain is openstack.c5c3.io or ends with
-# .openstack.c5c3.io.
+# The ovn-chassis labels and annotations on a Node determine whether it runs the daemons and
+# receives the database certificate. This policy prevents nodes (group system:nodes) from writing
+# any key under openstack.c5c3.io or its subdomains.
 #
-# A kubelet may register with our labels (--node-labels), as it may with those of others. Three things are never a node's to write, also not
-# when it registers: our annotations, and the label that the DaemonSets select.
+# A kubelet may still register with the role labels (--node-labels). It may never write the
+# annotations or the label that the DaemonSets select, even at registration.
 #
-# A mistake here would make nodes NotReady. So an update that changes no label and no annotation never gets past the
-# matchConditions, no expression can fail, and the reason is Forbidden: on that answer a kubelet goes on with the Node that exists.
+# A bug here would make nodes NotReady. Therefore, the matchConditions skip updates that change no
+# label or annotation, no expression can fail, and the reason is Forbidden, which makes a kubelet
+# continue with the existing Node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -38,7 +39,7 @@ spec:
     expression: "request.operation == 'CREATE' ? {} : oldObject.metadata.?labels.orValue({})"
   - name: oldAnnotations
     expression: "request.operation == 'CREATE' ? {} : oldObject.metadata.?annotations.orValue({})"
-  # Our keys in each of the four maps. A key holds one slash at most.
+  # The protected keys in each of the four maps. A key contains at most one slash.
   - name: ours
     expression: >-
       [variables.labels, variables.oldLabels, variables.annotations, variables.oldAnnotations].map(entries,
@@ -57,13 +58,13 @@ spec:
     messageExpression: >-
       'a node may not write its label ' + variables.refusedLabels[0] +
       (variables.refusedLabels[0] == 'ovn.openstack.c5c3.io/chassis-owner'
-      ? ': only the controller of ovn-chassis does'
-      : ': an administrator does, with kubectl label node ' + object.metadata.name)
+      ? ': only the controller of ovn-chassis sets it'
+      : ': an administrator must use kubectl label node ' + object.metadata.name)
   - expression: variables.refusedAnnotations.size() == 0
     reason: Forbidden
     messageExpression: >-
       'a node may not write its annotation ' + variables.refusedAnnotations[0] +
-      ': an administrator does, with kubectl annotate node ' + object.metadata.name
+      ': an administrator must use kubectl annotate node ' + object.metadata.name
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
