@@ -345,11 +345,6 @@ const LABELS: &str = concat!(
     " && self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))",
 );
 
-/// `skip_serializing_if` for booleans. False is omitted, so that a JSONPath query prints nothing.
-pub(crate) fn is_false(value: &bool) -> bool {
-    !*value
-}
-
 fn default_probe_interval() -> i64 {
     60_000
 }

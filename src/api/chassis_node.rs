@@ -9,8 +9,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use super::chassis::{BridgeMapping, DatapathType, EncapType, is_false};
-use super::chassis_status::{NodePhase, Role};
+use super::chassis::{BridgeMapping, DatapathType, EncapType};
+use super::chassis_status::{NodePhase, Role, is_false};
 use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
 use crate::model::lists::{format_count, truncate_text};
 use crate::model::{names::ObjectKey, reason::Reason};

@@ -9,8 +9,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use super::chassis::is_false;
-
 /// The observed state of an OVNChassis.
 #[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -175,4 +173,9 @@ pub struct DepartedNode {
     /// may belong to another host.
     #[serde(default, skip_serializing_if = "is_false")]
     pub returned: bool,
+}
+
+/// `skip_serializing_if` for booleans. False is omitted, so that a JSONPath query prints nothing.
+pub(crate) fn is_false(value: &bool) -> bool {
+    !*value
 }
