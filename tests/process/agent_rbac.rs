@@ -1,515 +1,404 @@
-//! Row 11: what an agent's token opens on a real API server, by RBAC and by our admission policy.
+//! What RBAC and the admission policy allow an agent's token to do on a real API server.
 //!
-//! Tokens are bound to a pod on a node as the kubelet's are, so the API server puts the node's name into the user. Needs no
-//! controller: the objects and the binding are what it would create.
+//! Tokens are bound to a pod on a node, like those the kubelet requests, so the API server adds the
+//! node name to the user info. No controller runs: the tests create its objects themselves.
+
 use serde_json::{Value, json};
 
 use ovn_chassis::api::OVNChassis;
 use ovn_chassis::controller::resources::rbac;
-
+use test_support::control_plane::Lane;
 use test_support::kube_api::{
-    self, KubeApi, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, SECRET, SERVICE_ACCOUNT,
+    KubeApi, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, ROLE_BINDING, Refused, SECRET,
+    SERVICE_ACCOUNT,
 };
 use test_support::scratch::Folder;
+use test_support::until;
 use test_support::world::SOON;
-use test_support::{control_plane::Lane, until};
 
-const ROLE_BINDING: kube_api::Kind = kube_api::Kind {
-    api_version: "rbac.authorization.k8s.io/v1",
-    kind: "RoleBinding",
-    plural: "rolebindings",
-    namespaced: true,
-};
 const CHASSIS: &str = "drain";
+const AGENT_ACCOUNT: &str = "drain-agent";
+const POLICY: &str = "ovn-chassis-agent-own-node";
 
-/// An API server with two nodes and, per namespace, an OVNChassis, its agents' account and objects of both nodes.
-struct Scene {
+type ApiResult = Result<Value, Refused>;
+
+/// An API server with two Nodes and two namespaces. Each namespace has an OVNChassis and the
+/// ServiceAccount of its agents.
+struct Fixture {
     lane: Lane,
-    folder: Folder,
-    home: String,
-    other: String,
-    nodes: [String; 2],
+    directory: Folder,
+    /// The namespace of the agent under test. It has an OVNChassisNode for each Node.
+    namespace: String,
+    other_namespace: String,
+    /// The node of the agent under test.
+    node: String,
+    other_node: String,
 }
 
-impl Scene {
+impl Fixture {
     fn new(test: &str) -> Self {
-        let lane = Lane::take();
-        let folder = Folder::new(test);
-        let nodes = [format!("{test}-a"), format!("{test}-b.example")];
-        for node in &nodes {
-            lane.admin
-                .create(NODE, "", json!({"metadata": {"name": node}}));
-        }
-        let scene = Self {
-            lane,
-            folder,
-            home: format!("{test}-home"),
-            other: format!("{test}-other"),
-            nodes,
+        let fixture = Self {
+            lane: Lane::take(),
+            directory: Folder::new(test),
+            namespace: format!("{test}-home"),
+            other_namespace: format!("{test}-other"),
+            node: format!("{test}-a"),
+            other_node: format!("{test}-b.example"),
         };
-        for namespace in [&scene.home, &scene.other] {
-            scene.admin().create(
-                kube_api::NAMESPACE,
-                "",
-                json!({"metadata": {"name": namespace}}),
-            );
-            scene.admin().create(
-                SERVICE_ACCOUNT,
-                namespace,
-                json!({"metadata": {"name": "default"}}),
-            );
-            scene.add_chassis(namespace, CHASSIS);
+
+        for namespace in [&fixture.namespace, &fixture.other_namespace] {
+            fixture.admin().create(NAMESPACE, "", named(namespace));
+            fixture
+                .admin()
+                .create(SERVICE_ACCOUNT, namespace, named("default"));
+            fixture.create_chassis(namespace);
         }
-        for (namespace, node) in [(&scene.home, 0), (&scene.home, 1)] {
-            scene.add_chassis_node(namespace, &scene.nodes[node]);
+        for node in [&fixture.node, &fixture.other_node] {
+            fixture.admin().create(NODE, "", named(node));
+            fixture.create_chassis_node(&fixture.namespace, node);
         }
-        scene
+        fixture
     }
 
     fn admin(&self) -> &KubeApi {
         &self.lane.admin
     }
 
-    /// The OVNChassis, and what the controller creates for its agents, as it renders it.
-    fn add_chassis(&self, namespace: &str, name: &str) {
-        let spec = json!({"centralRef": {"name": "central"}, "nodeSelector": {"openstack.c5c3.io/chassis": "true"}});
-        let created = self.admin().create(
-            OVN_CHASSIS,
-            namespace,
-            json!({"metadata": {"name": name}, "spec": spec}),
-        );
-        let chassis: OVNChassis = serde_json::from_value(created).expect("our own type");
+    /// Creates an OVNChassis, and the ServiceAccount and RoleBinding that the controller would.
+    fn create_chassis(&self, namespace: &str) {
+        let object = json!({
+            "metadata": {"name": CHASSIS},
+            "spec": {
+                "centralRef": {"name": "central"},
+                "nodeSelector": {"openstack.c5c3.io/chassis": "true"},
+            },
+        });
+        let created = self.admin().create(OVN_CHASSIS, namespace, object);
+        let chassis: OVNChassis = serde_json::from_value(created).unwrap();
+
         let account = serde_json::to_value(rbac::agent_service_account(&chassis)).unwrap();
         let binding = serde_json::to_value(rbac::agent_role_binding(&chassis)).unwrap();
         self.admin().create(SERVICE_ACCOUNT, namespace, account);
         self.admin().create(ROLE_BINDING, namespace, binding);
     }
 
-    fn add_chassis_node(&self, namespace: &str, node: &str) {
-        let spec = json!({"chassisName": CHASSIS, "nodeName": node});
-        self.admin().create(
-            OVN_CHASSIS_NODE,
-            namespace,
-            json!({"metadata": {"name": node}, "spec": spec}),
-        );
+    fn create_chassis_node(&self, namespace: &str, node: &str) {
+        self.admin()
+            .create(OVN_CHASSIS_NODE, namespace, new_chassis_node(node));
     }
 
-    /// The API as a pod of `account` on `node` sees it; without a node, as somebody with a token bound to nothing.
-    fn with_token(&self, namespace: &str, account: &str, node: Option<&str>) -> KubeApi {
+    /// Returns a client with a token of `account`, bound to a pod on `node` if one is given.
+    fn client(&self, account: &str, node: Option<&str>) -> KubeApi {
         let mut request = json!({
-            "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 3600},
+            "apiVersion": "authentication.k8s.io/v1",
+            "kind": "TokenRequest",
+            "spec": {"expirationSeconds": 3600},
         });
         if let Some(node) = node {
-            let spec = json!({
-                "nodeName": node, "serviceAccountName": account, "containers": [{"name": "agent", "image": "none.example/agent"}],
+            let pod = json!({
+                "metadata": {"generateName": "agent-"},
+                "spec": {
+                    "nodeName": node,
+                    "serviceAccountName": account,
+                    "containers": [{"name": "agent", "image": "none.example/agent"}],
+                },
             });
-            let pod = self.admin().create(
-                POD,
-                namespace,
-                json!({"metadata": {"generateName": "agent-"}, "spec": spec}),
-            );
-            let meta = &pod["metadata"];
-            request["spec"]["boundObjectRef"] = json!({"kind": "Pod", "apiVersion": "v1", "name": meta["name"], "uid": meta["uid"]});
+            let pod = self.admin().create(POD, &self.namespace, pod);
+            request["spec"]["boundObjectRef"] = json!({
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "name": pod["metadata"]["name"],
+                "uid": pod["metadata"]["uid"],
+            });
         }
-        let path = format!("{}/token", SERVICE_ACCOUNT.path(namespace, account));
-        let answer = self
+
+        let path = format!("{}/token", SERVICE_ACCOUNT.path(&self.namespace, account));
+        let response = self
             .admin()
             .request("POST", &path, "application/json", Some(&request))
-            .expect("a token");
-        let token = answer["status"]["token"]
-            .as_str()
-            .expect("a token")
-            .to_owned();
-        let file = self
-            .folder
-            .join(format!("{account}-{}.kubeconfig", node.unwrap_or("none")));
-        self.lane.kubeconfig(&file, json!({"token": token}))
+            .unwrap();
+        let token = response["status"]["token"].as_str().unwrap();
+
+        let file_name = format!("{account}-{}.kubeconfig", node.unwrap_or("none"));
+        self.lane
+            .kubeconfig(&self.directory.join(file_name), json!({"token": token}))
     }
 
-    /// The agent of the first node, once RBAC and the admission policy are in force: both reach the API server's caches
-    /// a moment after they were written.
-    fn agent(&self) -> KubeApi {
-        let agent = self.with_token(
-            &self.home,
-            &format!("{CHASSIS}-agent"),
-            Some(&self.nodes[0]),
-        );
-        until("the agent's rights to be in force", SOON, || {
-            status(
-                &agent,
-                &self.home,
-                &self.nodes[0],
-                json!({"observedGeneration": 0}),
-            )
-            .map_err(|e| e.to_string())
+    /// Returns the agent's client once RBAC and the admission policy are in effect. Both reach the
+    /// API server's caches shortly after they are written.
+    fn wait_for_agent_client(&self) -> KubeApi {
+        let agent = self.client(AGENT_ACCOUNT, Some(&self.node));
+        let status = json!({"observedGeneration": 0});
+
+        until("the RoleBinding to take effect", SOON, || {
+            patch_status(&agent, &self.namespace, &self.node, &status)
         });
-        until("the policy to be in force", SOON, || {
-            match status(
-                &agent,
-                &self.home,
-                &self.nodes[1],
-                json!({"observedGeneration": 0}),
-            ) {
-                Err(refused) if refused.message.contains("ovn-chassis-agent-own-node") => Ok(()),
+        until("the policy to take effect", SOON, || {
+            match patch_status(&agent, &self.namespace, &self.other_node, &status) {
+                Err(error) if error.message.contains(POLICY) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         });
         agent
     }
 
-    /// All that is stored of a node's object, to see that nothing of it changed.
-    fn stored(&self, namespace: &str, node: &str) -> Value {
-        self.admin()
-            .get(OVN_CHASSIS_NODE, namespace, node)
-            .expect("the object is there")
+    /// Returns the OVNChassisNodes of `node` and `other_node`.
+    fn fetch_chassis_nodes(&self) -> [Value; 2] {
+        [&self.node, &self.other_node].map(|node| {
+            self.admin()
+                .get(OVN_CHASSIS_NODE, &self.namespace, node)
+                .unwrap()
+        })
     }
 }
 
-fn status(
-    api: &KubeApi,
-    namespace: &str,
-    node: &str,
-    status: Value,
-) -> Result<Value, kube_api::Refused> {
-    api.try_merge(
-        OVN_CHASSIS_NODE,
-        namespace,
-        node,
-        "status",
-        &json!({"status": status}),
-    )
+fn named(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
 }
 
-/// A server-side apply as the agent does it.
+fn new_chassis_node(node: &str) -> Value {
+    json!({"metadata": {"name": node}, "spec": {"chassisName": CHASSIS, "nodeName": node}})
+}
+
+fn cluster_role_ref(name: &str) -> Value {
+    json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name})
+}
+
+fn patch_status(api: &KubeApi, namespace: &str, node: &str, status: &Value) -> ApiResult {
+    let patch = json!({"status": status});
+    api.try_merge(OVN_CHASSIS_NODE, namespace, node, "status", &patch)
+}
+
+/// Sends a forced server-side apply, as the agent does.
 fn apply(
     api: &KubeApi,
     namespace: &str,
     node: &str,
     subresource: &str,
-    object: Value,
-) -> Result<Value, kube_api::Refused> {
-    let mut object = object;
+    mut object: Value,
+) -> ApiResult {
     object["apiVersion"] = json!(OVN_CHASSIS_NODE.api_version);
     object["kind"] = json!(OVN_CHASSIS_NODE.kind);
     object["metadata"] = json!({"name": node});
+
     let path = format!(
         "{}{subresource}?fieldManager=ovn-chassis-agent&force=true",
         OVN_CHASSIS_NODE.path(namespace, node)
     );
-    api.request(
-        "PATCH",
-        &path,
-        "application/apply-patch+yaml",
-        Some(&object),
-    )
+    let content_type = "application/apply-patch+yaml";
+    api.request("PATCH", &path, content_type, Some(&object))
+}
+
+fn apply_status(api: &KubeApi, namespace: &str, node: &str, status: &Value) -> ApiResult {
+    apply(api, namespace, node, "/status", json!({"status": status}))
 }
 
 #[track_caller]
-fn refused(what: &str, answer: Result<Value, kube_api::Refused>, code: u16, words: &str) {
-    match answer {
-        Ok(value) => panic!("{what} was allowed: {value}"),
-        Err(refused) => {
-            assert_eq!(refused.code, code, "{what}: {refused}");
-            assert!(
-                refused.message.contains(words),
-                "{what}: the message lacks {words:?}: {refused}"
-            );
-        }
-    }
+fn assert_error(result: ApiResult, code: u16, expected: &str) {
+    let error = result.expect_err("the request should be rejected");
+    assert_eq!(error.code, code, "{error}");
+    assert!(
+        error.message.contains(expected),
+        "{expected:?} not in {error}"
+    );
+}
+
+/// Asserts that RBAC rejected the request.
+#[track_caller]
+fn assert_forbidden(result: ApiResult) {
+    assert_error(result, 403, "forbidden");
+}
+
+/// Asserts that the admission policy rejected the request with the `expected` message.
+#[track_caller]
+fn assert_denied(result: ApiResult, expected: &str) {
+    assert_error(result, 422, expected);
 }
 
 #[test]
-fn row11_an_agent_writes_the_status_of_its_own_node_and_its_own_part_of_it() {
-    let scene = Scene::new("row11");
-    let (home, other, [a, b]) = (&scene.home, &scene.other, &scene.nodes);
-    let agent = scene.agent();
+fn agent_writes_only_own_status() {
+    let fixture = Fixture::new("rbac-agent");
+    let namespace = &fixture.namespace;
+    let node = &fixture.node;
+    let agent = fixture.wait_for_agent_client();
 
-    // What it is for.
-    assert_eq!(
-        agent
-            .try_get(OVN_CHASSIS_NODE, home, a)
-            .expect("its own object")["metadata"]["name"],
-        a.as_str()
-    );
-    let report = json!({"status": {"appliedHash": "0123456789abcdef", "observedGeneration": 1, "observed": {"systemID": "id-a"}}});
-    let written = apply(&agent, home, a, "/status", report.clone()).expect("its own status");
+    let object = agent.try_get(OVN_CHASSIS_NODE, namespace, node).unwrap();
+    assert_eq!(object["metadata"]["name"], node.as_str());
+    let report = json!({
+        "appliedHash": "0123456789abcdef",
+        "observedGeneration": 1,
+        "observed": {"systemID": "id-a"},
+    });
+    let written = apply_status(&agent, namespace, node, &report).unwrap();
     assert_eq!(written["status"]["observed"]["systemID"], "id-a");
 
-    // The controller writes its part beside it, and the agent's next report leaves that alone.
-    status(
-        scene.admin(),
-        home,
-        a,
-        json!({"drain": {"phase": "MovingTraffic", "remainingBindings": 3}}),
-    )
-    .expect("drain");
-    apply(&agent, home, a, "/status", report)
-        .expect("its own status, with the controller's part there");
-    assert_eq!(
-        scene.stored(home, a)["status"]["drain"]["phase"],
-        "MovingTraffic"
-    );
+    // The agent's next report preserves the controller's fields.
+    let drain = json!({"drain": {"phase": "MovingTraffic", "remainingBindings": 3}});
+    patch_status(fixture.admin(), namespace, node, &drain).unwrap();
+    apply_status(&agent, namespace, node, &report).unwrap();
+    let before = fixture.fetch_chassis_nodes();
+    assert_eq!(before[0]["status"]["drain"]["phase"], "MovingTraffic");
 
-    // The other node's object, and the controller's part of its own: changed, taken away, taken over by force.
-    let before = (scene.stored(home, a), scene.stored(home, b));
-    let own = json!({"observedGeneration": 7});
-    refused(
-        "another node's status",
-        status(&agent, home, b, own.clone()),
-        422,
+    assert_policy_restricts_agent(&fixture, &agent);
+    assert_rbac_restricts_agent(&fixture, &agent);
+    assert_eq!(fixture.fetch_chassis_nodes(), before);
+}
+
+/// The policy protects the status of other nodes, and `status.drain` of the agent's own node.
+fn assert_policy_restricts_agent(fixture: &Fixture, agent: &KubeApi) {
+    let namespace = &fixture.namespace;
+    let node = &fixture.node;
+
+    let status = json!({"observedGeneration": 7});
+    assert_denied(
+        patch_status(agent, namespace, &fixture.other_node, &status),
         "may not write the status of OVNChassisNode",
     );
-    refused(
-        "another node's status by apply",
-        apply(&agent, home, b, "/status", json!({"status": own})),
-        422,
-        &format!("the agent of node {a} may not write"),
+    assert_denied(
+        apply_status(agent, namespace, &fixture.other_node, &status),
+        &format!("the agent of node {node} may not write"),
     );
+
+    let expected = "an agent may not change it";
     for drain in [
         json!({"phase": "Evacuated"}),
         json!({"remainingBindings": 0}),
         Value::Null,
     ] {
-        refused(
-            "drain of its own",
-            status(&agent, home, a, json!({"drain": drain})),
-            422,
-            "status.drain is the controller's",
-        );
+        let status = json!({"drain": drain});
+        assert_denied(patch_status(agent, namespace, node, &status), expected);
     }
-    refused(
-        "drain of its own by apply",
-        apply(
-            &agent,
-            home,
-            a,
-            "/status",
-            json!({"status": {"drain": {"phase": "Evacuated"}}}),
-        ),
-        422,
-        "status.drain is the controller's",
-    );
+    let status = json!({"drain": {"phase": "Evacuated"}});
+    assert_denied(apply_status(agent, namespace, node, &status), expected);
+}
 
-    // Specifications, whole objects, other namespaces, other kinds: RBAC.
-    let merge =
-        |node: &str, patch: Value| agent.try_merge(OVN_CHASSIS_NODE, home, node, "", &patch);
-    refused(
-        "its own specification",
-        merge(a, json!({"spec": {"park": true}})),
-        403,
-        "forbidden",
-    );
-    refused(
-        "its own labels",
-        merge(a, json!({"metadata": {"labels": {"x": "y"}}})),
-        403,
-        "forbidden",
-    );
-    refused(
-        "its own object by apply",
-        apply(&agent, home, a, "", json!({"spec": {"park": true}})),
-        403,
-        "forbidden",
-    );
-    refused(
-        "deleting its own object",
-        agent.try_delete(OVN_CHASSIS_NODE, home, a),
-        403,
-        "forbidden",
-    );
-    let object =
-        json!({"metadata": {"name": "x"}, "spec": {"chassisName": CHASSIS, "nodeName": "x"}});
-    refused(
-        "creating an object",
-        agent.try_create(OVN_CHASSIS_NODE, home, object),
-        403,
-        "forbidden",
-    );
-    refused(
-        "another namespace's object",
-        agent.try_get(OVN_CHASSIS_NODE, other, a),
-        403,
-        "forbidden",
-    );
-    refused(
-        "another namespace's status",
-        status(&agent, other, a, json!({"observedGeneration": 7})),
-        403,
-        "forbidden",
-    );
-    refused("Secrets", agent.try_get(SECRET, home, ""), 403, "forbidden");
-    refused(
-        "one Secret",
-        agent.try_get(SECRET, home, "ovn-client"),
-        403,
-        "forbidden",
-    );
-    refused("Nodes", agent.try_get(NODE, "", ""), 403, "forbidden");
-    let label = json!({"metadata": {"labels": {"openstack.c5c3.io/gateway": "true"}}});
-    refused(
-        "labelling its Node",
-        agent.try_merge(NODE, "", a, "", &label),
-        403,
-        "forbidden",
-    );
-    refused("pods", agent.try_get(POD, home, ""), 403, "forbidden");
-    refused(
-        "the OVNChassis",
-        agent.try_get(OVN_CHASSIS, home, CHASSIS),
-        403,
-        "forbidden",
-    );
-    assert_eq!(
-        (scene.stored(home, a), scene.stored(home, b)),
-        before,
-        "what was refused changed something"
-    );
+/// RBAC protects everything but the status, as well as other namespaces and other kinds.
+fn assert_rbac_restricts_agent(fixture: &Fixture, agent: &KubeApi) {
+    let namespace = &fixture.namespace;
+    let node = &fixture.node;
+
+    let spec = json!({"spec": {"park": true}});
+    let labels = json!({"metadata": {"labels": {"x": "y"}}});
+    assert_forbidden(agent.try_merge(OVN_CHASSIS_NODE, namespace, node, "", &spec));
+    assert_forbidden(agent.try_merge(OVN_CHASSIS_NODE, namespace, node, "", &labels));
+    assert_forbidden(apply(agent, namespace, node, "", spec));
+    assert_forbidden(agent.try_delete(OVN_CHASSIS_NODE, namespace, node));
+    assert_forbidden(agent.try_create(OVN_CHASSIS_NODE, namespace, new_chassis_node("x")));
+
+    let status = json!({"observedGeneration": 7});
+    assert_forbidden(agent.try_get(OVN_CHASSIS_NODE, &fixture.other_namespace, node));
+    assert_forbidden(patch_status(agent, &fixture.other_namespace, node, &status));
+
+    let gateway_label = json!({"metadata": {"labels": {"openstack.c5c3.io/gateway": "true"}}});
+    assert_forbidden(agent.try_get(SECRET, namespace, ""));
+    assert_forbidden(agent.try_get(SECRET, namespace, "ovn-client"));
+    assert_forbidden(agent.try_get(NODE, "", ""));
+    assert_forbidden(agent.try_merge(NODE, "", node, "", &gateway_label));
+    assert_forbidden(agent.try_get(POD, namespace, ""));
+    assert_forbidden(agent.try_get(OVN_CHASSIS, namespace, CHASSIS));
 }
 
 #[test]
-fn row11_the_policy_holds_where_rbac_was_given_too_widely() {
-    let scene = Scene::new("row11-wide");
-    let (home, other, [a, b]) = (&scene.home, &scene.other, &scene.nodes);
-    scene.add_chassis_node(other, a);
-    scene.agent();
-    // Somebody bound the agents' role once more: to this account in the other namespace, and to accounts of other names.
-    let subjects = ["drain-agent", "second-agent", "monitoring"]
-        .map(|name| json!({"kind": "ServiceAccount", "name": name, "namespace": home}));
-    let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": rbac::AGENT_CLUSTER_ROLE});
-    for namespace in [home, other] {
-        let binding =
-            json!({"metadata": {"name": "too-wide"}, "roleRef": role, "subjects": subjects});
-        scene.admin().create(ROLE_BINDING, namespace, binding);
+fn policy_limits_broad_role_binding() {
+    let fixture = Fixture::new("rbac-broad");
+    let Fixture {
+        namespace,
+        other_namespace,
+        node,
+        other_node,
+        ..
+    } = &fixture;
+    fixture.create_chassis_node(other_namespace, node);
+    fixture.wait_for_agent_client();
+
+    // An administrator also binds the agents' role in the other namespace, and to other accounts.
+    let subjects = [AGENT_ACCOUNT, "second-agent", "monitoring"]
+        .map(|name| json!({"kind": "ServiceAccount", "name": name, "namespace": namespace}));
+    let binding = json!({
+        "metadata": {"name": "too-broad"},
+        "roleRef": cluster_role_ref(rbac::AGENT_CLUSTER_ROLE),
+        "subjects": subjects,
+    });
+    for target in [namespace, other_namespace] {
+        fixture
+            .admin()
+            .create(ROLE_BINDING, target, binding.clone());
     }
     for account in ["second-agent", "monitoring"] {
-        scene.admin().create(
-            SERVICE_ACCOUNT,
-            home,
-            json!({"metadata": {"name": account}}),
-        );
+        fixture
+            .admin()
+            .create(SERVICE_ACCOUNT, namespace, named(account));
     }
-    let own = json!({"observedGeneration": 7});
-    let denied = "ovn-chassis-agent-own-node";
-    let agent = scene.with_token(home, "drain-agent", Some(a));
-    until("the wider rights to be in force", SOON, || {
-        agent
-            .try_get(OVN_CHASSIS_NODE, other, a)
-            .map_err(|e| e.to_string())
+    let agent = fixture.client(AGENT_ACCOUNT, Some(node));
+    until("the RoleBinding to take effect", SOON, || {
+        agent.try_get(OVN_CHASSIS_NODE, other_namespace, node)
     });
-    refused(
-        "its node's object in another namespace",
-        status(&agent, other, a, own.clone()),
-        422,
-        denied,
-    );
-    // Bound to no node, to another node, or of another name on the right node.
-    let unbound = scene.with_token(home, "drain-agent", None);
-    refused(
-        "a token bound to no node",
-        status(&unbound, home, a, own.clone()),
-        422,
+
+    let status = json!({"observedGeneration": 7});
+    assert_denied(patch_status(&agent, other_namespace, node, &status), POLICY);
+
+    let unbound = fixture.client(AGENT_ACCOUNT, None);
+    assert_denied(
+        patch_status(&unbound, namespace, node, &status),
         "is bound to no node",
     );
-    let elsewhere = scene.with_token(home, "drain-agent", Some(b));
-    refused(
-        "the agent of another node",
-        status(&elsewhere, home, a, own.clone()),
-        422,
-        denied,
-    );
+
+    let other_agent = fixture.client(AGENT_ACCOUNT, Some(other_node));
+    assert_denied(patch_status(&other_agent, namespace, node, &status), POLICY);
+
     for account in ["second-agent", "monitoring"] {
-        let api = scene.with_token(home, account, Some(a));
-        refused(
-            account,
-            status(&api, home, a, own.clone()),
-            422,
+        let client = fixture.client(account, Some(node));
+        assert_denied(
+            patch_status(&client, namespace, node, &status),
             "only system:serviceaccount:",
         );
     }
-    status(&elsewhere, home, b, own).expect("the agent of the other node writes the other node's");
+
+    patch_status(&other_agent, namespace, other_node, &status).unwrap();
 }
 
 #[test]
-fn row11_the_controller_passes_the_policy_and_has_no_rights_to_spare() {
-    let scene = Scene::new("row11-controller");
-    let (home, [a, _]) = (&scene.home, &scene.nodes);
-    scene.agent();
-    let file = scene.folder.join("controller.kubeconfig");
-    let user = "system:serviceaccount:ovn-chassis-system:ovn-chassis-controller";
-    scene.lane.kubeconfig_as(
-        &file,
-        user,
+fn controller_has_least_privilege() {
+    let fixture = Fixture::new("rbac-controller");
+    let namespace = &fixture.namespace;
+    let node = &fixture.node;
+    fixture.wait_for_agent_client();
+
+    let kubeconfig = fixture.directory.join("controller.kubeconfig");
+    fixture.lane.kubeconfig_as(
+        &kubeconfig,
+        "system:serviceaccount:ovn-chassis-system:ovn-chassis-controller",
         &["system:serviceaccounts", "system:authenticated"],
     );
-    let controller = KubeApi::from_kubeconfig(&file);
-    status(
-        &controller,
-        home,
-        a,
-        json!({"drain": {"phase": "MovingTraffic"}}),
-    )
-    .expect("the controller's part");
-    controller
-        .try_merge(
-            OVN_CHASSIS_NODE,
-            home,
-            a,
-            "",
-            &json!({"spec": {"gateway": true}}),
-        )
-        .expect("the specification");
-    controller
-        .try_merge(
-            NODE,
-            "",
-            a,
-            "",
-            &json!({"metadata": {"labels": {"ovn.openstack.c5c3.io/chassis-owner": "x"}}}),
-        )
-        .expect("the ownership label");
+    let controller = KubeApi::from_kubeconfig(&kubeconfig);
 
-    refused(
-        "listing Secrets",
-        controller.try_get(SECRET, home, ""),
-        403,
-        "forbidden",
-    );
-    refused(
-        "creating Nodes",
-        controller.try_create(NODE, "", json!({"metadata": {"name": "x"}})),
-        403,
-        "forbidden",
-    );
-    refused(
-        "deleting a Node",
-        controller.try_delete(NODE, "", a),
-        403,
-        "forbidden",
-    );
-    refused(
-        "deleting an OVNChassis",
-        controller.try_delete(OVN_CHASSIS, home, CHASSIS),
-        403,
-        "forbidden",
-    );
-    // It may grant the agents' role and no other.
-    let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"});
-    let binding = json!({"metadata": {"name": "more"}, "roleRef": role, "subjects": []});
-    refused(
-        "granting cluster-admin",
-        controller.try_create(ROLE_BINDING, home, binding),
-        403,
-        "forbidden",
-    );
-    let chassis: OVNChassis = serde_json::from_value(
-        controller
-            .try_get(OVN_CHASSIS, home, CHASSIS)
-            .expect("the OVNChassis"),
-    )
-    .unwrap();
-    let mut binding = serde_json::to_value(rbac::agent_role_binding(&chassis)).unwrap();
-    binding["metadata"]["name"] = json!("again");
+    let drain = json!({"drain": {"phase": "MovingTraffic"}});
+    patch_status(&controller, namespace, node, &drain).unwrap();
+    let spec = json!({"spec": {"gateway": true}});
     controller
-        .try_create(ROLE_BINDING, home, binding)
-        .expect("granting the agents' role, with the OVNChassis as owner");
+        .try_merge(OVN_CHASSIS_NODE, namespace, node, "", &spec)
+        .unwrap();
+    let owner = json!({"metadata": {"labels": {"ovn.openstack.c5c3.io/chassis-owner": "x"}}});
+    controller.try_merge(NODE, "", node, "", &owner).unwrap();
+
+    assert_forbidden(controller.try_get(SECRET, namespace, ""));
+    assert_forbidden(controller.try_create(NODE, "", named("x")));
+    assert_forbidden(controller.try_delete(NODE, "", node));
+    assert_forbidden(controller.try_delete(OVN_CHASSIS, namespace, CHASSIS));
+
+    // It may bind the agents' role, with the OVNChassis as the owner, and no other role.
+    let admin_binding = json!({
+        "metadata": {"name": "admin"},
+        "roleRef": cluster_role_ref("cluster-admin"),
+        "subjects": [],
+    });
+    assert_forbidden(controller.try_create(ROLE_BINDING, namespace, admin_binding));
+
+    let chassis = controller.try_get(OVN_CHASSIS, namespace, CHASSIS).unwrap();
+    let chassis: OVNChassis = serde_json::from_value(chassis).unwrap();
+    let mut agent_binding = serde_json::to_value(rbac::agent_role_binding(&chassis)).unwrap();
+    agent_binding["metadata"]["name"] = json!("second");
+    controller
+        .try_create(ROLE_BINDING, namespace, agent_binding)
+        .unwrap();
 }

@@ -1,30 +1,31 @@
 //! An OVNCentral with CobaltCore's defaults: internal IP addresses and DNS-only certificates.
+
 use serde_json::{Value, json};
 
 use test_support::central::Shape;
 use test_support::kube_api::{OVN_CENTRAL, OVN_CHASSIS};
 use test_support::world::{GATEWAY_LABEL, World};
 
-fn publish(world: &World, status: Value) {
+fn publish_status(world: &World, status: Value) {
     world
         .kube
         .merge_status(OVN_CENTRAL, &world.namespace, &world.central_name, status);
 }
 
 #[test]
-fn nodes_follow_published_addresses() {
+fn nodes_use_published_addresses() {
     const NODE: &str = "published-a";
     let mut world = World::ready("published", Shape::default().without_northd(), &[NODE], &[]);
     let internal = world.central.southbound.addresses();
     world.node(NODE).wait_external_id("ovn-remote", &internal);
 
     let relay = "ssl:192.0.2.1:6642";
-    publish(&world, json!({"relayAddress": relay}));
+    publish_status(&world, json!({"relayAddress": relay}));
     world.node(NODE).wait_external_id("ovn-remote", relay);
 
     // Cleared addresses do not reach the node, even if a new leader writes other settings.
     let cleared = json!({"internalDbAddress": ""});
-    publish(
+    publish_status(
         &world,
         json!({"northbound": cleared, "southbound": cleared, "relayAddress": ""}),
     );
@@ -42,8 +43,8 @@ fn nodes_follow_published_addresses() {
     world.node(NODE).wait_external_id("ovn-encap-type", "vxlan");
     assert_eq!(world.node(NODE).external_id("ovn-remote"), relay);
 
-    // Node ports are ignored.
-    publish(
+    // NodePort addresses are ignored.
+    publish_status(
         &world,
         json!({"southbound": {"dbAddress": "ssl:192.0.2.2:30642"}}),
     );
@@ -51,7 +52,7 @@ fn nodes_follow_published_addresses() {
     world.node(NODE).wait_external_id("ovn-remote", &internal);
 
     let listener = "ssl:192.0.2.3:16642";
-    publish(&world, json!({"relayAddress": relay}));
+    publish_status(&world, json!({"relayAddress": relay}));
     let patch = json!({"spec": {"centralRef": {"southboundForNodes": listener}}});
     world
         .kube
@@ -66,7 +67,7 @@ fn publish_failure(world: &World, failing: &str) {
         let status = if is_failing { "False" } else { "True" };
         json!({"type": type_, "status": status, "reason": "Test", "message": failing})
     });
-    publish(world, json!({"conditions": conditions}));
+    publish_status(world, json!({"conditions": conditions}));
 }
 
 #[test]
@@ -94,11 +95,9 @@ fn failed_backup_does_not_block_nodes() {
 fn rejects_certificate_of_another_service() {
     let mut world = World::new("impostor", Shape::default().with_relay().without_northd());
     // The relay serves the same database, with a certificate from the same CA.
-    let relay = format!(
-        "ssl:127.0.0.1:{}",
-        world.central.relay.as_ref().unwrap().proxy.port
-    );
-    publish(&world, json!({"southbound": {"internalDbAddress": relay}}));
+    let relay_port = world.central.relay.as_ref().unwrap().proxy.port;
+    let relay = format!("ssl:127.0.0.1:{relay_port}");
+    publish_status(&world, json!({"southbound": {"internalDbAddress": relay}}));
     world.create_chassis(json!({}));
     world.start_controller(&[], &[]);
 

@@ -1,6 +1,8 @@
-//! A certificate for each node: a real cert-manager signs it, and real databases judge what it opens.
+//! Per-node certificates, signed by a real cert-manager and checked by real OVN databases.
+
+use std::fs::{self, File};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::{Value, json};
@@ -9,7 +11,7 @@ use crate::host_options::annotate_hostname;
 use test_support::central::Shape;
 use test_support::control_plane::base64;
 use test_support::daemon::{Daemon, Program, run};
-use test_support::kube_api::{self, Kind, OVN_CHASSIS_NODE, SECRET};
+use test_support::kube_api::{self, DAEMON_SET, Kind, OVN_CHASSIS_NODE, SECRET};
 use test_support::node::SimNode;
 use test_support::pki::{CertificateAuthority, TlsFiles};
 use test_support::world::{CHASSIS_LABEL, SOON, World};
@@ -21,44 +23,53 @@ const ISSUER: Kind = Kind {
     plural: "issuers",
     namespaced: true,
 };
-const REQUEST: Kind = Kind {
+const CERTIFICATE_REQUEST: Kind = Kind {
     api_version: "cert-manager.io/v1",
     kind: "CertificateRequest",
     plural: "certificaterequests",
     namespaced: true,
 };
 
-/// Databases as docs/security.md wants them, and an OVNChassis whose nodes have certificates of their own.
-struct Scene {
+/// Longer than the `--timeout` that the commands get.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(7);
+/// More than two thirds of a certificate's lifetime, so the agent renews a key of this age.
+const RENEWAL_THRESHOLD: Duration = Duration::from_secs(61 * 86_400);
+
+/// Databases set up as in `docs/security.md`, and an OVNChassis with `spec.nodeCertificates`.
+struct Fixture {
     world: World,
     /// Signs the nodes' certificates.
-    authority: CertificateAuthority,
-    /// Of the Southbound's connection with the role.
-    port: u16,
+    node_ca: CertificateAuthority,
+    /// The Southbound listener with the RBAC role `ovn-controller`.
+    rbac_port: u16,
     cert_manager: Option<Daemon>,
 }
 
-impl Scene {
+impl Fixture {
     fn new(test: &str, nodes: &[&str]) -> Self {
         let world = World::new(test, Shape::default());
-        let port = scratch::free_port();
-        let mut scene = Self {
+        let rbac_port = scratch::free_port();
+        let mut fixture = Self {
             world,
-            authority: CertificateAuthority::new("nodes"),
-            port,
+            node_ca: CertificateAuthority::new("nodes"),
+            rbac_port,
             cert_manager: None,
         };
-        scene.let_nodes_in();
-        let role = format!("pssl:{port}:127.0.0.1");
-        scene
-            .world
+        fixture.trust_node_ca();
+
+        let world = &mut fixture.world;
+        let listener = format!("pssl:{rbac_port}:127.0.0.1");
+        world
             .central
-            .sbctl(&["set-connection", "role=ovn-controller", &role]);
-        let world = &mut scene.world;
+            .sbctl(&["set-connection", "role=ovn-controller", &listener]);
         world.create_chassis(json!({
-            "centralRef": {"name": "central", "southboundForNodes": format!("ssl:127.0.0.1:{port}")},
+            "centralRef": {
+                "name": "central",
+                "southboundForNodes": format!("ssl:127.0.0.1:{rbac_port}"),
+            },
             "nodeCertificates": {"issuerRef": {"name": "nodes"}},
         }));
+
         for node in nodes {
             world.add_node(node, true, false);
         }
@@ -67,107 +78,103 @@ impl Scene {
             world.start_agent(node);
             world.wait_applied(node);
         }
-        scene
+        fixture
     }
 
-    /// The Southbound trusts the nodes' authority as well, the Northbound does not.
-    fn let_nodes_in(&mut self) {
-        let trusted = self.world.folder.join("southbound-ca.crt");
-        std::fs::write(
-            &trusted,
-            format!(
-                "{}{}",
-                self.world.central.authority.certificate, self.authority.certificate
-            ),
-        )
-        .unwrap();
+    /// Restarts the Southbound database so that it trusts the central's CA and the current node CA.
+    /// The Northbound database trusts only the former.
+    fn trust_node_ca(&mut self) {
+        let bundle_path = self.world.folder.join("southbound-ca.crt");
+        let bundle = format!(
+            "{}{}",
+            self.world.central.authority.certificate, self.node_ca.certificate
+        );
+        fs::write(&bundle_path, bundle).unwrap();
+
         for member in &mut self.world.central.southbound.members {
             member.daemon.kill();
-            let arguments = &mut member.daemon.program.arguments;
-            arguments.retain(|argument| {
-                !argument.starts_with("--ca-cert=") && !argument.starts_with("--remote=db:")
-            });
-            arguments.push(format!("--ca-cert={}", trusted.display()));
-            arguments.push("--remote=db:OVN_Southbound,SB_Global,connections".to_owned());
+            let args = &mut member.daemon.program.arguments;
+            args.retain(|arg| !arg.starts_with("--ca-cert=") && !arg.starts_with("--remote=db:"));
+            args.push(format!("--ca-cert={}", bundle_path.display()));
+            args.push("--remote=db:OVN_Southbound,SB_Global,connections".to_owned());
             member.daemon.start_again();
         }
-        until("the Southbound to serve", SOON, || {
+        until("the Southbound database to respond", SOON, || {
             self.world.central.try_sbctl(&["show"])
         });
     }
 
     fn install_cert_manager(&mut self) {
-        let (program, plane) = (binaries::cert_manager(), &self.world.lane);
-        let crds = program.with_file_name("crds").display().to_string();
+        let binary = binaries::cert_manager();
+        let plane = &self.world.lane;
+
+        let crds = binary.with_file_name("crds").display().to_string();
         plane
             .kubectl(&["apply", "--server-side", "-f", &crds])
-            .expect("the API server takes cert-manager's CRDs");
+            .unwrap();
+        let established = "--for=condition=established";
         plane
-            .kubectl(&[
-                "wait",
-                "--for=condition=established",
-                "crd",
-                "--all",
-                "--timeout=30s",
-            ])
-            .expect("established");
-        let daemon = Program::new("cert-manager", program, self.world.folder.path())
+            .kubectl(&["wait", established, "crd", "--all", "--timeout=30s"])
+            .unwrap();
+
+        let daemon = Program::new("cert-manager", binary, self.world.folder.path())
             .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
             .start();
         self.cert_manager = Some(daemon);
     }
 
-    /// The Issuer `nodes`, with the authority that the scene has now.
-    fn write_issuer(&self) {
-        let (kube, namespace) = (&self.world.kube, &self.world.namespace);
-        let [certificate, key] = [self.authority.certificate.clone(), self.authority.key()]
-            .map(|pem| base64(pem.as_bytes()));
-        let data = json!({"tls.crt": certificate, "tls.key": key});
+    /// Creates or updates the Issuer `nodes` so that it signs with the current node CA.
+    fn apply_issuer(&self) {
+        let kube = &self.world.kube;
+        let namespace = &self.world.namespace;
+        let data = json!({
+            "tls.crt": base64(self.node_ca.certificate.as_bytes()),
+            "tls.key": base64(self.node_ca.key().as_bytes()),
+        });
+
         if kube.get(SECRET, namespace, "nodes-ca").is_some() {
-            kube.merge(SECRET, namespace, "nodes-ca", json!({ "data": data }));
+            kube.merge(SECRET, namespace, "nodes-ca", json!({"data": data}));
             return;
         }
-        kube.create(
-            SECRET,
-            namespace,
-            json!({"metadata": {"name": "nodes-ca"}, "type": "Opaque", "data": data}),
-        );
-        kube.create(
-            ISSUER,
-            namespace,
-            json!({"metadata": {"name": "nodes"}, "spec": {"ca": {"secretName": "nodes-ca"}}}),
-        );
+
+        let secret = json!({"metadata": {"name": "nodes-ca"}, "type": "Opaque", "data": data});
+        kube.create(SECRET, namespace, secret);
+        let spec = json!({"ca": {"secretName": "nodes-ca"}});
+        let issuer = json!({"metadata": {"name": "nodes"}, "spec": spec});
+        kube.create(ISSUER, namespace, issuer);
     }
 
-    fn condition(&self, node: &str) -> String {
-        kube_api::show_condition(
-            &self.world.chassis_node(node).unwrap_or_default(),
-            "CertificateReady",
-        )
+    fn list_requests(&self) -> Vec<Value> {
+        self.world
+            .kube
+            .list(CERTIFICATE_REQUEST, &self.world.namespace, "")
+    }
+
+    /// Returns the node's `CertificateReady` condition as text.
+    fn certificate_condition(&self, node: &str) -> String {
+        let chassis_node = self.world.chassis_node(node).unwrap_or_default();
+        kube_api::show_condition(&chassis_node, "CertificateReady")
     }
 
     #[track_caller]
-    fn wait_certificate(&self, node: &str) {
+    fn wait_for_certificate(&self, node: &str) {
         until(&format!("{node} to have a certificate"), SOON, || {
-            let (shown, record) = (
-                self.condition(node),
-                self.world.record(node).unwrap_or_default(),
-            );
-            if shown.starts_with("CertificateReady=True") {
-                Ok(())
-            } else {
-                Err(format!("{shown}; {record}"))
+            let condition = self.certificate_condition(node);
+            if condition.starts_with("CertificateReady=True") {
+                return Ok(());
             }
+            let record = self.world.record(node).unwrap_or_default();
+            Err(format!("{condition}; {record}"))
         });
     }
 
-    /// Waits until the controller says why a node has no certificate.
+    /// Waits until the controller reports why the node's certificate is not signed.
     #[track_caller]
-    fn wait_said(&self, node: &str, words: &str) {
-        until(&format!("{node} to say {words:?}"), SOON, || {
+    fn wait_for_signing_error(&self, node: &str, expected: &str) {
+        until(&format!("{node} to report {expected:?}"), SOON, || {
             let record = self.world.record(node).unwrap_or_default();
-            let said = record["message"].as_str().unwrap_or_default();
-            if record["reason"] == "CertificateNotSigned" && said.contains(words) {
+            let message = record["message"].as_str().unwrap_or_default();
+            if record["reason"] == "CertificateNotSigned" && message.contains(expected) {
                 Ok(())
             } else {
                 Err(record.to_string())
@@ -176,7 +183,7 @@ impl Scene {
     }
 
     #[track_caller]
-    fn wait_registered(&self, id: &str) {
+    fn wait_for_registration(&self, id: &str) {
         until(&format!("{id} to register"), SOON, || {
             let names = self.world.central.chassis_names();
             if names.iter().any(|name| name == id) {
@@ -187,81 +194,109 @@ impl Scene {
         });
     }
 
-    /// ovn-sbctl on the nodes' connection, with somebody's certificate.
-    fn sbctl_as(&self, who: &TlsFiles, arguments: &[&str]) -> Result<String, String> {
-        let mut tool = Command::new("ovn-sbctl");
-        tool.arg(format!("--db=ssl:127.0.0.1:{}", self.port))
-            .args(who.ovs_arguments())
+    /// Runs `ovn-sbctl` on the nodes' listener with the given client certificate.
+    fn sbctl_as(&self, client: &TlsFiles, args: &[&str]) -> Result<String, String> {
+        let mut command = Command::new("ovn-sbctl");
+        command
+            .arg(format!("--db=ssl:127.0.0.1:{}", self.rbac_port))
+            .args(client.ovs_arguments())
             .arg("--timeout=5")
-            .args(arguments);
-        run(&mut tool, Duration::from_secs(7))
+            .args(args);
+        run(&mut command, COMMAND_TIMEOUT)
     }
 
-    /// The chassis that has a port, by its system-id.
-    fn holder(&self, port: &str) -> String {
-        let (central, port) = (&self.world.central, format!("logical_port={port}"));
-        let chassis = central
-            .sbctl(&[
-                "--bare",
-                "--no-headings",
-                "--columns=chassis",
-                "find",
-                "port_binding",
-                &port,
-            ])
-            .trim()
-            .to_owned();
-        if chassis.is_empty() {
-            chassis
-        } else {
-            central.sbctl(&["get", "chassis", &chassis, "name"])
+    /// Lists the Northbound database's switches with the given client certificate.
+    fn read_northbound_as(&self, client: &TlsFiles) -> Result<String, String> {
+        let addresses = self.world.central.northbound.addresses();
+        let mut command = Command::new("ovn-nbctl");
+        command
+            .arg(format!("--db={addresses}"))
+            .args(client.ovs_arguments())
+            .args(["--timeout=5", "ls-list"]);
+        run(&mut command, COMMAND_TIMEOUT)
+    }
+
+    /// Returns the system-id of the chassis to which a port is bound.
+    fn bound_chassis(&self, port: &str) -> Option<String> {
+        let central = &self.world.central;
+        let uuid = central.sbctl(&[
+            "--bare",
+            "--no-headings",
+            "--columns=chassis",
+            "find",
+            "port_binding",
+            &format!("logical_port={port}"),
+        ]);
+        let uuid = uuid.trim();
+        if uuid.is_empty() {
+            return None;
         }
+
+        let name = central.sbctl(&["get", "chassis", uuid, "name"]);
+        Some(name.trim().trim_matches('"').to_owned())
     }
 
     #[track_caller]
-    fn wait_holder(&self, port: &str, id: &str) {
-        until(&format!("{id} to have {port}"), SOON, || {
-            let holder = self.holder(port);
-            if holder.trim().trim_matches('"') == id {
-                Ok(())
-            } else {
-                Err(format!("{holder:?} has it"))
+    fn wait_for_binding(&self, port: &str, id: &str) {
+        until(&format!("{id} to bind {port}"), SOON, || {
+            match self.bound_chassis(port) {
+                Some(chassis) if chassis == id => Ok(()),
+                other => Err(format!("bound to {other:?}")),
             }
         });
     }
 }
 
-/// The container of ovn-controller, as the DaemonSet starts it.
+/// Starts the entrypoint of the ovn-controller container, as the DaemonSet does.
 fn start_ovn_controller(node: &SimNode) -> Daemon {
-    let path = |path: &std::path::Path| path.display().to_string();
-    Program::new("ovn-controller", binaries::ovn_chassis(), &node.folder)
+    let mut container = Program::new("ovn-controller", binaries::ovn_chassis(), &node.folder)
         .args(["hook", "start", "ovn-controller"])
-        .env("POD_UID", &node.pod_uid)
-        .env("OVS_RUNDIR", path(&node.ovs_rundir))
-        .env("OVN_RUNDIR", path(&node.ovn_rundir))
-        .env("OVS_DBDIR", path(&node.folder))
-        .env("OVN_CHASSIS_RUN_DIR", path(&node.run_dir))
-        .env(
-            "OVN_CHASSIS_CERTIFICATE_DIR",
-            path(&node.run_dir.join("tls")),
-        )
-        .start()
+        .env("POD_UID", &node.pod_uid);
+    for (variable, path) in [
+        ("OVS_RUNDIR", &node.ovs_rundir),
+        ("OVN_RUNDIR", &node.ovn_rundir),
+        ("OVS_DBDIR", &node.folder),
+        ("OVN_CHASSIS_RUN_DIR", &node.run_dir),
+        ("OVN_CHASSIS_CERTIFICATE_DIR", &node.run_dir.join("tls")),
+    ] {
+        container = container.env(variable, path.display().to_string());
+    }
+    container.start()
+}
+
+fn read_private_key(node: &SimNode) -> String {
+    fs::read_to_string(node.own_certificate().key).unwrap()
+}
+
+/// Returns a PEM certificate signing request for a new key.
+fn generate_csr(common_name: &str) -> String {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
+
+    let key = KeyPair::generate().unwrap();
+    params.serialize_request(&key).unwrap().pem().unwrap()
 }
 
 #[track_caller]
-fn refused(what: &str, answer: Result<String, String>, words: &str) {
-    let said = answer.expect_err(what);
-    assert!(said.contains(words), "{what}: {said}");
+fn assert_rejected(result: Result<String, String>, expected: &str) {
+    let error = result.expect_err("the transaction should be rejected");
+    assert!(error.contains(expected), "{error}");
 }
 
 #[test]
-fn a_node_registers_with_a_key_of_its_own_that_opens_nothing_but_its_own_rows() {
-    let [a, b] = ["own-a", "own-b"];
-    let mut scene = Scene::new("own", &[a, b]);
-    let [id_a, id_b] = [a, b].map(|node| scene.world.recorded_system_id(node));
-    let _switch = scene.world.node(a).start_vswitchd();
-    let controllers = [a, b].map(|node| start_ovn_controller(scene.world.node(node)));
-    until("the first start to wait for its certificate", SOON, || {
+fn key_grants_access_to_own_rows_only() {
+    let node_a = "own-a";
+    let node_b = "own-b";
+    let mut fixture = Fixture::new("own", &[node_a, node_b]);
+    let id_a = fixture.world.recorded_system_id(node_a);
+    let id_b = fixture.world.recorded_system_id(node_b);
+    let _vswitchd = fixture.world.node(node_a).start_vswitchd();
+    let controllers = [node_a, node_b].map(|node| start_ovn_controller(fixture.world.node(node)));
+
+    until("the entrypoint to wait for a certificate", SOON, || {
         let log = controllers[0].log();
         if log.contains("waiting for this node's own certificate") {
             Ok(())
@@ -269,150 +304,118 @@ fn a_node_registers_with_a_key_of_its_own_that_opens_nothing_but_its_own_rows() 
             Err(log)
         }
     });
-    assert!(
-        scene.condition(a).contains("WaitingForCertificate"),
-        "{}",
-        scene.condition(a)
-    );
-    assert!(scene.world.central.chassis_names().is_empty());
-    scene.install_cert_manager();
-    scene.write_issuer();
-    for (node, id) in [(a, &id_a), (b, &id_b)] {
-        scene.wait_certificate(node);
-        scene.wait_registered(id);
+    let condition = fixture.certificate_condition(node_a);
+    assert!(condition.contains("WaitingForCertificate"), "{condition}");
+    assert!(fixture.world.central.chassis_names().is_empty());
+
+    fixture.install_cert_manager();
+    fixture.apply_issuer();
+    for (node, id) in [(node_a, &id_a), (node_b, &id_b)] {
+        fixture.wait_for_certificate(node);
+        fixture.wait_for_registration(id);
     }
 
-    // It works: a virtual machine's port and a gateway port.
-    let world = &scene.world;
+    // The node can bind a VM port and a gateway port.
+    let world = &fixture.world;
     world
         .central
         .nbctl(&["ls-add", "ls0", "--", "lsp-add", "ls0", "vm0"]);
-    let port = [
-        "--may-exist",
-        "add-port",
-        "br-int",
-        "vm0",
-        "--",
-        "set",
-        "interface",
-        "vm0",
-        "external_ids:iface-id=vm0",
-    ];
-    until("br-int to take a port", SOON, || {
-        world.node(a).try_vsctl(&port)
+    let add_port = "--may-exist add-port br-int vm0 -- set interface vm0 external_ids:iface-id=vm0";
+    let add_port: Vec<&str> = add_port.split(' ').collect();
+    until("br-int to exist", SOON, || {
+        world.node(node_a).try_vsctl(&add_port)
     });
-    scene.wait_holder("vm0", &id_a);
+    fixture.wait_for_binding("vm0", &id_a);
     world.seed_gateway_ports("lr0", 1, &[(&id_a, 1)]);
-    scene.wait_holder("cr-lr0-p0", &id_a);
+    fixture.wait_for_binding("cr-lr0-p0", &id_a);
 
-    // What the key of another node opens, and the administrator's on the same connection.
-    let stolen = world.node(b).own_certificate();
-    let change = |id: &str| scene.sbctl_as(&stolen, &["set", "chassis", id, "other_config:test=1"]);
-    change(&id_b).expect("a node may change its own row");
-    refused("another node's row is changed", change(&id_a), "RBAC rules");
-    let delete = |who: &TlsFiles| scene.sbctl_as(who, &["chassis-del", &id_a]);
-    refused(
-        "another node's row is deleted",
-        delete(&stolen),
-        "prohibit row deletion",
-    );
-    refused(
-        "the administrator deletes it on the nodes' connection",
-        delete(&world.central.client),
-        "prohibit row deletion",
-    );
-    let northbound = |who: &TlsFiles| {
-        let mut tool = Command::new("ovn-nbctl");
-        tool.arg(format!("--db={}", world.central.northbound.addresses()))
-            .args(who.ovs_arguments());
-        run(
-            tool.args(["--timeout=5", "ls-list"]),
-            Duration::from_secs(7),
-        )
-    };
-    northbound(&world.central.client).expect("the administrator reads the Northbound");
-    northbound(&stolen).expect_err("a node reads the Northbound");
-
-    // Neither the key nor the Secret of the central is where others could read them.
-    let object = world.chassis_node(a).unwrap().to_string();
-    assert!(
-        object.contains("BEGIN CERTIFICATE") && !object.contains("PRIVATE KEY"),
-        "{object}"
-    );
-    let set = format!("{}-ovn-controller", world.chassis);
-    let set = world
-        .kube
-        .get(kube_api::DAEMON_SET, &world.namespace, &set)
+    // A node can change its own row, but not that of another node.
+    let key_b = world.node(node_b).own_certificate();
+    let setting = "other_config:test=1";
+    fixture
+        .sbctl_as(&key_b, &["set", "chassis", &id_b, setting])
         .unwrap();
-    assert!(
-        !set["spec"]["template"].to_string().contains("secretName"),
-        "{set}"
+    assert_rejected(
+        fixture.sbctl_as(&key_b, &["set", "chassis", &id_a, setting]),
+        "RBAC rules",
     );
+
+    // On the nodes' listener, not even the administrator can delete a row.
+    let admin_key = &world.central.client;
+    for client in [&key_b, admin_key] {
+        assert_rejected(
+            fixture.sbctl_as(client, &["chassis-del", &id_a]),
+            "prohibit row deletion",
+        );
+    }
+
+    fixture.read_northbound_as(admin_key).unwrap();
+    fixture.read_northbound_as(&key_b).unwrap_err();
+
+    // The private key stays on the node, and the pods do not mount the central's Secret.
+    let object = world.chassis_node(node_a).unwrap().to_string();
+    assert!(object.contains("BEGIN CERTIFICATE"), "{object}");
+    assert!(!object.contains("PRIVATE KEY"), "{object}");
+    let name = format!("{}-ovn-controller", world.chassis);
+    let daemon_set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
+    let template = daemon_set["spec"]["template"].to_string();
+    assert!(!template.contains("secretName"), "{template}");
 }
 
 #[test]
-fn a_node_leaves_and_gets_its_role_back_with_its_own_certificate() {
-    let node = "back-a";
-    let mut scene = Scene::new("back", &[node]);
-    let id = scene.world.recorded_system_id(node);
-    scene.install_cert_manager();
-    scene.write_issuer();
-    let mut controller = start_ovn_controller(scene.world.node(node));
-    scene.wait_registered(&id);
-    let key = || std::fs::read_to_string(scene.world.node(node).own_certificate().key).unwrap();
-    let before = key();
-    // No kubelet ends it here once the node leaves.
+fn rejoining_node_reuses_its_key() {
+    let node = "rejoin-a";
+    let mut fixture = Fixture::new("rejoin", &[node]);
+    let id = fixture.world.recorded_system_id(node);
+    fixture.install_cert_manager();
+    fixture.apply_issuer();
+    let world = &fixture.world;
+    let mut controller = start_ovn_controller(world.node(node));
+    fixture.wait_for_registration(&id);
+    let key = read_private_key(world.node(node));
+
+    // There is no kubelet to stop the container when the node leaves.
     controller.terminate(SOON);
-    scene.world.label(node, &[(CHASSIS_LABEL, None)]);
-    scene.world.wait_forgotten(node);
-    assert!(
-        scene.world.central.chassis_names().is_empty(),
-        "the controller deletes rows on a connection without the role"
-    );
+    world.label(node, &[(CHASSIS_LABEL, None)]);
+    world.wait_forgotten(node);
+    // The controller can delete the row because it uses the listener without an RBAC role.
+    assert!(world.central.chassis_names().is_empty());
 
-    scene.world.label(node, &[(CHASSIS_LABEL, Some("true"))]);
-    scene.world.wait_applied(node);
+    world.label(node, &[(CHASSIS_LABEL, Some("true"))]);
+    world.wait_applied(node);
     controller.start_again();
-    scene.wait_registered(&id);
-    scene.wait_certificate(node);
-    assert_eq!(
-        key(),
-        before,
-        "a certificate that is good for long is used again"
-    );
+    fixture.wait_for_registration(&id);
+    fixture.wait_for_certificate(node);
+    assert_eq!(read_private_key(world.node(node)), key);
 }
 
 #[test]
-fn a_node_waits_for_an_issuer_that_is_away_and_says_for_which() {
-    let node = "away-a";
-    let mut scene = Scene::new("away", &[node]);
-    // Another test may have installed it on this API server.
-    let crd = [
-        "delete",
-        "crd",
-        "certificaterequests.cert-manager.io",
-        "--ignore-not-found",
-    ];
-    scene
+fn missing_issuer_is_reported() {
+    let node = "no-issuer-a";
+    let mut fixture = Fixture::new("no-issuer", &[node]);
+    // An earlier test may have installed the CRD on this API server.
+    let crd = "certificaterequests.cert-manager.io";
+    fixture
         .world
         .lane
-        .kubectl(&crd)
-        .expect("kubectl deletes a CRD");
-    scene.wait_said(node, "cert-manager is not installed");
-    scene.install_cert_manager();
-    scene.wait_said(node, "Issuer.cert-manager.io/nodes");
-    let request = || scene.world.kube.list(REQUEST, &scene.world.namespace, "");
-    let first = request()[0]["metadata"]["uid"].clone();
-    assert!(scene.world.controllers[0].is_running());
-    scene.write_issuer();
-    scene.wait_certificate(node);
-    let all = request();
-    assert!(
-        all.len() == 1 && all[0]["metadata"]["uid"] == first,
-        "one request was enough: {all:?}"
-    );
-    until("the node to be as desired", SOON, || {
-        let record = scene.world.record(node).unwrap_or_default();
+        .kubectl(&["delete", "crd", crd, "--ignore-not-found"])
+        .unwrap();
+    fixture.wait_for_signing_error(node, "cert-manager is not installed");
+
+    fixture.install_cert_manager();
+    fixture.wait_for_signing_error(node, "Issuer.cert-manager.io/nodes");
+    let first_uid = fixture.list_requests()[0]["metadata"]["uid"].clone();
+    assert!(fixture.world.controllers[0].is_running());
+
+    // The pending request is signed, and no second one is created.
+    fixture.apply_issuer();
+    fixture.wait_for_certificate(node);
+    let requests = fixture.list_requests();
+    assert_eq!(requests.len(), 1, "{requests:?}");
+    assert_eq!(requests[0]["metadata"]["uid"], first_uid);
+
+    until("the node to be up to date", SOON, || {
+        let record = fixture.world.record(node).unwrap_or_default();
         if record["reason"] == "UpToDate" {
             Ok(())
         } else {
@@ -422,131 +425,114 @@ fn a_node_waits_for_an_issuer_that_is_away_and_says_for_which() {
 }
 
 #[test]
-fn an_agent_gets_no_certificate_for_another_nodes_id() {
-    let [thief, victim] = ["thief-a", "victim-a"];
-    let mut scene = Scene::new("thief", &[thief, victim]);
-    scene.install_cert_manager();
-    scene.write_issuer();
-    scene.wait_certificate(thief);
-    let world = &mut scene.world;
-    let id = world.recorded_system_id(victim);
-    world.node_mut(thief).agent.as_mut().unwrap().kill();
-    let signed = world.chassis_node(thief).unwrap()["spec"]["certificate"]["signed"].clone();
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, id.as_str());
-    let request = params
-        .serialize_request(&KeyPair::generate().unwrap())
-        .unwrap()
-        .pem()
-        .unwrap();
-    let status = json!({"certificateRequest": request});
+fn rejects_csr_for_another_node() {
+    let attacker = "attacker-a";
+    let victim = "victim-a";
+    let mut fixture = Fixture::new("forged-csr", &[attacker, victim]);
+    fixture.install_cert_manager();
+    fixture.apply_issuer();
+    fixture.wait_for_certificate(attacker);
+    let victim_id = fixture.world.recorded_system_id(victim);
+    let agent = fixture.world.node_mut(attacker).agent.as_mut().unwrap();
+    agent.kill();
+
+    let world = &fixture.world;
+    let before = world.chassis_node(attacker).unwrap();
+    let csr = generate_csr(&victim_id);
+    let status = json!({"certificateRequest": csr});
     world
         .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, thief, status);
-    scene.wait_said(thief, &id);
-    let world = &scene.world;
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, attacker, status);
+    fixture.wait_for_signing_error(attacker, &victim_id);
+
+    let after = world.chassis_node(attacker).unwrap();
     assert_eq!(
-        world.chassis_node(thief).unwrap()["spec"]["certificate"]["signed"],
-        signed
+        after["spec"]["certificate"]["signed"],
+        before["spec"]["certificate"]["signed"]
     );
-    let passed_on = |found: &Value| found["spec"]["request"] == json!(base64(request.as_bytes()));
-    assert!(
-        !world
-            .kube
-            .list(REQUEST, &world.namespace, "")
-            .iter()
-            .any(passed_on),
-        "it went to cert-manager"
-    );
+    // The request never reached cert-manager.
+    for request in fixture.list_requests() {
+        assert_ne!(request["spec"]["request"], base64(csr.as_bytes()));
+    }
 }
 
 #[test]
-fn a_certificate_is_renewed_and_ovn_controller_uses_the_new_one() {
+fn renewed_certificate_is_used() {
     let node = "renewal-a";
-    let mut scene = Scene::new("renewal", &[node]);
-    let id = scene.world.recorded_system_id(node);
-    scene.install_cert_manager();
-    scene.write_issuer();
-    let controller = start_ovn_controller(scene.world.node(node));
-    scene.wait_registered(&id);
-    let files = scene.world.node(node).own_certificate();
-    let before = std::fs::read_to_string(&files.key).unwrap();
+    let mut fixture = Fixture::new("renewal", &[node]);
+    let id = fixture.world.recorded_system_id(node);
+    fixture.install_cert_manager();
+    fixture.apply_issuer();
+    let mut controller = start_ovn_controller(fixture.world.node(node));
+    fixture.wait_for_registration(&id);
+    let old_key = read_private_key(fixture.world.node(node));
 
-    // Another authority signs the next one, and two thirds of the first one's life are over.
-    scene.authority = CertificateAuthority::new("the next nodes");
-    scene.write_issuer();
-    let old = std::time::SystemTime::now() - Duration::from_secs(61 * 86_400);
-    std::fs::File::options()
-        .write(true)
-        .open(&files.key)
-        .unwrap()
-        .set_modified(old)
+    // Switch the issuer to a new CA, and backdate the key so that it is due for renewal.
+    fixture.node_ca = CertificateAuthority::new("rotated nodes");
+    fixture.apply_issuer();
+    let key_path = fixture.world.node(node).own_certificate().key;
+    let key_file = File::options().write(true).open(&key_path).unwrap();
+    key_file
+        .set_modified(SystemTime::now() - RENEWAL_THRESHOLD)
         .unwrap();
-    let agent = scene.world.node_mut(node).agent.as_mut().unwrap();
+    let agent = fixture.world.node_mut(node).agent.as_mut().unwrap();
     agent.kill();
     agent.start_again();
-    until("another certificate", SOON, || {
-        let now = std::fs::read_to_string(&files.key).unwrap();
-        if now != before {
-            Ok(())
+
+    until("a new key", SOON, || {
+        if fs::read_to_string(&key_path).unwrap() == old_key {
+            Err(fixture.certificate_condition(node))
         } else {
-            Err(scene.condition(node))
+            Ok(())
         }
     });
-    scene.wait_certificate(node);
-    // The old authority is worth nothing any more: only with the new certificate does it get in again.
-    scene.let_nodes_in();
-    until(
-        "ovn-controller to be connected with the new certificate",
-        SOON,
-        || {
-            scene
-                .world
-                .central
-                .sbctl(&["--if-exists", "chassis-del", &id]);
-            std::thread::sleep(Duration::from_millis(500));
-            let names = scene.world.central.chassis_names();
-            if names == [id.clone()] {
-                Ok(())
-            } else {
-                Err(format!("{names:?}: {}", controller.log_tail(5)))
-            }
-        },
-    );
-    assert!(controller.pid().is_some() && !controller.log().contains("exited unexpectedly"));
+    fixture.wait_for_certificate(node);
+
+    // The old CA is no longer trusted, so only the new certificate can register the chassis again.
+    fixture.trust_node_ca();
+    let central = &fixture.world.central;
+    central.sbctl(&["--if-exists", "chassis-del", &id]);
+    until("ovn-controller to register again", SOON, || {
+        let names = central.chassis_names();
+        if names == [id.as_str()] {
+            Ok(())
+        } else {
+            Err(format!("{names:?}: {}", controller.log_tail(5)))
+        }
+    });
+    assert!(controller.is_running());
+    assert!(!controller.log().contains("exited unexpectedly"));
 }
 
 /// OVN's RBAC does not let the node update the hostname in its own row.
 #[test]
 fn port_binds_after_hostname_change() {
-    let scene = Scene::new("rename", &["rename-a"]);
-    let world = &scene.world;
+    let fixture = Fixture::new("rename", &["rename-a"]);
+    let world = &fixture.world;
     let node = world.node("rename-a");
     let id = node.system_id();
-    let identity = scene.authority.identity(&id, None);
-    let mut files = scene.authority.write(&node.folder, "node", &identity);
+
+    let identity = fixture.node_ca.identity(&id, None);
+    let mut files = fixture.node_ca.write(&node.folder, "node", &identity);
     files
         .ca_certificate
         .clone_from(&world.central.client.ca_certificate);
-    let _switch = node.start_vswitchd();
+    let _vswitchd = node.start_vswitchd();
     let _controller = Program::new("ovn-controller", "ovn-controller", &node.folder)
         .args(files.ovs_arguments())
         .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
         .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
         .start();
-    scene.wait_registered(&id);
+    fixture.wait_for_registration(&id);
 
     let central = &world.central;
     central.nbctl(&["ls-add", "ls0", "--", "lsp-add", "ls0", "vm0"]);
     central.nbctl(&["lsp-set-options", "vm0", "requested-chassis=a.example.org"]);
-    until("br-int", SOON, || {
+    until("br-int to exist", SOON, || {
         node.try_vsctl(&["add-port", "br-int", "vm0"])
     });
     node.vsctl(&["set", "interface", "vm0", "external_ids:iface-id=vm0"]);
 
     annotate_hostname(world, &node.name, Some("a.example.org"));
-    scene.wait_holder("vm0", &id);
+    fixture.wait_for_binding("vm0", &id);
 }

@@ -6,46 +6,43 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::cordon::get_well;
+use crate::cordon::{get_well, wait_for_ports};
 use crate::gateways::bind;
 use crate::make_before_break::{priorities, wait_lowered};
 use test_support::binaries::{ovn_chassis, tool};
 use test_support::central::Shape;
 use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::until;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
 
 /// Starts the binary. Backtraces are enabled to check that errors still take one line.
 fn spawn(world: &World, args: &str) -> Child {
-    let mut command = Command::new(ovn_chassis());
-    command
+    Command::new(ovn_chassis())
         .args(args.split(' '))
         .env("KUBECONFIG", &world.lane.admin_kubeconfig)
-        .env("RUST_BACKTRACE", "1");
-    command
+        .env("RUST_BACKTRACE", "1")
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap()
 }
 
+fn spawn_in_namespace(world: &World, args: &str) -> Child {
+    spawn(world, &format!("{args} -n {}", world.namespace))
+}
+
 /// Returns the exit status, and standard output followed by standard error.
 fn wait_for_output(child: Child) -> (i32, String) {
     let output = child.wait_with_output().unwrap();
-    let text = [output.stdout, output.stderr]
-        .map(|bytes| String::from_utf8(bytes).unwrap())
-        .concat();
-    (output.status.code().unwrap(), text)
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    (output.status.code().unwrap(), stdout + &stderr)
 }
 
 /// Runs the command in the world's namespace, and checks its exit status and output.
 #[track_caller]
 fn assert_command(world: &World, args: &str, code: i32, expected: &[&str]) -> String {
-    assert_exit(
-        spawn(world, &format!("{args} -n {}", world.namespace)),
-        code,
-        expected,
-    )
+    assert_exit(spawn_in_namespace(world, args), code, expected)
 }
 
 #[track_caller]
@@ -80,20 +77,6 @@ fn make_ready(world: &mut World, node: &str) {
     );
 }
 
-/// Waits until the OVNChassisNode reports these gateway ports, grouped by successor.
-fn wait_for_ports(world: &World, node: &str, wanted: Value) {
-    // They are written at most twice a minute.
-    until(&format!("the ports of {node}"), SOON * 2, || {
-        let reported =
-            world.chassis_node(node).unwrap_or_default()["status"]["drain"]["gatewayPorts"].clone();
-        if reported == wanted {
-            Ok(())
-        } else {
-            Err(reported.to_string())
-        }
-    });
-}
-
 /// Creates two gateways. The first hosts the port `lr0-p0`, and the second is its successor.
 fn gateway_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
     let world = World::ready(test, Shape::default().without_northd(), &nodes, &nodes);
@@ -104,7 +87,7 @@ fn gateway_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
     (world, ids)
 }
 
-fn label(world: &World, node: &str, label: &str) -> Value {
+fn fetch_label(world: &World, node: &str, label: &str) -> Value {
     world.kube.get(NODE, "", node).unwrap()["metadata"]["labels"][label].clone()
 }
 
@@ -154,13 +137,9 @@ fn drain_and_undrain() {
     assert_command(&world, "drain command-a", 0, &expected);
 
     // Both roles are restored, because the drain removed both.
-    let undrain = spawn(&world, &format!("undrain command-a -n {}", world.namespace));
-    until("the gateway label", SOON, || {
-        if label(&world, "command-a", GATEWAY_LABEL) == "true" {
-            Ok(())
-        } else {
-            Err("no")
-        }
+    let undrain = spawn_in_namespace(&world, "undrain command-a");
+    until_true("the gateway label", SOON, || {
+        fetch_label(&world, "command-a", GATEWAY_LABEL) == "true"
     });
     world.wait_gateway("command-a");
     assert_command(
@@ -182,10 +161,7 @@ fn drain_and_undrain() {
         &["command-a  gateway  Active  yes"],
     );
     assert_command(&world, "status -o wide", 0, &["SYSTEM-ID", &id]);
-    let (_, output) = wait_for_output(spawn(
-        &world,
-        &format!("status -o json -n {}", world.namespace),
-    ));
+    let (_, output) = wait_for_output(spawn_in_namespace(&world, "status -o json"));
     let reported: Value = serde_json::from_str(&output).unwrap();
     assert_eq!(reported[0]["systemID"], json!(id), "{reported}");
     assert_eq!(reported[0]["ready"], true, "{reported}");
@@ -207,14 +183,11 @@ fn drain_and_undrain() {
 
 #[test]
 fn drain_fails_if_label_is_restored() {
-    let (world, _) = gateway_pair("called-off", ["called-off-a", "called-off-b"]);
+    let (world, _) = gateway_pair("canceled", ["canceled-a", "canceled-b"]);
     // The port never fails over, so the drain keeps waiting.
-    let drain = spawn(
-        &world,
-        &format!("drain called-off-a -n {}", world.namespace),
-    );
+    let drain = spawn_in_namespace(&world, "drain canceled-a");
     until("the drain to start", SOON, || {
-        let record = world.record("called-off-a").unwrap_or_default();
+        let record = world.record("canceled-a").unwrap_or_default();
         if record["reason"] == "MovingTraffic" {
             Ok(())
         } else {
@@ -223,15 +196,16 @@ fn drain_fails_if_label_is_restored() {
     });
     assert_command(
         &world,
-        "park called-off-a",
+        "park canceled-a",
         1,
-        &["ovn-chassis drain called-off-a --gateway-only"],
+        &["ovn-chassis drain canceled-a --gateway-only"],
     );
-    world.label("called-off-a", &[(GATEWAY_LABEL, Some("true"))]);
+
+    world.label("canceled-a", &[(GATEWAY_LABEL, Some("true"))]);
     assert_exit(
         drain,
         1,
-        &["called-off-a: another client restored its gateway label"],
+        &["canceled-a: another client restored its gateway label"],
     );
 }
 
@@ -247,6 +221,7 @@ fn wrong_arguments_print_one_line() {
     // This node is not a chassis and was never drained.
     world.create_node_object("mistyped-c", false, false);
     world.label("mistyped-c", &[("rack", Some("c"))]);
+
     for (args, code, expected) in [
         (
             format!("undrain -l rack=c -n {namespace}"),
@@ -307,6 +282,7 @@ fn wrong_arguments_print_one_line() {
         let output = assert_exit(spawn(&world, &args), code, &[expected]);
         assert_eq!(output.lines().count(), 1, "{args}: {output}");
     }
+
     // A second OVNChassis does not make a plain worker ambiguous.
     let mut other = world.chassis_object()["spec"].clone();
     other["nodeSelector"] = json!({"pool": "other"});
@@ -320,6 +296,8 @@ fn wrong_arguments_print_one_line() {
         0,
         &["node/mistyped-c skipped: not a chassis"],
     );
+
+    // Usage errors.
     for args in [
         "drain",
         "drain a -l b=c",
@@ -334,7 +312,7 @@ fn wrong_arguments_print_one_line() {
 #[test]
 fn disruptive_drain_needs_force() {
     let mut world = World::ready(
-        "cut-off",
+        "disruptive",
         Shape::default().without_northd(),
         &["cut-a"],
         &["cut-a"],
@@ -346,6 +324,7 @@ fn disruptive_drain_needs_force() {
     let id = world.recorded_system_id("cut-a");
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9)]);
+
     // The port is not bound yet, so only the controller can detect the disruption.
     assert_command(
         &world,
@@ -354,10 +333,11 @@ fn disruptive_drain_needs_force() {
         &["1 port would be left without a gateway: lr0-p0"],
     );
     assert_eq!(
-        label(&world, "cut-a", GATEWAY_LABEL),
+        fetch_label(&world, "cut-a", GATEWAY_LABEL),
         "true",
         "a rejected drain must not proceed later"
     );
+
     bind(&world, "lr0-p0", &id);
     wait_for_ports(&world, "cut-a", json!([{"count": 1, "ports": ["lr0-p0"]}]));
     world.node_mut("cut-a").agent.as_mut().unwrap().kill();
@@ -376,7 +356,7 @@ fn disruptive_drain_needs_force() {
     assert_command(&world, "ports lr0-p0", 0, &["lr0-p0  cut-a  <none>"]);
     assert_command(&world, "drain cut-a", 3, &disruptions);
     assert_eq!(priorities(&world, &id), [9]);
-    assert_eq!(label(&world, "cut-a", CHASSIS_LABEL), "true");
+    assert_eq!(fetch_label(&world, "cut-a", CHASSIS_LABEL), "true");
 
     world.start_agent("cut-a");
     let expected = [
@@ -405,10 +385,8 @@ fn drain_stops_at_last_gateway() {
             "would move the ports it takes over from several-a",
         ],
     );
-    let drain = spawn(
-        &world,
-        &format!("drain -l {GATEWAY_LABEL}=true -n {}", world.namespace),
-    );
+
+    let drain = spawn_in_namespace(&world, &format!("drain -l {GATEWAY_LABEL}=true"));
     wait_lowered(&world, &a);
     bind(&world, "lr0-p0", &b);
     let expected = [
@@ -418,7 +396,7 @@ fn drain_stops_at_last_gateway() {
     ];
     assert_exit(drain, 3, &expected);
     assert_eq!(world.central.gateway_rows(), [b]);
-    assert_eq!(label(&world, "several-b", GATEWAY_LABEL), "true");
+    assert_eq!(fetch_label(&world, "several-b", GATEWAY_LABEL), "true");
 }
 
 #[test]
@@ -441,6 +419,8 @@ fn park_survives_interruptions() {
         "To undo, run: ovn-chassis unpark parked-a -n ",
     ];
     assert_command(&world, "park parked-a --timeout 2s", 124, &expected);
+
+    // Remove the annotation, so that its return shows that the next command has started.
     let annotation = "ovn.openstack.c5c3.io/park";
     world.kube.merge(
         NODE,
@@ -448,15 +428,10 @@ fn park_survives_interruptions() {
         "parked-a",
         json!({"metadata": {"annotations": {annotation: null}}}),
     );
-    let park = spawn(&world, &format!("park parked-a -n {}", world.namespace));
-    until("the annotation", SOON, || {
-        let annotations =
-            world.kube.get(NODE, "", "parked-a").unwrap()["metadata"]["annotations"].clone();
-        if annotations[annotation] == "true" {
-            Ok(())
-        } else {
-            Err(annotations.to_string())
-        }
+    let park = spawn_in_namespace(&world, "park parked-a");
+    until_true("the annotation", SOON, || {
+        let node = world.kube.get(NODE, "", "parked-a").unwrap();
+        node["metadata"]["annotations"][annotation] == "true"
     });
     kill(Pid::from_raw(park.id() as i32), Signal::SIGINT).unwrap();
     assert_exit(
@@ -491,7 +466,7 @@ fn park_survives_interruptions() {
 #[test]
 fn drain_reports_orphaned_node() {
     let (world, [a, _]) = gateway_pair("orphaned", ["orphaned-a", "orphaned-b"]);
-    let drain = spawn(&world, &format!("drain orphaned-a -n {}", world.namespace));
+    let drain = spawn_in_namespace(&world, "drain orphaned-a");
     wait_lowered(&world, &a);
     world
         .kube
@@ -514,7 +489,8 @@ fn drain_survives_chassis_deletion() {
     world
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, policy);
-    let drain = spawn(&world, &format!("drain leaves-a -n {}", world.namespace));
+
+    let drain = spawn_in_namespace(&world, "drain leaves-a");
     wait_lowered(&world, &a);
     world
         .kube

@@ -1,4 +1,5 @@
 //! Clusters in which policies reject our objects, or other tools change them.
+
 use serde_json::{Value, json};
 
 use test_support::central::Shape;
@@ -13,17 +14,18 @@ const NODE: &str = "node-a";
 #[test]
 fn runs_when_jobs_are_rejected() {
     let mut world = World::new("no-jobs", Shape::default().without_northd());
-    let none = json!({"count/jobs.batch": "0"});
+    let no_jobs = json!({"count/jobs.batch": "0"});
     for namespace in [SYSTEM_NAMESPACE, &world.namespace] {
-        let quota = json!({"metadata": {"name": "no-jobs"}, "spec": {"hard": none}});
+        let quota = json!({"metadata": {"name": "no-jobs"}, "spec": {"hard": no_jobs}});
         world.kube.create(RESOURCE_QUOTA, namespace, quota);
         world.kube.merge_status(
             RESOURCE_QUOTA,
             namespace,
             "no-jobs",
-            json!({"hard": none, "used": none}),
+            json!({"hard": no_jobs, "used": no_jobs}),
         );
     }
+
     world.create_chassis(json!({}));
     world.add_node(NODE, true, true);
     world.start_controller(&[], &[]);
@@ -48,15 +50,14 @@ fn runs_when_jobs_are_rejected() {
         .delete(RESOURCE_QUOTA, SYSTEM_NAMESPACE, "no-jobs");
 }
 
-/// An object without the metadata that the API server maintains.
-fn content(world: &World, kind: Kind, name: &str) -> Option<Value> {
+/// Fetches an object without the metadata that the API server maintains.
+fn fetch_content(world: &World, kind: Kind, name: &str) -> Option<Value> {
     let mut object = world.kube.get(kind, &world.namespace, name)?;
-    let metadata = object["metadata"].take();
-    Some(json!([
-        object,
-        metadata["labels"],
-        metadata["ownerReferences"]
-    ]))
+    object["metadata"] = json!({
+        "labels": object["metadata"]["labels"],
+        "ownerReferences": object["metadata"]["ownerReferences"],
+    });
+    Some(object)
 }
 
 #[test]
@@ -78,9 +79,7 @@ fn owned_objects_are_restored() {
     world
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, edit);
-    until_true("the new setting", SOON, || {
-        world.node(NODE).external_id("ovn-encap-type") == "vxlan"
-    });
+    world.node(NODE).wait_external_id("ovn-encap-type", "vxlan");
     world.wait_applied(NODE);
 
     // Last, because deleting it invalidates the agent's token.
@@ -95,7 +94,10 @@ fn owned_objects_are_restored() {
 /// Edits, unlabels, disowns and deletes an object, and waits for its restoration after each.
 fn assert_restored(world: &World, kind: Kind, suffix: &str, edit: Value) {
     let name = format!("{}-{suffix}", world.chassis);
-    let original = until(&name, SOON, || content(world, kind, &name).ok_or("missing"));
+    let original = until(&name, SOON, || {
+        fetch_content(world, kind, &name).ok_or("missing")
+    });
+
     for patch in [
         Some(edit),
         Some(json!({"metadata": {"labels": null}})),
@@ -104,11 +106,13 @@ fn assert_restored(world: &World, kind: Kind, suffix: &str, edit: Value) {
     ] {
         let what = format!("{} {name} to be restored after {patch:?}", kind.kind);
         match patch {
-            Some(patch) => _ = world.kube.merge(kind, &world.namespace, &name, patch),
+            Some(patch) => {
+                world.kube.merge(kind, &world.namespace, &name, patch);
+            }
             None => world.kube.delete(kind, &world.namespace, &name),
         }
         until_true(&what, SOON, || {
-            content(world, kind, &name).as_ref() == Some(&original)
+            fetch_content(world, kind, &name).as_ref() == Some(&original)
         });
     }
 }

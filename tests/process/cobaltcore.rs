@@ -1,4 +1,5 @@
 //! Running beside CobaltCore's operator, with the commands of `docs/cobaltcore.md`.
+
 use serde_json::{Value, json};
 
 use crate::docs_examples::{blocks, prepare_home, shell};
@@ -12,7 +13,7 @@ use test_support::{until, until_true};
 const NODE: &str = "node-a";
 const SYSTEM_ID: &str = "7d1f0c52-3b7e-4a55-9c0e-5a1d2e3f4b6c";
 const CRD_NAME: &str = "ovnchassis.ovn.openstack.c5c3.io";
-const CONFIRM: &str = "ovn.openstack.c5c3.io/confirm-spec";
+const CONFIRM_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
 
 /// Runs the page's shell block that contains `text`.
 fn run_documented(world: &World, text: &str) {
@@ -39,15 +40,22 @@ fn world_with_operator() -> (World, KubeApi) {
 }
 
 /// The fields and defaults of CobaltCore's OVNChassis.
-fn their_schema() -> Value {
+fn cobaltcore_schema() -> Value {
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let list = json!({"type": "array", "items": any});
     let string = json!({"type": "string"});
     let integer = json!({"type": "integer"});
     let spec = json!({
-        "centralRef": any, "nodeSelector": any, "gateway": any, "image": any,
-        "jobs": any, "verticalAutoscaling": any, "fabric": any, "targetClusterRef": any,
-        "tolerations": list, "bridgeMappings": list,
+        "centralRef": any,
+        "nodeSelector": any,
+        "gateway": any,
+        "image": any,
+        "jobs": any,
+        "verticalAutoscaling": any,
+        "fabric": any,
+        "targetClusterRef": any,
+        "tolerations": list,
+        "bridgeMappings": list,
         "encapType": {"type": "string", "default": "geneve"},
         "remoteProbeIntervalMs": {"type": "integer", "default": 60000},
         "updateStrategy": {"type": "object", "default": {}, "properties": {
@@ -58,8 +66,13 @@ fn their_schema() -> Value {
         "controller": {"type": "object", "properties": {"resources": any}},
     });
     let status = json!({
-        "conditions": list, "nodes": list, "installedImage": string, "clientSecretName": string,
-        "observedGeneration": integer, "desiredNumberScheduled": integer, "numberReady": integer,
+        "conditions": list,
+        "nodes": list,
+        "installedImage": string,
+        "clientSecretName": string,
+        "observedGeneration": integer,
+        "desiredNumberScheduled": integer,
+        "numberReady": integer,
     });
     json!({"type": "object", "properties": {
         "spec": {"type": "object", "required": ["centralRef", "nodeSelector"], "properties": spec},
@@ -68,11 +81,11 @@ fn their_schema() -> Value {
 }
 
 /// Replaces the whole CRD, as Flux does.
-fn install_their_crd(world: &World) {
+fn install_cobaltcore_crd(world: &World) {
     let mut crd = world.kube.get(CRD, "", CRD_NAME).unwrap();
     crd["metadata"]["labels"] = Value::Null;
     crd["metadata"]["annotations"] = Value::Null;
-    crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = their_schema();
+    crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = cobaltcore_schema();
     let path = CRD.path("", CRD_NAME);
     world
         .kube
@@ -85,8 +98,10 @@ fn install_their_crd(world: &World) {
 fn wait_for_schema(world: &World, is_ours: bool) {
     let path = format!("{}?dryRun=All", OVN_CHASSIS.path(&world.namespace, ""));
     let probe = json!({
-        "apiVersion": OVN_CHASSIS.api_version, "kind": OVN_CHASSIS.kind,
-        "metadata": {"name": "probe"}, "spec": World::chassis_spec(&json!({})),
+        "apiVersion": OVN_CHASSIS.api_version,
+        "kind": OVN_CHASSIS.kind,
+        "metadata": {"name": "probe"},
+        "spec": World::chassis_spec(&json!({})),
     });
     until_true("the schema to be served", SOON, || {
         let created = world
@@ -98,12 +113,15 @@ fn wait_for_schema(world: &World, is_ours: bool) {
 
 fn owned_by(owner: &Value, name: &str) -> Value {
     json!({"metadata": {"name": name, "ownerReferences": [{
-        "apiVersion": owner["apiVersion"], "kind": owner["kind"], "controller": true,
-        "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"],
+        "apiVersion": owner["apiVersion"],
+        "kind": owner["kind"],
+        "controller": true,
+        "name": owner["metadata"]["name"],
+        "uid": owner["metadata"]["uid"],
     }]}})
 }
 
-fn their_job(owner: &Value, name: &str) -> Value {
+fn cobaltcore_job(owner: &Value, name: &str) -> Value {
     let mut job = owned_by(owner, name);
     let containers = json!([{"name": "main", "image": "none.example/ovn"}]);
     job["spec"] =
@@ -113,7 +131,10 @@ fn their_job(owner: &Value, name: &str) -> Value {
 
 fn true_condition(type_: &str) -> Value {
     json!({
-        "type": type_, "status": "True", "reason": "Test", "message": "",
+        "type": type_,
+        "status": "True",
+        "reason": "Test",
+        "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     })
 }
@@ -124,11 +145,18 @@ fn patch_chassis(world: &World, patch: Value) {
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
 }
 
+/// Returns whether the request was rejected by the chart's admission policy, the "fence".
 fn is_fenced(result: Result<Value, Refused>) -> bool {
-    result.is_err_and(|refused| refused.message.contains("is managed by ovn-chassis"))
+    result.is_err_and(|error| error.message.contains("is managed by ovn-chassis"))
 }
 
-fn ovs_daemon_set(world: &World) -> Value {
+#[track_caller]
+fn assert_fenced(result: Result<Value, Refused>) {
+    let description = format!("{result:?}");
+    assert!(is_fenced(result), "{description}");
+}
+
+fn wait_for_ovs_daemon_set(world: &World) -> Value {
     let name = format!("{}-ovs", world.chassis);
     until("the DaemonSet", SOON, || {
         world
@@ -138,14 +166,11 @@ fn ovs_daemon_set(world: &World) -> Value {
     })
 }
 
-#[test]
-fn takes_over_behind_the_fence() {
-    let (mut world, operator) = world_with_operator();
+/// Creates what CobaltCore's operator leaves behind: an OVNChassis with a status, a configured
+/// node, the nodes' ConfigMap and a finished Job. Returns the OVNChassis as it was created.
+fn create_cobaltcore_objects(world: &mut World, operator: &KubeApi) -> Value {
     let namespace = &world.namespace.clone();
     let name = &world.chassis.clone();
-    install_their_crd(&world);
-
-    // What their operator leaves behind.
     let chassis = world.create_chassis(json!({
         "image": {"repository": "registry.example/ovn", "tag": "26.03", "pullPolicy": "Always"},
         "jobs": {"priorityClassName": "low"},
@@ -157,24 +182,41 @@ fn takes_over_behind_the_fence() {
     world
         .node(NODE)
         .vsctl(&["set", "Open_vSwitch", ".", &system_id]);
+
     let status = json!({
         "conditions": [true_condition("Ready"), true_condition("VPAReady")],
         "nodes": [{"name": NODE, "systemID": SYSTEM_ID, "gateway": true, "configHash": "0a1b2c3d"}],
     });
     operator.merge_status(OVN_CHASSIS, namespace, name, status);
+
     let map_name = &format!("{name}-nodes");
     let mut map = owned_by(&chassis, map_name);
     map["data"][NODE] = json!(format!(
         "SYSTEM_ID={SYSTEM_ID}\nGATEWAY=true\nBRIDGE_MAPPINGS=\nENCAP_TYPE=geneve\n"
     ));
-    operator.create(CONFIG_MAP, namespace, map.clone());
+    operator.create(CONFIG_MAP, namespace, map);
+
     let job_name = &world.job_name("apply", NODE);
-    operator.create(JOB, namespace, their_job(&chassis, job_name));
+    operator.create(JOB, namespace, cobaltcore_job(&chassis, job_name));
     let complete = json!({
-        "startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:00:00Z",
+        "startTime": "2026-01-01T00:00:00Z",
+        "completionTime": "2026-01-01T00:00:00Z",
         "conditions": [true_condition("SuccessCriteriaMet"), true_condition("Complete")],
     });
     operator.merge_status(JOB, namespace, job_name, complete);
+    chassis
+}
+
+#[test]
+fn takes_over_behind_the_fence() {
+    let (mut world, operator) = world_with_operator();
+    let namespace = &world.namespace.clone();
+    let name = &world.chassis.clone();
+    install_cobaltcore_crd(&world);
+    let chassis = create_cobaltcore_objects(&mut world, &operator);
+    let job_name = &world.job_name("apply", NODE);
+    let map_name = &format!("{name}-nodes");
+    let map = world.kube.get(CONFIG_MAP, namespace, map_name).unwrap();
 
     run_documented(&world, "helm upgrade --install");
     wait_for_schema(&world, true);
@@ -183,22 +225,10 @@ fn takes_over_behind_the_fence() {
         is_fenced(operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write))
     });
     let disown = json!({"metadata": {"ownerReferences": null, "finalizers": null}});
-    assert!(is_fenced(operator.try_merge(
-        OVN_CHASSIS,
-        namespace,
-        name,
-        "",
-        &disown
-    )));
-    assert!(is_fenced(
-        operator.try_merge(CONFIG_MAP, namespace, map_name, "", &disown)
-    ));
-    assert!(is_fenced(operator.try_delete(JOB, namespace, job_name)));
-    assert!(is_fenced(operator.try_create(
-        JOB,
-        namespace,
-        their_job(&chassis, "new")
-    )));
+    assert_fenced(operator.try_merge(OVN_CHASSIS, namespace, name, "", &disown));
+    assert_fenced(operator.try_merge(CONFIG_MAP, namespace, map_name, "", &disown));
+    assert_fenced(operator.try_delete(JOB, namespace, job_name));
+    assert_fenced(operator.try_create(JOB, namespace, cobaltcore_job(&chassis, "new")));
 
     // It still reads the OVNChassis, and manages the OVNCentral and objects without an owner.
     assert_eq!(operator.list(OVN_CHASSIS, namespace, "").len(), 1);
@@ -208,7 +238,7 @@ fn takes_over_behind_the_fence() {
         &world.central_name,
         json!({"observedGeneration": 1}),
     );
-    operator.create(JOB, namespace, their_job(&central, "backup"));
+    operator.create(JOB, namespace, cobaltcore_job(&central, "backup"));
     operator.delete(JOB, namespace, "backup");
     operator.create(
         CONFIG_MAP,
@@ -225,15 +255,15 @@ fn takes_over_behind_the_fence() {
     );
     world.wait_condition("NodesReady", "False", "NodesNotApplied");
     let adopted = world.kube.get(CONFIG_MAP, namespace, map_name).unwrap();
-    assert_eq!(adopted["data"], map["data"], "their pods still read it");
+    assert_eq!(adopted["data"], map["data"], "the old pods still read it");
     for (field, value) in chassis["spec"].as_object().unwrap() {
         assert_eq!(world.chassis_object()["spec"][field], *value);
     }
-    let pod = &ovs_daemon_set(&world)["spec"]["template"]["spec"];
+    let pod = &wait_for_ovs_daemon_set(&world)["spec"]["template"]["spec"];
     assert_eq!(pod["containers"][0]["imagePullPolicy"], "Always");
     assert_eq!(pod["initContainers"][0]["imagePullPolicy"], "IfNotPresent");
 
-    // Their finished Job has a name that this drain needs.
+    // The operator's finished Job has a name that this drain needs.
     world.start_agent(NODE);
     world.wait_applied(NODE);
     assert_eq!(world.recorded_system_id(NODE), SYSTEM_ID);
@@ -246,7 +276,7 @@ fn takes_over_behind_the_fence() {
         operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write)
     });
 
-    // Their status writes drop unknown fields, so a second migration needs a confirmation.
+    // The operator's status writes drop unknown fields, so a second migration needs a confirmation.
     operator.merge_status(OVN_CHASSIS, namespace, name, json!({"schemaMarker": null}));
     run_documented(&world, "helm upgrade --install");
     until_true("the fence", SOON, || {
@@ -254,25 +284,26 @@ fn takes_over_behind_the_fence() {
     });
     world.controllers[0].start_again();
     world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
-    run_documented(&world, CONFIRM);
+    run_documented(&world, CONFIRM_ANNOTATION);
 }
 
 #[test]
-fn unsupported_chassis_stay_theirs() {
+fn unsupported_chassis_are_skipped() {
     let (mut world, operator) = world_with_operator();
     let namespace = &world.namespace.clone();
     let fence = "helm template chart -s templates/cobaltcore-fence.yaml \
         --set cobaltcore.fence.serviceAccount=ovn-system/ovn-operator \
         --set 'cobaltcore.fence.except={openstack/bgp}' | kubectl apply -f -";
     shell(&world, fence).unwrap();
-    let theirs = [
+
+    let unsupported = [
         ("a-remote", json!({"targetClusterRef": {"name": "edge"}})),
         (
             "bgp",
             json!({"fabric": {"peers": [{"asn": 65000}]}, "nodeSelector": {"bgp": "true"}}),
         ),
     ];
-    for (name, fields) in &theirs {
+    for (name, fields) in &unsupported {
         let object = json!({"metadata": {"name": name}, "spec": World::chassis_spec(fields)});
         world.kube.create(OVN_CHASSIS, namespace, object);
     }
@@ -280,7 +311,7 @@ fn unsupported_chassis_stay_theirs() {
     until_true("the fence", SOON, || {
         is_fenced(operator.try_merge(OVN_CHASSIS, namespace, &world.chassis, "status", &json!({})))
     });
-    for (name, _) in &theirs {
+    for (name, _) in &unsupported {
         operator.merge_status(
             OVN_CHASSIS,
             namespace,
@@ -289,16 +320,16 @@ fn unsupported_chassis_stay_theirs() {
         );
     }
     let exempt = operator.get(OVN_CHASSIS, namespace, "bgp").unwrap();
-    operator.create(JOB, namespace, their_job(&exempt, "bgp-apply"));
+    operator.create(JOB, namespace, cobaltcore_job(&exempt, "bgp-apply"));
 
     world.create_node_object(NODE, true, false);
     world.start_controller(&[], &[]);
-    for (name, fields) in &theirs {
+    for (name, fields) in &unsupported {
         let chassis = until("the condition", SOON, || {
-            let chassis = world.kube.get(OVN_CHASSIS, namespace, name);
-            chassis
-                .filter(|chassis| condition(chassis, "SpecAccepted").is_some())
-                .ok_or("missing")
+            match world.kube.get(OVN_CHASSIS, namespace, name) {
+                Some(chassis) if condition(&chassis, "SpecAccepted").is_some() => Ok(chassis),
+                _ => Err("missing"),
+            }
         });
         assert_eq!(
             condition(&chassis, "SpecAccepted").unwrap()["reason"],
@@ -340,9 +371,9 @@ fn pruned_spec_needs_confirmation() {
     world.start_agent(NODE);
     world.wait_applied(NODE);
     let node_before = world.chassis_node(NODE).unwrap();
-    let daemon_set_before = ovs_daemon_set(&world);
+    let daemon_set_before = wait_for_ovs_daemon_set(&world);
 
-    install_their_crd(&world);
+    install_cobaltcore_crd(&world);
     world.wait_said(
         "SpecAccepted",
         "False",
@@ -356,10 +387,10 @@ fn pruned_spec_needs_confirmation() {
     // Neither a premature confirmation, nor a restart, nor our CRD ends the suspension.
     patch_chassis(
         &world,
-        json!({"metadata": {"annotations": {CONFIRM: "true"}}}),
+        json!({"metadata": {"annotations": {CONFIRM_ANNOTATION: "true"}}}),
     );
     until_true("the annotation to be removed", SOON, || {
-        world.chassis_object()["metadata"]["annotations"][CONFIRM].is_null()
+        world.chassis_object()["metadata"]["annotations"][CONFIRM_ANNOTATION].is_null()
     });
     world.controllers[0].terminate(SOON);
     world.controllers[0].start_again();
@@ -370,18 +401,18 @@ fn pruned_spec_needs_confirmation() {
     // A confirmation must not move the database.
     patch_chassis(
         &world,
-        json!({"metadata": {"annotations": {CONFIRM: "true"}}}),
+        json!({"metadata": {"annotations": {CONFIRM_ANNOTATION: "true"}}}),
     );
     until_true("the rejection", SOON, || {
         !world.events("ConfirmationRejected").is_empty()
     });
     patch_chassis(&world, json!({"spec": spec}));
-    run_documented(&world, CONFIRM);
+    run_documented(&world, CONFIRM_ANNOTATION);
 
-    // The second time, no controller ever sees their CRD.
+    // The second time, no controller ever sees CobaltCore's CRD.
     world.controllers[0].terminate(SOON);
     let ours = world.kube.get(CRD, "", CRD_NAME).unwrap();
-    install_their_crd(&world);
+    install_cobaltcore_crd(&world);
     patch_chassis(&world, json!({"spec": {"remoteProbeIntervalMs": 5000}}));
     world
         .kube
@@ -391,7 +422,7 @@ fn pruned_spec_needs_confirmation() {
     world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
     for (before, after) in [
         (node_before, world.chassis_node(NODE).unwrap()),
-        (daemon_set_before, ovs_daemon_set(&world)),
+        (daemon_set_before, wait_for_ovs_daemon_set(&world)),
     ] {
         assert_eq!(
             before["metadata"]["generation"],
@@ -400,9 +431,9 @@ fn pruned_spec_needs_confirmation() {
     }
 
     patch_chassis(&world, json!({"spec": spec}));
-    run_documented(&world, CONFIRM);
-    until_true("the edit to reach the node", SOON, || {
-        world.node(NODE).external_id("ovn-remote-probe-interval") == "5000"
-    });
+    run_documented(&world, CONFIRM_ANNOTATION);
+    world
+        .node(NODE)
+        .wait_external_id("ovn-remote-probe-interval", "5000");
     assert_eq!(world.node(NODE).external_id("ovn-monitor-all"), "true");
 }

@@ -1,318 +1,257 @@
-//! Row 17: what is missing, wrong or somebody else's gets a condition that names it and says what to do, and work goes on by itself once it is mended.
+//! Missing, invalid and foreign objects are reported in the status, and the controller recovers
+//! once they are fixed.
+
 use serde_json::{Value, json};
 
 use crate::history;
 use test_support::central::Shape;
 use test_support::control_plane::{ControlPlane, base64};
-use test_support::kube_api::{self, CONFIG_MAP, JOB, OVN_CENTRAL, OVN_CHASSIS, SECRET};
-use test_support::until;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::daemon::Program;
+use test_support::kube_api::{CONFIG_MAP, JOB, NAMESPACE, OVN_CENTRAL, OVN_CHASSIS, SECRET};
+use test_support::scratch::{self, Folder};
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
+use test_support::{binaries, until};
 
-/// Waits for a condition with this status whose message holds all the words.
-#[track_caller]
-fn wait_message(world: &World, kind: &str, status: &str, words: &[&str]) -> Value {
-    until(&format!("{kind}={status} with {words:?}"), SOON, || {
-        let chassis = world.chassis_object();
-        match kube_api::condition(&chassis, kind) {
-            Some(c)
-                if c["status"] == status
-                    && words
-                        .iter()
-                        .all(|w| c["message"].as_str().unwrap_or_default().contains(w)) =>
-            {
-                Ok(c.clone())
-            }
-            _ => Err(kube_api::show_condition(&chassis, kind)),
-        }
-    })
-}
+const NODE: &str = "node-a";
+const CENTRAL: &str = "central";
+const CLIENT_SECRET: &str = "central-client";
 
-/// A world whose node waits for something, and whose end shows that it goes on by itself.
-fn waiting_world(test: &str) -> World {
+/// Returns a world with one gateway whose agent is not running yet.
+fn world_without_agent(test: &str) -> World {
     let mut world = World::new(test, Shape::default().without_northd());
-    world.add_node("row17-a", true, true);
+    world.add_node(NODE, true, true);
     world.start_controller(&[], &[]);
     world.create_chassis(json!({}));
     world
 }
 
-fn assert_goes_on(mut world: World) {
-    wait_message(&world, "CentralReady", "True", &[]);
-    world.start_agent("row17-a");
-    world.wait_applied("row17-a");
-    let id = world.recorded_system_id("row17-a");
+fn world_with_gateway(test: &str) -> World {
+    World::ready(test, Shape::default().without_northd(), &[NODE], &[NODE])
+}
+
+fn patch_central_status(world: &World, status: Value) {
+    world
+        .kube
+        .merge_status(OVN_CENTRAL, &world.namespace, CENTRAL, status);
+}
+
+fn patch_client_secret(world: &World, data: Value) {
+    let patch = json!({"data": data});
+    world
+        .kube
+        .merge(SECRET, &world.namespace, CLIENT_SECRET, patch);
+}
+
+/// Waits until `CentralReady` is False with a message that contains all `fragments`.
+#[track_caller]
+fn wait_for_central_error(world: &World, fragments: &[&str]) {
+    world.wait_said("CentralReady", "False", "", fragments);
+}
+
+/// Checks that the node can be configured and drained.
+fn assert_recovers(mut world: World) {
+    world.wait_condition("CentralReady", "True", "");
+    world.start_agent(NODE);
+    world.wait_applied(NODE);
+
+    let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    world.label("row17-a", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("row17-a");
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(NODE);
     history::assert_holds(&world);
 }
 
 #[test]
-fn row17_a_missing_ovncentral_is_named() {
-    let world = waiting_world("row17-none");
-    let central = world
-        .kube
-        .get(OVN_CENTRAL, &world.namespace, "central")
-        .unwrap();
-    world.kube.delete(OVN_CENTRAL, &world.namespace, "central");
-    wait_message(&world, "CentralReady", "False", &["OVNCentral", "central"]);
+fn reports_missing_central() {
+    let world = world_without_agent("no-central");
+    let kube = &world.kube;
+    let original = kube.get(OVN_CENTRAL, &world.namespace, CENTRAL).unwrap();
+
+    kube.delete(OVN_CENTRAL, &world.namespace, CENTRAL);
+    wait_for_central_error(&world, &["OVNCentral central does not exist"]);
     world.wait_condition("Ready", "False", "");
-    world.kube.create(
-        OVN_CENTRAL,
-        &world.namespace,
-        json!({"metadata": {"name": "central"}, "spec": {}}),
-    );
-    world.kube.merge_status(
-        OVN_CENTRAL,
-        &world.namespace,
-        "central",
-        central["status"].clone(),
-    );
-    assert_goes_on(world);
+
+    let central = json!({"metadata": {"name": CENTRAL}, "spec": {}});
+    kube.create(OVN_CENTRAL, &world.namespace, central);
+    patch_central_status(&world, original["status"].clone());
+    assert_recovers(world);
 }
 
 #[test]
-fn row17_an_ovncentral_that_is_not_ready_is_named() {
-    let world = waiting_world("row17-notready");
+fn reports_unready_central() {
+    let world = world_without_agent("unready-central");
+
     world.write_central_status(false);
-    wait_message(&world, "CentralReady", "False", &["central"]);
+    wait_for_central_error(&world, &["OVNCentral central is not Ready"]);
+
     world.write_central_status(true);
-    assert_goes_on(world);
+    assert_recovers(world);
 }
 
 #[test]
-fn row17_an_ovncentral_without_addresses_is_named_with_the_field() {
-    let world = waiting_world("row17-addresses");
-    world.kube.merge_status(
-        OVN_CENTRAL,
-        &world.namespace,
-        "central",
-        json!({"southbound": null}),
-    );
-    wait_message(&world, "CentralReady", "False", &["central", "southbound"]);
-    for (bad, words) in [
+fn reports_invalid_addresses() {
+    let world = world_without_agent("bad-address");
+
+    patch_central_status(&world, json!({"southbound": null}));
+    wait_for_central_error(&world, &[CENTRAL, "southbound"]);
+
+    for (address, expected) in [
         ("ssl:127.0.0.1", "127.0.0.1"),
         ("nonsense", "nonsense"),
         ("ssl:127.0.0.1:99999", "99999"),
     ] {
-        world.kube.merge_status(
-            OVN_CENTRAL,
-            &world.namespace,
-            "central",
-            json!({"southbound": {"internalDbAddress": bad}}),
-        );
-        wait_message(&world, "CentralReady", "False", &["central", words]);
+        let status = json!({"southbound": {"internalDbAddress": address}});
+        patch_central_status(&world, status);
+        wait_for_central_error(&world, &[CENTRAL, expected]);
     }
+
     world.write_central_status(true);
-    assert_goes_on(world);
+    assert_recovers(world);
 }
 
 #[test]
-fn row17_a_missing_secret_and_an_expired_certificate_are_named() {
-    let world = waiting_world("row17-secret");
-    world
-        .kube
-        .delete(SECRET, &world.namespace, "central-client");
-    wait_message(
-        &world,
-        "CentralReady",
-        "False",
-        &["Secret", "central-client"],
-    );
+fn reports_invalid_client_secret() {
+    let world = world_without_agent("bad-secret");
 
-    let expired = world
-        .central
-        .authority
-        .identity_expiring("client", None, 2021);
-    let data = json!({"tls.crt": base64(expired.certificate.as_bytes()), "tls.key": base64(expired.key.as_bytes()), "ca.crt": base64(world.central.authority.certificate.as_bytes())});
-    world.kube.create(
-        SECRET,
-        &world.namespace,
-        json!({"metadata": {"name": "central-client"}, "data": data}),
-    );
-    wait_message(
-        &world,
-        "CentralReady",
-        "False",
-        &["central-client", "expired"],
-    );
+    world.kube.delete(SECRET, &world.namespace, CLIENT_SECRET);
+    wait_for_central_error(&world, &["Secret", CLIENT_SECRET]);
 
-    for (field, text) in [
+    let authority = &world.central.authority;
+    let expired = authority.identity_expiring("client", None, 2021);
+    let secret = json!({
+        "metadata": {"name": CLIENT_SECRET},
+        "data": {
+            "tls.crt": base64(expired.certificate.as_bytes()),
+            "tls.key": base64(expired.key.as_bytes()),
+            "ca.crt": base64(authority.certificate.as_bytes()),
+        },
+    });
+    world.kube.create(SECRET, &world.namespace, secret);
+    wait_for_central_error(&world, &[CLIENT_SECRET, "expired"]);
+
+    let malformed_pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    for (key, content) in [
         ("tls.crt", "not a certificate"),
         ("tls.key", ""),
-        (
-            "ca.crt",
-            "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
-        ),
+        ("ca.crt", malformed_pem),
     ] {
         let mut data = world.client_secret_data();
-        data[field] = json!(base64(text.as_bytes()));
-        world.kube.merge(
-            SECRET,
-            &world.namespace,
-            "central-client",
-            json!({"data": data}),
-        );
-        wait_message(&world, "CentralReady", "False", &["central-client", field]);
+        data[key] = json!(base64(content.as_bytes()));
+        patch_client_secret(&world, data);
+        wait_for_central_error(&world, &[CLIENT_SECRET, key]);
     }
-    world.kube.merge(
-        SECRET,
-        &world.namespace,
-        "central-client",
-        json!({"data": world.client_secret_data()}),
-    );
-    assert_goes_on(world);
+
+    patch_client_secret(&world, world.client_secret_data());
+    assert_recovers(world);
 }
 
 #[test]
-fn row17_a_job_name_taken_by_somebody_elses_job_is_named_and_the_job_left_alone() {
-    let world = World::ready(
-        "row17-job",
-        Shape::default().without_northd(),
-        &["row17-j"],
-        &["row17-j"],
-    );
-    let id = world.recorded_system_id("row17-j");
+fn reports_foreign_job() {
+    let world = world_with_gateway("foreign-job");
+    let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    let name = world.job_name("evacuate", "row17-j");
-    let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "x", "image": "none.example/x"}]}});
-    let theirs = world.kube.create(
-        JOB,
-        &world.namespace,
-        json!({"metadata": {"name": name}, "spec": {"template": template, "suspend": true}}),
-    );
-    world.label("row17-j", &[(GATEWAY_LABEL, None)]);
-    until("a condition that names the Job", SOON, || {
+
+    let name = world.job_name("evacuate", NODE);
+    let pod_spec = json!({
+        "restartPolicy": "Never",
+        "containers": [{"name": "x", "image": "none.example/x"}],
+    });
+    let job = json!({
+        "metadata": {"name": name},
+        "spec": {"template": {"spec": pod_spec}, "suspend": true},
+    });
+    let before = world.kube.create(JOB, &world.namespace, job);
+
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    until("the status to name the Job", SOON, || {
         let chassis = world.chassis_object();
-        let text = format!(
-            "{} {}",
-            chassis["status"]["conditions"],
-            world.record("row17-j").unwrap_or(Value::Null)
-        );
-        if text.contains(&name) {
+        let record = world.record(NODE).unwrap_or_default();
+        let status = format!("{} {record}", chassis["status"]["conditions"]);
+        if status.contains(&name) {
             Ok(())
         } else {
-            Err(text)
+            Err(status)
         }
     });
-    let now = world.job("evacuate", "row17-j").unwrap();
-    assert_eq!(now["metadata"]["uid"], theirs["metadata"]["uid"]);
-    assert_eq!(now["status"], theirs["status"]);
+    let after = world.job("evacuate", NODE).unwrap();
+    assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
+    assert_eq!(after["status"], before["status"]);
 
     world.kube.delete(JOB, &world.namespace, &name);
-    world.wait_evacuated("row17-j");
+    world.wait_evacuated(NODE);
     assert!(world.central.gateway_rows().is_empty());
 }
 
 #[test]
-fn row17_a_config_map_edited_by_hand_is_rendered_again_and_nobody_acts_on_it() {
-    let world = World::ready(
-        "row17-view",
-        Shape::default().without_northd(),
-        &["row17-v"],
-        &["row17-v"],
-    );
-    let view = format!("{}-nodes", world.chassis);
-    let read = || world.kube.get(CONFIG_MAP, &world.namespace, &view).unwrap()["data"].clone();
-    let before = read();
-    for edit in [
-        json!({"row17-v": "SYSTEM_ID=stolen\nGATEWAY=false\nLEAVING=true\n"}),
-        json!({"row17-v": null}),
+fn config_map_edits_are_reverted() {
+    let world = world_with_gateway("edited-map");
+    let kube = &world.kube;
+    let name = format!("{}-nodes", world.chassis);
+    let original = kube.get(CONFIG_MAP, &world.namespace, &name).unwrap();
+
+    for data in [
+        json!({NODE: "SYSTEM_ID=stolen\nGATEWAY=false\nLEAVING=true\n"}),
+        json!({NODE: null}),
         json!({"ghost": "SYSTEM_ID=x"}),
-        json!({"row17-v": "\u{0}not=a line"}),
+        json!({NODE: "\u{0}not=a line"}),
     ] {
-        let _ = world.kube.try_merge(
-            CONFIG_MAP,
-            &world.namespace,
-            &view,
-            "",
-            &json!({"data": edit}),
-        );
-        until("the view to be what it was", SOON, || {
-            if read() == before {
+        kube.merge(CONFIG_MAP, &world.namespace, &name, json!({"data": data}));
+        until("the ConfigMap to be restored", SOON, || {
+            let current = kube.get(CONFIG_MAP, &world.namespace, &name).unwrap();
+            if current["data"] == original["data"] {
                 Ok(())
             } else {
-                Err(read())
+                Err(current["data"].to_string())
             }
         });
     }
-    let record = world.record("row17-v").unwrap();
-    assert_eq!(
-        (&record["gateway"], &record["leaving"]),
-        (&json!(true), &json!(null))
-    );
-    assert!(world.job("evacuate", "row17-v").is_none());
+
+    // The controller did not act on any of the edits.
+    let record = world.record(NODE).unwrap();
+    assert_eq!(record["gateway"], true, "{record}");
+    assert!(record["leaving"].is_null(), "{record}");
+    assert!(world.job("evacuate", NODE).is_none());
 }
 
 #[test]
-fn row17_labels_with_other_values_are_no_roles() {
-    let world = World::ready(
-        "row17-values",
-        Shape::default().without_northd(),
-        &["row17-l"],
-        &["row17-l"],
-    );
-    let id = world.recorded_system_id("row17-l");
+fn other_label_values_remove_roles() {
+    let world = world_with_gateway("label-values");
+    let id = world.recorded_system_id(NODE);
     world.central.seed_chassis(&[&id]);
-    world.label("row17-l", &[(GATEWAY_LABEL, Some("false"))]);
-    world.wait_evacuated("row17-l");
-    world.label("row17-l", &[(CHASSIS_LABEL, Some(""))]);
-    world.wait_forgotten("row17-l");
+
+    world.label(NODE, &[(GATEWAY_LABEL, Some("false"))]);
+    world.wait_evacuated(NODE);
+
+    world.label(NODE, &[(CHASSIS_LABEL, Some(""))]);
+    world.wait_forgotten(NODE);
     assert!(world.central.chassis_names().is_empty());
 }
 
+/// Without `spec.managedBy`, Kubernetes would start pods for the controller's Jobs.
 #[test]
-fn row17_an_api_server_that_drops_managed_by_is_refused_with_the_reason() {
+fn exits_without_job_managed_by() {
     let plane = ControlPlane::start("cp-old", &["--feature-gates=JobManagedBy=false"]);
     plane.install_product();
-    let folder = test_support::scratch::Folder::new("row17-old");
-    let controller = test_support::daemon::Program::new(
-        "controller",
-        test_support::binaries::ovn_chassis(),
-        folder.path(),
-    )
-    .args([
-        "controller",
-        "--lease-namespace",
-        "ovn-chassis-system",
-        "--identity",
-        "old",
-        "--image",
-        "registry.example/ovn-chassis:test",
-    ])
-    .args([
-        "--metrics-addr",
-        &format!("127.0.0.1:{}", test_support::scratch::free_port()),
-    ])
-    .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
-    .env("RUST_LOG", "info");
-    plane.admin.create(
-        kube_api::NAMESPACE,
-        "",
-        json!({"metadata": {"name": "old"}}),
-    );
-    plane.admin.create(
-        OVN_CHASSIS,
-        "old",
-        json!({"metadata": {"name": "drain"}, "spec": World::chassis_spec(&json!({}))}),
-    );
-    let mut controller = controller.start();
-    until("the refusal", SOON, || {
-        let said = controller.log().contains("managedBy");
-        let shown = plane
-            .admin
-            .get(OVN_CHASSIS, "old", "drain")
-            .unwrap_or(Value::Null)["status"]["conditions"]
-            .to_string();
-        if said || shown.contains("managedBy") {
-            Ok(())
-        } else {
-            Err(controller.log_tail(5))
-        }
-    });
-    assert!(
-        plane.admin.list(JOB, "", "").is_empty(),
-        "no Job was made that Kubernetes would start pods for"
-    );
-    let _ = controller.try_wait();
+    let namespace = json!({"metadata": {"name": "old"}});
+    plane.admin.create(NAMESPACE, "", namespace);
+    let chassis = json!({"metadata": {"name": "drain"}, "spec": World::chassis_spec(&json!({}))});
+    plane.admin.create(OVN_CHASSIS, "old", chassis);
+
+    let directory = Folder::new("old-api-server");
+    let metrics_address = format!("127.0.0.1:{}", scratch::free_port());
+    let mut controller = Program::new("controller", binaries::ovn_chassis(), directory.path())
+        .arg("controller")
+        .args(["--lease-namespace", SYSTEM_NAMESPACE])
+        .args(["--identity", "old"])
+        .args(["--image", "registry.example/ovn-chassis:test"])
+        .args(["--metrics-addr", &metrics_address])
+        .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
+        .env("RUST_LOG", "info")
+        .start();
+
+    let status = controller.wait(SOON);
+    let log = controller.log();
+    assert!(!status.success(), "{log}");
+    assert!(log.contains("drops spec.managedBy"), "{log}");
+    assert!(plane.admin.list(JOB, "", "").is_empty());
 }

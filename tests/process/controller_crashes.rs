@@ -1,294 +1,247 @@
-//! Row 7: the controller is killed between any two steps and a second replica goes on: same end, nothing done twice, no Job lost.
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::time::Duration;
+//! Leader failover: wherever the controller is killed, a second replica reaches the same result,
+//! without repeating a transaction or losing a Job.
 
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::history;
-use test_support::central::Shape;
-use test_support::daemon::Daemon;
-use test_support::kube_api::{JOB, LEASE};
+use test_support::central::{Database, Shape};
+use test_support::kube_api::{JOB, LEASE, SERVICE_ACCOUNT};
 use test_support::monitor::RowMonitor;
+use test_support::until;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World, job_has};
-use test_support::{until, until_true};
 
-/// Every step the source marks, so that a new one is tested without a word here.
-fn steps() -> BTreeSet<String> {
-    fn collect(folder: &Path, found: &mut BTreeSet<String>) {
-        for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
-            let path = entry.path();
-            if path.is_dir() {
-                collect(&path, found);
-            } else if path.extension().is_some_and(|e| e == "rs") {
-                let text = std::fs::read_to_string(&path).unwrap();
-                for rest in text.split("fail_point(\"").skip(1) {
-                    found.extend(rest.split('"').next().map(str::to_owned));
-                }
+const NODE: &str = "crash-a";
+
+/// Fail points that are reached only if gateway ports have to move, which they do not here.
+/// `make_before_break` tests the loss of the leader during a move.
+const PORT_MOVE_FAIL_POINTS: [&str; 3] =
+    ["before-lowering", "priority-lowered", "priority-restored"];
+
+/// Collects the fail points in the sources under `directory`, so that new ones are always tested.
+fn collect_fail_points(directory: &Path, names: &mut BTreeSet<String>) {
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            collect_fail_points(&path, names);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let source = fs::read_to_string(&path).unwrap();
+            for call in source.split("fail_point(\"").skip(1) {
+                let (name, _) = call.split_once('"').unwrap();
+                names.insert(name.to_owned());
             }
         }
     }
-    let mut found = BTreeSet::new();
-    collect(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controller"),
-        &mut found,
-    );
-    found
 }
 
-/// The lease of a killed holder ends by itself after its duration (its own test); here nobody is to wait for it at every step.
+/// Deletes the Lease, so that the next replica need not wait for it to expire.
+#[deprecated(note = "delete_lease")]
 pub fn end_lease(world: &World) {
     for lease in world.kube.list(LEASE, SYSTEM_NAMESPACE, "") {
-        world.kube.delete(
-            LEASE,
-            SYSTEM_NAMESPACE,
-            lease["metadata"]["name"].as_str().unwrap(),
-        );
+        let name = lease["metadata"]["name"].as_str().unwrap();
+        world.kube.delete(LEASE, SYSTEM_NAMESPACE, name);
     }
 }
 
-/// Waits until the first replica has killed itself, or `done` says that the work ended without passing its step.
-fn killed(world: &mut World, mut done: impl FnMut(&World) -> bool) -> bool {
-    let mut killed = None;
-    until(
-        "the first replica to die at its step, or the end of the work",
-        SOON,
-        || {
-            if let Some(status) = world.controllers[0].try_wait() {
-                killed = Daemon::was_killed_by(status);
-                return if killed == Some(9) {
-                    Ok(())
-                } else {
-                    panic!(
-                        "the controller ended with {status}: {}",
-                        world.controllers[0].log_tail(20)
-                    )
-                };
-            }
-            if done(world) {
-                Ok(())
-            } else {
-                Err("neither yet")
-            }
-        },
-    );
-    killed.is_some()
+/// Returns whether [`fail_over_on_crash`] has started the second replica.
+fn has_failed_over(world: &World) -> bool {
+    world.controllers.len() > 1
 }
 
-/// One whole life of a node with the first replica set to die at `step`. Says whether it did.
-fn drain_with_crash_at(step: &str) -> bool {
-    let node = "row07-a";
-    let mut world = World::new("row07", Shape::default().without_northd());
-    world.create_chassis(json!({}));
-    world.add_node(node, true, true);
-    world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", step)]);
-    let mut dead = false;
-    let mut take_over = |world: &mut World, done: &mut dyn FnMut(&World) -> bool| {
-        if !dead && killed(world, done) {
-            dead = true;
-            world.start_controller(&[], &[]);
-            end_lease(world);
-        }
-    };
+/// Waits until `is_done` holds or the first replica hits its fail point. In the latter case, starts
+/// the second replica. Returns immediately if that has already happened.
+fn fail_over_on_crash(world: &mut World, is_done: impl Fn(&World) -> bool) {
+    if has_failed_over(world) {
+        return;
+    }
 
+    let exit_status = until("the first replica to crash or finish", SOON, || {
+        let exit_status = world.controllers[0].try_wait();
+        if exit_status.is_some() || is_done(world) {
+            Ok(exit_status)
+        } else {
+            Err("still working")
+        }
+    });
+    let Some(status) = exit_status else {
+        return;
+    };
+    assert_eq!(
+        status.signal(),
+        Some(Signal::SIGKILL as i32),
+        "the controller exited with {status}: {}",
+        world.controllers[0].log_tail(20)
+    );
+
+    world.start_controller(&[], &[]);
+    end_lease(world);
+}
+
+fn is_job_complete(world: &World, kind: &str) -> bool {
+    world
+        .job(kind, NODE)
+        .is_some_and(|job| job_has(&job, "Complete"))
+}
+
+fn monitor_table(database: &Database, table: &str, column: &str) -> RowMonitor {
+    let socket = &database.members[0].socket;
+    RowMonitor::start(socket, database.schema.database(), table, column)
+}
+
+/// Starts the node's agent and waits until the node is a configured gateway.
+fn join_node(world: &mut World) {
     let account = format!("{}-agent", world.chassis);
-    take_over(&mut world, &mut |w| {
-        w.kube
-            .get(
-                test_support::kube_api::SERVICE_ACCOUNT,
-                &w.namespace,
-                &account,
-            )
+    fail_over_on_crash(world, |world| {
+        world
+            .kube
+            .get(SERVICE_ACCOUNT, &world.namespace, &account)
             .is_some()
     });
-    world.start_agent(node);
-    take_over(&mut world, &mut |w| {
-        w.record(node)
-            .is_some_and(|r| r["configHash"].is_string() && r["gateway"] == json!(true))
-    });
-    world.wait_applied(node);
 
-    let id = world.recorded_system_id(node);
+    world.start_agent(NODE);
+    fail_over_on_crash(world, |world| {
+        let record = world.record(NODE).unwrap_or_default();
+        record["configHash"].is_string() && record["gateway"] == true
+    });
+    world.wait_applied(NODE);
+}
+
+/// Removes the gateway role and then the chassis role.
+fn drain_node(world: &mut World) {
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    fail_over_on_crash(world, |world| is_job_complete(world, "evacuate"));
+    world.wait_job("evacuate", NODE, "Complete");
+    world.wait_evacuated(NODE);
+
+    world.label(NODE, &[(CHASSIS_LABEL, None)]);
+    fail_over_on_crash(world, |world| is_job_complete(world, "chassis-del"));
+    world.wait_job("chassis-del", NODE, "Complete");
+    world.wait_forgotten(NODE);
+    world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
+}
+
+/// Waits for an event that names only the port without a gateway, whichever replica publishes it.
+fn wait_for_stranded_port_event(world: &World) {
+    until("the PortsWithoutGateway event", SOON, || {
+        let events = world.events("PortsWithoutGateway");
+        for event in &events {
+            let text = format!("{}{}", event["note"], event["message"]);
+            if text.contains("alone-p0") && !text.contains("lr0-") {
+                return Ok(());
+            }
+        }
+        Err(format!("{events:?}"))
+    });
+}
+
+fn assert_job_created_once(world: &World, kind: &str) {
+    let versions = world.recorder.of(JOB, &world.job_name(kind, NODE));
+    let uids: BTreeSet<&str> = versions
+        .iter()
+        .map(|version| version.object["metadata"]["uid"].as_str().unwrap())
+        .collect();
+    assert_eq!(uids.len(), 1, "{kind} Jobs: {uids:?}");
+}
+
+/// Adds and drains a node while the first replica is set to crash at `fail_point`. Returns whether
+/// the fail point was reached.
+fn run_node_lifecycle(fail_point: &str) -> bool {
+    let mut world = World::new("crash", Shape::default().without_northd());
+    world.create_chassis(json!({}));
+    world.add_node(NODE, true, true);
+    world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", fail_point)]);
+    join_node(&mut world);
+
+    let id = world.recorded_system_id(NODE);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 3, &[(&id, 2), ("foreign", 1)]);
     world.seed_ha_group("lr0", "group0", &[(&id, 2), ("foreign", 1)]);
     world.seed_gateway_ports("alone", 1, &[(&id, 2)]);
-    let monitor = |database: &test_support::central::Database, table, column| {
-        RowMonitor::start(
-            &database.members[0].socket,
-            database.schema.database(),
-            table,
-            column,
-        )
-    };
-    let gateways = ["Gateway_Chassis", "HA_Chassis"]
-        .map(|t| monitor(&world.central.northbound, t, "chassis_name"));
-    let registrations = monitor(&world.central.southbound, "Chassis", "name");
+    let gateway_monitors = ["Gateway_Chassis", "HA_Chassis"]
+        .map(|table| monitor_table(&world.central.northbound, table, "chassis_name"));
+    let chassis_monitor = monitor_table(&world.central.southbound, "Chassis", "name");
 
-    world.label(node, &[(GATEWAY_LABEL, None)]);
-    take_over(&mut world, &mut |w| {
-        w.job("evacuate", node)
-            .is_some_and(|j| job_has(&j, "Complete"))
-    });
-    world.wait_job("evacuate", node, "Complete");
-    world.wait_evacuated(node);
-    world.label(node, &[(CHASSIS_LABEL, None)]);
-    take_over(&mut world, &mut |w| {
-        w.job("chassis-del", node)
-            .is_some_and(|j| job_has(&j, "Complete"))
-    });
-    world.wait_job("chassis-del", node, "Complete");
-    world.wait_forgotten(node);
-    world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
-    // Field cases 18 and 23: who is left without a gateway is said, whoever of the two took the rows away.
-    until("the port without any gateway to be named", SOON, || {
-        let said: Vec<String> = world
-            .events("PortsWithoutGateway")
-            .iter()
-            .map(|e| e["note"].to_string() + &e["message"].to_string())
-            .collect();
-        if said
-            .iter()
-            .any(|s| s.contains("alone-p0") && !s.contains("lr0-"))
-        {
-            Ok(())
-        } else {
-            Err(format!("step {step}: {said:?}"))
-        }
-    });
+    drain_node(&mut world);
+    wait_for_stranded_port_event(&world);
+    assert_eq!(world.central.gateway_rows(), ["foreign"; 4]);
+    assert_eq!(world.central.chassis_names(), ["foreign"]);
 
-    assert_eq!(world.central.gateway_rows(), ["foreign"; 4], "step {step}");
-    assert_eq!(world.central.chassis_names(), ["foreign"], "step {step}");
-    assert_eq!(
-        gateways.iter().map(|m| m.deletions(&id)).sum::<usize>(),
-        5,
-        "step {step}: each row is deleted once"
-    );
-    assert_eq!(
-        registrations.deletions(&id),
-        1,
-        "step {step}: the registration is deleted once"
-    );
-    let mut uids: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for version in world.recorder.history().iter().filter(|v| v.kind == JOB) {
-        uids.entry(version.name().to_owned()).or_default().insert(
-            version.object["metadata"]["uid"]
-                .as_str()
-                .unwrap()
-                .to_owned(),
-        );
-    }
-    for kind in ["evacuate", "chassis-del"] {
-        assert_eq!(
-            uids.get(&world.job_name(kind, node)).map(BTreeSet::len),
-            Some(1),
-            "step {step}: one Job {kind}: {uids:?}"
-        );
-    }
-    history::assert_holds(&world);
-    history::assert_confirmed_first(&world, &gateways.each_ref());
-    dead
-}
-
-/// Steps that this life does not take: its ports do not have to move (`make_before_break` kills a leader there), no Job of
-/// it fails, no role comes back, and its OVNChassis stays.
-const OF_OTHER_LIVES: [&str; 3] = ["before-lowering", "priority-lowered", "priority-restored"];
-
-#[test]
-fn row07_a_controller_killed_at_any_step_is_replaced_and_the_end_is_the_same() {
-    let steps = steps();
-    assert!(steps.len() >= 5, "the source marks its steps: {steps:?}");
-    let mut reached = BTreeSet::new();
-    for step in &steps {
-        let started = std::time::Instant::now();
-        let dead = drain_with_crash_at(step);
-        println!(
-            "{step}: {} in {:?}",
-            if dead {
-                "killed there, taken over"
-            } else {
-                "not passed in this life"
-            },
-            started.elapsed()
-        );
-        if dead {
-            reached.insert(step.clone());
-        }
-    }
-    let missed: Vec<_> = steps.difference(&reached).collect();
-    println!(
-        "{} of {} steps were passed; not passed: {missed:?}",
-        reached.len(),
-        steps.len()
-    );
-    let unexpected: Vec<_> = missed
+    // Each row was deleted exactly once.
+    let gateway_deletions: usize = gateway_monitors
         .iter()
-        .filter(|step| !OF_OTHER_LIVES.contains(&step.as_str()))
-        .collect();
-    assert!(
-        unexpected.is_empty(),
-        "this life should pass every step but those of others; not passed: {unexpected:?}"
-    );
+        .map(|monitor| monitor.deletions(&id))
+        .sum();
+    assert_eq!(gateway_deletions, 5);
+    assert_eq!(chassis_monitor.deletions(&id), 1);
+
+    assert_job_created_once(&world, "evacuate");
+    assert_job_created_once(&world, "chassis-del");
+    history::assert_holds(&world);
+    history::assert_confirmed_first(&world, &gateway_monitors.each_ref());
+    has_failed_over(&world)
 }
 
 #[test]
-fn row07_a_killed_leaders_lease_runs_out_and_the_second_replica_goes_on() {
-    let mut world = World::ready(
-        "row07-lease",
-        Shape::default().without_northd(),
-        &["row07-l"],
-        &["row07-l"],
-    );
+fn recovers_from_every_fail_point() {
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controller");
+    let mut fail_points = BTreeSet::new();
+    collect_fail_points(&sources, &mut fail_points);
+    assert!(fail_points.len() >= 5, "found only {fail_points:?}");
+
+    let mut missed = Vec::new();
+    for fail_point in &fail_points {
+        // Identifies the iteration in the output of a failed test.
+        println!("fail point: {fail_point}");
+        let was_reached = run_node_lifecycle(fail_point);
+        if !was_reached && !PORT_MOVE_FAIL_POINTS.contains(&fail_point.as_str()) {
+            missed.push(fail_point);
+        }
+    }
+    assert!(missed.is_empty(), "fail points not reached: {missed:?}");
+}
+
+#[test]
+fn standby_takes_over_expired_lease() {
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("expired-lease", shape, &[NODE], &[NODE]);
     world.start_controller(&[], &[]);
-    let id = world.recorded_system_id("row07-l");
+    let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
+
     world.controllers[0].kill();
-    let started = std::time::Instant::now();
-    world.label("row07-l", &[(GATEWAY_LABEL, None)]);
-    until_true(
-        "the second replica to evacuate",
-        Duration::from_secs(60),
-        || {
-            world
-                .record("row07-l")
-                .is_some_and(|r| r["gatewayEvacuated"] == json!(true))
-        },
-    );
-    println!("taken over and evacuated after {:?}", started.elapsed());
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+
+    world.wait_evacuated(NODE);
     history::assert_holds(&world);
 }
 
 #[test]
-fn row07_a_leader_that_was_paused_past_its_lease_writes_nothing_when_it_wakes() {
-    let mut world = World::ready(
-        "row07-pause",
-        Shape::default().without_northd(),
-        &["row07-p"],
-        &["row07-p"],
-    );
-    let id = world.recorded_system_id("row07-p");
+fn stale_leader_writes_nothing() {
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("stale-leader", shape, &[NODE], &[NODE]);
+    let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 2, &[(&id, 1)]);
     world.start_controller(&[], &[]);
+
+    // Let the Lease expire instead of deleting it, so that the paused leader's claim expires too.
     world.controllers[0].pause();
-    world.label("row07-p", &[(GATEWAY_LABEL, None)]);
-    // Not ended by hand: its own claim has to be over too when it wakes.
-    until_true(
-        "the lease to run out and the second replica to evacuate",
-        Duration::from_secs(60),
-        || {
-            world
-                .record("row07-p")
-                .is_some_and(|r| r["gatewayEvacuated"] == json!(true))
-        },
-    );
-    world.label("row07-p", &[(GATEWAY_LABEL, Some("true"))]);
-    world.wait_gateway("row07-p");
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(NODE);
+    world.label(NODE, &[(GATEWAY_LABEL, Some("true"))]);
+    world.wait_gateway(NODE);
     let before = world.chassis_object();
-    // It still believes in the drain that it saw half of.
+
+    // The old leader receives the outdated events of the drain. It exits on losing the Lease.
     world.controllers[0].resume();
-    std::thread::sleep(Duration::from_secs(3));
+    world.controllers[0].wait(SOON);
+
     let after = world.chassis_object();
     assert_eq!(before["status"]["nodes"], after["status"]["nodes"]);
-    assert_eq!(world.central.gateway_rows().len(), 0);
+    assert!(world.central.gateway_rows().is_empty());
     history::assert_holds(&world);
 }

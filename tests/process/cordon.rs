@@ -1,4 +1,6 @@
-//! What a person says of a node that is to be restarted or taken away: a cordon, an annotation, a drain by force.
+//! Parking a gateway by cordon or annotation, and draining the last gateway of a port.
+
+use std::thread;
 use std::time::Duration;
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -14,39 +16,49 @@ use test_support::proxy::ProxyMode;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 use test_support::{until, until_true};
 
-const PARK: &str = "ovn.openstack.c5c3.io/park";
-const FORCE: &str = "ovn.openstack.c5c3.io/force-drain";
+const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
+const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
 
-fn cordon(world: &World, node: &str, is_cordoned: bool) {
-    world.kube.merge(
-        NODE,
-        "",
-        node,
-        json!({"spec": {"unschedulable": is_cordoned}}),
-    );
+/// How long to observe that a held drain removes no rows. The controller writes nothing while it
+/// holds, so there is no event to wait for.
+const HOLD_OBSERVATION_PERIOD: Duration = Duration::from_secs(4);
+/// How long to observe that a priority is not restored. A gateway that is no longer parked gets it
+/// back after being healthy for 15 seconds.
+const RESTORE_OBSERVATION_PERIOD: Duration = Duration::from_secs(18);
+
+fn set_cordoned(world: &World, node: &str, is_cordoned: bool) {
+    let patch = json!({"spec": {"unschedulable": is_cordoned}});
+    world.kube.merge(NODE, "", node, patch);
 }
 
-fn annotate(world: &World, node: &str, key: &str, value: Value) {
-    world.kube.merge(
-        NODE,
-        "",
-        node,
-        json!({"metadata": {"annotations": {key: value}}}),
-    );
+/// Sets an annotation of a Node, or removes it if `value` is `None`.
+fn annotate(world: &World, node: &str, key: &str, value: Option<&str>) {
+    let patch = json!({"metadata": {"annotations": {key: value}}});
+    world.kube.merge(NODE, "", node, patch);
 }
 
-/// Waits until the node's object tells this phase and reason, and returns the message.
-fn wait_told(world: &World, node: &str, phase: &str, reason: &str) -> String {
+fn set_drain_spec(world: &World, drain: Value) {
+    let patch = json!({"spec": {"drain": drain}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+}
+
+/// Waits until the node reports this phase and reason, and returns the message.
+#[track_caller]
+fn wait_for_reason(world: &World, node: &str, phase: &str, reason: &str) -> String {
     until(&format!("{node} to be {phase} ({reason})"), SOON, || {
         let record = world.record(node).unwrap_or_default();
-        let is_told = record["phase"] == phase && record["reason"] == reason;
-        is_told
-            .then(|| record["message"].as_str().unwrap_or_default().to_owned())
-            .ok_or_else(|| record.to_string())
+        if record["phase"] == phase && record["reason"] == reason {
+            Ok(record["message"].as_str().unwrap_or_default().to_owned())
+        } else {
+            Err(record.to_string())
+        }
     })
 }
 
-fn wait_phase(world: &World, node: &str, phase: &str) {
+#[track_caller]
+fn wait_for_phase(world: &World, node: &str, phase: &str) {
     until(&format!("{node} to be {phase}"), SOON, || {
         let record = world.record(node).unwrap_or_default();
         if record["phase"] == phase {
@@ -57,34 +69,49 @@ fn wait_phase(world: &World, node: &str, phase: &str) {
     });
 }
 
-/// Waits until the node's object names these gateway ports. They are written at most twice a minute.
-fn wait_ports(world: &World, node: &str, wanted: &Value) {
-    until("the ports by their successors", SOON * 3, || {
-        let told =
-            world.chassis_node(node).unwrap_or_default()["status"]["drain"]["gatewayPorts"].clone();
-        if told == *wanted {
+/// Waits until the OVNChassisNode reports these gateway ports, grouped by successor.
+#[track_caller]
+pub fn wait_for_ports(world: &World, node: &str, expected: Value) {
+    // They are written at most twice a minute.
+    until(&format!("the ports of {node}"), SOON * 3, || {
+        let chassis_node = world.chassis_node(node).unwrap_or_default();
+        let ports = &chassis_node["status"]["drain"]["gatewayPorts"];
+        if *ports == expected {
             Ok(())
         } else {
-            Err(told.to_string())
+            Err(ports.to_string())
         }
     });
 }
 
-/// Its daemons run and its agent says so. Until then nothing comes back to a parked node.
+/// Gives the node a ready pod and a healthy agent report. A parked node needs both to get its
+/// traffic back.
+#[deprecated(note = "make_healthy")]
 pub fn get_well(world: &mut World, node: &str) {
     let pod = world.add_daemon_pod(node, "ovs");
     world.agent_is_well(node, &pod);
 }
 
-/// Two gateways. One port has both, another one only the first.
-fn pair(test: &str, nodes: [&str; 2], drain: Value) -> (World, [String; 2]) {
+fn timestamp_ago(age: SignedDuration) -> String {
+    (Timestamp::now() - age).to_string()
+}
+
+/// Reports that the pod has not been ready for a minute.
+fn fail_pod(world: &World, pod: &str) {
+    let status = json!({"conditions": [{
+        "type": "Ready",
+        "status": "False",
+        "lastTransitionTime": timestamp_ago(SignedDuration::from_mins(1)),
+    }]});
+    world.kube.merge_status(POD, &world.namespace, pod, status);
+}
+
+/// Creates two gateways with this `spec.drain`, and returns their system-ids. The first hosts the
+/// port `lr0-p0` with priority 9, and the second is its successor with priority 3.
+fn gateway_pair(test: &str, nodes: [&str; 2], drain: Value) -> (World, [String; 2]) {
     let world = World::ready(test, Shape::default().without_northd(), &nodes, &nodes);
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"drain": drain}}),
-    );
+    set_drain_spec(&world, drain);
+
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 9), (&b, 3)]);
@@ -93,328 +120,278 @@ fn pair(test: &str, nodes: [&str; 2], drain: Value) -> (World, [String; 2]) {
 }
 
 #[test]
-fn a_cordoned_gateway_hands_its_traffic_over_and_gets_it_back() {
-    let (mut world, [a, b]) = pair(
-        "cordon",
-        ["cordon-a", "cordon-b"],
-        json!({"onCordon": "MoveGateways"}),
-    );
-    cordon(&world, "cordon-a", true);
+fn cordon_moves_traffic_and_back() {
+    let drain = json!({"onCordon": "MoveGateways"});
+    let (mut world, [a, b]) = gateway_pair("cordon", ["cordon-a", "cordon-b"], drain);
+
+    set_cordoned(&world, "cordon-a", true);
     wait_lowered(&world, &a);
     bind(&world, "lr0-p0", &b);
-    wait_told(&world, "cordon-a", "Parked", "Parked");
+    wait_for_reason(&world, "cordon-a", "Parked", "Parked");
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
-    assert!(
-        world.central.chassis_names().contains(&a),
-        "registered as before"
-    );
-    assert!(
-        world
-            .node("cordon-a")
-            .external_id("ovn-cms-options")
-            .contains("enable-chassis-as-gw")
-    );
-    assert!(
-        world.job("evacuate", "cordon-a").is_none(),
-        "a cordon is no drain"
-    );
 
-    cordon(&world, "cordon-a", false);
-    until("the node to be waited for", SOON, || {
+    // Unlike a drain, a cordon keeps the registration and the gateway role.
+    assert!(world.central.chassis_names().contains(&a));
+    let cms_options = world.node("cordon-a").external_id("ovn-cms-options");
+    assert!(cms_options.contains("enable-chassis-as-gw"));
+    assert!(world.job("evacuate", "cordon-a").is_none());
+
+    set_cordoned(&world, "cordon-a", false);
+    until("the controller to wait for a healthy node", SOON, || {
         let record = world.record("cordon-a").unwrap_or_default();
-        let is_said = record["message"]
-            .as_str()
-            .is_some_and(|text| text.contains("once the node has been healthy"));
-        if is_said {
+        let message = record["message"].as_str().unwrap_or_default();
+        if message.contains("once the node has been healthy") {
             Ok(())
         } else {
             Err(record.to_string())
         }
     });
     assert_eq!(priorities(&world, &a), [0]);
+
     get_well(&mut world, "cordon-a");
     wait_restored(&world, &a, &[9]);
-    wait_phase(&world, "cordon-a", "Active");
+    wait_for_phase(&world, "cordon-a", "Active");
 }
 
 #[test]
-fn what_only_a_cordoned_gateway_could_take_stays_and_is_named() {
-    let (mut world, [a, b]) = pair(
-        "cordon-both",
-        ["both-a", "both-b"],
-        json!({"onCordon": "MoveGateways"}),
-    );
-    cordon(&world, "both-b", true);
-    wait_told(&world, "both-b", "Parked", "Parked");
-    cordon(&world, "both-a", true);
-    let said = wait_told(&world, "both-a", "Parked", "PortsNotMovable");
-    assert!(said.contains("lr0-p0"), "{said}");
+fn cordoned_successor_gets_no_ports() {
+    let drain = json!({"onCordon": "MoveGateways"});
+    let (mut world, [a, b]) = gateway_pair("cordon-both", ["both-a", "both-b"], drain);
+    set_cordoned(&world, "both-b", true);
+    wait_for_reason(&world, "both-b", "Parked", "Parked");
+
+    set_cordoned(&world, "both-a", true);
+    let message = wait_for_reason(&world, "both-a", "Parked", "PortsNotMovable");
+    assert!(message.contains("lr0-p0"), "{message}");
     world.wait_said(
         "MaintenanceReady",
         "True",
         "MaintenanceDeferred",
         &["lr0-p0"],
     );
-    assert_eq!(
-        (priorities(&world, &a), priorities(&world, &b)),
-        (vec![9], vec![3]),
-        "nothing was moved"
-    );
-    // As soon as somebody can take it, it goes.
-    cordon(&world, "both-b", false);
+    assert_eq!(priorities(&world, &a), [9]);
+    assert_eq!(priorities(&world, &b), [3]);
+
+    // The port moves as soon as its successor is available.
+    set_cordoned(&world, "both-b", false);
     get_well(&mut world, "both-b");
     wait_lowered(&world, &a);
 }
 
 #[test]
-fn a_gateway_that_is_unparked_during_a_rollout_gets_its_traffic_back_and_waits_for_its_turn() {
+fn unpark_respects_rollout_order() {
     let nodes = ["unpark-a", "unpark-b"];
-    let mut world = World::ready(
-        "unpark-roll",
-        Shape::default().without_northd(),
-        &nodes,
-        &nodes[..1],
-    );
-    annotate(&world, "unpark-a", PARK, json!("true"));
-    wait_phase(&world, "unpark-a", "Parked");
-    // The rollout stands at the other node, which does not get well.
-    let (old, new) = standby(&world, "unpark-b", "ovs");
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("unpark-rollout", shape, &nodes, &["unpark-a"]);
+    annotate(&world, "unpark-a", PARK_ANNOTATION, Some("true"));
+    wait_for_phase(&world, "unpark-a", "Parked");
+
+    // The rollout stalls on the other node, which never becomes healthy.
+    let (old_pod, new_pod) = standby(&world, "unpark-b", "ovs");
     until_true("the grant", SOON, || world.is_granted("unpark-b"));
-    set_ready(&world, &new, true);
-    world.end_pod(&old);
+    set_ready(&world, &new_pod, true);
+    world.end_pod(&old_pod);
 
-    let (running, _) = standby(&world, "unpark-a", "ovs");
-    world.agent_is_well("unpark-a", &running);
-    annotate(&world, "unpark-a", PARK, Value::Null);
-    wait_phase(&world, "unpark-a", "Active");
-    let seen = world.recorder.of(OVN_CHASSIS_NODE, "unpark-a");
-    assert!(
-        seen.iter()
-            .all(|version| version.object["spec"]["handover"].is_null()),
-        "one node at a time"
-    );
+    let (running_pod, _) = standby(&world, "unpark-a", "ovs");
+    world.agent_is_well("unpark-a", &running_pod);
+    annotate(&world, "unpark-a", PARK_ANNOTATION, None);
+    wait_for_phase(&world, "unpark-a", "Active");
+
+    // The gateway is active again, but never got a rollout slot.
+    let versions = world.recorder.of(OVN_CHASSIS_NODE, "unpark-a");
+    assert!(!versions.is_empty());
+    for version in versions {
+        assert_eq!(version.object["spec"]["handover"], Value::Null);
+    }
 }
 
 #[test]
-fn a_cordon_alone_moves_nothing_unless_asked_to_and_an_annotation_does() {
-    let (mut world, [a, b]) = pair("park", ["park-a", "park-b"], json!({}));
-    cordon(&world, "park-a", true);
-    annotate(&world, "park-b", PARK, json!("true"));
-    wait_told(&world, "park-b", "Parked", "Parked");
-    assert_eq!(
-        priorities(&world, &a),
-        [9],
-        "cordoned a while ago, and not touched"
-    );
-    annotate(&world, "park-b", PARK, Value::Null);
+fn only_annotation_parks_by_default() {
+    let (mut world, [a, b]) = gateway_pair("park", ["park-a", "park-b"], json!({}));
+
+    // Once the later annotation has taken effect, the controller has seen the cordon too.
+    set_cordoned(&world, "park-a", true);
+    annotate(&world, "park-b", PARK_ANNOTATION, Some("true"));
+    wait_for_reason(&world, "park-b", "Parked", "Parked");
+    assert_eq!(priorities(&world, &a), [9]);
+
+    annotate(&world, "park-b", PARK_ANNOTATION, None);
     get_well(&mut world, "park-b");
-    wait_phase(&world, "park-b", "Active");
-    cordon(&world, "park-a", false);
-    annotate(&world, "park-a", PARK, json!("true"));
+    wait_for_phase(&world, "park-b", "Active");
+
+    set_cordoned(&world, "park-a", false);
+    annotate(&world, "park-a", PARK_ANNOTATION, Some("true"));
     wait_lowered(&world, &a);
     bind(&world, "lr0-p0", &b);
-    wait_told(&world, "park-a", "Parked", "Parked");
+    wait_for_reason(&world, "park-a", "Parked", "Parked");
 }
 
 #[test]
-fn a_parked_gateway_can_be_drained() {
-    let (world, [a, b]) = pair("park-drain", ["pdrain-a", "pdrain-b"], json!({}));
-    // Only a port that the controller saw here can be counted as moved.
-    wait_ports(
-        &world,
-        "pdrain-a",
-        &json!([{"next": "pdrain-b", "count": 1, "ports": ["lr0-p0"]}]),
-    );
-    annotate(&world, "pdrain-a", PARK, json!("true"));
+fn parked_gateway_can_be_drained() {
+    let (world, [a, b]) = gateway_pair("park-drain", ["node-a", "node-b"], json!({}));
+    // A port counts as moved only if the controller has seen it on the node.
+    let ports = json!([{"next": "node-b", "count": 1, "ports": ["lr0-p0"]}]);
+    wait_for_ports(&world, "node-a", ports);
+
+    annotate(&world, "node-a", PARK_ANNOTATION, Some("true"));
     wait_lowered(&world, &a);
     bind(&world, "lr0-p0", &b);
-    wait_told(&world, "pdrain-a", "Parked", "Parked");
-    world.label("pdrain-a", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("pdrain-a");
+    wait_for_reason(&world, "node-a", "Parked", "Parked");
+
+    world.label("node-a", &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated("node-a");
     assert_eq!(world.central.gateway_rows(), [b]);
-    let result = || world.chassis_node("pdrain-a").unwrap()["status"]["drain"]["result"].clone();
     assert_eq!(
-        result(),
-        "1 port moved to pdrain-b, 1 Northbound row removed"
+        world.chassis_node("node-a").unwrap()["status"]["drain"]["result"],
+        "1 port moved to node-b, 1 Northbound row removed"
     );
 }
 
 #[test]
-fn an_administrators_word_drains_a_last_gateway_once() {
-    let nodes = ["force-a"];
-    let world = World::ready("force", Shape::default().without_northd(), &nodes, &nodes);
-    let hold = json!({"spec": {"drain": {"lastGateway": "Hold"}}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, hold);
-    let id = world.recorded_system_id("force-a");
+fn force_drain_applies_once() {
+    let node = "force-a";
+    let world = World::ready("force", Shape::default().without_northd(), &[node], &[node]);
+    set_drain_spec(&world, json!({"lastGateway": "Hold"}));
+    let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9)]);
-    world.label("force-a", &[(GATEWAY_LABEL, None)]);
-    wait_told(&world, "force-a", "Active", "LastGateway");
-    annotate(&world, "force-a", FORCE, json!("true"));
-    world.wait_evacuated("force-a");
-    until("the annotation to go with the drain", SOON, || {
-        let annotations =
-            world.kube.get(NODE, "", "force-a").unwrap()["metadata"]["annotations"].clone();
-        if annotations[FORCE].is_null() {
-            Ok(())
-        } else {
-            Err(annotations.to_string())
-        }
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_for_reason(&world, node, "Active", "LastGateway");
+
+    annotate(&world, node, FORCE_DRAIN_ANNOTATION, Some("true"));
+    world.wait_evacuated(node);
+    until_true("the annotation to be removed", SOON, || {
+        let object = world.kube.get(NODE, "", node).unwrap();
+        object["metadata"]["annotations"][FORCE_DRAIN_ANNOTATION].is_null()
     });
 }
 
 #[test]
-fn a_gateway_names_its_ports_by_who_would_take_them() {
-    let (world, [a, _]) = pair("ports", ["ports-a", "ports-b"], json!({}));
+fn ports_are_grouped_by_successor() {
+    let (world, [a, _]) = gateway_pair("ports", ["ports-a", "ports-b"], json!({}));
     world.seed_gateway_ports("lr1", 2, &[(&a, 9)]);
     bind(&world, "lr1-p0", &a);
     bind(&world, "lr1-p1", &a);
-    let wanted = json!([{"count": 2, "ports": ["lr1-p0", "lr1-p1"]}, {"next": "ports-b", "count": 1, "ports": ["lr0-p0"]}]);
-    wait_ports(&world, "ports-a", &wanted);
+
+    let expected = json!([
+        {"count": 2, "ports": ["lr1-p0", "lr1-p1"]},
+        {"next": "ports-b", "count": 1, "ports": ["lr0-p0"]},
+    ]);
+    wait_for_ports(&world, "ports-a", expected);
 }
 
 #[test]
-fn a_node_that_leaves_with_virtual_machines_is_named() {
-    let mut world = World::ready(
-        "machines",
-        Shape::default().without_northd(),
-        &["machines-a"],
-        &[],
-    );
-    world.node_mut("machines-a").agent.as_mut().unwrap().kill();
-    world.kube.merge_status(
-        OVN_CHASSIS_NODE,
-        &world.namespace,
-        "machines-a",
-        json!({"workloads": 3}),
-    );
-    world.label("machines-a", &[(CHASSIS_LABEL, None)]);
-    world.wait_forgotten("machines-a");
-    until("the event", SOON, || {
-        let notes: Vec<String> = world
-            .events("WorkloadsDisconnected")
-            .iter()
-            .map(|event| event.to_string())
-            .collect();
-        if notes.iter().any(|note| note.contains("3 virtual machines")) {
+fn warns_about_disconnected_vms() {
+    let node = "vms-a";
+    let mut world = World::ready("vms", Shape::default().without_northd(), &[node], &[]);
+    world.node_mut(node).agent.as_mut().unwrap().kill();
+    let status = json!({"workloads": 3});
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+
+    world.label(node, &[(CHASSIS_LABEL, None)]);
+    world.wait_forgotten(node);
+    until("the WorkloadsDisconnected event", SOON, || {
+        let events = json!(world.events("WorkloadsDisconnected")).to_string();
+        if events.contains("3 virtual machines") {
             Ok(())
         } else {
-            Err(format!("{notes:?}"))
+            Err(events)
         }
     });
 }
 
-fn ago(seconds: i64) -> Value {
-    json!((Timestamp::now() - SignedDuration::from_secs(seconds)).to_string())
-}
+#[test]
+fn failed_successor_is_unlisted() {
+    let (world, _) = gateway_pair("next-fails", ["fails-a", "fails-b"], json!({}));
+    let pod = world.add_daemon_pod("fails-b", "ovs");
+    let with_successor = json!([{"next": "fails-b", "count": 1, "ports": ["lr0-p0"]}]);
+    wait_for_ports(&world, "fails-a", with_successor);
 
-/// The pod has not been ready for a minute.
-fn die(world: &World, pod: &str) {
-    let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": ago(60)});
-    world
-        .kube
-        .merge_status(POD, &world.namespace, pod, json!({"conditions": [ready]}));
+    fail_pod(&world, &pod);
+    let without_successor = json!([{"count": 1, "ports": ["lr0-p0"]}]);
+    wait_for_ports(&world, "fails-a", without_successor);
 }
 
 #[test]
-fn who_would_take_a_port_over_is_told_anew_when_that_node_dies() {
-    let (world, _) = pair("next-dies", ["dies-a", "dies-b"], json!({}));
-    let pod = world.add_daemon_pod("dies-b", "ovs");
-    wait_ports(
-        &world,
-        "dies-a",
-        &json!([{"next": "dies-b", "count": 1, "ports": ["lr0-p0"]}]),
-    );
-    die(&world, &pod);
-    wait_ports(
-        &world,
-        "dies-a",
-        &json!([{"count": 1, "ports": ["lr0-p0"]}]),
-    );
-}
-
-#[test]
-fn a_drain_that_has_begun_keeps_a_gateway_that_is_the_last_one_by_now() {
-    let (world, [a, b]) = pair(
-        "late-hold",
-        ["late-a", "late-b"],
-        json!({"lastGateway": "Hold"}),
-    );
+fn drain_holds_if_successor_fails() {
+    let drain = json!({"lastGateway": "Hold"});
+    let (world, [a, b]) = gateway_pair("late-hold", ["late-a", "late-b"], drain);
     let pod = world.add_daemon_pod("late-b", "ovs");
     world.label("late-a", &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &a);
-    // The other one dies before it has taken the port over.
-    die(&world, &pod);
-    std::thread::sleep(Duration::from_secs(4));
+
+    // The successor fails before it has taken over the port.
+    fail_pod(&world, &pod);
+    thread::sleep(HOLD_OBSERVATION_PERIOD);
     assert_eq!(world.central.gateway_rows().len(), 2);
-    wait_told(&world, "late-a", "MovingTraffic", "MovingTraffic");
-    // It is back.
+    wait_for_reason(&world, "late-a", "MovingTraffic", "MovingTraffic");
+
+    // The successor recovers.
     world.kubelet_says(&pod, "True", json!({"running": {}}));
     bind(&world, "lr0-p0", &b);
     world.wait_evacuated("late-a");
 }
 
 #[test]
-fn a_last_gateway_is_held_for_as_long_as_nobody_corrects_the_mistake() {
+fn last_gateway_is_held_indefinitely() {
     let nodes = ["held-a", "held-b"];
-    let (world, [a, b]) = pair("held", nodes, json!({}));
-    nodes
-        .iter()
-        .for_each(|node| world.label(node, &[(GATEWAY_LABEL, None)]));
+    let (world, [a, b]) = gateway_pair("held", nodes, json!({}));
+    for node in nodes {
+        world.label(node, &[(GATEWAY_LABEL, None)]);
+    }
     wait_lowered(&world, &a);
     bind(&world, "lr0-p0", &b);
     world.wait_evacuated("held-a");
-    wait_told(&world, "held-b", "Active", "LastGateway");
-    // It is not let go because somebody deletes its object,
-    let uid = || world.chassis_node("held-b").unwrap_or_default()["metadata"]["uid"].clone();
-    let before = uid();
+    wait_for_reason(&world, "held-b", "Active", "LastGateway");
+
+    // Deleting the OVNChassisNode does not release the hold.
+    let deleted = world.chassis_node("held-b").unwrap();
     world
         .kube
         .delete(OVN_CHASSIS_NODE, &world.namespace, "held-b");
-    until("another object", SOON, || {
-        if uid().is_null() || uid() == before {
-            Err("none")
-        } else {
-            Ok(())
-        }
+    until_true("the OVNChassisNode to be recreated", SOON, || {
+        world
+            .chassis_node("held-b")
+            .is_some_and(|object| object["metadata"]["uid"] != deleted["metadata"]["uid"])
     });
-    wait_told(&world, "held-b", "Active", "LastGateway");
-    // or because hours go by.
-    let long_ago = json!({"drain": {"lastTransitionTime": ago(7200)}});
+    wait_for_reason(&world, "held-b", "Active", "LastGateway");
+
+    // Neither does the time since the first drain.
+    let drained_at = timestamp_ago(SignedDuration::from_hours(2));
+    let status = json!({"drain": {"lastTransitionTime": drained_at}});
     world
         .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, "held-a", long_ago);
-    std::thread::sleep(Duration::from_secs(3));
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, "held-a", status);
+    thread::sleep(HOLD_OBSERVATION_PERIOD);
     assert_eq!(world.central.gateway_rows(), [b]);
 }
 
 #[test]
-fn a_parked_gateway_whose_drain_is_held_stays_parked() {
-    let (mut world, [a, b]) = pair(
-        "held-parked",
-        ["hpark-a", "hpark-b"],
-        json!({"lastGateway": "Hold"}),
-    );
+fn held_drain_keeps_node_parked() {
+    let drain = json!({"lastGateway": "Hold"});
+    let (mut world, [a, b]) = gateway_pair("held-parked", ["node-a", "node-b"], drain);
     world.seed_gateway_ports("lr1", 1, &[(&a, 7)]);
-    annotate(&world, "hpark-a", PARK, json!("true"));
+    annotate(&world, "node-a", PARK_ANNOTATION, Some("true"));
     bind(&world, "lr0-p0", &b);
-    wait_phase(&world, "hpark-a", "Parked");
-    get_well(&mut world, "hpark-a");
+    wait_for_phase(&world, "node-a", "Parked");
+    get_well(&mut world, "node-a");
     let before = priorities(&world, &a);
-    world.label("hpark-a", &[(GATEWAY_LABEL, None)]);
-    wait_told(&world, "hpark-a", "Parked", "LastGateway");
-    // A gateway that comes back does so after 15 seconds.
-    std::thread::sleep(Duration::from_secs(18));
+
+    world.label("node-a", &[(GATEWAY_LABEL, None)]);
+    wait_for_reason(&world, "node-a", "Parked", "LastGateway");
+    thread::sleep(RESTORE_OBSERVATION_PERIOD);
     assert_eq!(priorities(&world, &a), before);
 }
 
-/// The OVNChassis of a parked gateway is deleted. The next leader starts with these flags and cannot reach the Northbound.
-fn orphan_without_northbound(nodes: [&str; 2], flags: &[&str]) -> (World, String) {
-    let (mut world, [a, _]) = pair("orphan", nodes, json!({}));
-    annotate(&world, nodes[0], PARK, json!("true"));
+/// Parks the first node and deletes the OVNChassis. The next leader starts with `flags` and cannot
+/// reach the Northbound database. Returns the system-id of the parked node.
+fn delete_during_outage(nodes: [&str; 2], flags: &[&str]) -> (World, String) {
+    let (mut world, [a, _]) = gateway_pair("orphan", nodes, json!({}));
+    annotate(&world, nodes[0], PARK_ANNOTATION, Some("true"));
     wait_lowered(&world, &a);
+
     world.controllers[0].kill();
     world.central.northbound.set_lines(ProxyMode::Cut);
     world
@@ -425,37 +402,35 @@ fn orphan_without_northbound(nodes: [&str; 2], flags: &[&str]) -> (World, String
     (world, a)
 }
 
-fn wait_deleted(world: &World) {
-    until_true("the OVNChassis to go", SOON, || {
-        world
-            .kube
-            .get(OVN_CHASSIS, &world.namespace, &world.chassis)
-            .is_none()
+#[track_caller]
+fn wait_for_chassis_deletion(world: &World) {
+    until_true("the OVNChassis to be deleted", SOON, || {
+        world.chassis_object().is_null()
     });
 }
 
 #[test]
-fn a_deletion_waits_for_the_northbound_to_restore_a_priority() {
-    let (world, a) = orphan_without_northbound(["restored-a", "restored-b"], &[]);
+fn deletion_waits_to_restore_priority() {
+    let (world, id) = delete_during_outage(["restored-a", "restored-b"], &[]);
     world.wait_said(
         "MaintenanceReady",
         "True",
         "MaintenanceDeferred",
         &["restored-a", "waiting for the Northbound"],
     );
+
     world.central.northbound.set_lines(ProxyMode::Open);
-    wait_deleted(&world);
-    assert_eq!(priorities(&world, &a), [9]);
+    wait_for_chassis_deletion(&world);
+    assert_eq!(priorities(&world, &id), [9]);
 }
 
 #[test]
-fn a_deletion_ends_with_a_warning_if_the_northbound_stays_away() {
-    let (world, a) =
-        orphan_without_northbound(["lowered-a", "lowered-b"], &["--job-deadline-seconds", "2"]);
-    wait_deleted(&world);
+fn deletion_times_out_with_warning() {
+    let flags = ["--job-deadline-seconds", "2"];
+    let (world, id) = delete_during_outage(["lowered-a", "lowered-b"], &flags);
+    wait_for_chassis_deletion(&world);
+
     let events = json!(world.events("GatewayPriorityNotRestored")).to_string();
-    assert!(
-        events.contains(&a) && events.contains("ovn-chassis-priority"),
-        "{events}"
-    );
+    assert!(events.contains(&id), "{events}");
+    assert!(events.contains("ovn-chassis-priority"), "{events}");
 }

@@ -1,9 +1,11 @@
-//! Process-level tests: real API server, real OVN databases and daemons, our controller and agents as processes. Nodes are API objects.
+//! Process-level tests: the controller and the agents run as processes against a real API server
+//! and real OVN databases and daemons. There is no kubelet, so Nodes and Pods are only API objects.
+
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::indexing_slicing,
-    reason = "a test may panic: that is how it fails"
+    reason = "tests fail by panicking"
 )]
 
 mod agent_rbac;
