@@ -1,25 +1,31 @@
-//! What a node's own account may write on its Node: heartbeats, labels and annotations of others, none of ours.
+//! The admission policy that keeps a kubelet from changing our labels and annotations on its Node.
 //!
-//! The API server judges as for a kubelet: Node authorizer, NodeRestriction, and our admission policy.
-use serde_json::{Value, json};
+//! Requests impersonate a kubelet, so they also pass the Node authorizer and NodeRestriction.
+
+use serde_json::{Map, Value, json};
 
 use test_support::control_plane::Lane;
 use test_support::kube_api::{KubeApi, NODE, Refused};
 use test_support::scratch::Folder;
 use test_support::until;
-use test_support::world::SOON;
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON};
 
 const POLICY: &str = "ovn-chassis-node-account";
-const OURS: [&str; 6] = [
-    "openstack.c5c3.io/chassis",
+const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
+const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
+const KUBELET_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+
+const PROTECTED_KEYS: [&str; 6] = [
+    CHASSIS_LABEL,
     "openstack.c5c3.io/anything",
-    "ovn.openstack.c5c3.io/chassis-owner",
-    "ovn.openstack.c5c3.io/system-id",
+    OWNER_LABEL,
+    SYSTEM_ID_ANNOTATION,
     "ovn.openstack.c5c3.io/adopt-system-id",
     "a.b.openstack.c5c3.io/c",
 ];
-/// Keys that look like ours.
-const FOREIGN: [&str; 7] = [
+
+/// Keys that resemble the protected ones but belong to others.
+const UNPROTECTED_KEYS: [&str; 7] = [
     "xopenstack.c5c3.io/chassis",
     "my-openstack.c5c3.io/chassis",
     "openstack.c5c3.io.example/chassis",
@@ -28,283 +34,273 @@ const FOREIGN: [&str; 7] = [
     "openstack.c5c3.io",
     "chassis",
 ];
-const MAPS: [&str; 2] = ["labels", "annotations"];
-const PARTS: [&str; 2] = ["", "/status"];
 
-/// An API server in which the policy is in force.
-struct Scene {
+const METADATA_FIELDS: [&str; 2] = ["labels", "annotations"];
+
+/// The path suffixes through which a Node's metadata can be written.
+const SUBRESOURCES: [&str; 2] = ["", "/status"];
+
+type Response = Result<Value, Refused>;
+
+/// An API server that enforces the policy.
+struct Fixture {
     lane: Lane,
-    folder: Folder,
+    directory: Folder,
 }
 
-impl Scene {
+impl Fixture {
     fn new(test: &str) -> Self {
-        let scene = Self {
+        let fixture = Self {
             lane: Lane::take(),
-            folder: Folder::new(test),
+            directory: Folder::new(test),
         };
-        let node = format!("{test}-first");
-        scene
-            .lane
-            .admin
-            .create(NODE, "", json!({"metadata": {"name": node}}));
-        let kubelet = scene.account_of(&node);
-        until("the policy to be in force", SOON, || {
-            let label = json!({"metadata": {"labels": {OURS[0]: "true"}}});
-            let path = format!("{}?dryRun=All", NODE.path("", &node));
-            match kubelet.request("PATCH", &path, "application/merge-patch+json", Some(&label)) {
-                Err(refused) if refused.message.contains(POLICY) => Ok(()),
+        fixture.wait_for_policy(&format!("{test}-probe"));
+        fixture
+    }
+
+    /// Waits until the API server, which loads policies asynchronously, rejects a dry run.
+    fn wait_for_policy(&self, node: &str) {
+        self.add_node(node, &[]);
+        let kubelet = self.kubelet(node);
+        let patch = json!({"metadata": {"labels": {CHASSIS_LABEL: "true"}}});
+
+        until("the policy to be enforced", SOON, || {
+            match kubelet.merge("?dryRun=All", &patch) {
+                Err(error) if error.message.contains(POLICY) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         });
-        scene
     }
 
-    /// The API as the kubelet of this node sees it.
-    fn account_of(&self, node: &str) -> KubeApi {
-        let file = self.folder.join(format!("{node}.kubeconfig"));
+    fn kubelet(&self, node: &str) -> Kubelet {
+        let kubeconfig = self.directory.join(format!("{node}.kubeconfig"));
         self.lane.kubeconfig_as(
-            &file,
+            &kubeconfig,
             &format!("system:node:{node}"),
             &["system:nodes", "system:authenticated"],
         );
-        KubeApi::from_kubeconfig(&file)
-    }
-
-    /// A Node that has all these keys as labels and as annotations.
-    fn add_node(&self, name: &str, keys: &[&str]) {
-        let entries: serde_json::Map<String, Value> = keys
-            .iter()
-            .map(|key| ((*key).into(), json!("old")))
-            .collect();
-        let metadata = json!({"name": name, "labels": entries, "annotations": entries});
-        self.lane
-            .admin
-            .create(NODE, "", json!({ "metadata": metadata }));
-    }
-
-    fn stored(&self, node: &str) -> Value {
-        self.lane
-            .admin
-            .get(NODE, "", node)
-            .expect("the Node is there")
-    }
-}
-
-fn merge(api: &KubeApi, node: &str, part: &str, patch: Value) -> Result<Value, Refused> {
-    let path = format!("{}{part}", NODE.path("", node));
-    api.request("PATCH", &path, "application/merge-patch+json", Some(&patch))
-}
-
-fn apply(
-    api: &KubeApi,
-    node: &str,
-    part: &str,
-    map: &str,
-    entries: Value,
-) -> Result<Value, Refused> {
-    let object =
-        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": node, map: entries}});
-    let path = format!("{}{part}?fieldManager=test&force=true", NODE.path("", node));
-    api.request(
-        "PATCH",
-        &path,
-        "application/apply-patch+yaml",
-        Some(&object),
-    )
-}
-
-#[track_caller]
-fn refused(what: &str, answer: Result<Value, Refused>, words: &[&str]) {
-    let Err(refused) = answer else {
-        panic!("{what} was allowed")
-    };
-    assert_eq!(refused.code, 403, "{what}: {refused}");
-    for word in [&[POLICY], words].concat() {
-        assert!(
-            refused.message.contains(word),
-            "{what}: the message lacks {word:?}: {refused}"
-        );
-    }
-}
-
-#[test]
-fn a_node_changes_none_of_our_labels_and_annotations() {
-    let scene = Scene::new("node-ours");
-    let (with, without) = ("node-ours-with", "node-ours-without");
-    scene.add_node(with, &OURS);
-    scene.add_node(without, &[]);
-    let [has, lacks] = [with, without].map(|node| scene.account_of(node));
-    let before = [with, without].map(|node| scene.stored(node));
-    for (map, part) in MAPS.iter().flat_map(|map| PARTS.map(|part| (*map, part))) {
-        let one = map.trim_end_matches('s');
-        for key in OURS {
-            let what = |verb: &str| format!("{verb} the {one} {key} by nodes{part}");
-            let says = [one, key];
-            let entry = |value: Value| json!({"metadata": {map: {key: value}}});
-            refused(
-                &what("adding"),
-                merge(&lacks, without, part, entry(json!("new"))),
-                &says,
-            );
-            refused(
-                &what("applying"),
-                apply(&lacks, without, part, map, json!({key: "new"})),
-                &says,
-            );
-            refused(
-                &what("changing"),
-                merge(&has, with, part, entry(json!("new"))),
-                &says,
-            );
-            refused(
-                &what("taking over"),
-                apply(&has, with, part, map, json!({key: "new"})),
-                &says,
-            );
-            refused(
-                &what("removing"),
-                merge(&has, with, part, entry(Value::Null)),
-                &says,
-            );
+        Kubelet {
+            api: KubeApi::from_kubeconfig(&kubeconfig),
+            node: node.to_owned(),
         }
-        refused(
-            "removing all",
-            merge(&has, with, part, json!({"metadata": {map: null}})),
-            &[one],
+    }
+
+    /// Creates a Node that has each of `keys` as a label and as an annotation.
+    fn add_node(&self, name: &str, keys: &[&str]) {
+        let entries: Map<String, Value> = keys
+            .iter()
+            .map(|key| ((*key).to_owned(), json!("old")))
+            .collect();
+        let node = json!({"metadata": {"name": name, "labels": entries, "annotations": entries}});
+        self.lane.admin.create(NODE, "", node);
+    }
+
+    fn get_node(&self, name: &str) -> Value {
+        self.lane.admin.get(NODE, "", name).expect("Node exists")
+    }
+}
+
+/// A client that impersonates the kubelet of one node.
+struct Kubelet {
+    api: KubeApi,
+    node: String,
+}
+
+impl Kubelet {
+    fn path(&self, suffix: &str) -> String {
+        format!("{}{suffix}", NODE.path("", &self.node))
+    }
+
+    fn register(&self, mut metadata: Value) -> Response {
+        metadata["name"] = json!(self.node);
+        self.api.try_create(NODE, "", json!({"metadata": metadata}))
+    }
+
+    fn merge(&self, suffix: &str, patch: &Value) -> Response {
+        let content_type = "application/merge-patch+json";
+        self.api
+            .request("PATCH", &self.path(suffix), content_type, Some(patch))
+    }
+
+    /// Sets the labels or annotations with a forced server-side apply.
+    fn apply(&self, subresource: &str, field: &str, entries: &Value) -> Response {
+        let node = json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": self.node, field: entries},
+        });
+        let path = self.path(&format!("{subresource}?fieldManager=test&force=true"));
+        self.api
+            .request("PATCH", &path, "application/apply-patch+yaml", Some(&node))
+    }
+
+    fn send_heartbeat(&self) -> Response {
+        let ready = json!({
+            "type": "Ready",
+            "status": "True",
+            "reason": "KubeletReady",
+            "lastHeartbeatTime": "2026-01-01T00:00:00Z",
+        });
+        self.merge("/status", &json!({"status": {"conditions": [ready]}}))
+    }
+}
+
+/// Asserts that the policy denied a request with a message that contains all `fragments`.
+#[track_caller]
+fn assert_denied(request: &str, response: Response, fragments: &[&str]) {
+    let Err(error) = response else {
+        panic!("{request} was allowed")
+    };
+    assert_eq!(error.code, 403, "{request}: {error}");
+    for fragment in [&[POLICY], fragments].concat() {
+        assert!(
+            error.message.contains(fragment),
+            "{request}: expected {fragment:?} in: {error}"
         );
     }
-    assert_eq!(
-        [with, without].map(|node| scene.stored(node)),
-        before,
-        "what was refused changed something"
-    );
-
-    let label = json!({"metadata": {"labels": {"openstack.c5c3.io/gateway": "true"}}});
-    refused(
-        "a role",
-        merge(&lacks, without, "", label.clone()),
-        &[&format!("kubectl label node {without}")],
-    );
-    merge(&scene.lane.admin, without, "", label).expect("an administrator gives the role");
 }
 
 #[test]
-fn a_node_goes_on_with_everything_else() {
-    let scene = Scene::new("node-else");
-    let heartbeat = |time: &str| {
-        let condition = json!({"type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": time});
-        json!({"status": {"conditions": [condition]}})
-    };
-    // One with our labels, one whose maps are missing.
-    scene.add_node("node-else-with", &OURS);
-    scene.add_node("node-else-bare", &[]);
-    for node in ["node-else-with", "node-else-bare"] {
-        let kubelet = scene.account_of(node);
-        merge(&kubelet, node, "/status", heartbeat("2026-01-01T00:00:00Z")).expect("a heartbeat");
-        for (map, part) in MAPS.iter().flat_map(|map| PARTS.map(|part| (*map, part))) {
-            for key in FOREIGN {
-                for value in [json!("one"), json!("two"), Value::Null] {
-                    merge(
-                        &kubelet,
-                        node,
-                        part,
-                        json!({"metadata": {map: {key: value}}}),
-                    )
-                    .unwrap_or_else(|e| panic!("{node}: {map} {key}={value} by nodes{part}: {e}"));
+fn protected_keys_are_denied() {
+    let fixture = Fixture::new("policy-deny");
+    let nodes = ["deny-labeled", "deny-bare"];
+    fixture.add_node(nodes[0], &PROTECTED_KEYS);
+    fixture.add_node(nodes[1], &[]);
+    let labeled = fixture.kubelet(nodes[0]);
+    let bare = fixture.kubelet(nodes[1]);
+    let before = nodes.map(|node| fixture.get_node(node));
+
+    for field in METADATA_FIELDS {
+        let noun = field.trim_end_matches('s');
+        for subresource in SUBRESOURCES {
+            for key in PROTECTED_KEYS {
+                let entries = json!({key: "new"});
+                let set = json!({"metadata": {field: entries}});
+                let unset = json!({"metadata": {field: {key: null}}});
+                let responses = [
+                    ("adding", bare.merge(subresource, &set)),
+                    ("applying", bare.apply(subresource, field, &entries)),
+                    ("changing", labeled.merge(subresource, &set)),
+                    ("taking over", labeled.apply(subresource, field, &entries)),
+                    ("removing", labeled.merge(subresource, &unset)),
+                ];
+                for (verb, response) in responses {
+                    let request = format!("{verb} {noun} {key} through nodes{subresource}");
+                    assert_denied(&request, response, &[noun, key]);
+                }
+            }
+
+            let response = labeled.merge(subresource, &json!({"metadata": {field: null}}));
+            assert_denied(&format!("removing all {field}"), response, &[noun]);
+        }
+    }
+    let after = nodes.map(|node| fixture.get_node(node));
+    assert_eq!(after, before, "a denied request changed a Node");
+
+    // The message names the command that works for an administrator.
+    let patch = json!({"metadata": {"labels": {GATEWAY_LABEL: "true"}}});
+    let hint = format!("kubectl label node {}", bare.node);
+    assert_denied("adding a role label", bare.merge("", &patch), &[&hint]);
+    fixture.lane.admin.merge(NODE, "", &bare.node, patch);
+}
+
+#[test]
+fn other_updates_are_allowed() {
+    let fixture = Fixture::new("policy-allow");
+    fixture.add_node("allow-labeled", &PROTECTED_KEYS);
+    // The policy must also cope with a Node that has no labels or annotations at all.
+    fixture.add_node("allow-bare", &[]);
+
+    for node in ["allow-labeled", "allow-bare"] {
+        let kubelet = fixture.kubelet(node);
+        kubelet.send_heartbeat().expect("heartbeat is allowed");
+
+        for field in METADATA_FIELDS {
+            for subresource in SUBRESOURCES {
+                for key in UNPROTECTED_KEYS {
+                    for value in [json!("one"), json!("two"), Value::Null] {
+                        let patch = json!({"metadata": {field: {key: value}}});
+                        if let Err(error) = kubelet.merge(subresource, &patch) {
+                            panic!("patching {node}{subresource} with {patch}: {error}");
+                        }
+                    }
                 }
             }
         }
-        // The whole object, as older kubelets write it.
-        let mut object = scene.stored(node);
-        object["status"]["conditions"][0]["lastHeartbeatTime"] = json!("2026-01-01T00:00:10Z");
-        object["metadata"]["annotations"]["volumes.kubernetes.io/controller-managed-attach-detach"] =
-            json!("true");
-        let path = format!("{}/status", NODE.path("", node));
-        kubelet
-            .request("PUT", &path, "application/json", Some(&object))
-            .expect("an update of the whole object");
-    }
 
-    // As many entries as Kubernetes takes cost the policy less than its limit.
-    let node = "node-else-crowded";
-    scene.add_node(node, &OURS);
-    let many: serde_json::Map<String, Value> = (0..12_000)
-        .map(|n| (format!("example.com/{n}"), json!("x")))
+        // Older kubelets replace the whole object.
+        let mut object = fixture.get_node(node);
+        object["status"]["conditions"][0]["lastHeartbeatTime"] = json!("2026-01-01T00:00:10Z");
+        object["metadata"]["annotations"][KUBELET_ANNOTATION] = json!("true");
+        let path = kubelet.path("/status");
+        kubelet
+            .api
+            .request("PUT", &path, "application/json", Some(&object))
+            .expect("replacing the status is allowed");
+    }
+}
+
+/// The policy stays within its CEL cost limit for about as many entries as a Node can have.
+#[test]
+fn large_node_fits_cost_limit() {
+    let fixture = Fixture::new("policy-cost");
+    let node = "cost-a";
+    fixture.add_node(node, &PROTECTED_KEYS);
+    let entries: Map<String, Value> = (0..12_000)
+        .map(|index| (format!("example.com/{index}"), json!("x")))
         .collect();
-    merge(
-        &scene.lane.admin,
-        node,
-        "",
-        json!({"metadata": {"annotations": many, "labels": many}}),
-    )
-    .expect("many entries");
-    let kubelet = scene.account_of(node);
-    merge(&kubelet, node, "/status", heartbeat("2026-01-01T00:00:00Z"))
-        .expect("a heartbeat of a crowded Node");
-    merge(
-        &kubelet,
-        node,
-        "/status",
-        json!({"metadata": {"annotations": {"example.com/own": "1"}}}),
-    )
-    .expect("an annotation of a crowded Node");
-    refused(
-        "a role",
-        merge(
-            &kubelet,
-            node,
-            "",
-            json!({"metadata": {"labels": {OURS[0]: "new"}}}),
-        ),
-        &[OURS[0]],
-    );
+    let patch = json!({"metadata": {"annotations": entries, "labels": entries}});
+    fixture.lane.admin.merge(NODE, "", node, patch);
+
+    let kubelet = fixture.kubelet(node);
+    kubelet.send_heartbeat().expect("heartbeat is allowed");
+
+    let annotation = json!({"metadata": {"annotations": {"example.com/own": "1"}}});
+    kubelet
+        .merge("/status", &annotation)
+        .expect("unprotected annotation is allowed");
+
+    let role = json!({"metadata": {"labels": {CHASSIS_LABEL: "new"}}});
+    let response = kubelet.merge("", &role);
+    assert_denied("changing a role label", response, &[CHASSIS_LABEL]);
 }
 
 #[test]
-fn a_node_registers_with_labels_and_without_what_only_others_write() {
-    let scene = Scene::new("node-new");
-    let register = |node: &str, metadata: Value| {
-        let mut metadata = metadata;
-        metadata["name"] = json!(node);
-        scene
-            .account_of(node)
-            .try_create(NODE, "", json!({ "metadata": metadata }))
-    };
-    let roles = json!({
-        "kubernetes.io/hostname": "node-new-a", "openstack.c5c3.io/chassis": "true", "openstack.c5c3.io/gateway": "true",
+fn registration_allows_role_labels() {
+    let fixture = Fixture::new("policy-register");
+    let labels = json!({
+        "kubernetes.io/hostname": "register-a",
+        CHASSIS_LABEL: "true",
+        GATEWAY_LABEL: "true",
     });
-    let own = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
-    let with_roles = json!({"labels": roles, "annotations": own});
-    let created = register("node-new-a", with_roles.clone()).expect("a kubelet with --node-labels");
-    assert_eq!(created["metadata"]["labels"], roles);
-    register("node-new-b", json!({})).expect("a kubelet without labels");
+    let with_roles = json!({"labels": labels, "annotations": {KUBELET_ANNOTATION: "true"}});
+    let registered = fixture.kubelet("register-a");
+    let created = registered
+        .register(with_roles.clone())
+        .expect("--node-labels is allowed");
+    assert_eq!(created["metadata"]["labels"], labels);
+    fixture
+        .kubelet("register-b")
+        .register(json!({}))
+        .expect("a Node without labels is allowed");
 
-    let owner = json!({"labels": {"ovn.openstack.c5c3.io/chassis-owner": "x"}});
-    refused(
-        "the controller's label",
-        register("node-new-c", owner.clone()),
+    let denied = fixture.kubelet("register-c");
+    let with_owner = json!({"labels": {OWNER_LABEL: "x"}});
+    assert_denied(
+        "registering with the owner label",
+        denied.register(with_owner.clone()),
         &["chassis-owner", "only the controller"],
     );
-    for key in OURS {
-        let annotated = json!({"annotations": {key: "x"}});
-        refused(
-            key,
-            register("node-new-c", annotated),
-            &[key, "kubectl annotate node node-new-c"],
-        );
+    for key in PROTECTED_KEYS {
+        let response = denied.register(json!({"annotations": {key: "x"}}));
+        assert_denied(key, response, &[key, "kubectl annotate node register-c"]);
     }
-    let applied = apply(
-        &scene.account_of("node-new-c"),
-        "node-new-c",
-        "",
-        "annotations",
-        json!({OURS[3]: "x"}),
-    );
-    refused("registering by apply", applied, &[OURS[3]]);
-    assert_eq!(scene.lane.admin.get(NODE, "", "node-new-c"), None);
+    let response = denied.apply("", "annotations", &json!({SYSTEM_ID_ANNOTATION: "x"}));
+    assert_denied("registering by apply", response, &[SYSTEM_ID_ANNOTATION]);
+    assert_eq!(fixture.lane.admin.get(NODE, "", "register-c"), None);
 
-    // A kubelet that starts again registers again. Only these two answers let it go on with the Node that exists.
-    assert_eq!(register("node-new-a", with_roles).unwrap_err().code, 409);
-    assert_eq!(register("node-new-a", owner).unwrap_err().code, 403);
+    // A restarted kubelet registers again. It continues with the existing Node only if the response
+    // is Conflict or Forbidden.
+    assert_eq!(registered.register(with_roles).unwrap_err().code, 409);
+    assert_eq!(registered.register(with_owner).unwrap_err().code, 403);
 }

@@ -1,30 +1,62 @@
-//! Field cases 35 to 37, 51 and 52: what belongs to another machine stays that machine's.
+//! A node never takes over the system-id or tunnel address of another machine by accident.
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::history;
+use crate::node_removal::{monitor_chassis, remove_role_labels};
+use crate::system_id::set_system_id;
 use test_support::central::Shape;
-use test_support::kube_api::{CONFIG_MAP, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::monitor::RowMonitor;
+use test_support::kube_api::{CONFIG_MAP, NODE, OVN_CHASSIS};
 use test_support::until;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 
-const NOTED: &str = "ovn.openstack.c5c3.io/system-id";
-const ADOPT: &str = "ovn.openstack.c5c3.io/adopt-system-id";
+const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
+const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
+
+/// The system-id and host name of a chassis outside Kubernetes.
+const EXTERNAL_ID: &str = "bare-metal";
+const EXTERNAL_HOST: &str = "rack-9";
+
+/// How long to watch for a reaction that must not happen. No event marks its absence.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 fn annotate(world: &World, node: &str, key: &str, value: &str) {
-    world.kube.merge(
-        NODE,
-        "",
-        node,
-        json!({"metadata": {"annotations": {key: value}}}),
-    );
+    let patch = json!({"metadata": {"annotations": {key: value}}});
+    world.kube.merge(NODE, "", node, patch);
 }
 
-/// Waits until the node's object says why it is left alone.
-fn wait_refused(world: &World, node: &str, id: &str) {
-    let said = until("the node's object to name the other host", SOON, || {
+fn set_system_uuid(world: &World, node: &str, uuid: &str) {
+    let status = json!({"nodeInfo": {
+        "architecture": "",
+        "bootID": "",
+        "containerRuntimeVersion": "",
+        "kernelVersion": "",
+        "kubeProxyVersion": "",
+        "kubeletVersion": "",
+        "machineID": "",
+        "operatingSystem": "",
+        "osImage": "",
+        "systemUUID": uuid,
+    }});
+    world.kube.merge_status(NODE, "", node, status);
+}
+
+/// Registers a chassis outside Kubernetes that hosts three gateway ports.
+fn seed_external_chassis(world: &World) {
+    world.central.seed_chassis(&[EXTERNAL_ID]);
+    let hostname = format!("hostname={EXTERNAL_HOST}");
+    world
+        .central
+        .sbctl(&["set", "chassis", EXTERNAL_ID, &hostname]);
+    world.seed_gateway_ports("lr0", 3, &[(EXTERNAL_ID, 2)]);
+}
+
+/// Waits until the node's status reports that its system-id belongs to the external chassis.
+#[track_caller]
+fn wait_for_rejection(world: &World, node: &str) {
+    let message = until("the system-id to be rejected", SOON, || {
         let drain = world.chassis_node(node).unwrap_or_default()["status"]["drain"].clone();
         if drain["reason"] == "ForeignSystemID" {
             Ok(drain["message"].to_string())
@@ -32,290 +64,215 @@ fn wait_refused(world: &World, node: &str, id: &str) {
             Err(drain)
         }
     });
-    for word in [id, "rack-9", ADOPT] {
-        assert!(said.contains(word), "{word}: {said}");
+    for fragment in [EXTERNAL_ID, EXTERNAL_HOST, ADOPT_ANNOTATION] {
+        assert!(message.contains(fragment), "{fragment}: {message}");
     }
 }
 
-/// A machine outside Kubernetes: registered, with gateway ports.
-fn seed_bare_metal(world: &World) {
-    world.central.seed_chassis(&["bare-metal"]);
-    world
-        .central
-        .sbctl(&["set", "chassis", "bare-metal", "hostname=rack-9"]);
-    world.seed_gateway_ports("lr0", 3, &[("bare-metal", 2)]);
-}
-
 #[test]
-fn field35_a_node_cannot_claim_the_id_of_a_machine_outside_kubernetes() {
-    let mut world = World::new("field35", Shape::default().without_northd());
+fn external_id_is_rejected() {
+    let mut world = World::new("external-id", Shape::default().without_northd());
     world.create_chassis(json!({}));
-    seed_bare_metal(&world);
-    // By our own note, by its database, and by what stands in the ConfigMap while nobody leads.
-    for node in ["field35-a", "field35-b", "field35-c"] {
+    seed_external_chassis(&world);
+
+    // Each node gets the system-id from another source before the controller starts.
+    let by_annotation = "external-a";
+    let by_database = "external-b";
+    let by_config_map = "external-c";
+    let nodes = [by_annotation, by_database, by_config_map];
+    for node in nodes {
         world.add_node(node, false, false);
     }
-    annotate(&world, "field35-a", NOTED, "bare-metal");
-    world.node("field35-b").vsctl(&[
-        "set",
-        "open_vswitch",
-        ".",
-        "external_ids:system-id=bare-metal",
-    ]);
-    let view = json!({"metadata": {"name": format!("{}-nodes", world.chassis)}, "data": {"field35-c": "SYSTEM_ID=bare-metal\n"}});
-    world.kube.create(CONFIG_MAP, &world.namespace, view);
+    annotate(&world, by_annotation, SYSTEM_ID_ANNOTATION, EXTERNAL_ID);
+    set_system_id(&world, by_database, EXTERNAL_ID);
+    let config_map = json!({
+        "metadata": {"name": format!("{}-nodes", world.chassis)},
+        "data": {by_config_map: format!("SYSTEM_ID={EXTERNAL_ID}\n")},
+    });
+    world.kube.create(CONFIG_MAP, &world.namespace, config_map);
+
     world.start_controller(&[], &[]);
-    for node in ["field35-a", "field35-b", "field35-c"] {
-        world.label(
-            node,
-            &[(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))],
-        );
+    for node in nodes {
+        let roles = [(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))];
+        world.label(node, &roles);
         world.start_agent(node);
     }
-    for node in ["field35-a", "field35-b"] {
-        wait_refused(&world, node, "bare-metal");
-        assert!(
-            world.node(node).external_id("ovn-remote").is_empty(),
-            "nothing is written on {node}"
-        );
+
+    for node in [by_annotation, by_database] {
+        wait_for_rejection(&world, node);
+        let remote = world.node(node).external_id("ovn-remote");
+        assert_eq!(remote, "", "{node} must not be configured");
     }
     let condition = world.wait_condition("NodesReady", "False", "ForeignSystemID");
-    assert!(
-        condition["message"].to_string().contains("bare-metal"),
-        "{condition}"
-    );
-    world.wait_applied("field35-c");
-    assert_ne!(world.recorded_system_id("field35-c"), "bare-metal");
+    let message = condition["message"].to_string();
+    assert!(message.contains(EXTERNAL_ID), "{message}");
+    world.wait_applied(by_config_map);
+    assert_ne!(world.recorded_system_id(by_config_map), EXTERNAL_ID);
 
-    for node in ["field35-a", "field35-b", "field35-c"] {
-        world.label(node, &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
+    // Removing the nodes leaves the rows of the external chassis in place.
+    for node in nodes {
+        remove_role_labels(&world, node);
         world.wait_forgotten(node);
     }
-    assert_eq!(world.central.gateway_rows(), ["bare-metal"; 3]);
+    assert_eq!(world.central.gateway_rows(), [EXTERNAL_ID; 3]);
     for table in ["chassis", "chassis_private", "encap"] {
-        assert_eq!(
-            world.central.southbound_names(table),
-            ["bare-metal"],
-            "{table}"
-        );
+        let names = world.central.southbound_names(table);
+        assert_eq!(names, [EXTERNAL_ID], "{table}");
     }
 }
 
 #[test]
-fn field35_an_administrator_may_say_that_the_registration_is_the_nodes() {
-    let mut world = World::new("field35-adopt", Shape::default().without_northd());
+fn annotation_adopts_external_id() {
+    let node = "adopt-id-a";
+    let mut world = World::new("adopt-id", Shape::default().without_northd());
     world.create_chassis(json!({}));
-    seed_bare_metal(&world);
-    world.add_node("field35-d", true, false);
-    world.node("field35-d").vsctl(&[
-        "set",
-        "open_vswitch",
-        ".",
-        "external_ids:system-id=bare-metal",
-    ]);
+    seed_external_chassis(&world);
+    world.add_node(node, true, false);
+    set_system_id(&world, node, EXTERNAL_ID);
     world.start_controller(&[], &[]);
-    world.start_agent("field35-d");
-    wait_refused(&world, "field35-d", "bare-metal");
-    annotate(&world, "field35-d", ADOPT, "bare-metal");
-    world.wait_applied("field35-d");
-    assert_eq!(world.recorded_system_id("field35-d"), "bare-metal");
+    world.start_agent(node);
+    wait_for_rejection(&world, node);
+
+    annotate(&world, node, ADOPT_ANNOTATION, EXTERNAL_ID);
+
+    world.wait_applied(node);
+    assert_eq!(world.recorded_system_id(node), EXTERNAL_ID);
 }
 
+/// ovn-ic may register the system-id of a departed node as a remote chassis.
 #[test]
-fn field36_an_id_that_an_interconnection_daemon_registers_again_is_reported_only() {
-    let world = World::ready(
-        "field36",
-        Shape::default().without_northd(),
-        &["field36-a"],
-        &[],
-    );
-    let id = world.recorded_system_id("field36-a");
-    world.label("field36-a", &[(CHASSIS_LABEL, None)]);
-    world.wait_forgotten("field36-a");
-    let registrations = RowMonitor::start(
-        &world.central.southbound.members[0].socket,
-        "OVN_Southbound",
-        "Chassis",
-        "name",
-    );
+fn remote_chassis_is_not_deleted() {
+    let node = "remote-a";
+    let world = World::ready("remote", Shape::default().without_northd(), &[node], &[]);
+    let id = world.recorded_system_id(node);
+    world.label(node, &[(CHASSIS_LABEL, None)]);
+    world.wait_forgotten(node);
+    let monitor = monitor_chassis(&world);
+
     world.central.seed_chassis(&[&id]);
     world
         .central
         .sbctl(&["set", "chassis", &id, "other_config:is-remote=true"]);
+
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
-    std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(registrations.deletions(&id), 0);
+    std::thread::sleep(OBSERVATION_PERIOD);
+    assert_eq!(monitor.deletions(&id), 0);
 }
 
 #[test]
-fn field37_a_node_moves_from_one_chassis_object_to_another_without_a_warning() {
-    let world = World::ready(
-        "field37",
-        Shape::default().without_northd(),
-        &["field37-a"],
-        &[],
-    );
-    let id = world.recorded_system_id("field37-a");
+fn node_changes_owner_without_warning() {
+    let node = "new-owner-a";
+    let world = World::ready("new-owner", Shape::default().without_northd(), &[node], &[]);
+    let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
     let spec = World::chassis_spec(&json!({"nodeSelector": {"rack": "2"}, "gateway": null}));
-    world.kube.create(
-        OVN_CHASSIS,
-        &world.namespace,
-        json!({"metadata": {"name": "second"}, "spec": spec}),
-    );
-    world.label("field37-a", &[(CHASSIS_LABEL, None), ("rack", Some("2"))]);
-    until("the node to belong to the other OVNChassis", SOON, || {
-        let object = world
-            .kube
-            .get(OVN_CHASSIS_NODE, &world.namespace, "field37-a")
-            .unwrap_or(Value::Null);
-        let owner = object["metadata"]["ownerReferences"][0]["name"].clone();
-        if owner == "second" && object["spec"]["systemID"] == json!(id) {
+    let second = json!({"metadata": {"name": "second"}, "spec": spec});
+    world.kube.create(OVN_CHASSIS, &world.namespace, second);
+
+    world.label(node, &[(CHASSIS_LABEL, None), ("rack", Some("2"))]);
+    until("the second OVNChassis to own the node", SOON, || {
+        let object = world.chassis_node(node).unwrap_or_default();
+        let owner = &object["metadata"]["ownerReferences"][0]["name"];
+        if owner == "second" && object["spec"]["systemID"] == id {
             Ok(())
         } else {
             Err(object)
         }
     });
-    // Its ovn-controller registers again.
+
+    // The node's ovn-controller registers again.
     world.central.seed_chassis(&[&id]);
-    std::thread::sleep(Duration::from_secs(2));
+    std::thread::sleep(OBSERVATION_PERIOD);
     assert_eq!(world.events("DepartedChassisReturned"), [] as [Value; 0]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
 #[test]
-fn field51_a_machine_under_a_new_name_takes_its_registration_over() {
-    let mut world = World::ready(
-        "field51",
-        Shape::default().without_northd(),
-        &["field51-a"],
-        &["field51-a"],
-    );
-    let machine = |world: &World, node: &str| {
-        world.kube.merge_status(
-            NODE,
-            "",
-            node,
-            json!({"nodeInfo": node_info("4c4c4544-0042")}),
-        );
-    };
-    machine(&world, "field51-a");
-    let id = world.recorded_system_id("field51-a");
-    until("the machine to be known", SOON, || {
-        let spec = world.chassis_node("field51-a").unwrap_or_default()["spec"].clone();
-        if spec["machine"] == "4c4c4544-0042" {
+fn renamed_machine_keeps_its_chassis() {
+    const SYSTEM_UUID: &str = "4c4c4544-0042";
+    let old = "renamed-old";
+    let new = "renamed-new";
+    let mut world = World::ready("renamed", Shape::default().without_northd(), &[old], &[old]);
+    set_system_uuid(&world, old, SYSTEM_UUID);
+    let id = world.recorded_system_id(old);
+    until("the system UUID to be recorded", SOON, || {
+        let spec = world.chassis_node(old).unwrap_or_default()["spec"].clone();
+        if spec["machine"] == SYSTEM_UUID {
             Ok(())
         } else {
             Err(spec)
         }
     });
     world.central.seed_chassis(&[&id]);
-    world
-        .central
-        .sbctl(&["set", "chassis", &id, "hostname=field51-a"]);
+    let hostname = format!("hostname={old}");
+    world.central.sbctl(&["set", "chassis", &id, &hostname]);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2)]);
-    let registrations = RowMonitor::start(
-        &world.central.southbound.members[0].socket,
-        "OVN_Southbound",
-        "Chassis",
-        "name",
-    );
+    let monitor = monitor_chassis(&world);
 
-    // The same database comes up under another name.
-    world.node_mut("field51-a").agent.as_mut().unwrap().kill();
-    world.add_node("field51-new", true, true);
-    machine(&world, "field51-new");
-    world.node("field51-new").vsctl(&[
-        "set",
-        "open_vswitch",
-        ".",
-        &format!("external_ids:system-id={id}"),
-    ]);
-    world.start_agent("field51-new");
+    // The machine comes back with the same system-id under another node name.
+    world.node_mut(old).agent.as_mut().unwrap().kill();
+    world.add_node(new, true, true);
+    set_system_uuid(&world, new, SYSTEM_UUID);
+    set_system_id(&world, new, &id);
+    world.start_agent(new);
     world.wait_condition("NodesReady", "False", "DuplicateSystemID");
-    world.kube.delete(NODE, "", "field51-a");
-    world.wait_applied("field51-new");
-    assert_eq!(world.recorded_system_id("field51-new"), id);
-    world.wait_forgotten("field51-a");
-    assert_eq!(registrations.deletions(&id), 0, "no gap");
+
+    world.kube.delete(NODE, "", old);
+    world.wait_applied(new);
+    assert_eq!(world.recorded_system_id(new), id);
+    world.wait_forgotten(old);
+    assert_eq!(monitor.deletions(&id), 0, "the Chassis row must stay");
     assert_eq!(world.central.gateway_rows(), [id.as_str(); 2]);
     history::assert_holds(&world);
 }
 
 #[test]
-fn field52_two_nodes_with_one_tunnel_address_are_told_apart() {
-    let mut world = World::new("field52", Shape::default().without_northd());
+fn duplicate_encap_ip_is_reported() {
+    const ENCAP_IP: &str = "192.0.2.77";
+    let first = "same-ip-a";
+    let second = "same-ip-b";
+    let mut world = World::new("same-ip", Shape::default().without_northd());
     world.create_chassis(json!({}));
-    for node in ["field52-a", "field52-b"] {
+    for node in [first, second] {
         world.add_node(node, true, false);
-        world.node_mut(node).encap_ip = "192.0.2.77".into();
+        world.node_mut(node).encap_ip = ENCAP_IP.into();
     }
     world.start_controller(&[], &[]);
-    world.start_agent("field52-a");
-    world.wait_applied("field52-a");
-    let id = world.recorded_system_id("field52-a");
-    let private = format!("name={id}");
-    world.central.sbctl(&[
-        "chassis-add",
-        &id,
-        "geneve",
-        "192.0.2.77",
-        "--",
-        "create",
-        "chassis_private",
-        &private,
-    ]);
-    world.start_agent("field52-b");
+    world.start_agent(first);
+    world.wait_applied(first);
+    let id = world.recorded_system_id(first);
+    let name = format!("name={id}");
+    let add_chassis = ["chassis-add", &id, "geneve", ENCAP_IP];
+    let add_private = ["--", "create", "chassis_private", &name];
+    world.central.sbctl(&[add_chassis, add_private].concat());
+
+    world.start_agent(second);
     let condition = world.wait_condition("NodesReady", "False", "TunnelAddressTaken");
     let message = condition["message"].to_string();
-    for word in ["field52-b", "192.0.2.77", &id, "chassis-del"] {
-        assert!(message.contains(word), "{word}: {message}");
+    for fragment in [second, ENCAP_IP, &id, "chassis-del"] {
+        assert!(message.contains(fragment), "{fragment}: {message}");
     }
-    // It was only a leftover.
+
+    // The command from the message resolves the conflict.
     world.central.sbctl(&["chassis-del", &id]);
     world.wait_condition("NodesReady", "True", "");
 }
 
 #[test]
-fn field52_a_former_gateway_says_that_its_tunnel_address_is_taken() {
-    let world = World::ready(
-        "field52-former",
-        Shape::default().without_northd(),
-        &["former-a"],
-        &["former-a"],
-    );
-    world.label("former-a", &[(test_support::world::GATEWAY_LABEL, None)]);
-    world.wait_evacuated("former-a");
-    world.central.sbctl(&[
-        "chassis-add",
-        "leftover",
-        "geneve",
-        &world.node("former-a").encap_ip,
-    ]);
-    world.wait_said(
-        "NodesReady",
-        "False",
-        "TunnelAddressTaken",
-        &["former-a", "chassis-del leftover"],
-    );
+fn evacuated_node_reports_ip_conflict() {
+    let node = "former-a";
+    let shape = Shape::default().without_northd();
+    let world = World::ready("former-gateway", shape, &[node], &[node]);
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
+
+    let encap_ip = &world.node(node).encap_ip;
+    world
+        .central
+        .sbctl(&["chassis-add", "leftover", "geneve", encap_ip]);
+    let fragments = [node, "chassis-del leftover"];
+    world.wait_said("NodesReady", "False", "TunnelAddressTaken", &fragments);
+
     world.central.sbctl(&["chassis-del", "leftover"]);
     world.wait_condition("NodesReady", "True", "");
-}
-
-fn node_info(machine: &str) -> Value {
-    let empty = [
-        "architecture",
-        "bootID",
-        "containerRuntimeVersion",
-        "kernelVersion",
-        "kubeProxyVersion",
-        "kubeletVersion",
-    ];
-    let mut info: Value = empty
-        .into_iter()
-        .chain(["machineID", "operatingSystem", "osImage"])
-        .map(|k| (k.to_owned(), json!("")))
-        .collect();
-    info["systemUUID"] = json!(machine);
-    info
 }

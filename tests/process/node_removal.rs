@@ -1,17 +1,52 @@
-//! Field cases 6, 16 to 19: a node leaves, in whatever order and however badly.
+//! Removing a node deletes its rows from both databases, in any order of events and after failures.
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::gateways::bind;
 use crate::history;
 use test_support::central::Shape;
-use test_support::kube_api::NODE;
+use test_support::kube_api::{NODE, OVN_CHASSIS_NODE};
 use test_support::monitor::RowMonitor;
-use test_support::until;
-use test_support::until_true;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
 
-fn gateway_world(test: &str, node: &str) -> (World, String) {
+/// The Southbound tables in which ovn-controller registers a chassis.
+const CHASSIS_TABLES: [&str; 3] = ["Chassis", "Chassis_Private", "Encap"];
+
+/// How long to watch that a chassis is not deleted while a pod remains. No event marks the wait.
+const POD_OBSERVATION_PERIOD: Duration = Duration::from_millis(700);
+
+/// How long to watch that a chassis that registered again is not deleted.
+const RETURN_OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
+
+/// Removes the chassis label and the gateway label in one request.
+pub fn remove_role_labels(world: &World, node: &str) {
+    world.label(node, &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
+}
+
+/// Monitors the names in the Southbound Chassis table.
+pub fn monitor_chassis(world: &World) -> RowMonitor {
+    let socket = &world.central.southbound.members[0].socket;
+    RowMonitor::start(socket, "OVN_Southbound", "Chassis", "name")
+}
+
+/// Waits until the node is an active gateway that is not leaving.
+#[track_caller]
+pub fn wait_for_active_gateway(world: &World, node: &str) {
+    until("the node to be an active gateway", SOON, || {
+        let record = world.record(node).unwrap_or_default();
+        if record["leaving"].is_null() && record["gateway"] == true && record["phase"] == "Active" {
+            Ok(())
+        } else {
+            Err(record)
+        }
+    });
+}
+
+/// Starts one gateway that shares five ports with the chassis `foreign`. Returns its system-id.
+fn start_gateway(test: &str, node: &str) -> (World, String) {
     let world = World::ready(test, Shape::default().without_northd(), &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "foreign"]);
@@ -20,321 +55,320 @@ fn gateway_world(test: &str, node: &str) -> (World, String) {
     (world, id)
 }
 
-fn assert_left(world: &World, node: &str) {
+/// Waits until the node of [`start_gateway`] is removed, and asserts that only `foreign` remains.
+#[track_caller]
+fn assert_removed(world: &World, node: &str) {
     world.wait_forgotten(node);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
+
     assert_eq!(world.central.gateway_rows(), ["foreign"; 5]);
     for table in ["chassis", "chassis_private", "encap"] {
-        assert_eq!(
-            world.central.southbound_names(table),
-            ["foreign"],
-            "{table}"
-        );
+        let names = world.central.southbound_names(table);
+        assert_eq!(names, ["foreign"], "{table}");
     }
-    let status = world.chassis_object()["status"].clone();
+
+    let status = &world.chassis_object()["status"];
     assert!(status["nodes"].is_null(), "{status}");
-    assert_eq!(status["desiredNumberScheduled"], json!(0));
+    assert_eq!(status["desiredNumberScheduled"], 0);
     history::assert_holds(world);
 }
 
-#[test]
-fn field19_both_labels_removed_in_one_command() {
-    let (world, _) = gateway_world("field19-both", "field19-b");
-    world.label("field19-b", &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
-    assert_left(&world, "field19-b");
+fn power_off(world: &mut World, node: &str) {
+    let node = world.node_mut(node);
+    node.agent.as_mut().unwrap().kill();
+    node.database.kill();
+}
+
+/// Waits until the owner label is removed, which makes the DaemonSets delete the node's pods.
+#[track_caller]
+fn wait_for_owner_label_removal(world: &World, node: &str) {
+    until("the owner label to be removed", SOON, || {
+        match world.owner_label(node) {
+            Some(owner) => Err(owner),
+            None => Ok(()),
+        }
+    });
+}
+
+/// Waits for an Event with this reason whose message contains `fragment`. Returns the message.
+#[track_caller]
+fn wait_for_event(world: &World, reason: &str, fragment: &str) -> String {
+    until(&format!("a {reason} event about {fragment}"), SOON, || {
+        let events = world.events(reason);
+        events
+            .iter()
+            .filter_map(|event| event["message"].as_str())
+            .find(|message| message.contains(fragment))
+            .map(str::to_owned)
+            .ok_or_else(|| json!(events))
+    })
+}
+
+/// Returns, for each Southbound transaction that deleted from [`CHASSIS_TABLES`], those tables.
+///
+/// A standalone database file has one JSON record per transaction, in which a deleted row is
+/// `null`. See ovsdb(5).
+fn read_chassis_deletions(world: &World) -> Vec<Vec<&'static str>> {
+    let member = &world.central.southbound.members[0];
+    let file = std::fs::read_to_string(member.socket.with_extension("db")).unwrap();
+
+    let mut transactions = Vec::new();
+    for line in file.lines().filter(|line| line.starts_with('{')) {
+        let record: Value = serde_json::from_str(line).unwrap();
+        let tables: Vec<_> = CHASSIS_TABLES
+            .into_iter()
+            .filter(|table| has_deleted_row(&record[table]))
+            .collect();
+        if !tables.is_empty() {
+            transactions.push(tables);
+        }
+    }
+    transactions
+}
+
+fn has_deleted_row(table: &Value) -> bool {
+    table
+        .as_object()
+        .is_some_and(|rows| rows.values().any(Value::is_null))
 }
 
 #[test]
-fn field19_the_chassis_label_first() {
-    let (world, _) = gateway_world("field19-first", "field19-c");
-    world.label("field19-c", &[(CHASSIS_LABEL, None)]);
-    world.wait_job("evacuate", "field19-c", "Complete");
-    assert_left(&world, "field19-c");
+fn both_labels_removed_at_once() {
+    let node = "both-labels-a";
+    let (world, _) = start_gateway("both-labels", node);
+
+    remove_role_labels(&world, node);
+
+    assert_removed(&world, node);
 }
 
 #[test]
-fn field19_the_chassis_label_a_moment_after_the_gateway_label() {
-    let (world, _) = gateway_world("field19-after", "field19-a");
-    world.label("field19-a", &[(GATEWAY_LABEL, None)]);
-    until("the agent to have taken the flag off", SOON, || {
-        let phase = world.chassis_node("field19-a").unwrap()["status"]["drain"]["phase"].clone();
+fn chassis_label_removed_first() {
+    let node = "chassis-first-a";
+    let (world, _) = start_gateway("chassis-first", node);
+
+    world.label(node, &[(CHASSIS_LABEL, None)]);
+
+    world.wait_job("evacuate", node, "Complete");
+    assert_removed(&world, node);
+}
+
+#[test]
+fn gateway_label_removed_first() {
+    let node = "gateway-first-a";
+    let (world, _) = start_gateway("gateway-first", node);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    until("the agent to clear the gateway flag", SOON, || {
+        let phase = world.chassis_node(node).unwrap()["status"]["drain"]["phase"].clone();
         if phase == "RemovingRows" || phase == "Evacuated" {
             Ok(())
         } else {
             Err(phase)
         }
     });
-    world.label("field19-a", &[(CHASSIS_LABEL, None)]);
-    assert_left(&world, "field19-a");
+    world.label(node, &[(CHASSIS_LABEL, None)]);
+
+    assert_removed(&world, node);
 }
 
 #[test]
-fn field19_the_node_object_deleted() {
-    let (world, _) = gateway_world("field19-node", "field19-n");
-    world.kube.delete(NODE, "", "field19-n");
-    assert_left(&world, "field19-n");
+fn node_deleted() {
+    let node = "node-deleted-a";
+    let (world, _) = start_gateway("node-deleted", node);
+
+    world.kube.delete(NODE, "", node);
+
+    assert_removed(&world, node);
 }
 
 #[test]
-fn field19_the_node_object_deleted_in_the_middle_of_its_drain() {
-    let (world, _) = gateway_world("field19-middle", "field19-m");
-    world.label("field19-m", &[(GATEWAY_LABEL, None)]);
-    world.kube.delete(NODE, "", "field19-m");
-    assert_left(&world, "field19-m");
+fn node_deleted_during_drain() {
+    let node = "mid-drain-a";
+    let (world, _) = start_gateway("mid-drain", node);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.kube.delete(NODE, "", node);
+
+    assert_removed(&world, node);
 }
 
 #[test]
-fn field16_rows_are_deleted_only_after_the_nodes_pods_are_gone() {
-    let (world, id) = gateway_world("field16", "field16-a");
-    let pods = ["ovs", "ovn-controller"].map(|s| world.add_daemon_pod("field16-a", s));
-    let registrations = RowMonitor::start(
-        &world.central.southbound.members[0].socket,
-        "OVN_Southbound",
-        "Chassis",
-        "name",
-    );
-    world.label("field16-a", &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
-    until(
-        "our label to leave the node, so that the pods end",
-        SOON,
-        || world.owner_label("field16-a").map_or(Ok(()), Err),
-    );
+fn deregistration_waits_for_pods() {
+    let node = "pods-first-a";
+    let (world, id) = start_gateway("pods-first", node);
+    let pods = ["ovs", "ovn-controller"].map(|suffix| world.add_daemon_pod(node, suffix));
+    let monitor = monitor_chassis(&world);
+
+    remove_role_labels(&world, node);
+    wait_for_owner_label_removal(&world, node);
     for pod in &pods {
-        std::thread::sleep(Duration::from_millis(700));
-        assert_eq!(registrations.deletions(&id), 0, "a pod is still there");
-        assert!(
-            world
-                .record("field16-a")
-                .is_some_and(|r| r["leaving"] == json!(true))
-        );
+        std::thread::sleep(POD_OBSERVATION_PERIOD);
+        assert_eq!(monitor.deletions(&id), 0, "pod {pod} still exists");
+        assert_eq!(world.record(node).unwrap()["leaving"], true);
         world.end_pod(pod);
     }
-    assert_left(&world, "field16-a");
-    assert_eq!(registrations.deletions(&id), 1);
+
+    assert_removed(&world, node);
+    assert_eq!(monitor.deletions(&id), 1);
 }
 
 #[test]
-fn field16_a_registration_that_comes_back_is_said_and_left_alone() {
-    let (world, id) = gateway_world("field16-back", "field16-b");
-    world.kube.delete(NODE, "", "field16-b");
-    assert_left(&world, "field16-b");
-    let registrations = RowMonitor::start(
-        &world.central.southbound.members[0].socket,
-        "OVN_Southbound",
-        "Chassis",
-        "name",
-    );
-    // The dead node's ovn-controller was alive after all; or somebody else has that name by now.
+fn returned_chassis_is_only_reported() {
+    let node = "returned-a";
+    let (world, id) = start_gateway("returned", node);
+    world.kube.delete(NODE, "", node);
+    assert_removed(&world, node);
+    let monitor = monitor_chassis(&world);
+
+    // Either the node's ovn-controller is still running, or another machine now has this system-id.
     world.central.seed_chassis(&[&id]);
+
     let condition = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
-    let said = condition["message"].as_str().unwrap_or_default();
-    for word in ["field16-b", &id, "stop its ovn-controller", "chassis-del"] {
-        assert!(said.contains(word), "{word}: {said}");
+    let message = condition["message"].to_string();
+    for fragment in [node, &id, "stop ovn-controller", "chassis-del"] {
+        assert!(message.contains(fragment), "{fragment}: {message}");
     }
-    until("an event to say that it came back", SOON, || {
-        let events = world
-            .kube
-            .list(test_support::kube_api::EVENT, &world.namespace, "");
-        let said = events.iter().any(|e| {
-            e["reason"] == "DepartedChassisReturned" && e["message"].to_string().contains(&id)
-        });
-        if said { Ok(()) } else { Err(json!(events)) }
-    });
-    std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(
-        registrations.deletions(&id),
-        0,
-        "deleting it costs what runs there its traffic"
-    );
-    // Somebody does as it says.
+    wait_for_event(&world, "DepartedChassisReturned", &id);
+
+    // Deleting the chassis would interrupt the traffic of whatever runs there.
+    std::thread::sleep(RETURN_OBSERVATION_PERIOD);
+    assert_eq!(monitor.deletions(&id), 0);
+
+    // An administrator runs the command from the message.
     world.central.sbctl(&["chassis-del", &id]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
 #[test]
-fn field17_half_deleted_pairs_left_by_others_are_healed() {
-    for left in ["chassis", "chassis_private"] {
-        let (world, id) = gateway_world("field17", "field17-a");
-        if left == "chassis_private" {
-            world.central.sbctl(&["--", "destroy", "chassis", &id]);
-        } else {
-            let row = world.central.sbctl(&[
-                "--bare",
-                "--no-headings",
-                "--columns=_uuid",
-                "find",
-                "chassis_private",
-                &format!("name={id}"),
-            ]);
-            world
-                .central
-                .sbctl(&["destroy", "chassis_private", row.trim()]);
-        }
-        world.label("field17-a", &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
-        assert_left(&world, "field17-a");
-    }
+fn orphaned_chassis_is_deleted() {
+    let node = "no-private-a";
+    let (world, id) = start_gateway("no-private", node);
+    let uuid = world.central.sbctl(&[
+        "--bare",
+        "--no-headings",
+        "--columns=_uuid",
+        "find",
+        "chassis_private",
+        &format!("name={id}"),
+    ]);
+    world
+        .central
+        .sbctl(&["destroy", "chassis_private", uuid.trim()]);
+
+    remove_role_labels(&world, node);
+
+    assert_removed(&world, node);
 }
 
 #[test]
-fn field17_the_pair_and_its_encap_go_in_one_transaction() {
-    let (world, id) = gateway_world("field17-one", "field17-o");
-    let socket = &world.central.southbound.members[0].socket;
-    let monitors = [
-        ("Chassis", "name"),
-        ("Chassis_Private", "name"),
-        ("Encap", "chassis_name"),
-    ]
-    .map(|(t, c)| RowMonitor::start(socket, "OVN_Southbound", t, c));
-    world.label("field17-o", &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
-    assert_left(&world, "field17-o");
-    until_true("the monitors to see the rows go", SOON, || {
-        monitors.iter().all(|m| m.deletions(&id) == 1)
-    });
-    let moments: Vec<_> = monitors
-        .iter()
-        .flat_map(|m| m.changes())
-        .filter(|c| c.action == "delete")
-        .map(|c| c.at)
-        .collect();
-    let (first, last) = (moments.iter().min().unwrap(), moments.iter().max().unwrap());
-    assert!(
-        *last - *first < Duration::from_millis(50),
-        "{:?} apart",
-        *last - *first
-    );
+fn orphaned_private_row_is_deleted() {
+    let node = "only-private-a";
+    let (world, id) = start_gateway("only-private", node);
+    world.central.sbctl(&["--", "destroy", "chassis", &id]);
+
+    remove_role_labels(&world, node);
+
+    assert_removed(&world, node);
 }
 
 #[test]
-fn field18_a_node_that_died_without_a_drain_leaves_a_hundred_groups_and_ports_without_gateway_are_named()
- {
-    let mut world = World::ready(
-        "field18",
-        Shape::default().without_northd(),
-        &["field18-a"],
-        &["field18-a"],
-    );
-    let id = world.recorded_system_id("field18-a");
+fn deregistration_is_one_transaction() {
+    let node = "atomic-a";
+    let (world, _) = start_gateway("atomic", node);
+
+    remove_role_labels(&world, node);
+
+    assert_removed(&world, node);
+    assert_eq!(read_chassis_deletions(&world), [CHASSIS_TABLES]);
+}
+
+#[test]
+fn dead_node_leaves_all_ha_groups() {
+    let node = "dead-node-a";
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("dead-node", shape, &[node], &[node]);
+    let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
+    // The node is the only member of every tenth group.
     for group in 0..100 {
-        let other: &[(&str, u32)] = if group % 10 == 0 {
-            &[]
-        } else {
-            &[("foreign", 1)]
-        };
-        world.seed_ha_group(
-            "lr0",
-            &format!("group{group}"),
-            &[&[(id.as_str(), 2)], other].concat(),
-        );
+        let mut members = vec![(id.as_str(), 2)];
+        if group % 10 != 0 {
+            members.push(("foreign", 1));
+        }
+        world.seed_ha_group("lr0", &format!("group{group}"), &members);
     }
-    let node = world.node_mut("field18-a");
-    node.agent.as_mut().unwrap().kill();
-    node.database.kill();
-    world.kube.delete(NODE, "", "field18-a");
-    world.wait_forgotten("field18-a");
+
+    power_off(&mut world, node);
+    world.kube.delete(NODE, "", node);
+
+    world.wait_forgotten(node);
     assert_eq!(world.central.gateway_rows(), ["foreign"; 90]);
     assert!(world.central.chassis_names().is_empty());
-    let named = until("an event that names ports without a gateway", SOON, || {
-        let events = world
-            .kube
-            .list(test_support::kube_api::EVENT, &world.namespace, "");
-        let found = events
-            .iter()
-            .filter_map(|e| e["message"].as_str())
-            .find(|m| m.contains("group0-port"))
-            .map(str::to_owned);
-        found.ok_or_else(|| {
-            format!(
-                "{:?}",
-                events
-                    .iter()
-                    .map(|e| e["message"].clone())
-                    .collect::<Vec<Value>>()
-            )
-        })
-    });
-    assert!(named.contains("10"), "the count is said: {named}");
+    let message = wait_for_event(&world, "PortsWithoutGateway", "group0-port");
+    assert!(message.contains(" 10 ports will be left"), "{message}");
     history::assert_holds(&world);
 }
 
 #[test]
-fn field18_two_gateways_of_the_same_ports_that_died_together_both_leave_and_their_ports_are_named()
-{
-    const NODES: [&str; 2] = ["field18-two-a", "field18-two-b"];
-    let mut world = World::ready(
-        "field18-two",
-        Shape::default().without_northd(),
-        &NODES,
-        &NODES,
-    );
-    let [a, b] = NODES.map(|node| world.recorded_system_id(node));
+fn dead_gateway_pair_is_removed() {
+    let nodes = ["dead-pair-a", "dead-pair-b"];
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("dead-pair", shape, &nodes, &nodes);
+    let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 2), (&b, 1)]);
     world.seed_gateway_ports("lr1", 1, &[(&a, 1), (&b, 2)]);
-    // Nobody is left to take them over.
-    crate::gateways::bind(&world, "lr0-p0", &a);
-    crate::gateways::bind(&world, "lr1-p0", &b);
-    for node in NODES {
-        let node = world.node_mut(node);
-        node.agent.as_mut().unwrap().kill();
-        node.database.kill();
+    bind(&world, "lr0-p0", &a);
+    bind(&world, "lr1-p0", &b);
+
+    // Each is the other's only successor, so the ports never move.
+    for node in nodes {
+        power_off(&mut world, node);
     }
-    NODES
-        .iter()
-        .for_each(|node| world.kube.delete(NODE, "", node));
-    NODES.iter().for_each(|node| world.wait_forgotten(node));
-    assert!(world.central.gateway_rows().is_empty() && world.central.chassis_names().is_empty());
-    until("an event that names what nobody took over", SOON, || {
-        let events = world.events("PortsWithoutGateway");
-        let said = |port: &str| events.iter().any(|e| e.to_string().contains(port));
-        if said("lr0-p0") && said("lr1-p0") {
-            Ok(())
-        } else {
-            Err(format!("{events:?}"))
-        }
-    });
+    for node in nodes {
+        world.kube.delete(NODE, "", node);
+    }
+
+    for node in nodes {
+        world.wait_forgotten(node);
+    }
+    assert!(world.central.gateway_rows().is_empty());
+    assert!(world.central.chassis_names().is_empty());
+    for port in ["lr0-p0", "lr1-p0"] {
+        wait_for_event(&world, "PortsWithoutGateway", port);
+    }
     history::assert_holds(&world);
 }
 
 #[test]
-fn a_dead_agent_does_not_keep_a_node_from_leaving() {
-    let (mut world, _) = gateway_world("leaving-dead", "leaving-d");
-    world.node_mut("leaving-d").agent.as_mut().unwrap().kill();
-    world.label("leaving-d", &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
-    assert_left(&world, "leaving-d");
+fn dead_agent_does_not_block_removal() {
+    let node = "dead-agent-a";
+    let (mut world, _) = start_gateway("dead-agent", node);
+    world.node_mut(node).agent.as_mut().unwrap().kill();
+
+    remove_role_labels(&world, node);
+
+    assert_removed(&world, node);
 }
 
 #[test]
-fn a_node_that_comes_back_while_it_leaves_stays() {
-    let (world, id) = gateway_world("leaving-back", "leaving-b");
-    let pods = ["ovs", "ovn-controller"].map(|s| world.add_daemon_pod("leaving-b", s));
-    world.label("leaving-b", &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
-    until("the node to be leaving", SOON, || {
-        let record = world.record("leaving-b").unwrap_or(Value::Null);
-        if record["leaving"] == json!(true) {
-            Ok(())
-        } else {
-            Err(record.to_string())
-        }
+fn relabeling_cancels_removal() {
+    let node = "relabel-a";
+    let (world, id) = start_gateway("relabel", node);
+    let pods = ["ovs", "ovn-controller"].map(|suffix| world.add_daemon_pod(node, suffix));
+    remove_role_labels(&world, node);
+    until_true("the node to be leaving", SOON, || {
+        world.record(node).unwrap_or_default()["leaving"] == true
     });
-    world.label(
-        "leaving-b",
-        &[(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))],
-    );
-    until("the node to be a chassis again", SOON, || {
-        let record = world.record("leaving-b").unwrap_or(Value::Null);
-        let settled = record["leaving"].is_null()
-            && record["gateway"] == json!(true)
-            && record["phase"] == "Active";
-        if settled {
-            Ok(())
-        } else {
-            Err(record.to_string())
-        }
-    });
-    world.wait_applied("leaving-b");
-    assert_eq!(world.recorded_system_id("leaving-b"), id);
-    assert!(world.owner_label("leaving-b").is_some());
+
+    let roles = [(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))];
+    world.label(node, &roles);
+
+    wait_for_active_gateway(&world, node);
+    world.wait_applied(node);
+    assert_eq!(world.recorded_system_id(node), id);
+    assert!(world.owner_label(node).is_some());
     for pod in &pods {
         world.end_pod(pod);
     }
@@ -342,29 +376,26 @@ fn a_node_that_comes_back_while_it_leaves_stays() {
 }
 
 #[test]
-fn a_node_that_lost_its_object_while_nobody_led_leaves_all_the_same() {
-    let (mut world, id) = gateway_world("stray", "stray-a");
+fn removal_survives_lost_chassis_node() {
+    let node = "stray-a";
+    let (mut world, id) = start_gateway("stray", node);
     world
         .central
         .sbctl(&["set", "chassis", &id, "hostname=stray-a.example"]);
+
+    // The labels and the OVNChassisNode are removed while the controller is down.
     world.controllers[0].kill();
-    world.label("stray-a", &[(CHASSIS_LABEL, None), (GATEWAY_LABEL, None)]);
-    world.kube.delete(
-        test_support::kube_api::OVN_CHASSIS_NODE,
-        &world.namespace,
-        "stray-a",
-    );
-    let none = json!({"metadata": {"finalizers": null}});
-    let _ = world.kube.try_merge(
-        test_support::kube_api::OVN_CHASSIS_NODE,
-        &world.namespace,
-        "stray-a",
-        "",
-        &none,
-    );
+    remove_role_labels(&world, node);
+    world.kube.delete(OVN_CHASSIS_NODE, &world.namespace, node);
+    let patch = json!({"metadata": {"finalizers": null}});
+    let patched = world
+        .kube
+        .try_merge(OVN_CHASSIS_NODE, &world.namespace, node, "", &patch);
+    if let Err(error) = patched {
+        assert_eq!(error.code, 404, "{error}");
+    }
     world.start_controller(&[], &[]);
-    until("our label to leave the node", SOON, || {
-        world.owner_label("stray-a").map_or(Ok(()), Err)
-    });
-    assert_left(&world, "stray-a");
+
+    wait_for_owner_label_removal(&world, node);
+    assert_removed(&world, node);
 }

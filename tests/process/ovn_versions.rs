@@ -1,4 +1,5 @@
 //! Version skew between the image, a running ovn-controller and northd.
+
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -21,15 +22,17 @@ fn installed_version() -> String {
     output.split_whitespace().nth(1).unwrap().to_owned()
 }
 
+fn start_ovn_controller(world: &mut World) {
+    let node = world.nodes.get_mut(NODE).unwrap();
+    node.start_ovn_controller(&world.central);
+}
+
 /// Restarts the agent as if its image had this OVN version.
 fn set_image_version(world: &mut World, version: &str) {
-    let program = world.folder.join("ovn-controller");
-    std::fs::write(
-        &program,
-        format!("#!/bin/sh\necho ovn-controller {version}\n"),
-    )
-    .unwrap();
-    std::fs::set_permissions(program, Permissions::from_mode(0o755)).unwrap();
+    let stub = world.folder.join("ovn-controller");
+    let script = format!("#!/bin/sh\necho ovn-controller {version}\n");
+    std::fs::write(&stub, script).unwrap();
+    std::fs::set_permissions(stub, Permissions::from_mode(0o755)).unwrap();
     let path = format!(
         "{}:{}",
         world.folder.path().display(),
@@ -42,7 +45,7 @@ fn set_image_version(world: &mut World, version: &str) {
     agent.start_again();
 }
 
-/// Replaces northd by one that is newer than any node.
+/// Stops northd and writes the version of one that is newer than any node.
 fn upgrade_northd(world: &mut World) {
     world.central.northd = None;
     world.central.sbctl(&[
@@ -64,11 +67,7 @@ fn set_version_pin(world: &World) {
 fn newer_northd_is_reported_but_ready() {
     let mut world = World::ready("skew", Shape::default(), &[NODE], &[]);
     let _vswitchd = world.node(NODE).start_vswitchd();
-    world
-        .nodes
-        .get_mut(NODE)
-        .unwrap()
-        .start_ovn_controller(&world.central);
+    start_ovn_controller(&mut world);
     world.wait_condition(CONDITION, "True", "Compatible");
 
     upgrade_northd(&mut world);
@@ -81,7 +80,7 @@ fn newer_northd_is_reported_but_ready() {
 }
 
 #[test]
-fn paused_gateways_are_upgraded_without_parking() {
+fn paused_gateway_is_not_parked() {
     let nodes = ["paused-a", "paused-b"];
     let mut world = World::ready("paused", Shape::default().without_northd(), &nodes, &nodes);
     let ids = nodes.map(|node| world.recorded_system_id(node));
@@ -110,22 +109,18 @@ fn paused_gateways_are_upgraded_without_parking() {
 
 /// The agent runs in the `ovs` pod, which may be upgraded long after the `ovn-controller` pod.
 #[test]
-fn upgrading_ovn_controller_first_is_no_downgrade() {
+fn partial_upgrade_is_no_downgrade() {
     let mut world = World::ready("controller-first", Shape::default(), &[NODE], &[]);
     set_image_version(&mut world, "21.06.0");
     world.wait_said(CONDITION, "False", "OlderThanNorthd", &["21.06.0"]);
 
     let _vswitchd = world.node(NODE).start_vswitchd();
-    world
-        .nodes
-        .get_mut(NODE)
-        .unwrap()
-        .start_ovn_controller(&world.central);
+    start_ovn_controller(&mut world);
     world.wait_condition(CONDITION, "True", "Compatible");
 }
 
 #[test]
-fn downgrade_is_reported_before_daemons_start() {
+fn pending_downgrade_is_reported() {
     let mut world = World::new("downgrade", Shape::default());
     world.create_chassis(json!({}));
     world.add_node(NODE, true, false);
@@ -148,11 +143,7 @@ fn downgrade_is_reported_before_daemons_start() {
     );
 
     // The previous installation's ovn-controller answers on its control socket.
-    world
-        .nodes
-        .get_mut(NODE)
-        .unwrap()
-        .start_ovn_controller(&world.central);
+    start_ovn_controller(&mut world);
     let change = format!("from {installed} to 21.06.0");
     world.wait_said(CONDITION, "False", "DowngradePending", &[&change, NODE]);
 }

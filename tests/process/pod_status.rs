@@ -1,4 +1,5 @@
-//! What an OVNChassis says of pods: which one cannot start and holds a roll up, and which nodes are not heard of any more.
+//! How the status reports pods that cannot start or are no longer ready.
+
 use serde_json::json;
 
 use test_support::central::Shape;
@@ -6,95 +7,81 @@ use test_support::kube_api::{self, EVENT, OVN_CHASSIS_NODE, POD};
 use test_support::until;
 use test_support::world::{SOON, World};
 
-#[test]
-fn an_image_that_cannot_be_pulled_is_named_until_its_pod_is_gone() {
-    let world = World::ready(
-        "cannot-start",
-        Shape::default().without_northd(),
-        &["cannot-start-a"],
-        &[],
-    );
-    world.add_daemon_pod("cannot-start-a", "ovs");
-    let standby = world.add_standby_pod("cannot-start-a", "ovs");
-    world.kubelet_says(
-        &standby,
-        "False",
-        json!({"waiting": {"reason": "ImagePullBackOff"}}),
-    );
-    world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
-    until("the condition to name node, pod and image", SOON, || {
-        let object = world.chassis_object();
-        let message = kube_api::condition(&object, "MaintenanceReady")
-            .cloned()
-            .unwrap_or_default()["message"]
-            .to_string();
-        let words = [
-            "cannot-start-a: ",
-            &standby,
-            "none.example/pod",
-            "spec.image",
-        ];
-        if words.iter().all(|word| message.contains(word)) {
+fn set_ready_condition(world: &World, pod: &str, status: &str, since: &str) {
+    let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
+    let patch = json!({"conditions": [condition]});
+    world.kube.merge_status(POD, &world.namespace, pod, patch);
+}
+
+/// Waits until the `OVSReady` condition of the OVNChassis satisfies `predicate`.
+#[track_caller]
+fn wait_for_ovs_ready(world: &World, predicate: impl Fn(&str) -> bool) {
+    until("the OVSReady condition to change", SOON, || {
+        let text = kube_api::show_condition(&world.chassis_object(), "OVSReady");
+        if predicate(&text) { Ok(()) } else { Err(text) }
+    });
+}
+
+#[track_caller]
+fn wait_for_node_message(world: &World, node: &str, expected: &str) {
+    until(&format!("{node} to report {expected:?}"), SOON, || {
+        let chassis_node = world.chassis_node(node).unwrap_or_default();
+        let message = chassis_node["status"]["drain"]["message"].to_string();
+        if message.contains(expected) {
             Ok(())
         } else {
             Err(message)
         }
     });
+}
+
+#[test]
+fn image_pull_failure_is_reported() {
+    let node = "pull-a";
+    let world = World::ready("pull", Shape::default().without_northd(), &[node], &[]);
+    world.add_daemon_pod(node, "ovs");
+    let standby = world.add_standby_pod(node, "ovs");
+
+    let state = json!({"waiting": {"reason": "ImagePullBackOff"}});
+    world.kubelet_says(&standby, "False", state);
+    let fragments = ["pull-a: ", &standby, "none.example/pod", "spec.image"];
+    world.wait_said("MaintenanceReady", "False", "MaintenanceError", &fragments);
 
     world.end_pod(&standby);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
 #[test]
-fn a_node_whose_pod_is_not_ready_any_more_does_not_keep_its_last_words() {
-    const NODE: &str = "silent-a";
-    let mut world = World::ready("silent", Shape::default().without_northd(), &[NODE], &[]);
-    let pod = world.add_daemon_pod(NODE, "ovs");
-    // The last that was heard of it: all is well.
-    world.node_mut(NODE).agent.as_mut().unwrap().kill();
-    let well = json!({"type": "OVSReady", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2001-01-01T00:00:00Z"});
-    world.kube.merge_status(
-        OVN_CHASSIS_NODE,
-        &world.namespace,
-        NODE,
-        json!({"conditions": [well]}),
-    );
-    let ready = |status: &str, since: &str| {
-        let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
-        world.kube.merge_status(
-            POD,
-            &world.namespace,
-            &pod,
-            json!({"conditions": [condition]}),
-        );
-    };
-    let says = |wanted: bool| {
-        until("the condition", SOON, || {
-            let shown = kube_api::show_condition(&world.chassis_object(), "OVSReady");
-            let named = shown.contains(&format!(
-                "{NODE}: pod {pod} has not been ready since 2001-02-03T04:05:06Z"
-            ));
-            if named == wanted { Ok(()) } else { Err(shown) }
-        });
-    };
-    // As Kubernetes says of the pods of a kubelet that it has not heard of.
-    ready("False", "2001-02-03T04:05:06Z");
-    says(true);
-    ready("True", "2001-02-03T05:05:06Z");
-    says(false);
-}
+fn unready_pod_overrides_stale_status() {
+    let node = "silent-a";
+    let mut world = World::ready("silent", Shape::default().without_northd(), &[node], &[]);
+    let pod = world.add_daemon_pod(node, "ovs");
 
-#[track_caller]
-fn wait_node_message(world: &World, node: &str, expected: &str) {
-    until("the node's message", SOON, || {
-        let chassis_node = world.chassis_node(node).unwrap_or_default();
-        let message = chassis_node["status"]["drain"]["message"].to_string();
-        message.contains(expected).then_some(()).ok_or(message)
-    });
+    // The agent's last report is that the node is healthy.
+    world.node_mut(node).agent.as_mut().unwrap().kill();
+    let status = json!({"conditions": [{
+        "type": "OVSReady",
+        "status": "True",
+        "reason": "Test",
+        "message": "",
+        "lastTransitionTime": "2001-01-01T00:00:00Z",
+    }]});
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+
+    // The node lifecycle controller does this to the pods of an unreachable kubelet.
+    let since = "2001-02-03T04:05:06Z";
+    set_ready_condition(&world, &pod, "False", since);
+    let message = format!("{node}: pod {pod} has not been ready since {since}");
+    wait_for_ovs_ready(&world, |text| text.contains(&message));
+
+    set_ready_condition(&world, &pod, "True", "2001-02-03T05:05:06Z");
+    wait_for_ovs_ready(&world, |text| !text.contains(&message));
 }
 
 #[test]
-fn start_failures_are_reported_on_the_node() {
+fn start_failures_are_reported() {
     let node = "mount-a";
     let mut world = World::new("mount", Shape::default().without_northd());
     world.create_chassis(json!({}));
@@ -119,14 +106,14 @@ fn start_failures_are_reported_on_the_node() {
     });
     world.kube.create(EVENT, &world.namespace, event);
     let cause = "FailedMount: read-only file system";
-    wait_node_message(&world, node, cause);
+    wait_for_node_message(&world, node, cause);
     world.wait_said("OVSReady", "False", "DaemonSetError", &[node, &name, cause]);
 
     // The Event outlives the failure.
     world.kubelet_says(&name, "True", json!({"running": {}}));
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 
-    // Only its affinity says which node an unschedulable pod is for.
+    // An unschedulable pod has no nodeName, so only its affinity identifies the node.
     let term =
         json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
     let pending = json!({
@@ -146,5 +133,5 @@ fn start_failures_are_reported_on_the_node() {
         "pending",
         json!({"conditions": [condition]}),
     );
-    wait_node_message(&world, node, "Unschedulable: Too many pods");
+    wait_for_node_message(&world, node, "Unschedulable: Too many pods");
 }

@@ -1,190 +1,201 @@
-//! Row 8: Northbound and Southbound as three-member Raft clusters with TLS that lose leaders, lag, and have a relay beside them.
+//! Draining and removing a node while the Raft clusters lose their leaders or a follower lags.
+
 use std::time::Duration;
 
-use serde_json::json;
-
 use crate::history;
-use test_support::central::Shape;
+use test_support::central::{Database, Shape};
 use test_support::monitor::RowMonitor;
 use test_support::proxy::ProxyMode;
 use test_support::until_true;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World, job_has};
 
-fn raft_world(test: &str, node: &str) -> (World, String) {
-    let world = World::ready(
-        test,
-        Shape::raft().with_relay().without_northd(),
-        &[node],
-        &[node],
-    );
+const PORTS: usize = 200;
+
+/// How long the controller gets to send a request. A stalled proxy does not report its arrival.
+const REQUEST_DELAY: Duration = Duration::from_millis(300);
+
+/// How long to watch that the controller does not act on a stale follower's data.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
+
+/// Starts one gateway that shares its ports with the chassis `foreign`. Returns its system-id.
+fn start_gateway(test: &str, node: &str) -> (World, String) {
+    let shape = Shape::raft().with_relay().without_northd();
+    let world = World::ready(test, shape, &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
-    world.seed_gateway_ports("lr0", 200, &[(&id, 2), ("foreign", 1)]);
+    world.seed_gateway_ports("lr0", PORTS, &[(&id, 2), ("foreign", 1)]);
     (world, id)
 }
 
-fn leave(world: &World, node: &str) {
+/// Kills the leader and returns its index.
+fn kill_leader(database: &mut Database) -> usize {
+    let leader = database.leader();
+    database.members[leader].daemon.kill();
+    leader
+}
+
+/// Returns the database to which a Job of this kind writes.
+fn job_database<'a>(world: &'a mut World, kind: &str) -> &'a mut Database {
+    if kind == "evacuate" {
+        &mut world.central.northbound
+    } else {
+        &mut world.central.southbound
+    }
+}
+
+fn remove_node(world: &World, node: &str) {
     world.label(node, &[(CHASSIS_LABEL, None)]);
     world.wait_job("chassis-del", node, "Complete");
     world.wait_forgotten(node);
 }
 
-fn assert_left(world: &World, id: &str) {
-    assert!(world.central.gateway_rows().iter().all(|n| n == "foreign"));
-    assert_eq!(world.central.gateway_rows().len(), 200);
+#[track_caller]
+fn assert_removed(world: &World, id: &str) {
+    assert_eq!(world.central.gateway_rows(), ["foreign"; PORTS]);
     for table in ["chassis", "chassis_private", "encap"] {
-        assert!(
-            !world
-                .central
-                .southbound_names(table)
-                .contains(&id.to_owned()),
-            "{table}"
-        );
+        let names = world.central.southbound_names(table);
+        assert!(!names.iter().any(|name| name == id), "{table}: {names:?}");
     }
     history::assert_holds(world);
 }
 
 #[test]
-fn row08_leaders_killed_before_each_transaction() {
-    let (mut world, id) = raft_world("row08-before", "row08-b");
-    let leader = world.central.northbound.leader();
-    world.central.northbound.members[leader].daemon.kill();
-    world.label("row08-b", &[(GATEWAY_LABEL, None)]);
-    world.wait_job("evacuate", "row08-b", "Complete");
-    world.central.northbound.members[leader]
+fn leader_dies_before_transaction() {
+    let node = "raft-before-a";
+    let (mut world, id) = start_gateway("raft-before", node);
+
+    let killed = kill_leader(&mut world.central.northbound);
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_job("evacuate", node, "Complete");
+    world.central.northbound.members[killed]
         .daemon
         .start_again();
 
-    let leader = world.central.southbound.leader();
-    world.central.southbound.members[leader].daemon.kill();
-    leave(&world, "row08-b");
-    world.central.southbound.members[leader]
+    let killed = kill_leader(&mut world.central.southbound);
+    remove_node(&world, node);
+    world.central.southbound.members[killed]
         .daemon
         .start_again();
-    assert_left(&world, &id);
+
+    assert_removed(&world, &id);
 }
 
+/// The connection to the leader stalls and the leader then dies, so the controller does not learn
+/// the outcome of its request.
 #[test]
-fn row08_leaders_killed_during_each_transaction() {
-    // The transaction's reply is kept back by stalling the leader's line right after the label goes; then the leader dies with the outcome unknown to the client.
-    let (mut world, id) = raft_world("row08-during", "row08-d");
+fn leader_dies_during_transaction() {
+    let node = "raft-during-a";
+    let (mut world, id) = start_gateway("raft-during", node);
+
     for (label, kind) in [(GATEWAY_LABEL, "evacuate"), (CHASSIS_LABEL, "chassis-del")] {
-        let database = if kind == "evacuate" {
-            &world.central.northbound
-        } else {
-            &world.central.southbound
-        };
+        let database = job_database(&mut world, kind);
         let leader = database.leader();
         database.members[leader].proxy.set_mode(ProxyMode::Stalled);
-        world.label("row08-d", &[(label, None)]);
-        until_true("the Job to run", SOON, || {
-            world
-                .job(kind, "row08-d")
-                .is_some_and(|j| j["status"]["startTime"].is_string() || job_has(&j, "Complete"))
+
+        world.label(node, &[(label, None)]);
+        until_true("the Job to start", SOON, || {
+            let job = world.job(kind, node).unwrap_or_default();
+            job["status"]["startTime"].is_string() || job_has(&job, "Complete")
         });
-        std::thread::sleep(Duration::from_millis(300));
-        let database = if kind == "evacuate" {
-            &mut world.central.northbound
-        } else {
-            &mut world.central.southbound
-        };
-        database.members[leader].daemon.kill();
-        database.members[leader].proxy.set_mode(ProxyMode::Open);
-        world.wait_job(kind, "row08-d", "Complete");
-        let database = if kind == "evacuate" {
-            &mut world.central.northbound
-        } else {
-            &mut world.central.southbound
-        };
-        database.members[leader].daemon.start_again();
+        std::thread::sleep(REQUEST_DELAY);
+
+        let member = &mut job_database(&mut world, kind).members[leader];
+        member.daemon.kill();
+        member.proxy.set_mode(ProxyMode::Open);
+        world.wait_job(kind, node, "Complete");
+
+        let member = &mut job_database(&mut world, kind).members[leader];
+        member.daemon.start_again();
     }
-    world.wait_forgotten("row08-d");
-    assert_left(&world, &id);
+
+    world.wait_forgotten(node);
+    assert_removed(&world, &id);
 }
 
 #[test]
-fn row08_leaders_killed_after_each_transaction() {
-    let (mut world, id) = raft_world("row08-after", "row08-c");
+fn leader_dies_after_transaction() {
+    let node = "raft-after-a";
+    let (mut world, id) = start_gateway("raft-after", node);
+    let northbound = &world.central.northbound;
+    let follower = &northbound.members[northbound.followers()[0]];
     let monitor = RowMonitor::start(
-        &world.central.northbound.members[world.central.northbound.followers()[0]].socket,
+        &follower.socket,
         "OVN_Northbound",
         "Gateway_Chassis",
         "chassis_name",
     );
-    world.label("row08-c", &[(GATEWAY_LABEL, None)]);
-    until_true("the rows to go", SOON, || monitor.deletions(&id) == 200);
-    let leader = world.central.northbound.leader();
-    world.central.northbound.members[leader].daemon.kill();
-    world.wait_job("evacuate", "row08-c", "Complete");
-    leave(&world, "row08-c");
-    let leader = world.central.southbound.leader();
-    world.central.southbound.members[leader].daemon.kill();
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    until_true("the Gateway_Chassis rows to be deleted", SOON, || {
+        monitor.deletions(&id) == PORTS
+    });
+    kill_leader(&mut world.central.northbound);
+    world.wait_job("evacuate", node, "Complete");
+
+    remove_node(&world, node);
+    kill_leader(&mut world.central.southbound);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
-    assert_left(&world, &id);
+
+    assert_removed(&world, &id);
 }
 
 #[test]
-fn row08_chassis_del_never_goes_to_the_relay() {
-    let (world, id) = raft_world("row08-relay", "row08-r");
+fn only_nodes_use_the_relay() {
+    let node = "raft-relay-a";
+    let (world, id) = start_gateway("raft-relay", node);
     let relay = world.central.relay.as_ref().unwrap();
     assert_eq!(
-        world.node("row08-r").external_id("ovn-remote"),
-        format!("ssl:127.0.0.1:{}", relay.proxy.port),
-        "nodes are sent to the relay"
+        world.node(node).external_id("ovn-remote"),
+        format!("ssl:127.0.0.1:{}", relay.proxy.port)
     );
-    world.label("row08-r", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("row08-r");
-    // No ovn-controller runs in this test, so any connection to the relay would be the controller's.
-    leave(&world, "row08-r");
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
+    remove_node(&world, node);
+
+    // No ovn-controller runs in this test, so any connection would be the controller's.
     assert_eq!(relay.proxy.connections(), 0);
-    assert_left(&world, &id);
+    assert_removed(&world, &id);
 }
 
 #[test]
-fn field30_a_lagging_follower_is_never_the_ground_of_a_decision() {
-    // All but one follower are out of reach, and that one stands still: what it last saw is stale by what the others commit meanwhile.
-    let (world, id) = raft_world("field30", "field30-a");
-    let north = &world.central.northbound;
-    let (leader, followers) = (north.leader(), north.followers());
-    let lagging = followers[0];
-    world.label("field30-a", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("field30-a");
-    world.label("field30-a", &[(GATEWAY_LABEL, Some("true"))]);
-    world.wait_gateway("field30-a");
+fn stale_follower_is_not_trusted() {
+    let node = "raft-stale-a";
+    let (world, id) = start_gateway("raft-stale", node);
+    let northbound = &world.central.northbound;
+    let mut others: Vec<_> = northbound.members.iter().collect();
+    let stale = others.remove(northbound.followers()[0]);
 
-    north.members[lagging].daemon.pause();
+    // Make the node a gateway without any rows.
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
+    world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
+    world.wait_gateway(node);
+
+    // One follower misses the node's new rows, and then becomes the only reachable member. In its
+    // copy of the database, the node appears to be evacuated already.
+    stale.daemon.pause();
     world.seed_gateway_ports("lr1", 5, &[(&id, 2), ("foreign", 1)]);
-    for (index, member) in north.members.iter().enumerate() {
-        member.proxy.set_mode(if index == lagging {
-            ProxyMode::Open
-        } else {
-            ProxyMode::Cut
-        });
+    for member in &others {
+        member.proxy.set_mode(ProxyMode::Cut);
     }
-    // The follower wakes up cut off from what was written: its view shows no row of this chassis, which would pass for an evacuated one.
-    for (index, member) in north.members.iter().enumerate() {
-        if index != lagging {
-            member.daemon.pause();
-        }
+    for member in &others {
+        member.daemon.pause();
     }
-    north.members[lagging].daemon.resume();
-    world.label("field30-a", &[(GATEWAY_LABEL, None)]);
-    std::thread::sleep(Duration::from_secs(3));
-    let record = world.record("field30-a").unwrap();
-    assert_eq!(
-        (&record["gateway"], &record["gatewayEvacuated"]),
-        (&json!(true), &json!(null)),
-        "decided on a stale view: {record}"
-    );
+    stale.daemon.resume();
 
-    for (index, member) in north.members.iter().enumerate() {
-        if index != lagging {
-            member.daemon.resume();
-        }
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    std::thread::sleep(OBSERVATION_PERIOD);
+    let record = world.record(node).unwrap();
+    assert_eq!(record["gateway"], true, "{record}");
+    assert!(record["gatewayEvacuated"].is_null(), "{record}");
+
+    for member in &others {
+        member.daemon.resume();
         member.proxy.set_mode(ProxyMode::Open);
     }
-    world.wait_evacuated("field30-a");
-    assert!(world.central.gateway_rows().iter().all(|n| n == "foreign"));
-    assert!(leader != lagging);
+    world.wait_evacuated(node);
+    let rows = world.central.gateway_rows();
+    assert!(rows.iter().all(|name| name == "foreign"), "{rows:?}");
     history::assert_holds(&world);
 }

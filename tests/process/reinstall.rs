@@ -1,100 +1,98 @@
-//! Field case 57: the product is removed while chassis are at work, and installed again.
+//! Uninstalling and reinstalling the controller leaves running chassis untouched.
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use test_support::central::Shape;
 use test_support::kube_api::{
-    CONFIG_MAP, CRD, DAEMON_SET, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
+    CONFIG_MAP, CRD, DAEMON_SET, Kind, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
     SERVICE_ACCOUNT,
 };
-use test_support::until;
-use test_support::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
+use test_support::world::{GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
 
-fn kubectl(world: &World, verb: &[&str], folder: &str) {
-    let folder = format!("{}/manifests/{folder}", env!("CARGO_MANIFEST_DIR"));
-    world
-        .lane
-        .kubectl(&[verb, &["-k", &folder]].concat())
-        .unwrap_or_else(|e| panic!("{verb:?} {folder}: {e}"));
+const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests");
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The kinds of the objects that belong to users and to their chassis.
+const RETAINED_KINDS: [Kind; 9] = [
+    OVN_CHASSIS,
+    OVN_CHASSIS_NODE,
+    DAEMON_SET,
+    CONFIG_MAP,
+    SERVICE_ACCOUNT,
+    SECRET,
+    NODE,
+    CRD,
+    NAMESPACE,
+];
+
+#[track_caller]
+fn kubectl(world: &World, arguments: &[&str]) {
+    if let Err(error) = world.lane.kubectl(arguments) {
+        panic!("kubectl {arguments:?}: {error}");
+    }
 }
 
-/// What belongs to users and to their chassis: kind, name, uid, and whether it is being deleted.
-fn belongings(world: &World) -> Vec<[Value; 4]> {
-    let here = [
-        OVN_CHASSIS,
-        OVN_CHASSIS_NODE,
-        DAEMON_SET,
-        CONFIG_MAP,
-        SERVICE_ACCOUNT,
-        SECRET,
-        NODE,
-        CRD,
-        NAMESPACE,
-    ]
-    .map(|kind| (kind, world.namespace.as_str()));
-    let kinds = here.into_iter().chain([(SECRET, SYSTEM_NAMESPACE)]);
-    let objects = kinds.flat_map(|(kind, namespace)| {
+fn install(world: &World) {
+    for directory in ["crds", "base"] {
+        let path = format!("{MANIFESTS}/{directory}");
+        kubectl(world, &["apply", "--server-side", "-k", &path]);
+    }
+}
+
+/// Returns the identity and the deletion timestamp of each object that must be retained.
+fn list_retained(world: &World) -> Vec<Value> {
+    let mut scopes = Vec::from(RETAINED_KINDS.map(|kind| (kind, world.namespace.as_str())));
+    scopes.push((SECRET, SYSTEM_NAMESPACE));
+
+    let mut retained = Vec::new();
+    for (kind, namespace) in scopes {
         let objects = world.kube.list(kind, namespace, "");
         assert!(!objects.is_empty(), "no {} in {namespace}", kind.kind);
-        objects
-            .into_iter()
-            .map(move |object| (kind, object["metadata"].clone()))
-    });
-    objects
-        .map(|(k, m)| {
-            [
-                json!(k.kind),
-                m["name"].clone(),
-                m["uid"].clone(),
-                m["deletionTimestamp"].clone(),
-            ]
-        })
-        .collect()
+        for object in objects {
+            let metadata = &object["metadata"];
+            retained.push(json!({
+                "kind": kind.kind,
+                "name": metadata["name"],
+                "uid": metadata["uid"],
+                "deletionTimestamp": metadata["deletionTimestamp"],
+            }));
+        }
+    }
+    retained
 }
 
 #[test]
-fn field57_chassis_outlive_the_controller_and_obey_the_next_one() {
-    const A: &str = "field57-a";
-    let mut world = World::ready("field57", Shape::default().without_northd(), &[A], &[A]);
-    kubectl(&world, &["apply", "--server-side"], "crds");
-    kubectl(&world, &["apply", "--server-side"], "base");
-    // A user's object in our namespace, as the password for the image's registry is.
+fn chassis_survive_reinstall() {
+    let name = "reinstall-a";
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("reinstall", shape, &[name], &[name]);
+    install(&world);
+    // A user's object in the controller's namespace, such as an image pull secret.
     world.write_client_secret(SYSTEM_NAMESPACE, "registry");
 
-    world.controllers[0].terminate(Duration::from_secs(30));
-    let before = belongings(&world);
-    kubectl(&world, &["delete"], "base");
-    assert_eq!(belongings(&world), before);
+    world.controllers[0].terminate(SHUTDOWN_TIMEOUT);
+    let before = list_retained(&world);
+    kubectl(&world, &["delete", "-k", &format!("{MANIFESTS}/base")]);
+    assert_eq!(list_retained(&world), before);
 
-    // The node loses its disk meanwhile: its agent still may read what the node is to be.
-    let remote = world.node(A).external_id("ovn-remote");
-    let node = world.node_mut(A);
-    node.agent.as_mut().expect("an agent").kill();
+    // The agent keeps its RBAC permissions, so it can still restore a lost database.
+    let node = world.node_mut(name);
+    let remote = node.external_id("ovn-remote");
+    assert_ne!(remote, "");
+    node.agent.as_mut().unwrap().kill();
     node.lose_database();
-    node.agent.as_mut().expect("an agent").start_again();
-    until("the node's settings to be back", SOON, || {
-        match world.node(A).external_id("ovn-remote") {
-            found if found == remote && !found.is_empty() => Ok(()),
-            other => Err(other),
-        }
-    });
+    node.agent.as_mut().unwrap().start_again();
+    node.wait_external_id("ovn-remote", &remote);
 
-    kubectl(&world, &["apply", "--server-side"], "crds");
-    kubectl(&world, &["apply", "--server-side"], "base");
-    assert_eq!(belongings(&world), before);
+    install(&world);
+    assert_eq!(list_retained(&world), before);
     world.start_controller(&[], &[]);
-    world.label(A, &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated(A);
-    world
-        .lane
-        .kubectl(&[
-            "delete",
-            "-f",
-            concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/manifests/base/controller.yaml"
-            ),
-        ])
-        .expect("deleted");
+    world.label(name, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(name);
+
+    // Later tests reuse this API server.
+    let controller = format!("{MANIFESTS}/base/controller.yaml");
+    kubectl(&world, &["delete", "-f", &controller]);
 }

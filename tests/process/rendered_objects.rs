@@ -1,27 +1,25 @@
-//! What the controller renders, put to a real API server: taken as it is, unchanged by a second apply, and fit for the
-//! Pod Security Standard that it is meant for.
+//! A real API server accepts the rendered objects, applying them is idempotent, and the pods meet
+//! their Pod Security Standard.
+
+use k8s_openapi::api::batch::v1::Job;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use ovn_chassis::api::{Handover, OVNChassis, OVNChassisNodeSpec, Role};
+use ovn_chassis::api::{Handover, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
 use ovn_chassis::controller::resources::{
     ControllerImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
 };
 use ovn_chassis::model::ids::NodeName;
 use ovn_chassis::model::names::JobKind;
-
 use test_support::control_plane::Lane;
 use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NAMESPACE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
-    SERVICE_ACCOUNT,
+    ROLE_BINDING, SERVICE_ACCOUNT,
 };
+use test_support::world::{CHASSIS_LABEL, SYSTEM_NAMESPACE};
 
-const ROLE_BINDING: Kind = Kind {
-    api_version: "rbac.authorization.k8s.io/v1",
-    kind: "RoleBinding",
-    plural: "rolebindings",
-    namespaced: true,
-};
+const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests");
+const MAX_NAME_LENGTH: usize = 42;
 
 fn context() -> RenderContext {
     RenderContext {
@@ -35,57 +33,106 @@ fn context() -> RenderContext {
     }
 }
 
-fn namespace(api: &KubeApi, name: &str, enforced: &str) {
-    let labels = json!({"pod-security.kubernetes.io/enforce": enforced});
-    api.create(
-        NAMESPACE,
-        "",
-        json!({"metadata": {"name": name, "labels": labels}}),
-    );
-    api.create(
-        SERVICE_ACCOUNT,
-        name,
-        json!({"metadata": {"name": "default"}}),
-    );
+/// Creates a namespace that enforces the Pod Security Standard `level`.
+fn create_namespace(api: &KubeApi, name: &str, level: &str) {
+    let labels = json!({"pod-security.kubernetes.io/enforce": level});
+    let namespace = json!({"metadata": {"name": name, "labels": labels}});
+    api.create(NAMESPACE, "", namespace);
+
+    // There is no kube-controller-manager to create it.
+    let account = json!({"metadata": {"name": "default"}});
+    api.create(SERVICE_ACCOUNT, name, account);
 }
 
-fn chassis(api: &KubeApi, namespace: &str, changes: Value) -> OVNChassis {
-    let mut spec = json!({"centralRef": {"name": "central"}, "nodeSelector": {"openstack.c5c3.io/chassis": "true"}});
-    for (key, value) in changes.as_object().unwrap() {
-        spec[key] = value.clone();
-    }
-    // The longest name there is: what is made of it has to fit everywhere.
-    let object = json!({"metadata": {"name": "c".repeat(42)}, "spec": spec});
+/// Creates an OVNChassis with the longest valid name, to make derived names as long as possible.
+fn create_chassis(api: &KubeApi, namespace: &str, mut spec: Value) -> OVNChassis {
+    spec["centralRef"] = json!({"name": "central"});
+    spec["nodeSelector"] = json!({CHASSIS_LABEL: "true"});
+    let object = json!({"metadata": {"name": "c".repeat(MAX_NAME_LENGTH)}, "spec": spec});
     serde_json::from_value(api.create(OVN_CHASSIS, namespace, object)).unwrap()
 }
 
-/// Server-side apply by the controller's field manager, strict: a field that the API does not know is an error.
+fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode {
+    let mut object = node::chassis_node(chassis, name, Role::None, Some("machine".to_owned()));
+    let spec = OVNChassisNodeSpec {
+        node_ip: Some("192.0.2.11".to_owned()),
+        overwrite_settings: true,
+        system_id: Some("id-1".to_owned()),
+        gateway: true,
+        ovn_remote: Some("ssl:192.0.2.1:6642".to_owned()),
+        ..object.spec
+    };
+    object.spec = node::with_settings(chassis, spec);
+    object.spec.handover = Some(Handover {
+        grants: vec!["0c1d".to_owned()],
+    });
+    object
+}
+
+fn render_job(chassis: &OVNChassis, kind: JobKind, node: &NodeName) -> Job {
+    jobs::job(chassis, &context().image, 300, kind, node)
+}
+
+/// Applies an object as the controller does, but with unknown fields as errors.
 #[track_caller]
 fn apply(api: &KubeApi, kind: Kind, object: &impl Serialize) -> Value {
     let mut object = serde_json::to_value(object).unwrap();
     object["apiVersion"] = json!(kind.api_version);
     object["kind"] = json!(kind.kind);
-    let (namespace, name) = (
-        object["metadata"]["namespace"].as_str().unwrap(),
-        object["metadata"]["name"].as_str().unwrap(),
-    );
+
+    let namespace = object["metadata"]["namespace"].as_str().unwrap();
+    let name = object["metadata"]["name"].as_str().unwrap();
     let path = format!(
         "{}?fieldManager=ovn-chassis-controller&force=true&fieldValidation=Strict",
         kind.path(namespace, name)
     );
-    api.request(
-        "PATCH",
-        &path,
-        "application/apply-patch+yaml",
-        Some(&object),
-    )
-    .unwrap_or_else(|refused| panic!("{} {name}: {refused}", kind.kind))
+    let content_type = "application/apply-patch+yaml";
+    api.request("PATCH", &path, content_type, Some(&object))
+        .unwrap_or_else(|error| panic!("{} {name}: {error}", kind.kind))
+}
+
+/// Applies every object of an OVNChassis with one node. Returns the stored objects.
+fn apply_all(api: &KubeApi, chassis: &OVNChassis, node: &NodeName) -> Vec<Value> {
+    let chassis_node = render_chassis_node(chassis, node);
+    let config_map = config_map::nodes_config_map(chassis, [&chassis_node.spec]).unwrap();
+    let ovs = daemon_sets::ovs_daemon_set(chassis, &context());
+    let ovn_controller = daemon_sets::ovn_controller_daemon_set(chassis, &context());
+
+    let mut stored = vec![
+        apply(api, SERVICE_ACCOUNT, &rbac::agent_service_account(chassis)),
+        apply(api, ROLE_BINDING, &rbac::agent_role_binding(chassis)),
+        apply(api, DAEMON_SET, &ovs),
+        apply(api, DAEMON_SET, &ovn_controller),
+        apply(api, CONFIG_MAP, &config_map),
+        apply(api, OVN_CHASSIS_NODE, &chassis_node),
+    ];
+    for kind in JobKind::ALL {
+        let job = apply(api, JOB, &render_job(chassis, kind, node));
+        // An API server without the JobManagedBy feature gate would drop this field.
+        assert_eq!(
+            job["spec"]["managedBy"],
+            "ovn.openstack.c5c3.io/ovn-chassis"
+        );
+        stored.push(job);
+    }
+    stored
+}
+
+#[track_caller]
+fn assert_no_token_automount(pod: &Value) {
+    for container in pod["spec"]["containers"].as_array().unwrap() {
+        for mount in container["volumeMounts"].as_array().unwrap() {
+            let name = mount["name"].as_str().unwrap();
+            assert!(!name.starts_with("kube-api-access"), "{container}");
+        }
+    }
 }
 
 #[test]
-fn every_rendered_object_is_taken_and_a_second_apply_changes_nothing() {
+fn apply_is_idempotent() {
     let lane = Lane::take();
     let api = &lane.admin;
+    let node = NodeName::new(format!("{}.example", "n".repeat(200)));
     let variants = [
         ("rendered-default", json!({})),
         ("rendered-netdev", json!({"datapathType": "netdev"})),
@@ -94,7 +141,7 @@ fn every_rendered_object_is_taken_and_a_second_apply_changes_nothing() {
             json!({"updateStrategy": {"type": "OnDelete"}}),
         ),
         (
-            "rendered-rich",
+            "rendered-custom",
             json!({
                 "updateStrategy": {"maxUnavailable": "25%"},
                 "image": {"repository": "registry.example/ovn", "tag": "24.03"},
@@ -104,173 +151,107 @@ fn every_rendered_object_is_taken_and_a_second_apply_changes_nothing() {
             }),
         ),
     ];
-    for (home, changes) in variants {
-        namespace(api, home, "privileged");
-        let chassis = chassis(api, home, changes);
-        let name = NodeName::new(format!("{}.example", "n".repeat(200)));
-        let mut node = node::chassis_node(&chassis, &name, Role::None, Some("machine".to_owned()));
-        let spec = OVNChassisNodeSpec {
-            node_ip: Some("192.0.2.11".to_owned()),
-            overwrite_settings: true,
-            system_id: Some("id-1".to_owned()),
-            gateway: true,
-            ovn_remote: Some("ssl:192.0.2.1:6642".to_owned()),
-            ..node.spec
-        };
-        node.spec = node::with_settings(&chassis, spec);
-        node.spec.handover = Some(Handover {
-            grants: vec!["0c1d".to_owned()],
-        });
-        let view = config_map::nodes_config_map(&chassis, [&node.spec]).unwrap();
-        let jobs = JobKind::ALL.map(|kind| jobs::job(&chassis, &context().image, 300, kind, &name));
-        let apply_all = || {
-            let mut taken = vec![
-                apply(api, SERVICE_ACCOUNT, &rbac::agent_service_account(&chassis)),
-                apply(api, ROLE_BINDING, &rbac::agent_role_binding(&chassis)),
-                apply(
-                    api,
-                    DAEMON_SET,
-                    &daemon_sets::ovs_daemon_set(&chassis, &context()),
-                ),
-                apply(
-                    api,
-                    DAEMON_SET,
-                    &daemon_sets::ovn_controller_daemon_set(&chassis, &context()),
-                ),
-                apply(api, CONFIG_MAP, &view),
-                apply(api, OVN_CHASSIS_NODE, &node),
-            ];
-            taken.extend(jobs.iter().map(|job| apply(api, JOB, job)));
-            taken
-        };
-        // Nobody else writes here: an equal resourceVersion means that nothing was written the second time.
-        assert_eq!(apply_all(), apply_all());
-        let job = api
-            .get(JOB, home, jobs[0].metadata.name.as_deref().unwrap())
-            .unwrap();
-        assert_eq!(
-            job["spec"]["managedBy"], "ovn.openstack.c5c3.io/ovn-chassis",
-            "kept by this API server"
-        );
+
+    for (namespace, spec) in variants {
+        create_namespace(api, namespace, "privileged");
+        let chassis = create_chassis(api, namespace, spec);
+
+        let first = apply_all(api, &chassis, &node);
+        let second = apply_all(api, &chassis, &node);
+
+        // The objects include their resourceVersion, which any write would change.
+        assert_eq!(first, second, "{namespace}");
     }
 }
 
 #[test]
-fn pods_of_the_daemon_sets_are_taken_where_privileged_pods_are() {
+fn daemon_pods_are_accepted() {
     let lane = Lane::take();
     let api = &lane.admin;
-    namespace(api, "pods-privileged", "privileged");
-    for (number, changes) in [json!({}), json!({"datapathType": "netdev"})]
-        .into_iter()
-        .enumerate()
-    {
-        let chassis = chassis(api, "pods-privileged", changes);
+    let namespace = "pods-privileged";
+    create_namespace(api, namespace, "privileged");
+
+    for spec in [json!({}), json!({"datapathType": "netdev"})] {
+        let chassis = create_chassis(api, namespace, spec);
         apply(api, SERVICE_ACCOUNT, &rbac::agent_service_account(&chassis));
-        for set in [
+        for daemon_set in [
             daemon_sets::ovs_daemon_set(&chassis, &context()),
             daemon_sets::ovn_controller_daemon_set(&chassis, &context()),
         ] {
-            let mut pod = serde_json::to_value(set.spec.unwrap().template).unwrap();
-            pod["metadata"]["generateName"] = json!(format!("pod-{number}-"));
-            let pod = api.create(POD, "pods-privileged", pod);
-            for container in pod["spec"]["containers"].as_array().unwrap() {
-                // Automounting is off; what is mounted is what was asked for.
-                let mounts = container["volumeMounts"].as_array().unwrap();
-                assert!(
-                    !mounts
-                        .iter()
-                        .any(|m| m["name"].as_str().unwrap().starts_with("kube-api-access")),
-                    "{container}"
-                );
-            }
+            let mut pod = json!(daemon_set.spec.unwrap().template);
+            pod["metadata"]["generateName"] = json!("daemon-");
+            let pod = api.create(POD, namespace, pod);
+            assert_no_token_automount(&pod);
         }
-        api.delete(OVN_CHASSIS, "pods-privileged", &"c".repeat(42));
+        api.delete(OVN_CHASSIS, namespace, &chassis.metadata.name.unwrap());
     }
 }
 
-/// The pod that prints a cause runs in the users' namespace and the controller in ours: both need no exception.
+/// The pod that prints why a Job failed runs in the user's namespace.
 #[test]
-fn the_cause_pod_and_the_controller_fit_a_restricted_namespace() {
+fn failure_log_pod_is_restricted() {
     let lane = Lane::take();
     let api = &lane.admin;
-    namespace(api, "pods-restricted", "restricted");
-    let chassis = chassis(api, "pods-restricted", json!({}));
-    let job = jobs::job(
-        &chassis,
-        &context().image,
-        300,
-        JobKind::ChassisDel,
-        &NodeName::from("node-a"),
-    );
-    let live = apply(api, JOB, &job);
-    let live: k8s_openapi::api::batch::v1::Job = serde_json::from_value(live).unwrap();
-    let pod = apply(
-        api,
-        POD,
-        &jobs::failure_log_pod(&live, &context().image, "no leader; $(HOME)"),
-    );
+    let namespace = "log-pod-restricted";
+    create_namespace(api, namespace, "restricted");
+    let chassis = create_chassis(api, namespace, json!({}));
+    let job = render_job(&chassis, JobKind::ChassisDel, &NodeName::from("node-a"));
+    let job: Job = serde_json::from_value(apply(api, JOB, &job)).unwrap();
 
-    // `kubectl logs job/…` looks for pods by the Job's selector.
-    let selector = live
-        .spec
-        .as_ref()
-        .unwrap()
-        .selector
-        .as_ref()
-        .unwrap()
-        .match_labels
-        .as_ref()
-        .unwrap();
-    let selector: Vec<_> = selector
+    let pod = jobs::failure_log_pod(&job, &context().image, "no leader; $(HOME)");
+    let pod = apply(api, POD, &pod);
+
+    // `kubectl logs job/NAME` finds the pod through the Job's selector.
+    let labels = job.spec.unwrap().selector.unwrap().match_labels.unwrap();
+    let selector: Vec<_> = labels
         .iter()
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
-    let found = api.list(POD, "pods-restricted", &selector.join(","));
-    assert_eq!(found.len(), 1, "pods that {selector:?} selects");
-    assert_eq!(found[0]["metadata"]["name"], pod["metadata"]["name"]);
+    let selected = api.list(POD, namespace, &selector.join(","));
+    assert_eq!(selected.len(), 1, "pods selected by {selector:?}");
+    let metadata = &selected[0]["metadata"];
+    assert_eq!(metadata["name"], pod["metadata"]["name"]);
     assert_eq!(
-        found[0]["metadata"]["ownerReferences"][0]["name"],
-        live.metadata.name.unwrap()
+        metadata["ownerReferences"][0]["name"],
+        job.metadata.name.unwrap()
     );
-
-    let whole = lane
-        .kubectl(&[
-            "kustomize",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/base"),
-        ])
-        .expect("kustomize");
-    let documents: Vec<Value> = serde_saphyr::from_multiple(&whole).unwrap();
-    let deployment = documents
-        .iter()
-        .find(|d| d["kind"] == "Deployment")
-        .expect("a Deployment");
-    assert_eq!(deployment["spec"]["replicas"], 2);
-    let mut template = deployment["spec"]["template"].clone();
-    template["metadata"]["generateName"] = json!("controller-");
-    // Its account lives in the namespace of its own; which one it is does not matter to the standard.
-    template["spec"]
-        .as_object_mut()
-        .unwrap()
-        .remove("serviceAccountName");
-    api.create(POD, "pods-restricted", template);
 }
 
 #[test]
-fn the_manifests_are_taken_whole_and_a_second_time() {
+fn controller_pod_is_restricted() {
     let lane = Lane::take();
-    for _ in 0..2 {
-        for folder in ["crds", "base"] {
-            let folder = format!("{}/manifests/{folder}", env!("CARGO_MANIFEST_DIR"));
-            lane.kubectl(&["apply", "--server-side", "--validate=strict", "-k", &folder])
-                .expect("kubectl apply -k");
-        }
+    let namespace = "controller-restricted";
+    create_namespace(&lane.admin, namespace, "restricted");
+    let yaml = lane
+        .kubectl(&["kustomize", &format!("{MANIFESTS}/base")])
+        .unwrap();
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&yaml).unwrap();
+    let deployment = objects
+        .iter()
+        .find(|object| object["kind"] == "Deployment")
+        .expect("the manifests contain a Deployment");
+    assert_eq!(deployment["spec"]["replicas"], 2);
+
+    let mut pod = deployment["spec"]["template"].clone();
+    pod["metadata"]["generateName"] = json!("controller-");
+    // The controller's ServiceAccount is in another namespace, and the standard ignores it.
+    pod["spec"]["serviceAccountName"] = json!("default");
+
+    lane.admin.create(POD, namespace, pod);
+}
+
+#[test]
+fn manifests_apply_twice() {
+    let lane = Lane::take();
+
+    for directory in ["crds", "base", "crds", "base"] {
+        let path = format!("{MANIFESTS}/{directory}");
+        lane.kubectl(&["apply", "--server-side", "--validate=strict", "-k", &path])
+            .unwrap();
     }
-    lane.kubectl(&[
-        "-n",
-        "ovn-chassis-system",
-        "delete",
-        "deployment",
-        "ovn-chassis-controller",
-    ])
-    .expect("deleted again");
+
+    // Later tests reuse this API server.
+    let deployment = "deployment/ovn-chassis-controller";
+    lane.kubectl(&["-n", SYSTEM_NAMESPACE, "delete", deployment])
+        .unwrap();
 }

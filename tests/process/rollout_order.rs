@@ -1,4 +1,6 @@
-//! One node's pods at a time: whose turn it is stands in the nodes' objects, so no change of leaders gives it to another.
+//! Pods are replaced on one node at a time. The rollout slot is stored in the OVNChassisNode, so it
+//! survives a change of leader.
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -10,334 +12,301 @@ use test_support::proxy::ProxyMode;
 use test_support::world::{GATEWAY_LABEL, SOON, World};
 use test_support::{until, until_true};
 
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Sets the Ready condition of a running pod, as the kubelet would.
 pub fn set_ready(world: &World, pod: &str, ready: bool) {
-    world.kubelet_says(
-        pod,
-        if ready { "True" } else { "False" },
-        json!({"running": {}}),
-    );
+    let status = if ready { "True" } else { "False" };
+    world.kubelet_says(pod, status, json!({"running": {}}));
 }
 
-fn grants(object: &Value) -> Value {
-    object["spec"]["handover"]["grants"].clone()
-}
-
-fn uid(world: &World, pod: &str) -> Value {
-    world.kube.get(POD, &world.namespace, pod).unwrap()["metadata"]["uid"].clone()
-}
-
-/// The agent that runs ends, and its successor in this pod says of the node: status and reason of `OVSReady`.
-fn successor_says(world: &mut World, node: &str, pod: &str, [status, reason]: [&str; 2]) {
-    world.node_mut(node).agent.as_mut().unwrap().kill();
-    let since = "2026-01-01T00:00:00Z";
-    let condition = |of: &str, status: &str, reason: &str| json!({"type": of, "status": status, "reason": reason, "message": "", "lastTransitionTime": since});
-    let conditions = json!([
-        condition("OVSReady", status, reason),
-        condition("ControllerReady", "True", "Connected")
-    ]);
-    let said = json!({"conditions": conditions, "reportedBy": uid(world, pod)});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, said);
-}
-
-/// A pod that waits behind an older one of the same node and set; the older one's name and its own.
+/// Adds two pods of the DaemonSet `suffix` to a node, of which the newer one is a standby that is
+/// not ready. Returns the names of the old and the new pod.
+#[deprecated(note = "add_surge_pods")]
 pub fn standby(world: &World, node: &str, suffix: &str) -> (String, String) {
-    let age = |name: &String| {
-        let pod = world.kube.get(POD, &world.namespace, name).unwrap();
-        // Times have whole seconds; the uid decides among those of one second.
-        ["creationTimestamp", "uid"]
-            .map(|field| pod["metadata"][field].as_str().unwrap().to_owned())
-    };
     let mut pods = [
         world.add_daemon_pod(node, suffix),
         world.add_daemon_pod(node, suffix),
     ];
-    pods.sort_by_key(age);
+    // Timestamps have a resolution of one second, and the UID breaks ties.
+    pods.sort_by_key(|pod| {
+        ["creationTimestamp", "uid"].map(|field| pod_metadata(world, pod, field))
+    });
+
     let [old, new] = pods;
     set_ready(world, &new, false);
     (old, new)
 }
 
-#[test]
-fn a_roll_that_stands_at_a_sick_node_stands_there_under_the_next_leader_too() {
-    let mut world = World::ready(
-        "turns",
-        Shape::default().without_northd(),
-        &["turns-a", "turns-b"],
-        &[],
-    );
-    let (old, new) = standby(&world, "turns-a", "ovs");
-    until_true("the grant", SOON, || {
-        grants(&world.chassis_node("turns-a").unwrap()).is_array()
+fn pod_metadata(world: &World, pod: &str, field: &str) -> String {
+    let pod = world.kube.get(POD, &world.namespace, pod).unwrap();
+    pod["metadata"][field].as_str().unwrap().to_owned()
+}
+
+fn grants(chassis_node: &Value) -> &Value {
+    &chassis_node["spec"]["handover"]["grants"]
+}
+
+#[track_caller]
+fn wait_for_grant(world: &World, node: &str) {
+    until_true(&format!("a grant for {node}"), SOON, || {
+        world.is_granted(node)
     });
-    // Its agent never reports from the new pod: the node is not well.
+}
+
+#[track_caller]
+fn assert_never_granted(world: &World, node: &str) {
+    for version in world.recorder.of(OVN_CHASSIS_NODE, node) {
+        let object = &version.object;
+        assert!(grants(object).is_null(), "{node} got a grant: {object}");
+    }
+}
+
+/// Waits until `chassis` has the highest priority among the port's gateways.
+#[track_caller]
+fn wait_for_top_priority(world: &World, port: &str, chassis: &str) {
+    until(&format!("{port} to prefer {chassis}"), SOON, || {
+        let gateways = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
+        let highest = gateways.lines().next().unwrap_or_default();
+        if highest.contains(chassis) {
+            Ok(())
+        } else {
+            Err(gateways)
+        }
+    });
+}
+
+fn condition(kind: &str, status: &str, reason: &str) -> Value {
+    json!({
+        "type": kind,
+        "status": status,
+        "reason": reason,
+        "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    })
+}
+
+/// Kills the node's agent and reports this `OVSReady` condition on behalf of the agent in `pod`.
+fn report_ovs_ready(world: &mut World, node: &str, pod: &str, status: &str, reason: &str) {
+    world.node_mut(node).agent.as_mut().unwrap().kill();
+    let report = json!({
+        "conditions": [
+            condition("OVSReady", status, reason),
+            condition("ControllerReady", "True", "Connected"),
+        ],
+        "reportedBy": pod_metadata(world, pod, "uid"),
+    });
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, report);
+}
+
+#[test]
+fn slot_survives_leader_change() {
+    let unhealthy = "slot-a";
+    let waiting = "slot-b";
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("slot", shape, &[unhealthy, waiting], &[]);
+    let (old, new) = standby(&world, unhealthy, "ovs");
+    wait_for_grant(&world, unhealthy);
+    // The agent in the new pod never reports, so the node stays unhealthy.
     set_ready(&world, &new, true);
     world.end_pod(&old);
-    standby(&world, "turns-b", "ovs");
+    standby(&world, waiting, "ovs");
 
     world.controllers[0].kill();
     world.start_controller(&[], &[]);
-    // The new leader has looked at everything once it has taken a node in that is new.
-    world.add_node("turns-c", true, false);
-    world.start_agent("turns-c");
-    world.wait_applied("turns-c");
-    assert!(
-        grants(&world.chassis_node("turns-a").unwrap()).is_array(),
-        "its turn is not over"
-    );
-    let given = world.recorder.of(OVN_CHASSIS_NODE, "turns-b");
-    assert!(
-        given
-            .iter()
-            .all(|version| grants(&version.object).is_null()),
-        "one node at a time"
-    );
-    let taken = world.recorder.of(OVN_CHASSIS_NODE, "turns-a");
-    let first = taken
+    // Once it has added a node, the new leader has reconciled the OVNChassis.
+    world.add_node("slot-c", true, false);
+    world.start_agent("slot-c");
+    world.wait_applied("slot-c");
+
+    assert!(world.is_granted(unhealthy));
+    assert_never_granted(&world, waiting);
+    let versions = world.recorder.of(OVN_CHASSIS_NODE, unhealthy);
+    let first_granted = versions
         .iter()
         .position(|version| grants(&version.object).is_array())
         .unwrap();
-    assert!(
-        taken[first..]
-            .iter()
-            .all(|version| grants(&version.object).is_array()),
-        "never taken away in between"
-    );
+    for version in &versions[first_granted..] {
+        let object = &version.object;
+        assert!(grants(object).is_array(), "grant was revoked: {object}");
+    }
 }
 
 #[test]
-fn a_gateway_whose_drain_failed_holds_up_no_other_nodes_roll() {
-    const NODES: [&str; 2] = ["turns-failed", "turns-other"];
-    let mut world = World::new("turns-drain", Shape::default().without_northd());
+fn failed_drain_blocks_no_other_node() {
+    let gateway = "stuck-gateway";
+    let compute = "stuck-compute";
+    let mut world = World::new("stuck", Shape::default().without_northd());
     world.create_chassis(json!({}));
-    world.add_node(NODES[0], true, true);
-    world.add_node(NODES[1], true, false);
+    world.add_node(gateway, true, true);
+    world.add_node(compute, true, false);
     world.start_controller(&["--job-deadline-seconds", "3"], &[]);
-    NODES.iter().for_each(|node| world.start_agent(node));
-    NODES.iter().for_each(|node| world.wait_applied(node));
-    let id = world.recorded_system_id(NODES[0]);
+    world.start_agent(gateway);
+    world.start_agent(compute);
+    world.wait_applied(gateway);
+    world.wait_applied(compute);
+    let id = world.recorded_system_id(gateway);
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
     bind(&world, "lr0-p0", &id);
-    // Its port stays where it is.
-    world.label(NODES[0], &[(GATEWAY_LABEL, None)]);
-    world.wait_job("evacuate", NODES[0], "Failed");
+
+    // The drain fails because no other chassis claims the port.
+    world.label(gateway, &[(GATEWAY_LABEL, None)]);
+    world.wait_job("evacuate", gateway, "Failed");
     world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
 
-    standby(&world, NODES[0], "ovs");
-    until("room for a standby on another node", SOON, || {
-        let set = world
-            .kube
-            .get(
-                DAEMON_SET,
-                &world.namespace,
-                &format!("{}-ovs", world.chassis),
-            )
-            .unwrap();
-        let surge = set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"].clone();
-        if surge == json!(2) {
+    standby(&world, gateway, "ovs");
+    let name = format!("{}-ovs", world.chassis);
+    until("maxSurge to allow a second standby", SOON, || {
+        let daemon_set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
+        let max_surge = daemon_set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"].clone();
+        if max_surge == 2 {
             Ok(())
         } else {
-            Err(surge)
+            Err(max_surge)
         }
     });
-    standby(&world, NODES[1], "ovs");
-    until_true("the grant of the other one", SOON, || {
-        grants(&world.chassis_node(NODES[1]).unwrap()).is_array()
-    });
-    let given = world.recorder.of(OVN_CHASSIS_NODE, NODES[0]);
-    assert!(
-        given
-            .iter()
-            .all(|version| grants(&version.object).is_null()),
-        "its port is still there"
-    );
+    standby(&world, compute, "ovs");
+
+    wait_for_grant(&world, compute);
+    assert_never_granted(&world, gateway);
 }
 
+/// A new ovn-controller may install the missing flows, so the node that holds the slot gets it.
 #[test]
-fn a_node_whose_flows_never_came_gets_the_ovn_controller_that_may_bring_them_and_the_next_node_waits()
- {
-    let mut world = World::ready(
-        "turns-flows",
-        Shape::default().without_northd(),
-        &["flows-a", "flows-b"],
-        &[],
-    );
-    let (old, new) = standby(&world, "flows-a", "ovs");
-    until_true("the grant", SOON, || {
-        grants(&world.chassis_node("flows-a").unwrap()).is_array()
-    });
+fn missing_flows_allow_second_grant() {
+    let unhealthy = "flows-a";
+    let waiting = "flows-b";
+    let shape = Shape::default().without_northd();
+    let mut world = World::ready("flows", shape, &[unhealthy, waiting], &[]);
+    let (old, new) = standby(&world, unhealthy, "ovs");
+    wait_for_grant(&world, unhealthy);
     set_ready(&world, &new, true);
     world.end_pod(&old);
-    successor_says(&mut world, "flows-a", &new, ["False", "FlowRestoreOverdue"]);
+    report_ovs_ready(&mut world, unhealthy, &new, "False", "FlowRestoreOverdue");
 
-    standby(&world, "flows-b", "ovs");
-    let (_, cure) = standby(&world, "flows-a", "ovn-controller");
-    until("the grant of the standby of ovn-controller", SOON, || {
-        let given = grants(&world.chassis_node("flows-a").unwrap());
-        if given
-            .as_array()
-            .is_some_and(|all| all.contains(&uid(&world, &cure)))
-        {
-            Ok(())
-        } else {
-            Err(given)
+    standby(&world, waiting, "ovs");
+    let (_, ovn_controller) = standby(&world, unhealthy, "ovn-controller");
+
+    let uid = json!(pod_metadata(&world, &ovn_controller, "uid"));
+    until("a grant for the new ovn-controller pod", SOON, || {
+        let granted = grants(&world.chassis_node(unhealthy).unwrap()).clone();
+        match granted.as_array() {
+            Some(uids) if uids.contains(&uid) => Ok(()),
+            _ => Err(granted),
         }
     });
-    let given = world.recorder.of(OVN_CHASSIS_NODE, "flows-b");
-    assert!(
-        given
-            .iter()
-            .all(|version| grants(&version.object).is_null()),
-        "the node before is not well"
-    );
+    assert_never_granted(&world, waiting);
 }
 
 #[test]
-fn a_roll_of_ovn_controller_waits_for_the_southbound_and_says_so() {
-    southbound_is_away("turns-southbound", ProxyMode::Cut);
+fn waits_for_unreachable_southbound() {
+    assert_waits_for_southbound("sb-cut", ProxyMode::Cut);
 }
 
-/// Its connection still looks as if it worked.
+/// The controller's connection is still open, so only a request reveals the outage.
 #[test]
-fn a_roll_of_ovn_controller_waits_for_a_southbound_that_fell_silent_just_now() {
-    southbound_is_away("turns-silent", ProxyMode::Stalled);
+fn waits_for_stalled_southbound() {
+    assert_waits_for_southbound("sb-stalled", ProxyMode::Stalled);
 }
 
-fn southbound_is_away(name: &str, how: ProxyMode) {
-    let world = World::ready(name, Shape::default().without_northd(), &["away-a"], &[]);
-    world.central.southbound.set_lines(how);
-    standby(&world, "away-a", "ovn-controller");
-    let said = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred")["message"]
-        .to_string();
-    assert!(
-        said.contains("Southbound") && said.contains("away-a"),
-        "{said}"
-    );
-    let given = world.recorder.of(OVN_CHASSIS_NODE, "away-a");
-    assert!(
-        given
-            .iter()
-            .all(|version| grants(&version.object).is_null()),
-        "it would start without its flows"
-    );
+/// Without the Southbound database, a new ovn-controller would start without its flows.
+fn assert_waits_for_southbound(test: &str, outage: ProxyMode) {
+    let node = "deferred-a";
+    let world = World::ready(test, Shape::default().without_northd(), &[node], &[]);
+
+    world.central.southbound.set_lines(outage);
+    standby(&world, node, "ovn-controller");
+    let condition = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
+    let message = condition["message"].to_string();
+    for fragment in ["Southbound", node] {
+        assert!(message.contains(fragment), "{fragment}: {message}");
+    }
+    assert_never_granted(&world, node);
+
     world.central.southbound.set_lines(ProxyMode::Open);
-    until_true("the grant", SOON, || {
-        grants(&world.chassis_node("away-a").unwrap()).is_array()
-    });
+    wait_for_grant(&world, node);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
 #[test]
-fn a_gateway_that_is_held_for_its_last_port_is_rolled_and_gets_its_role_back() {
-    const HELD: &str = "turns-held";
-    let mut world = World::new("turns-hold", Shape::default().without_northd());
+fn held_gateway_is_updated() {
+    let node = "held-a";
+    let mut world = World::new("held", Shape::default().without_northd());
     world.create_chassis(json!({"drain": {"lastGateway": "Hold"}}));
-    world.add_node(HELD, true, true);
+    world.add_node(node, true, true);
     world.start_controller(&[], &[]);
-    world.start_agent(HELD);
-    world.wait_applied(HELD);
-    let id = world.recorded_system_id(HELD);
+    world.start_agent(node);
+    world.wait_applied(node);
+    let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("movable", 1, &[(&id, 9), ("other", 3)]);
     world.seed_gateway_ports("sole", 1, &[(&id, 4)]);
-    ["movable-p0", "sole-p0"]
-        .iter()
-        .for_each(|port| bind(&world, port, &id));
-    world.label(HELD, &[(GATEWAY_LABEL, None)]);
+    bind(&world, "movable-p0", &id);
+    bind(&world, "sole-p0", &id);
+
+    // The drain is held because the node is the last gateway of one port.
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
 
-    let first_choice = |world: &World, wanted: &str| {
-        until(
-            &format!("{wanted} to be the port's first choice"),
-            SOON,
-            || {
-                let candidates = world
-                    .central
-                    .nbctl(&["lrp-get-gateway-chassis", "movable-p0"]);
-                if candidates
-                    .lines()
-                    .next()
-                    .is_some_and(|first| first.contains(wanted))
-                {
-                    Ok(())
-                } else {
-                    Err(candidates)
-                }
-            },
-        );
-    };
-    let (old, new) = standby(&world, HELD, "ovs");
-    first_choice(&world, "other");
+    // The rollout parks the node before the handover.
+    let (old, new) = standby(&world, node, "ovs");
+    wait_for_top_priority(&world, "movable-p0", "other");
     bind(&world, "movable-p0", "other");
-    until_true("the grant", SOON, || {
-        grants(&world.chassis_node(HELD).unwrap()).is_array()
-    });
+    wait_for_grant(&world, node);
     set_ready(&world, &new, true);
     world.end_pod(&old);
-    successor_says(&mut world, HELD, &new, ["True", "Running"]);
-    first_choice(&world, &id);
-    until_true("the turn to end", SOON, || {
-        grants(&world.chassis_node(HELD).unwrap()).is_null()
+    report_ovs_ready(&mut world, node, &new, "True", "Running");
+
+    // Afterwards the node is unparked, and its drain is still held.
+    wait_for_top_priority(&world, "movable-p0", &id);
+    until_true("the rollout slot to be released", SOON, || {
+        grants(&world.chassis_node(node).unwrap()).is_null()
     });
-    let record = world.record(HELD).unwrap();
-    assert_eq!(
-        (&record["reason"], &record["gateway"]),
-        (&json!("LastGateway"), &json!(true)),
-        "{record}"
-    );
+    let record = world.record(node).unwrap();
+    assert_eq!(record["reason"], "LastGateway", "{record}");
+    assert_eq!(record["gateway"], true, "{record}");
 }
 
-/// A new leader may find both on their way: two administrators drained them, or they belong to two OVNChassis.
+/// A new leader may find two gateways that are moving their ports to each other, for example if two
+/// administrators drained them or they belong to different OVNChassis.
 #[test]
-fn two_gateways_that_move_their_ports_to_each_other_both_come_to_an_end() {
+fn mutual_drains_do_not_deadlock() {
     let nodes = ["mutual-a", "mutual-b"];
     let mut world = World::ready("mutual", Shape::default().without_northd(), &nodes, &nodes);
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"drain": {"lastGateway": "Proceed"}}}),
-    );
-    let ids = nodes.map(|node| world.recorded_system_id(node));
-    world.central.seed_chassis(&[&ids[0], &ids[1]]);
-    world.seed_gateway_ports("of-a", 1, &[(&ids[0], 2), (&ids[1], 1)]);
-    world.seed_gateway_ports("of-b", 1, &[(&ids[1], 2), (&ids[0], 1)]);
-    bind(&world, "of-a-p0", &ids[0]);
-    bind(&world, "of-b-p0", &ids[1]);
-    world.controllers[0].terminate(Duration::from_secs(30));
+    let patch = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+    let [a, b] = nodes.map(|node| world.recorded_system_id(node));
+    world.central.seed_chassis(&[&a, &b]);
+    world.seed_gateway_ports("of-a", 1, &[(&a, 2), (&b, 1)]);
+    world.seed_gateway_ports("of-b", 1, &[(&b, 2), (&a, 1)]);
+    bind(&world, "of-a-p0", &a);
+    bind(&world, "of-b-p0", &b);
+
+    world.controllers[0].terminate(SHUTDOWN_TIMEOUT);
     for node in nodes {
         world.label(node, &[(GATEWAY_LABEL, None)]);
-        world.kube.merge(
-            OVN_CHASSIS_NODE,
-            &world.namespace,
-            node,
-            json!({"spec": {"role": "Chassis"}}),
-        );
-        let moving = json!({"drain": {"phase": "MovingTraffic"}});
+        let patch = json!({"spec": {"role": "Chassis"}});
         world
             .kube
-            .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, moving);
+            .merge(OVN_CHASSIS_NODE, &world.namespace, node, patch);
+        let status = json!({"drain": {"phase": "MovingTraffic"}});
+        world
+            .kube
+            .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
     }
     world.start_controller(&[], &[]);
-    let (first, port) = if ids[0] < ids[1] {
-        (0, "of-a-p0")
-    } else {
-        (1, "of-b-p0")
-    };
-    until("the first one's port to prefer the other one", SOON, || {
-        let candidates = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
-        if candidates
-            .lines()
-            .next()
-            .is_some_and(|line| line.contains(&ids[1 - first]))
-        {
-            Ok(())
-        } else {
-            Err(candidates)
-        }
-    });
-    bind(&world, port, &ids[1 - first]);
-    nodes.iter().for_each(|node| world.wait_evacuated(node));
+
+    // The gateway with the lower system-id moves its port first.
+    let port = if a < b { "of-a-p0" } else { "of-b-p0" };
+    let successor = a.max(b);
+    wait_for_top_priority(&world, port, &successor);
+    bind(&world, port, &successor);
+    for node in nodes {
+        world.wait_evacuated(node);
+    }
 }

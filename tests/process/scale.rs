@@ -1,7 +1,13 @@
-//! What N nodes cost the controller, with one task that answers for all agents. `make scale` runs it and writes target/scale.json.
+//! Measures the controller with N nodes, whose agents are simulated by one task.
+//!
+//! `make scale` runs this benchmark, which writes its results to `target/scale.json`.
+
+use std::ops::Range;
 use std::path::Path;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use axum::http::Request;
 use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::{Value, json};
@@ -9,306 +15,387 @@ use serde_json::{Value, json};
 use test_support::central::Shape;
 use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::runtime;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, World, record_in};
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, record_in};
 
+const DEFAULT_NODE_COUNTS: &str = "100 1000 3000";
 const GATEWAYS: usize = 20;
-const LEASE_S: f64 = 15.0;
+const PORTS_PER_GATEWAY: usize = 25;
+const WRITE_SAMPLES: usize = 9;
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 
-const MERGE: &str = "application/merge-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 
-fn name_of(number: usize) -> String {
-    format!("node-{number:05}")
+/// Debug logs would distort the CPU figures.
+const CONTROLLER_ENV: [(&str, &str); 1] = [("RUST_LOG", "info")];
+
+/// `USER_HZ`, the unit of the CPU times in proc(5).
+const TICKS_PER_SECOND: f64 = 100.0;
+
+const LEASE_DURATION: Duration = Duration::from_secs(15);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(900);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(60);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const WATCH_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How long the controller may finish earlier work before its CPU time is sampled.
+const IDLE_SETTLE_DELAY: Duration = Duration::from_secs(5);
+const DRAIN_SETTLE_DELAY: Duration = Duration::from_secs(2);
+const IDLE_SAMPLE_PERIOD: Duration = Duration::from_secs(10);
+
+fn node_name(index: usize) -> String {
+    format!("node-{index:05}")
 }
 
-/// CPU seconds and resident kB of a process.
-fn cost(pid: u32) -> (f64, u64) {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields: Vec<&str> = stat
-        .rsplit(')')
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect();
-    let ticks = |i: usize| {
-        fields
-            .get(i)
-            .and_then(|f| f.parse::<f64>().ok())
-            .unwrap_or(0.0)
-    };
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let resident = status.lines().find_map(|l| {
-        l.strip_prefix("VmRSS:")?
-            .trim()
-            .split(' ')
-            .next()?
-            .parse()
-            .ok()
-    });
-    ((ticks(11) + ticks(12)) / 100.0, resident.unwrap_or(0))
+/// Returns the user and system CPU time of a process.
+fn read_cpu_seconds(pid: u32) -> f64 {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    // The command name is in parentheses and may contain spaces.
+    let (_, after_command) = stat.rsplit_once(')').unwrap();
+    let fields: Vec<_> = after_command.split_whitespace().collect();
+    let user_ticks: f64 = fields[11].parse().unwrap();
+    let system_ticks: f64 = fields[12].parse().unwrap();
+    (user_ticks + system_ticks) / TICKS_PER_SECOND
 }
 
-/// Everybody's agent: applies at once what the object asks for.
+fn read_rss_kb(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let rss = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    rss.unwrap().trim_end_matches("kB").trim().parse().unwrap()
+}
+
+/// Acts as the agent of every node: reports each OVNChassisNode spec as applied. Never returns.
+#[deprecated(note = "simulate_agents")]
 pub async fn agents(kube: KubeApi, namespace: String) {
-    let (client, path) = (kube.client.clone(), OVN_CHASSIS_NODE.path(&namespace, ""));
-    let mut from = "0".to_owned();
+    let path = OVN_CHASSIS_NODE.path(&namespace, "");
+    let mut version = "0".to_owned();
+
     loop {
         let uri = format!(
-            "{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={from}"
+            "{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={version}"
         );
-        let watch = axum::http::Request::get(uri).body(Vec::new()).unwrap();
-        let Ok(stream) = client.request_events::<Value>(watch).await else {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+        let request = Request::get(uri).body(Vec::new()).unwrap();
+        let Ok(events) = kube.client.request_events::<Value>(request).await else {
+            tokio::time::sleep(WATCH_RETRY_DELAY).await;
             continue;
         };
-        let mut stream = std::pin::pin!(stream);
-        while let Some(Ok(event)) = stream.next().await {
-            let object = match event {
-                WatchEvent::Added(object) | WatchEvent::Modified(object) => object,
-                WatchEvent::Deleted(_) => continue,
-                WatchEvent::Bookmark(bookmark) => {
-                    from = bookmark.metadata.resource_version;
-                    continue;
+
+        let mut events = pin!(events);
+        while let Some(Ok(event)) = events.next().await {
+            match event {
+                WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                    let metadata = &object["metadata"];
+                    version = metadata["resourceVersion"].as_str().unwrap().to_owned();
+                    if object["status"]["observedGeneration"] != metadata["generation"] {
+                        tokio::spawn(report_applied(kube.clone(), path.clone(), object));
+                    }
                 }
+                WatchEvent::Deleted(_) => {}
+                WatchEvent::Bookmark(bookmark) => version = bookmark.metadata.resource_version,
                 WatchEvent::Error(_) => {
-                    from = "0".into();
+                    version = "0".to_owned();
                     break;
                 }
-            };
-            from = object["metadata"]["resourceVersion"]
-                .as_str()
-                .unwrap_or("0")
-                .to_owned();
-            if object["status"]["observedGeneration"] == object["metadata"]["generation"] {
-                continue;
             }
-            let (one, report) = (
-                format!(
-                    "{path}/{}/status",
-                    object["metadata"]["name"].as_str().unwrap()
-                ),
-                report(&object),
-            );
-            let kube = kube.clone();
-            tokio::spawn(async move {
-                let _ = kube.send("PATCH", &one, MERGE, Some(&report)).await;
-            });
         }
     }
 }
 
-fn report(object: &Value) -> Value {
-    let condition = |kind| json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
-    let conditions = ["Applied", "OVSReady", "ControllerReady", "ChecksPassed"].map(condition);
-    let mut observed = json!({"gateway": object["spec"]["gateway"]});
-    if object["spec"]["systemID"].is_string() {
-        observed["systemID"] = object["spec"]["systemID"].clone();
+/// Writes the status of a healthy agent that has applied the spec of `object`.
+async fn report_applied(kube: KubeApi, collection_path: String, object: Value) {
+    let spec = &object["spec"];
+    let mut observed = json!({"gateway": spec["gateway"]});
+    if spec["systemID"].is_string() {
+        observed["systemID"] = spec["systemID"].clone();
     }
-    json!({"status": {"appliedHash": object["spec"]["configHash"], "observedGeneration": object["metadata"]["generation"], "observed": observed, "conditions": conditions}})
+    let conditions = ["Applied", "OVSReady", "ControllerReady", "ChecksPassed"].map(true_condition);
+    let patch = json!({"status": {
+        "appliedHash": spec["configHash"],
+        "observedGeneration": object["metadata"]["generation"],
+        "observed": observed,
+        "conditions": conditions,
+    }});
+
+    let name = object["metadata"]["name"].as_str().unwrap();
+    let path = format!("{collection_path}/{name}/status");
+    // The object may have been deleted in the meantime.
+    let _ = kube.send("PATCH", &path, MERGE_PATCH, Some(&patch)).await;
 }
 
-/// Sends one request for each number, 16 at a time. `make` returns its path and body.
-fn for_each(
-    kube: &KubeApi,
-    numbers: std::ops::Range<usize>,
-    (method, content_type): (&str, &str),
-    make: impl Fn(usize) -> (String, Value),
-) {
-    let send = async |number| {
-        let (path, body) = make(number);
-        kube.send(method, &path, content_type, Some(&body))
-            .await
-            .unwrap();
-    };
-    runtime().block_on(futures::stream::iter(numbers).for_each_concurrent(16, send));
+fn true_condition(kind: &str) -> Value {
+    json!({
+        "type": kind,
+        "status": "True",
+        "reason": "Test",
+        "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    })
 }
 
-fn wait_for(what: &str, limit_s: u64, mut is_so: impl FnMut() -> bool) -> f64 {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(
-            begun.elapsed() < Duration::from_secs(limit_s),
-            "{what} took more than {limit_s} s"
-        );
-        std::thread::sleep(Duration::from_millis(10));
+/// Calls `send` for each index, with bounded concurrency.
+fn for_each_concurrent(indices: Range<usize>, send: impl AsyncFn(usize)) {
+    let requests = futures::stream::iter(indices)
+        .for_each_concurrent(MAX_CONCURRENT_REQUESTS, |index| send(index));
+    runtime().block_on(requests);
+}
+
+/// Polls at a given interval, because frequent large requests would distort the measurement.
+#[track_caller]
+fn poll_until(what: &str, timeout: Duration, interval: Duration, is_done: impl Fn() -> bool) {
+    let started = Instant::now();
+    loop {
+        std::thread::sleep(interval);
+        if is_done() {
+            return;
+        }
+        assert!(started.elapsed() < timeout, "timed out waiting for {what}");
     }
-    begun.elapsed().as_secs_f64()
 }
 
-fn is_evacuated(world: &World, node: &str) -> bool {
+fn is_evacuated(chassis: &Value, node: &str) -> bool {
+    record_in(chassis, node).is_some_and(|record| record["gatewayEvacuated"] == true)
+}
+
+fn annotate_chassis(world: &World, key: &str, value: usize) {
+    let patch = json!({"metadata": {"annotations": {key: value.to_string()}}});
     world
-        .record(node)
-        .is_some_and(|record| record["gatewayEvacuated"] == true)
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
 }
 
-/// Takes the gateway label away. Returns the seconds until a watch of the OVNChassis, as `kubectl wait` has one, shows that the
-/// node is evacuated: to fetch the object again and again would cost the API server more than the drain.
-fn drain(world: &World, node: &str) -> f64 {
-    let before = world.chassis_object();
-    let from = before["metadata"]["resourceVersion"].as_str().unwrap();
-    let path = OVN_CHASSIS.path(&world.namespace, "");
-    let watch = axum::http::Request::get(format!("{path}?watch=1&resourceVersion={from}"))
-        .body(Vec::new())
-        .unwrap();
-    let events = runtime()
-        .block_on(world.kube.client.request_events::<Value>(watch))
-        .unwrap();
-    let begun = Instant::now();
-    world.label(node, &[(GATEWAY_LABEL, None)]);
-    let is_evacuated =
-        |chassis: &Value| record_in(chassis, node).is_some_and(|r| r["gatewayEvacuated"] == true);
-    runtime().block_on(async {
-        let mut events = std::pin::pin!(events);
-        let shown = async {
-            while let Some(event) = events.next().await {
-                if matches!(event, Ok(WatchEvent::Modified(object)) if is_evacuated(&object)) {
-                    return;
-                }
-            }
-            panic!("the watch ended before node {node} was evacuated");
-        };
-        tokio::time::timeout(Duration::from_secs(120), shown)
-            .await
-            .expect("a drain");
-    });
-    begun.elapsed().as_secs_f64()
-}
-
-fn transitions(world: &World) -> i64 {
-    let leases = world.kube.list(LEASE, "ovn-chassis-system", "");
+fn count_lease_transitions(world: &World) -> i64 {
+    let leases = world.kube.list(LEASE, SYSTEM_NAMESPACE, "");
     leases
         .iter()
         .filter_map(|lease| lease["spec"]["leaseTransitions"].as_i64())
         .sum()
 }
 
-fn measure(n: usize) -> Value {
-    let mut world = World::new("scale", Shape::default().without_northd());
-    world.create_chassis(json!({"drain": {"lastGateway": "Proceed"}}));
-    for_each(&world.kube, 0..n, ("POST", "application/json"), |number| {
+/// Creates `count` chassis Nodes, of which the first [`GATEWAYS`] are gateways.
+fn create_nodes(kube: &KubeApi, count: usize) {
+    let path = NODE.path("", "");
+    for_each_concurrent(0..count, async |index| {
         let mut labels = json!({CHASSIS_LABEL: "true"});
-        if number < GATEWAYS {
+        if index < GATEWAYS {
             labels[GATEWAY_LABEL] = json!("true");
         }
-        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name_of(number), "labels": labels}});
-        (NODE.path("", ""), node)
+        let node = json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": node_name(index), "labels": labels},
+        });
+        kube.send("POST", &path, "application/json", Some(&node))
+            .await
+            .unwrap();
     });
-    let agents = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
-    let quiet = [("RUST_LOG", "info")];
-    world.start_controller(&[], &quiet);
-    let pid = world.controllers[0].pid().unwrap();
-    let register_s = wait_for("the registration", 900, || {
-        std::thread::sleep(Duration::from_millis(100 + n as u64 / 3));
-        let objects = world.kube.list(OVN_CHASSIS_NODE, &world.namespace, "");
-        objects
-            .iter()
-            .filter(|object| object["status"]["drain"]["phase"] == "Active")
-            .count()
-            == n
-    });
-    let before_lost = transitions(&world);
-    let status_kb = {
-        let mut object = world.chassis_object();
-        object["metadata"]["managedFields"] = Value::Null;
-        object.to_string().len() / 1024
-    };
-    std::thread::sleep(Duration::from_secs(5));
-    let before = cost(pid).0;
-    std::thread::sleep(Duration::from_secs(10));
-    let idle_cpu = (cost(pid).0 - before) / 10.0;
+}
 
-    // What the API server needs for any change of an object of this size: no drain can be faster.
-    let mut writes: Vec<f64> = (0..9)
-        .map(|number| {
-            let change = json!({"metadata": {"annotations": {"test": number.to_string()}}});
-            let begun = Instant::now();
-            world
-                .kube
-                .merge(OVN_CHASSIS, &world.namespace, &world.chassis, change);
-            begun.elapsed().as_secs_f64()
-        })
-        .collect();
-    writes.sort_by(f64::total_cmp);
-
+/// Registers the gateways and gives each a router, with the next gateway as its backup.
+fn seed_routers(world: &World) {
     let ids: Vec<String> = (0..GATEWAYS)
-        .map(|g| world.recorded_system_id(&name_of(g)))
+        .map(|index| world.recorded_system_id(&node_name(index)))
         .collect();
-    world
-        .central
-        .seed_chassis(&ids.iter().map(String::as_str).collect::<Vec<_>>());
-    for g in 0..GATEWAYS {
-        world.seed_gateway_ports(
-            &format!("lr{g}"),
-            25,
-            &[(&ids[g], 2), (&ids[(g + 1) % GATEWAYS], 1)],
-        );
+    let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
+    world.central.seed_chassis(&ids);
+
+    for (index, id) in ids.iter().enumerate() {
+        let backup = ids[(index + 1) % GATEWAYS];
+        let router = format!("lr{index}");
+        world.seed_gateway_ports(&router, PORTS_PER_GATEWAY, &[(id, 2), (backup, 1)]);
     }
-    std::thread::sleep(Duration::from_secs(2));
-    let before = cost(pid).0;
-    let mut drains: Vec<f64> = (0..GATEWAYS).map(|g| drain(&world, &name_of(g))).collect();
-    let drain_cpu_s = (cost(pid).0 - before) / GATEWAYS as f64;
-    drains.sort_by(f64::total_cmp);
+}
 
-    let leaving = n / 5;
-    let allow = json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/allow-leaving": leaving.to_string()}}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, allow);
-    let begun = Instant::now();
-    for_each(&world.kube, n - leaving..n, ("PATCH", MERGE), |number| {
-        let unlabel = json!({"metadata": {"labels": {CHASSIS_LABEL: null}}});
-        (NODE.path("", &name_of(number)), unlabel)
+/// Returns the time until all nodes are active.
+fn measure_registration(world: &World, nodes: usize) -> Duration {
+    let interval = Duration::from_millis(100 + nodes as u64 / 3);
+    let started = Instant::now();
+    poll_until("all nodes", REGISTRATION_TIMEOUT, interval, || {
+        let objects = world.kube.list(OVN_CHASSIS_NODE, &world.namespace, "");
+        let active = objects
+            .iter()
+            .filter(|object| object["status"]["drain"]["phase"] == "Active");
+        active.count() == nodes
     });
-    wait_for("leaving", 600, || {
-        std::thread::sleep(Duration::from_millis(200));
-        world.chassis_object()["status"]["nodes"]
-            .as_array()
-            .map_or(0, Vec::len)
-            == n - leaving
-    });
-    let leave_s = begun.elapsed().as_secs_f64();
-    let lease_lost = transitions(&world) - before_lost;
-    let rss_mb = cost(pid).1 / 1024;
+    started.elapsed()
+}
 
-    // One more gateway, for the next leader.
-    let last = name_of(0);
-    world.label(&last, &[(GATEWAY_LABEL, Some("true"))]);
-    wait_for("the role to be back", 60, || {
-        world.record(&last).is_some_and(|r| r["gateway"] == true)
+/// Returns the size of the OVNChassis as JSON, without its managed fields.
+fn measure_object_kb(world: &World) -> usize {
+    let mut object = world.chassis_object();
+    object["metadata"]["managedFields"] = Value::Null;
+    object.to_string().len() / 1024
+}
+
+/// Returns the fraction of a core that the idle controller uses.
+fn measure_idle_cpu(pid: u32) -> f64 {
+    std::thread::sleep(IDLE_SETTLE_DELAY);
+    let before = read_cpu_seconds(pid);
+    std::thread::sleep(IDLE_SAMPLE_PERIOD);
+    (read_cpu_seconds(pid) - before) / IDLE_SAMPLE_PERIOD.as_secs_f64()
+}
+
+/// Returns the median time of a write to the OVNChassis, which is a lower bound for a drain.
+fn measure_write(world: &World) -> Duration {
+    let mut samples = Vec::new();
+    for sample in 0..WRITE_SAMPLES {
+        let started = Instant::now();
+        annotate_chassis(world, "test", sample);
+        samples.push(started.elapsed());
+    }
+    samples.sort();
+    samples[WRITE_SAMPLES / 2]
+}
+
+/// Returns the time from removing the gateway label until the node is reported as evacuated.
+///
+/// This watches the OVNChassis as `kubectl wait` does, because polling it would cost the API server
+/// more than the drain.
+fn measure_drain(world: &World, node: &str) -> Duration {
+    let chassis = world.chassis_object();
+    let version = chassis["metadata"]["resourceVersion"].as_str().unwrap();
+    let path = OVN_CHASSIS.path(&world.namespace, "");
+    let uri = format!("{path}?watch=1&resourceVersion={version}");
+    let request = Request::get(uri).body(Vec::new()).unwrap();
+    let watch = world.kube.client.request_events::<Value>(request);
+    let events = runtime().block_on(watch).unwrap();
+
+    let started = Instant::now();
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    let evacuated = async {
+        let mut events = pin!(events);
+        while let Some(event) = events.next().await {
+            if matches!(event, Ok(WatchEvent::Modified(object)) if is_evacuated(&object, node)) {
+                return;
+            }
+        }
+        panic!("the watch ended before node {node} was evacuated");
+    };
+    runtime()
+        .block_on(async { tokio::time::timeout(DRAIN_TIMEOUT, evacuated).await })
+        .expect("the drain completes");
+    started.elapsed()
+}
+
+/// Returns the time that it takes to remove a fifth of the nodes at once.
+fn measure_removal(world: &World, nodes: usize) -> Duration {
+    let leaving = nodes / 5;
+    let remaining = nodes - leaving;
+    annotate_chassis(world, ALLOW_LEAVING_ANNOTATION, leaving);
+    let patch = json!({"metadata": {"labels": {CHASSIS_LABEL: null}}});
+
+    let started = Instant::now();
+    for_each_concurrent(remaining..nodes, async |index| {
+        let path = NODE.path("", &node_name(index));
+        let response = world.kube.send("PATCH", &path, MERGE_PATCH, Some(&patch));
+        response.await.unwrap();
     });
-    let begun = Instant::now();
+    poll_until(
+        "the removal",
+        REMOVAL_TIMEOUT,
+        REMOVAL_POLL_INTERVAL,
+        || {
+            let chassis = world.chassis_object();
+            chassis["status"]["nodes"].as_array().map_or(0, Vec::len) == remaining
+        },
+    );
+    started.elapsed()
+}
+
+/// Returns the time from the expiry of a killed leader's lease until the next leader drains a node.
+fn measure_takeover(world: &mut World) -> Duration {
+    let node = node_name(0);
+    world.label(&node, &[(GATEWAY_LABEL, Some("true"))]);
+    poll_until("the gateway role", GATEWAY_TIMEOUT, POLL_INTERVAL, || {
+        world.record(&node).unwrap_or_default()["gateway"] == true
+    });
+
+    let started = Instant::now();
     world.controllers[0].kill();
-    world.start_controller(&[], &quiet);
-    world.label(&last, &[(GATEWAY_LABEL, None)]);
-    wait_for("the drain by the next leader", 180, || {
-        is_evacuated(&world, &last)
+    world.start_controller(&[], &CONTROLLER_ENV);
+    world.label(&node, &[(GATEWAY_LABEL, None)]);
+    poll_until("the drain", TAKEOVER_TIMEOUT, POLL_INTERVAL, || {
+        is_evacuated(&world.chassis_object(), &node)
     });
-    let takeover_s = (begun.elapsed().as_secs_f64() - LEASE_S).max(0.0);
-    agents.abort();
-    let round = |value: f64| (value * 1000.0).round() / 1000.0;
+    started.elapsed().saturating_sub(LEASE_DURATION)
+}
+
+/// Rounds to three decimal places.
+fn round(value: f64) -> f64 {
+    (value * 1000.0).round() / 1000.0
+}
+
+fn seconds(duration: Duration) -> f64 {
+    round(duration.as_secs_f64())
+}
+
+/// Runs all measurements in a cluster of this size. Returns one entry of `scale.json`.
+fn measure(nodes: usize) -> Value {
+    let mut world = World::new("scale", Shape::default().without_northd());
+    world.create_chassis(json!({"drain": {"lastGateway": "Proceed"}}));
+    create_nodes(&world.kube, nodes);
+    let agent_task = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
+    world.start_controller(&[], &CONTROLLER_ENV);
+    let pid = world.controllers[0].pid().unwrap();
+
+    let registration = measure_registration(&world, nodes);
+    let transitions_before = count_lease_transitions(&world);
+    let status_kb = measure_object_kb(&world);
+    let idle_cpu = measure_idle_cpu(pid);
+    let write = measure_write(&world);
+
+    seed_routers(&world);
+    std::thread::sleep(DRAIN_SETTLE_DELAY);
+    let cpu_before = read_cpu_seconds(pid);
+    let mut drains: Vec<_> = (0..GATEWAYS)
+        .map(|index| measure_drain(&world, &node_name(index)))
+        .collect();
+    let cpu_per_drain = (read_cpu_seconds(pid) - cpu_before) / GATEWAYS as f64;
+    drains.sort();
+
+    let removal = measure_removal(&world, nodes);
+    let lease_lost = count_lease_transitions(&world) - transitions_before;
+    let rss_mb = read_rss_kb(pid) / 1024;
+    let takeover = measure_takeover(&mut world);
+    agent_task.abort();
+
     json!({
-        "n": n, "lease_lost": lease_lost, "register_s": round(register_s),
-        "evacuated_p50_s": round(drains[GATEWAYS / 2 - 1]), "evacuated_p99_s": round(drains[GATEWAYS - 1]),
-        "drain_cpu_s": round(drain_cpu_s), "leave_s": round(leave_s), "idle_cpu": round(idle_cpu),
-        "takeover_s": round(takeover_s), "rss_mb": rss_mb, "status_kb": status_kb,
-        "write_s": round(writes[writes.len() / 2]),
+        "n": nodes,
+        "lease_lost": lease_lost,
+        "register_s": seconds(registration),
+        "evacuated_p50_s": seconds(drains[GATEWAYS / 2 - 1]),
+        "evacuated_p99_s": seconds(drains[GATEWAYS - 1]),
+        "drain_cpu_s": round(cpu_per_drain),
+        "leave_s": seconds(removal),
+        "idle_cpu": round(idle_cpu),
+        "takeover_s": seconds(takeover),
+        "rss_mb": rss_mb,
+        "status_kb": status_kb,
+        "write_s": seconds(write),
     })
 }
 
 #[test]
-#[ignore = "a measurement: `make scale`"]
-fn scale_of_the_controller() {
-    let numbers = std::env::var("N")
-        .ok()
-        .filter(|n| !n.is_empty())
-        .unwrap_or_else(|| "100 1000 3000".into());
+#[ignore = "benchmark: run `make scale`"]
+fn controller_benchmark() {
+    let counts = match std::env::var("N") {
+        Ok(counts) if !counts.is_empty() => counts,
+        _ => DEFAULT_NODE_COUNTS.to_owned(),
+    };
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/scale.json");
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-    let mut rows = Vec::new();
-    for n in numbers.split([' ', ',']).filter(|n| !n.is_empty()) {
-        let row = measure(n.parse().expect("N is a list of numbers"));
-        println!("{row}");
-        rows.push(row);
-        // After each one: a run that ends early keeps what it has.
-        std::fs::write(&path, serde_json::to_string_pretty(&rows).unwrap() + "\n").unwrap();
+
+    let mut results = Vec::new();
+    for count in counts.split([' ', ',']).filter(|count| !count.is_empty()) {
+        let result = measure(count.parse().expect("N is a list of numbers"));
+        println!("{result}");
+        results.push(result);
+
+        // Write after each size, so that an interrupted run keeps its results.
+        let text = serde_json::to_string_pretty(&results).unwrap();
+        std::fs::write(&path, text + "\n").unwrap();
     }
 }

@@ -1,4 +1,5 @@
 //! Service names in database addresses, served by CoreDNS.
+
 use std::net::Ipv4Addr;
 
 use serde_json::json;
@@ -37,6 +38,7 @@ fn start_dns(world: &World) -> Daemon {
         .start()
 }
 
+/// Atomically replaces the DNS records. The Southbound Service gets the addresses `southbound`.
 fn write_records(world: &World, southbound: &[&str]) {
     let domain = format!("{}.svc.cluster.local", world.namespace);
     let mut hosts = format!("127.0.0.1 central-nb.{domain} other.{domain}\n");
@@ -66,7 +68,8 @@ fn start_controller(world: &mut World) {
     world.controllers.push(program.start());
 }
 
-fn southbound(world: &World, hosts: &[&str]) -> String {
+/// Returns the Southbound address with each of `hosts` in place of its IP address.
+fn southbound_remotes(world: &World, hosts: &[&str]) -> String {
     let address = world.central.southbound.addresses();
     let list: Vec<_> = hosts
         .iter()
@@ -76,21 +79,21 @@ fn southbound(world: &World, hosts: &[&str]) -> String {
 }
 
 fn set_southbound(world: &World, hosts: &[&str]) {
-    let patch = json!({"spec": {"central": {"southbound": southbound(world, hosts)}}});
+    let patch = json!({"spec": {"central": {"southbound": southbound_remotes(world, hosts)}}});
     world
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
 }
 
 #[track_caller]
-fn wait_remote(world: &World, node: &str, hosts: &[&str]) {
+fn wait_for_remote(world: &World, node: &str, hosts: &[&str]) {
     world
         .node(node)
-        .wait_external_id("ovn-remote", &southbound(world, hosts));
+        .wait_external_id("ovn-remote", &southbound_remotes(world, hosts));
 }
 
 #[test]
-fn nodes_follow_dns_and_survive_its_outage() {
+fn dns_changes_and_outage() {
     let mut world = World::new("dns", Shape::default().without_northd());
     write_records(&world, &["127.0.0.1"]);
     let mut dns = start_dns(&world);
@@ -98,7 +101,7 @@ fn nodes_follow_dns_and_survive_its_outage() {
     let full_name = format!("{short_name}.cluster.local");
     world.create_chassis(json!({"centralRef": null, "central": {
         "northbound": world.central.northbound.addresses().replace("127.0.0.1", "central-nb"),
-        "southbound": southbound(&world, &[&short_name]),
+        "southbound": southbound_remotes(&world, &[&short_name]),
         "clientSecretName": "central-client",
     }}));
 
@@ -106,19 +109,20 @@ fn nodes_follow_dns_and_survive_its_outage() {
     world.add_node("dns-a", true, true);
     let previous = format!(
         "external_ids:ovn-remote={}",
-        southbound(&world, &[&full_name])
+        southbound_remotes(&world, &[&full_name])
     );
     world
         .node("dns-a")
         .vsctl(&["set", "open_vswitch", ".", &previous]);
     start_controller(&mut world);
     world.start_agent("dns-a");
-    wait_remote(&world, "dns-a", &["127.0.0.1"]);
+    wait_for_remote(&world, "dns-a", &["127.0.0.1"]);
     world.wait_gateway("dns-a");
 
+    // The addresses are sorted, so shuffled answers do not change the setting.
     write_records(&world, &["127.0.0.10", "::1", "127.0.0.1", "127.0.0.9"]);
     let sorted = ["127.0.0.1", "127.0.0.9", "127.0.0.10", "[::1]"];
-    wait_remote(&world, "dns-a", &sorted);
+    wait_for_remote(&world, "dns-a", &sorted);
 
     // Neither an unknown name nor one that the certificate lacks reaches the node.
     set_southbound(&world, &["missing"]);
@@ -130,12 +134,12 @@ fn nodes_follow_dns_and_survive_its_outage() {
         "DatabaseNotReachable",
         &["is not valid for other"],
     );
-    wait_remote(&world, "dns-a", &sorted);
+    wait_for_remote(&world, "dns-a", &sorted);
 
     // One member without a record does not block the others.
     write_records(&world, &["127.0.0.1"]);
     set_southbound(&world, &["missing", &full_name]);
-    wait_remote(&world, "dns-a", &["127.0.0.1"]);
+    wait_for_remote(&world, "dns-a", &["127.0.0.1"]);
     world.wait_said("CentralReady", "True", "CentralResolved", &["missing"]);
 
     // Without DNS, a new leader still adds one node and drains another.

@@ -1,38 +1,69 @@
-//! Row 12 and field cases 12 to 15: the system-id of a node outlives whatever is lost.
-use serde_json::{Value, json};
+//! A node keeps its system-id when its database or any of our records is lost.
+
+use serde_json::json;
 
 use crate::history;
+use crate::node_removal::{remove_role_labels, wait_for_active_gateway};
 use test_support::central::Shape;
-use test_support::kube_api::{self, CONFIG_MAP, NODE};
+use test_support::kube_api::{CONFIG_MAP, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::until;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
 
-fn one_node(test: &str, node: &str) -> (World, String) {
+/// Writes a system-id to the node's Open vSwitch database.
+pub fn set_system_id(world: &World, node: &str, id: &str) {
+    let setting = format!("external_ids:system-id=\"{id}\"");
+    world
+        .node(node)
+        .vsctl(&["set", "open_vswitch", ".", &setting]);
+}
+
+/// Starts one gateway. Returns its system-id.
+fn start_gateway(test: &str, node: &str) -> (World, String) {
     let world = World::ready(test, Shape::default().without_northd(), &[node], &[node]);
     let id = world.recorded_system_id(node);
     assert_eq!(world.node(node).system_id(), id);
     (world, id)
 }
 
+/// Starts one chassis whose database already has a system-id.
+fn start_with_existing_id(test: &str, node: &str, id: &str) -> World {
+    let mut world = World::new(test, Shape::default().without_northd());
+    world.create_chassis(json!({}));
+    world.add_node(node, true, false);
+    set_system_id(&world, node, id);
+    world.start_controller(&[], &[]);
+    world.start_agent(node);
+    world
+}
+
+/// Asserts that both the OVNChassis status and the node's database have this system-id.
 #[track_caller]
-fn wait_id_on_node(world: &World, node: &str, id: &str) {
-    until("the node's database to hold the recorded id", SOON, || {
-        let found = world.node(node).system_id();
-        if found == id {
-            Ok(())
-        } else {
-            Err(format!("{found:?} instead of {id:?}"))
-        }
-    });
+fn assert_system_id(world: &World, node: &str, id: &str) {
+    assert_eq!(world.recorded_system_id(node), id);
+    assert_eq!(world.node(node).system_id(), id);
+}
+
+fn config_map_name(world: &World) -> String {
+    format!("{}-nodes", world.chassis)
+}
+
+fn clear_status_nodes(world: &World) {
+    let status = json!({"nodes": null});
+    world
+        .kube
+        .merge_status(OVN_CHASSIS, &world.namespace, &world.chassis, status);
 }
 
 #[test]
-fn field12_a_node_that_lost_its_database_gets_its_recorded_id_back() {
-    let (mut world, id) = one_node("field12", "field12-a");
-    world.node_mut("field12-a").lose_database();
-    wait_id_on_node(&world, "field12-a", &id);
-    until("all of its settings", SOON, || {
-        let node = world.node("field12-a");
+fn survives_database_loss() {
+    let name = "lost-db-a";
+    let (mut world, id) = start_gateway("lost-db", name);
+
+    world.node_mut(name).lose_database();
+
+    let node = world.node(name);
+    node.wait_external_id("system-id", &id);
+    until("the other settings to be restored", SOON, || {
         let options = node.external_id("ovn-cms-options");
         if options.contains("enable-chassis-as-gw") && !node.external_id("ovn-remote").is_empty() {
             Ok(())
@@ -40,278 +71,230 @@ fn field12_a_node_that_lost_its_database_gets_its_recorded_id_back() {
             Err(options)
         }
     });
-    assert_eq!(world.recorded_system_id("field12-a"), id);
+    assert_eq!(world.recorded_system_id(name), id);
 }
 
 #[test]
-fn row12_the_id_survives_a_lost_database_while_the_agent_is_down() {
-    let (mut world, id) = one_node("row12-down", "row12-d");
-    let node = world.node_mut("row12-d");
+fn survives_database_and_agent_loss() {
+    let name = "lost-agent-a";
+    let (mut world, id) = start_gateway("lost-agent", name);
+
+    let node = world.node_mut(name);
     node.agent.as_mut().unwrap().kill();
     node.lose_database();
     node.agent.as_mut().unwrap().start_again();
-    wait_id_on_node(&world, "row12-d", &id);
-    assert_eq!(world.recorded_system_id("row12-d"), id);
+
+    node.wait_external_id("system-id", &id);
+    assert_eq!(world.recorded_system_id(name), id);
 }
 
 #[test]
-fn row12_the_id_survives_a_deleted_config_map_and_a_cleared_status() {
-    let (world, id) = one_node("row12-status", "row12-s");
-    let view = format!("{}-nodes", world.chassis);
-    world.kube.delete(CONFIG_MAP, &world.namespace, &view);
-    until("the ConfigMap to be rendered again", SOON, || {
-        let text = world
-            .kube
-            .get(CONFIG_MAP, &world.namespace, &view)
-            .unwrap_or(Value::Null)["data"]["row12-s"]
-            .to_string();
-        if text.contains(&format!("SYSTEM_ID={id}")) {
+fn survives_config_map_or_status_loss() {
+    let node = "lost-status-a";
+    let (world, id) = start_gateway("lost-status", node);
+
+    let name = config_map_name(&world);
+    world.kube.delete(CONFIG_MAP, &world.namespace, &name);
+    until("the ConfigMap to be recreated", SOON, || {
+        let config_map = world.kube.get(CONFIG_MAP, &world.namespace, &name);
+        let entry = config_map.unwrap_or_default()["data"][node].to_string();
+        if entry.contains(&format!("SYSTEM_ID={id}")) {
             Ok(())
         } else {
-            Err(text)
+            Err(entry)
         }
     });
-    world.kube.merge_status(
-        kube_api::OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"nodes": null}),
-    );
-    until("the record to come back", SOON, || {
-        match world.record("row12-s") {
-            Some(record) if record["systemID"] == json!(id) && record["gateway"] == json!(true) => {
-                Ok(())
-            }
-            other => Err(format!("{other:?}")),
+
+    clear_status_nodes(&world);
+    until("status.nodes to be restored", SOON, || {
+        let record = world.record(node).unwrap_or_default();
+        if record["systemID"] == id && record["gateway"] == true {
+            Ok(())
+        } else {
+            Err(record)
         }
     });
-    assert_eq!(world.node("row12-s").system_id(), id);
+    assert_eq!(world.node(node).system_id(), id);
 }
 
 #[test]
-fn row12_the_id_survives_the_loss_of_every_record_of_ours_at_once() {
-    // The status, the ConfigMap and the OVNChassisNode are lost with the controller down: the Node's annotation and the node itself still know.
-    let (mut world, id) = one_node("row12-all", "row12-l");
+fn survives_loss_of_all_records() {
+    let node = "lost-all-a";
+    let (mut world, id) = start_gateway("lost-all", node);
+
+    // Only the Node's annotation and the node's database still have the system-id.
     world.controllers[0].kill();
-    world.kube.delete(
-        CONFIG_MAP,
-        &world.namespace,
-        &format!("{}-nodes", world.chassis),
-    );
-    world
-        .kube
-        .delete(kube_api::OVN_CHASSIS_NODE, &world.namespace, "row12-l");
-    world.kube.merge_status(
-        kube_api::OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"nodes": null}),
-    );
+    let config_map = config_map_name(&world);
+    world.kube.delete(CONFIG_MAP, &world.namespace, &config_map);
+    world.kube.delete(OVN_CHASSIS_NODE, &world.namespace, node);
+    clear_status_nodes(&world);
     world.start_controller(&[], &[]);
-    world.wait_applied("row12-l");
-    assert_eq!(world.recorded_system_id("row12-l"), id);
-    assert_eq!(world.node("row12-l").system_id(), id);
+
+    world.wait_applied(node);
+    assert_system_id(&world, node, &id);
 }
 
 #[test]
-fn field15_a_node_that_is_created_again_has_one_identity_and_no_stale_row() {
-    let (world, id) = one_node("field15", "field15-a");
+fn recreated_node_has_no_stale_rows() {
+    let node = "recreated-a";
+    let (world, id) = start_gateway("recreated", node);
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2)]);
-    world.kube.delete(NODE, "", "field15-a");
-    world.wait_forgotten("field15-a");
+
+    world.kube.delete(NODE, "", node);
+    world.wait_forgotten(node);
     assert!(world.central.chassis_names().is_empty());
     assert!(world.central.gateway_rows().is_empty());
 
-    world.create_node_object("field15-a", true, true);
-    world.wait_applied("field15-a");
-    let again = world.recorded_system_id("field15-a");
-    assert_eq!(world.node("field15-a").system_id(), again);
-    let nodes = world.chassis_object()["status"]["nodes"].clone();
+    world.create_node_object(node, true, true);
+    world.wait_applied(node);
+    assert_eq!(world.recorded_system_id(node), world.node(node).system_id());
+    let nodes = &world.chassis_object()["status"]["nodes"];
     assert_eq!(nodes.as_array().map(Vec::len), Some(1), "{nodes}");
     history::assert_holds(&world);
 }
 
 #[test]
-fn row12_a_node_that_is_created_again_before_it_was_forgotten_keeps_its_id() {
-    let (world, id) = one_node("row12-again", "row12-g");
-    world.kube.delete(NODE, "", "row12-g");
-    world.create_node_object("row12-g", true, true);
-    until("the node to be applied, whole", SOON, || {
-        let record = world.record("row12-g").unwrap_or(Value::Null);
-        let settled = record["gateway"] == json!(true)
-            && record["leaving"].is_null()
-            && record["phase"] == "Active";
-        if settled {
-            Ok(())
-        } else {
-            Err(record.to_string())
-        }
-    });
-    assert_eq!(world.recorded_system_id("row12-g"), id);
-    assert_eq!(world.node("row12-g").system_id(), id);
+fn survives_immediate_node_recreation() {
+    let node = "replaced-a";
+    let (world, id) = start_gateway("replaced", node);
+
+    world.kube.delete(NODE, "", node);
+    world.create_node_object(node, true, true);
+
+    wait_for_active_gateway(&world, node);
+    assert_system_id(&world, node, &id);
 }
 
 #[test]
-fn row12_a_brownfield_id_is_adopted_and_kept() {
-    let mut world = World::new("row12-brown", Shape::default().without_northd());
-    world.create_chassis(json!({}));
-    world.add_node("row12-b", true, false);
-    world.node("row12-b").vsctl(&[
-        "set",
-        "open_vswitch",
-        ".",
-        "external_ids:system-id=rack7.host-3",
-    ]);
-    world.start_controller(&[], &[]);
-    world.start_agent("row12-b");
-    world.wait_applied("row12-b");
-    assert_eq!(world.recorded_system_id("row12-b"), "rack7.host-3");
-    assert_eq!(world.node("row12-b").system_id(), "rack7.host-3");
-    let node = world.kube.get(NODE, "", "row12-b").unwrap();
-    assert_eq!(
-        node["metadata"]["annotations"]["ovn.openstack.c5c3.io/system-id"],
-        "rack7.host-3"
-    );
+fn existing_id_is_adopted() {
+    let node = "existing-id-a";
+    let id = "rack7.host-3";
+    let world = start_with_existing_id("existing-id", node, id);
 
-    // Once recorded it wins over what somebody writes on the node.
-    world
-        .node("row12-b")
-        .vsctl(&["set", "open_vswitch", ".", "external_ids:system-id=other"]);
-    wait_id_on_node(&world, "row12-b", "rack7.host-3");
+    world.wait_applied(node);
+    assert_system_id(&world, node, id);
+    let object = world.kube.get(NODE, "", node).unwrap();
+    let annotations = &object["metadata"]["annotations"];
+    assert_eq!(annotations["ovn.openstack.c5c3.io/system-id"], id);
+
+    // Once recorded, the system-id overrides later changes on the node.
+    set_system_id(&world, node, "other");
+    world.node(node).wait_external_id("system-id", id);
 }
 
 #[test]
-fn row12_an_id_that_cannot_be_one_is_not_adopted() {
-    let mut world = World::new("row12-bad", Shape::default().without_northd());
-    world.create_chassis(json!({}));
-    world.add_node("row12-x", true, false);
-    world.node("row12-x").vsctl(&[
-        "set",
-        "open_vswitch",
-        ".",
-        r#"external_ids:system-id="a,b c""#,
-    ]);
-    world.start_controller(&[], &[]);
-    world.start_agent("row12-x");
-    until("the node's message to show what was found", SOON, || {
-        let text = format!(
-            "{} {}",
-            world.record("row12-x").unwrap_or(Value::Null),
-            world.chassis_object()["status"]["conditions"]
-        );
-        let applied = world.chassis_node("row12-x").unwrap_or(Value::Null);
-        // Refused with what was found, or replaced by a good one: never used as it is.
-        if applied["spec"]["systemID"] == "a,b c" {
-            panic!("the id was adopted: {applied}");
-        }
-        if text.contains("a,b c") || applied["spec"]["systemID"].is_string() {
+fn invalid_id_is_not_adopted() {
+    let node = "invalid-id-a";
+    let id = "a,b c";
+    let world = start_with_existing_id("invalid-id", node, id);
+
+    until("the system-id to be reported or replaced", SOON, || {
+        let record = world.record(node).unwrap_or_default();
+        let conditions = &world.chassis_object()["status"]["conditions"];
+        let status = format!("{record} {conditions}");
+        let spec = &world.chassis_node(node).unwrap_or_default()["spec"];
+        assert_ne!(spec["systemID"], id, "the invalid system-id was adopted");
+
+        if status.contains(id) || spec["systemID"].is_string() {
             Ok(())
         } else {
-            Err(text)
+            Err(status)
         }
     });
 }
 
 #[test]
-fn row12_the_same_id_on_two_nodes_is_refused_and_both_are_named() {
-    let mut world = World::new("row12-twin", Shape::default().without_northd());
+fn duplicate_id_is_rejected() {
+    let first = "twin-a";
+    let second = "twin-b";
+    let mut world = World::new("duplicate-id", Shape::default().without_northd());
     world.create_chassis(json!({}));
-    for node in ["twin-a", "twin-b"] {
+    for node in [first, second] {
         world.add_node(node, true, false);
-        world
-            .node(node)
-            .vsctl(&["set", "open_vswitch", ".", "external_ids:system-id=twin"]);
+        set_system_id(&world, node, "twin");
     }
     world.start_controller(&[], &[]);
-    world.start_agent("twin-a");
-    world.wait_applied("twin-a");
-    world.start_agent("twin-b");
-    until("a message that names both nodes and the id", SOON, || {
-        let object = world.chassis_object();
-        let texts = [
-            object["status"]["conditions"].to_string(),
-            world.record("twin-b").unwrap_or(Value::Null).to_string(),
+    world.start_agent(first);
+    world.wait_applied(first);
+
+    world.start_agent(second);
+    until("a message that names both nodes", SOON, || {
+        let reports = [
+            world.chassis_object()["status"]["conditions"].to_string(),
+            world.record(second).unwrap_or_default().to_string(),
         ];
-        if texts
+        let names_both = reports
             .iter()
-            .any(|t| t.contains("twin-a") && t.contains("twin-b"))
-        {
+            .any(|report| report.contains(first) && report.contains(second));
+        if names_both {
             Ok(())
         } else {
-            Err(texts.join(" "))
+            Err(reports.join(" "))
         }
     });
-    let node = world.chassis_node("twin-b").unwrap();
-    assert_ne!(node["spec"]["systemID"], "twin", "{node}");
-    assert_eq!(world.recorded_system_id("twin-a"), "twin");
+    let object = world.chassis_node(second).unwrap();
+    assert_ne!(object["spec"]["systemID"], "twin", "{object}");
+    assert_eq!(world.recorded_system_id(first), "twin");
 
-    // Mended by hand on the second node: it goes on by itself.
-    world.node("twin-b").vsctl(&[
-        "set",
-        "open_vswitch",
-        ".",
-        "external_ids:system-id=twin-two",
-    ]);
-    world.wait_applied("twin-b");
-    assert_eq!(world.recorded_system_id("twin-b"), "twin-two");
+    // Fixing the system-id on the second node is sufficient.
+    set_system_id(&world, second, "twin-two");
+    world.wait_applied(second);
+    assert_eq!(world.recorded_system_id(second), "twin-two");
 }
 
+/// Rows are matched by system-id, never by node name or host name.
 #[test]
-fn field13_chassis_that_are_no_nodes_of_ours_are_never_touched_even_with_a_nodes_host_name() {
-    let (world, id) = one_node("field13", "field13-a");
-    world.central.seed_chassis(&[&id]);
-    world
-        .central
-        .sbctl(&["set", "chassis", &id, "hostname=field13-a.rack.example"]);
-    for (name, host) in [
-        ("bare-metal", "field13-a"),
-        ("field13-a", "field13-a.rack.example"),
-    ] {
-        world.central.seed_chassis(&[name]);
-        world
-            .central
-            .sbctl(&["set", "chassis", name, &format!("hostname={host}")]);
+fn same_hostname_chassis_is_kept() {
+    let node = "namesake-a";
+    let fqdn = "namesake-a.rack.example";
+    let (world, id) = start_gateway("namesake", node);
+    for (chassis, hostname) in [(id.as_str(), fqdn), ("bare-metal", node), (node, fqdn)] {
+        world.central.seed_chassis(&[chassis]);
+        let setting = format!("hostname={hostname}");
+        world.central.sbctl(&["set", "chassis", chassis, &setting]);
     }
-    world.seed_gateway_ports("lr0", 2, &[("bare-metal", 3), ("field13-a", 2), (&id, 1)]);
-    world.label("field13-a", &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
-    world.wait_forgotten("field13-a");
-    assert_eq!(world.central.chassis_names(), ["bare-metal", "field13-a"]);
+    world.seed_gateway_ports("lr0", 2, &[("bare-metal", 3), (node, 2), (&id, 1)]);
+
+    remove_role_labels(&world, node);
+
+    world.wait_forgotten(node);
+    assert_eq!(world.central.chassis_names(), ["bare-metal", node]);
     assert_eq!(
         world.central.gateway_rows(),
-        ["bare-metal", "bare-metal", "field13-a", "field13-a"]
+        ["bare-metal", "bare-metal", node, node]
     );
 }
 
 #[test]
-fn field14_node_names_with_dots_and_of_253_characters_drain_like_any_other() {
-    let long = format!(
-        "{}.{}.{}.{}",
+fn long_and_dotted_node_names_drain() {
+    // 253 characters, the maximum for a DNS subdomain name.
+    let longest = [
         "a".repeat(63),
         "b".repeat(63),
         "c".repeat(63),
-        "d".repeat(61)
-    );
-    assert_eq!(long.len(), 253);
-    let names = ["node.with.dots", long.as_str()];
-    let world = World::ready("field14", Shape::default().without_northd(), &names, &names);
-    let proceed = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
-    world.kube.merge(
-        kube_api::OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        proceed,
-    );
-    for name in names {
-        let id = world.recorded_system_id(name);
+        "d".repeat(61),
+    ]
+    .join(".");
+    let nodes = ["node.with.dots", longest.as_str()];
+    let world = World::ready("names", Shape::default().without_northd(), &nodes, &nodes);
+    let patch = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+
+    for (index, node) in nodes.into_iter().enumerate() {
+        let id = world.recorded_system_id(node);
         world.central.seed_chassis(&[&id]);
-        world.seed_gateway_ports(&format!("lr-{}", id.get(..8).unwrap()), 1, &[(&id, 2)]);
-        world.label(name, &[(GATEWAY_LABEL, None)]);
-        world.wait_job("apply", name, "Complete");
-        world.wait_job("evacuate", name, "Complete");
-        world.label(name, &[(CHASSIS_LABEL, None)]);
-        world.wait_job("chassis-del", name, "Complete");
-        world.wait_forgotten(name);
+        world.seed_gateway_ports(&format!("lr{index}"), 1, &[(&id, 2)]);
+
+        world.label(node, &[(GATEWAY_LABEL, None)]);
+        world.wait_job("apply", node, "Complete");
+        world.wait_job("evacuate", node, "Complete");
+
+        world.label(node, &[(CHASSIS_LABEL, None)]);
+        world.wait_job("chassis-del", node, "Complete");
+        world.wait_forgotten(node);
     }
     assert!(world.central.chassis_names().is_empty());
     history::assert_holds(&world);

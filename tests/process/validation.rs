@@ -1,43 +1,104 @@
-//! Row 9: what the API server itself refuses, with our message and without a webhook.
-use serde_json::{Value, json};
+//! The schema and CEL rules of the OVNChassis CRD, as enforced by a real API server.
+
+use serde_json::{Map, Value, json};
 
 use test_support::central::Shape;
-use test_support::kube_api::OVN_CHASSIS;
+use test_support::kube_api::{OVN_CHASSIS, Refused};
 use test_support::world::World;
 
-/// A change to a valid spec that makes it invalid, and words of the message that says what to write instead.
+const SAMPLE: &str = include_str!("../../manifests/sample/ovnchassis.yaml");
+
+type Response = Result<Value, Refused>;
+
+/// Creates an OVNChassis with `changes` merged into the default spec. A null removes a field.
+fn create(world: &World, name: &str, changes: &Value) -> Response {
+    let mut spec = World::chassis_spec(changes);
+    spec.as_object_mut()
+        .unwrap()
+        .retain(|_, value| !value.is_null());
+    let object = json!({"metadata": {"name": name}, "spec": spec});
+    world.kube.try_create(OVN_CHASSIS, &world.namespace, object)
+}
+
+fn update(world: &World, name: &str, spec: &Value) -> Response {
+    let patch = json!({"spec": spec});
+    world
+        .kube
+        .try_merge(OVN_CHASSIS, &world.namespace, name, "", &patch)
+}
+
+/// Asserts that validation failed with a message that contains `fragment`.
+#[track_caller]
+fn assert_invalid(case: &str, response: Response, fragment: &str) {
+    let error = response.expect_err(case);
+    assert_eq!(error.code, 422, "{case}: {error}");
+    assert!(
+        error.message.contains(fragment),
+        "{case}: expected {fragment:?} in: {error}"
+    );
+}
+
+fn tcp_endpoints() -> Value {
+    json!({"northbound": "tcp:192.0.2.1:6641", "southbound": "tcp:192.0.2.1:6642"})
+}
+
+fn endpoints(northbound: &str, southbound: &str, secret: Option<&str>) -> Value {
+    let mut central = json!({"northbound": northbound, "southbound": southbound});
+    if let Some(secret) = secret {
+        central["clientSecretName"] = json!(secret);
+    }
+    json!({"centralRef": null, "central": central})
+}
+
+fn mapping(network: &str, bridge: &str) -> Value {
+    json!({"physicalNetwork": network, "bridge": bridge})
+}
+
+fn mappings(pairs: &[(&str, &str)]) -> Value {
+    let mappings: Vec<_> = pairs
+        .iter()
+        .map(|(network, bridge)| mapping(network, bridge))
+        .collect();
+    json!({"bridgeMappings": mappings})
+}
+
+fn external_id(key: &str) -> Value {
+    json!({"ovs": {"externalIDs": {"ovn-monitor-all": "true", key: "x"}}})
+}
+
+fn other_config(key: &str) -> Value {
+    json!({"ovs": {"otherConfig": {"hw-offload": "true", key: "x"}}})
+}
+
+fn digest() -> String {
+    format!("sha256:{}", "0a".repeat(32))
+}
+
+/// Returns a description, an invalid change to the default spec, and a fragment of the expected
+/// message for each case.
 fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
-    let endpoints = |nb: &str, sb: &str, secret: Option<&str>| {
-        let mut central = json!({"northbound": nb, "southbound": sb});
-        if let Some(secret) = secret {
-            central["clientSecretName"] = json!(secret);
-        }
-        json!({"centralRef": null, "central": central})
-    };
-    let mapping =
-        |network: &str, bridge: &str| json!({"physicalNetwork": network, "bridge": bridge});
-    let external_id =
-        |key: &str| json!({"ovs": {"externalIDs": {"ovn-monitor-all": "true", key: "x"}}});
-    let other_config =
-        |key: &str| json!({"ovs": {"otherConfig": {"hw-offload": "true", key: "x"}}});
+    let too_many_labels: Map<_, _> = (0..17)
+        .map(|index| (format!("l{index}"), json!("x")))
+        .collect();
+
     vec![
         (
-            "no central at all",
+            "no central",
             json!({"centralRef": null}),
             "exactly one of spec.centralRef",
         ),
         (
-            "both centrals",
-            json!({"central": {"northbound": "tcp:192.0.2.1:6641", "southbound": "tcp:192.0.2.1:6642"}}),
+            "both centralRef and central",
+            json!({"central": tcp_endpoints()}),
             "exactly one of spec.centralRef",
         ),
         (
-            "central by a name that cannot be one",
+            "invalid OVNCentral name",
             json!({"centralRef": {"name": "Not_A_Name"}}),
             "must be the name of an OVNCentral",
         ),
         (
-            "node listener without a port",
+            "southboundForNodes without a port",
             json!({"centralRef": {"name": "central", "southboundForNodes": "ssl:192.0.2.1"}}),
             "spec.centralRef.southboundForNodes must be a comma-separated list like",
         ),
@@ -62,92 +123,92 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "ssl:[2001:db8::1]:6641",
         ),
         (
-            "certificate by a name that cannot be one",
+            "invalid client Secret name",
             endpoints("ssl:192.0.2.1:6641", "ssl:192.0.2.1:6642", Some("A B")),
             "must be the name of a Secret",
         ),
         (
-            "a zone that would be two",
+            "zone with a colon",
             json!({"availabilityZones": ["az-1:az-2"]}),
             "spec.availabilityZones must contain names",
         ),
         (
-            "a zone that is a token",
+            "zone with a comma",
             json!({"availabilityZones": ["az-1,enable-chassis-as-gw"]}),
             "without ','",
         ),
         (
-            "a zone with a blank at its end",
+            "zone with a trailing space",
             json!({"availabilityZones": ["az-1 "]}),
             "without leading or trailing spaces",
         ),
         (
-            "a relative database directory",
+            "relative database directory",
             json!({"ovs": {"databaseDirectory": "ovs"}}),
             "a directory below /var",
         ),
         (
-            "a database directory with ..",
+            "database directory with ..",
             json!({"ovs": {"databaseDirectory": "/var/../usr"}}),
             "a directory below /var",
         ),
         (
-            "a database directory that hides another volume",
+            "database directory that shadows another volume",
             json!({"ovs": {"databaseDirectory": "/opt/ovn-chassis"}}),
             "must be outside",
         ),
         (
-            "a privileged local port",
+            "privileged local port",
             json!({"ovs": {"localPort": 80}}),
             "from 1024 to 65535",
         ),
         (
-            "the agent's port",
+            "local port of the agent",
             json!({"ovs": {"localPort": 9478}}),
             "other than the agent's 9478",
         ),
         (
-            "an unknown pull policy",
+            "unknown pull policy",
             json!({"image": {"repository": "ovn", "tag": "1", "pullPolicy": "always"}}),
             "IfNotPresent",
         ),
         (
-            "a target cluster as a string",
+            "target cluster as a string",
             json!({"targetClusterRef": "edge"}),
             "must be of type object",
         ),
         (
-            "no revalidators",
+            "zero revalidator threads",
             json!({"ovs": {"revalidatorThreads": 0}}),
             "must be a number from 1",
         ),
         (
-            "a tunnel address by key",
+            "reserved key ovn-encap-ip",
             external_id("ovn-encap-ip"),
             "for ovn-encap-ip spec.encapCIDRs",
         ),
         (
-            "mappings of one chassis by key",
+            "reserved key with a system-id suffix",
             external_id("ovn-bridge-mappings-id-a"),
             "spec.bridgeMappings",
         ),
         (
-            "an identity by key",
+            "reserved key system-id",
             external_id("system-id"),
             "are managed automatically",
         ),
         (
-            "a key with a colon",
+            "key with a colon",
             external_id("a:b"),
             "spec.ovs.externalIDs must have keys",
         ),
         (
-            "revalidators by key",
+            "reserved key n-revalidator-threads",
             other_config("n-revalidator-threads"),
             "use spec.ovs.revalidatorThreads",
         ),
         (
-            "a flag of restarts",
+            "reserved key flow-restore-wait",
             other_config("flow-restore-wait"),
             "control daemon restarts",
         ),
@@ -158,7 +219,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         ),
         (
             "node selector of 17 labels",
-            json!({"nodeSelector": (0..17).map(|i| (format!("l{i}"), json!("x"))).collect::<serde_json::Map<_, _>>()}),
+            json!({"nodeSelector": too_many_labels}),
             "at most 16 labels",
         ),
         (
@@ -168,11 +229,11 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
         ),
         (
             "image with tag and digest",
-            json!({"image": {"repository": "r.example/ovn", "tag": "1", "digest": format!("sha256:{}", "a".repeat(64))}}),
+            json!({"image": {"repository": "r.example/ovn", "tag": "1", "digest": digest()}}),
             "exactly one of tag and digest",
         ),
         (
-            "image with neither",
+            "image without tag or digest",
             json!({"image": {"repository": "r.example/ovn"}}),
             "exactly one of tag and digest",
         ),
@@ -182,7 +243,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "put the tag into spec.image.tag",
         ),
         (
-            "tag with a blank",
+            "tag with a space",
             json!({"image": {"repository": "r.example/ovn", "tag": "a b"}}),
             "must be an image tag",
         ),
@@ -192,88 +253,90 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "64 lower case hexadecimal digits",
         ),
         (
-            "physical network twice",
-            json!({"bridgeMappings": [mapping("physnet1", "br-a"), mapping("physnet1", "br-b")]}),
+            "duplicate physical network",
+            mappings(&[("physnet1", "br-a"), ("physnet1", "br-b")]),
             "names a physical network twice",
         ),
         (
-            "bridge twice",
-            json!({"bridgeMappings": [mapping("physnet1", "br-a"), mapping("physnet2", "br-a")]}),
+            "duplicate bridge",
+            mappings(&[("physnet1", "br-a"), ("physnet2", "br-a")]),
             "names a bridge twice",
         ),
         (
             "mapping with a comma",
-            json!({"bridgeMappings": [mapping("a,b", "br-a")]}),
+            mappings(&[("a,b", "br-a")]),
             "bridgeMappings[].physicalNetwork must be",
         ),
         (
-            "OVN's own bridge",
-            json!({"bridgeMappings": [mapping("physnet1", "br-int")]}),
+            "mapping to the integration bridge",
+            mappings(&[("physnet1", "br-int")]),
             "not be br-int",
         ),
         (
             "bridge of 16 characters",
-            json!({"bridgeMappings": [mapping("physnet1", "br-3456789abcdef")]}),
+            mappings(&[("physnet1", "br-3456789abcdef")]),
             "1 to 15 letters",
         ),
         (
-            "bridge like an option",
-            json!({"bridgeMappings": [mapping("physnet1", "--if-exists")]}),
+            "bridge with a leading dash",
+            mappings(&[("physnet1", "--if-exists")]),
             "not start with",
         ),
         (
-            "a physical network of 65 characters",
-            json!({"bridgeMappings": [mapping(&"n".repeat(65), "br-a")]}),
+            "physical network of 65 characters",
+            mappings(&[(&"n".repeat(65), "br-a")]),
             "1 to 64 letters",
         ),
         (
-            "a port past 65535",
+            "port above 65535",
             endpoints("tcp:192.0.2.1:6641", "tcp:192.0.2.1:65536", None),
             "ssl:192.0.2.1:6642",
         ),
         (
-            "a list that ends in a comma",
+            "address list with a trailing comma",
             endpoints("tcp:192.0.2.1:6641,", "tcp:192.0.2.1:6642", None),
             "ssl:192.0.2.1:6641",
         ),
         (
-            "a socket of the node",
+            "Unix socket address",
             endpoints("unix:/run/ovn/ovnnb_db.sock", "tcp:192.0.2.1:6642", None),
             "ssl:192.0.2.1:6641",
         ),
         (
-            "a selector that no label can match",
+            "invalid label key",
             json!({"nodeSelector": {"a b": "true"}}),
             "spec.nodeSelector must contain valid labels",
         ),
         (
-            "a gateway value that no label can have",
+            "invalid label value",
             json!({"gateway": {"nodeSelector": {"gateway": "x".repeat(64)}}}),
             "spec.gateway.nodeSelector must contain valid labels",
         ),
         (
-            "toleration by a typo",
+            "unknown toleration operator",
             json!({"tolerations": [{"key": "a", "operator": "Exist"}]}),
             "operator must be Exists or Equal",
         ),
         (
-            "toleration of every value of one",
+            "toleration with Exists and a value",
             json!({"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}]}),
             "value must be empty",
         ),
         (
-            "toleration of nothing",
+            "toleration with Equal and no key",
             json!({"tolerations": [{"operator": "Equal", "value": "b"}]}),
             "key is required",
         ),
         (
-            "effect by a typo",
+            "unknown toleration effect",
             json!({"tolerations": [{"operator": "Exists", "effect": "NoExec"}]}),
             "effect must be NoSchedule",
         ),
         (
-            "seconds of a taint that evicts nothing",
-            json!({"tolerations": [{"operator": "Exists", "effect": "NoSchedule", "tolerationSeconds": 5}]}),
+            "tolerationSeconds without NoExecute",
+            json!({"tolerations": [
+                {"operator": "Exists", "effect": "NoSchedule", "tolerationSeconds": 5},
+            ]}),
             "requires effect: NoExecute",
         ),
         (
@@ -292,17 +355,17 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "must be a number above 0",
         ),
         (
-            "a strategy that DaemonSets do not know",
+            "unknown update strategy",
             json!({"updateStrategy": {"type": "Recreate"}}),
             "\"RollingUpdate\", \"OnDelete\"",
         ),
         (
-            "an hour and a second between probes",
+            "probe interval above one hour",
             json!({"remoteProbeIntervalMs": 3_601_000}),
             "between 1000 and 3600000",
         ),
         (
-            "encapsulation that is neither",
+            "unknown encapType",
             json!({"encapType": "stt"}),
             "\"geneve\", \"vxlan\"",
         ),
@@ -322,7 +385,7 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "with 0 no pod would ever be replaced",
         ),
         (
-            "maxUnavailable as a word",
+            "non-numeric maxUnavailable",
             json!({"updateStrategy": {"maxUnavailable": "some"}}),
             "a percentage from 1% to 100%",
         ),
@@ -337,66 +400,66 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "between 1000 and 3600000",
         ),
         (
-            "datapath that is neither",
+            "unknown datapathType",
             json!({"datapathType": "dpdk"}),
             "\"system\", \"netdev\"",
         ),
         (
-            "node certificate by a name that cannot be one",
+            "invalid node Secret name",
             json!({"nodeClientSecretName": "../x"}),
             "must be the name of a Secret",
         ),
         (
-            "last gateway neither way",
+            "unknown lastGateway policy",
             json!({"drain": {"lastGateway": "Maybe"}}),
             "\"Proceed\", \"Hold\"",
         ),
         (
-            "deletion policy neither way",
+            "unknown deletionPolicy",
             json!({"deletionPolicy": "Delete"}),
             "\"Orphan\", \"Drain\"",
         ),
     ]
 }
 
-/// Changes that keep a spec valid: the rules refuse no more than they say.
+/// Returns a description and a valid change to the default spec for each case.
 fn valid_specs() -> Vec<(&'static str, Value)> {
-    let mapping =
-        |network: &str, bridge: &str| json!({"physicalNetwork": network, "bridge": bridge});
-    let many: Vec<_> = (0..64)
-        .map(|i| mapping(&format!("physnet-{i}.example"), &format!("br-{i}")))
+    let max_mappings: Vec<_> = (0..64)
+        .map(|index| mapping(&format!("physnet-{index}.example"), &format!("br-{index}")))
         .collect();
+
     vec![
         ("no gateways", json!({"gateway": null})),
         (
-            "a label with an empty value",
+            "label with an empty value",
             json!({"nodeSelector": {"node-role.kubernetes.io/chassis": ""}}),
         ),
         (
-            "addresses of all kinds",
+            "IPv4, IPv6 and DNS addresses",
             json!({"centralRef": null, "central": {
-                "northbound": "ssl:192.0.2.1:6641,ssl:[2001:db8::1]:65535,tcp:ovn-nb.example:1", "southbound": "tcp:ovn-sb:6642",
+                "northbound": "ssl:192.0.2.1:6641,ssl:[2001:db8::1]:65535,tcp:ovn-nb.example:1",
+                "southbound": "tcp:ovn-sb:6642",
                 "clientSecretName": "ovn-client.v2",
             }}),
         ),
         (
             "tcp without a certificate",
-            json!({"centralRef": null, "central": {"northbound": "tcp:192.0.2.1:6641", "southbound": "tcp:192.0.2.1:6642"}}),
+            json!({"centralRef": null, "central": tcp_endpoints()}),
         ),
         (
-            "an image of a registry with a port",
+            "registry with a port",
             json!({"image": {"repository": "registry.example:5000/net/ovn", "tag": "24.03_1"}}),
         ),
         (
-            "an image by digest",
-            json!({"image": {"repository": "ovn", "digest": format!("sha256:{}", "0".repeat(64))}}),
+            "image by digest",
+            json!({"image": {"repository": "ovn", "digest": digest()}}),
         ),
-        ("64 mappings", json!({"bridgeMappings": many})),
+        ("64 mappings", json!({"bridgeMappings": max_mappings})),
         (
-            "a bridge of 15 characters",
-            json!({"bridgeMappings": [mapping("physnet1", "br-3456789abcde")]}),
+            "bridge of 15 characters",
+            mappings(&[("physnet1", "br-3456789abcde")]),
         ),
-        ("no probes", json!({"remoteProbeIntervalMs": 0})),
+        ("probes disabled", json!({"remoteProbeIntervalMs": 0})),
         (
             "maxUnavailable as a number",
             json!({"updateStrategy": {"maxUnavailable": 2}}),
@@ -407,7 +470,7 @@ fn valid_specs() -> Vec<(&'static str, Value)> {
         ),
         ("OnDelete", json!({"updateStrategy": {"type": "OnDelete"}})),
         (
-            "tolerations of all kinds",
+            "tolerations",
             json!({"tolerations": [
                 {"operator": "Exists"},
                 {"key": "a", "value": "b"},
@@ -416,167 +479,113 @@ fn valid_specs() -> Vec<(&'static str, Value)> {
             ]}),
         ),
         (
-            "zones with names of all kinds",
+            "zones with spaces and non-ASCII letters",
             json!({"availabilityZones": ["az-1", "Zone 2", "nova", "Zürich/3"]}),
         ),
         (
-            "settings by key",
-            json!({"ovs": {"revalidatorThreads": 4, "externalIDs": {"ovn-openflow-probe-interval": "5", "ovn-encap-csum": "false"},
-                "otherConfig": {"hw-offload": "true", "pmd-cpu-mask": "0x6"}}}),
+            "custom Open vSwitch settings",
+            json!({"ovs": {
+                "revalidatorThreads": 4,
+                "externalIDs": {"ovn-openflow-probe-interval": "5", "ovn-encap-csum": "false"},
+                "otherConfig": {"hw-offload": "true", "pmd-cpu-mask": "0x6"},
+            }}),
         ),
         (
-            "a userspace datapath",
+            "userspace datapath",
             json!({"datapathType": "netdev", "encapType": "vxlan"}),
         ),
         (
             "resources",
-            json!({"ovs": {"resources": {"limits": {"memory": "1Gi"}}}, "controller": {"resources": {"requests": {"cpu": 1}}}}),
+            json!({
+                "ovs": {"resources": {"limits": {"memory": "1Gi"}}},
+                "controller": {"resources": {"requests": {"cpu": 1}}},
+            }),
         ),
         (
-            "the careful ways",
-            json!({"drain": {"lastGateway": "Hold"}, "deletionPolicy": "Drain", "nodeClientSecretName": "node-client"}),
+            "non-default policies",
+            json!({
+                "drain": {"lastGateway": "Hold"},
+                "deletionPolicy": "Drain",
+                "nodeClientSecretName": "node-client",
+            }),
         ),
     ]
 }
 
 #[test]
-fn row09_invalid_objects_are_refused_with_a_message_that_says_what_to_write() {
-    let world = World::new("row09", Shape::default().without_northd());
-    let create = |name: &str, changes: &Value| {
-        let mut spec = World::chassis_spec(changes);
-        spec.as_object_mut().unwrap().retain(|_, v| !v.is_null());
-        world.kube.try_create(
-            OVN_CHASSIS,
-            &world.namespace,
-            json!({"metadata": {"name": name}, "spec": spec}),
-        )
-    };
-    create("valid", &json!({})).expect("the spec that the cases change is valid itself");
-    for (number, (what, changes)) in valid_specs().into_iter().enumerate() {
-        create(&format!("valid-{number}"), &changes)
-            .unwrap_or_else(|refused| panic!("{what}: {refused}"));
+fn specs_are_validated() {
+    let world = World::new("validation", Shape::default().without_northd());
+
+    create(&world, "valid", &json!({})).expect("the default spec is valid");
+    for (index, (case, changes)) in valid_specs().into_iter().enumerate() {
+        if let Err(error) = create(&world, &format!("valid-{index}"), &changes) {
+            panic!("{case}: {error}");
+        }
     }
 
-    let cases = invalid_specs();
-    assert!(cases.len() >= 25);
-    for (what, changes, words) in cases {
-        let refused = create("bad", &changes).expect_err(what);
-        assert_eq!(refused.code, 422, "{what}: {refused}");
-        assert!(
-            refused.message.contains(words),
-            "{what}: the message lacks {words:?}: {refused}"
-        );
+    for (case, changes, fragment) in invalid_specs() {
+        assert_invalid(case, create(&world, "invalid", &changes), fragment);
     }
 }
 
 #[test]
-fn row09_a_name_of_42_characters_is_taken_and_one_of_43_refused() {
-    let world = World::new("row09-name", Shape::default().without_northd());
-    let create = |length: usize| {
-        world.kube.try_create(
-            OVN_CHASSIS,
-            &world.namespace,
-            json!({"metadata": {"name": "n".repeat(length)}, "spec": World::chassis_spec(&json!({}))}),
-        )
-    };
-    create(42).expect("42 characters");
-    let refused = create(43).expect_err("43 characters");
-    assert!(
-        refused.code == 422 && refused.message.contains("at most 42 characters"),
-        "{refused}"
-    );
+fn name_length_is_limited() {
+    let world = World::new("name-length", Shape::default().without_northd());
+
+    create(&world, &"n".repeat(42), &json!({})).expect("42 characters are valid");
+
+    let response = create(&world, &"n".repeat(43), &json!({}));
+    assert_invalid("43 characters", response, "at most 42 characters");
 }
 
 #[test]
-fn row09_the_central_cannot_be_changed_on_update() {
-    let world = World::new("row09-update", Shape::default().without_northd());
-    world.create_chassis(json!({}));
-    let update = |patch: Value| {
-        world.kube.try_merge(
-            OVN_CHASSIS,
-            &world.namespace,
-            &world.chassis,
-            "",
-            &json!({"spec": patch}),
-        )
-    };
-    let endpoints = json!({"northbound": "tcp:192.0.2.1:6641", "southbound": "tcp:192.0.2.1:6642"});
-    for patch in [
-        json!({"centralRef": {"name": "other"}}),
-        json!({"centralRef": null, "central": endpoints}),
-    ] {
-        let refused = update(patch.clone()).expect_err("a changed central");
-        assert!(
-            refused.code == 422
-                && refused
-                    .message
-                    .contains("spec.centralRef cannot be changed"),
-            "{patch}: {refused}"
-        );
-    }
-    update(json!({"encapType": "vxlan"})).expect("other fields can be changed");
+fn immutable_fields_are_enforced() {
+    const IMMUTABLE_CENTRAL: &str = "spec.centralRef cannot be changed";
+    let world = World::new("immutable", Shape::default().without_northd());
+    let to_addresses = json!({"centralRef": null, "central": tcp_endpoints()});
+    let to_reference = json!({"centralRef": {"name": "other"}, "central": null});
 
-    let refused = update(json!({"ovs": {"databaseDirectory": "/etc/openvswitch"}})).unwrap_err();
-    assert!(refused.message.contains("is immutable"), "{refused}");
-    update(json!({"ovs": {"databaseDirectory": "/var/lib/openvswitch"}})).expect("the default");
+    let name = "by-reference";
+    create(&world, name, &json!({})).unwrap();
+    let response = update(&world, name, &to_reference);
+    assert_invalid("another OVNCentral", response, IMMUTABLE_CENTRAL);
+    let response = update(&world, name, &to_addresses);
+    assert_invalid("reference to addresses", response, IMMUTABLE_CENTRAL);
+    update(&world, name, &json!({"encapType": "vxlan"})).expect("encapType is mutable");
 
-    // The other way round: from addresses to an OVNCentral. Addresses themselves may change.
-    let spec = World::chassis_spec(&json!({"central": endpoints}));
-    let mut by_address = json!({"metadata": {"name": "by-address"}, "spec": spec});
-    by_address["spec"]
-        .as_object_mut()
-        .unwrap()
-        .remove("centralRef");
-    world.kube.create(OVN_CHASSIS, &world.namespace, by_address);
-    let update = |spec: Value| {
-        world.kube.try_merge(
-            OVN_CHASSIS,
-            &world.namespace,
-            "by-address",
-            "",
-            &json!({"spec": spec}),
-        )
-    };
-    let refused = update(json!({"centralRef": {"name": "other"}, "central": null}))
-        .expect_err("a changed central");
-    assert!(
-        refused
-            .message
-            .contains("spec.centralRef cannot be changed"),
-        "{refused}"
-    );
-    let refused = update(json!({"central": null})).expect_err("no central at all");
-    assert!(
-        refused.message.contains("exactly one of spec.centralRef"),
-        "{refused}"
-    );
-    update(json!({"central": {"southbound": "tcp:192.0.2.2:6642"}}))
-        .expect("addresses can be changed");
+    let moved = json!({"ovs": {"databaseDirectory": "/etc/openvswitch"}});
+    let response = update(&world, name, &moved);
+    assert_invalid("another database directory", response, "is immutable");
+    let default = json!({"ovs": {"databaseDirectory": "/var/lib/openvswitch"}});
+    update(&world, name, &default).expect("setting the default is no change");
+
+    let name = "by-address";
+    create(&world, name, &to_addresses).unwrap();
+    let response = update(&world, name, &to_reference);
+    assert_invalid("addresses to reference", response, IMMUTABLE_CENTRAL);
+    let response = update(&world, name, &json!({"central": null}));
+    assert_invalid("no central", response, "exactly one of spec.centralRef");
+    let moved = json!({"central": {"southbound": "tcp:192.0.2.2:6642"}});
+    update(&world, name, &moved).expect("addresses are mutable");
 }
 
-/// The OVNChassis of the walk-through in our own words, and the sample that we hand out.
 #[test]
-fn row09_the_sample_is_taken_as_it_is() {
-    let world = World::new("row09-sample", Shape::default().without_northd());
-    let file = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/manifests/sample/ovnchassis.yaml"
-    );
-    let text = std::fs::read_to_string(file).expect("the sample");
-    let mut sample: Value = serde_saphyr::from_str(&text).expect("YAML");
+fn sample_is_accepted_and_defaulted() {
+    let world = World::new("sample", Shape::default().without_northd());
+    let mut sample: Value = serde_saphyr::from_str(SAMPLE).unwrap();
     sample["metadata"]["namespace"] = json!(world.namespace);
+
     let created = world
         .kube
         .create(OVN_CHASSIS, &world.namespace, sample.clone());
+
+    let spec = &created["spec"];
     for (field, value) in sample["spec"].as_object().unwrap() {
-        assert_eq!(
-            created["spec"][field], *value,
-            "{field} was changed or dropped"
-        );
+        assert_eq!(spec[field], *value, "{field} was changed or pruned");
     }
-    // What is left out is filled in, so that `kubectl get -o yaml` shows what holds.
-    assert_eq!(created["spec"]["encapType"], "geneve");
-    assert_eq!(created["spec"]["remoteProbeIntervalMs"], 60_000);
-    assert_eq!(created["spec"]["datapathType"], "system");
-    assert_eq!(created["spec"]["deletionPolicy"], "Orphan");
+    // Defaults are stored, so that `kubectl get -o yaml` shows the effective values.
+    assert_eq!(spec["encapType"], "geneve");
+    assert_eq!(spec["remoteProbeIntervalMs"], 60_000);
+    assert_eq!(spec["datapathType"], "system");
+    assert_eq!(spec["deletionPolicy"], "Orphan");
 }
