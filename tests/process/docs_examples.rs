@@ -1,23 +1,26 @@
-//! The commands of the documentation, as a reader copies them, each page from its beginning to its end.
+//! Runs the shell commands of the documentation, page by page, as a reader would.
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use crate::gateways::bind;
-use crate::scale::agents;
 use test_support::central::Shape;
 use test_support::control_plane::foreign_crd;
 use test_support::daemon::run;
 use test_support::kube_api::{CRD, DAEMON_SET, OVN_CHASSIS, POD};
 use test_support::world::World;
-use test_support::{binaries, runtime};
+use test_support::{binaries, repository_root, runtime};
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+use crate::gateways::bind;
+use crate::scale::agents;
 
-/// In the order in which one cluster lives through them.
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
+const SIMULATION_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The pages, in the order in which they run against one cluster.
 const PAGES: [&str; 8] = [
     "README.md",
     "docs/install.md",
@@ -32,176 +35,226 @@ const PAGES: [&str; 8] = [
 /// Pages whose commands run in the test module of the same name.
 const TESTED_SEPARATELY: [&str; 2] = ["docs/cobaltcore.md", "docs/maintenance.md"];
 
-/// How the lines begin that cannot run here.
-const LEFT_OUT: [&str; 5] = [
-    // They start the lab, or these tests.
+/// Prefixes of the lines that cannot run in this test.
+const SKIPPED_PREFIXES: [&str; 5] = [
+    // Starts the lab or these tests.
     "make ",
-    // It needs a registry. The lab builds its image from the same Dockerfile.
+    // Needs a registry. The lab builds its image from the same Dockerfile.
     "docker ",
-    // It needs a kubelet.
+    // Needs a kubelet.
     "kubectl logs ",
-    // They are for a node, not for this machine.
+    // These are meant for a node, not for the machine that runs the tests.
     "rm -r /var/lib/openvswitch",
     "reboot",
 ];
 
-/// What has to be said otherwise here.
-const CHANGED: [(&str, &str); 4] = [
-    // It needs a kubelet. The page has looked up the pod.
+/// Replacements that adapt a command to the test environment.
+const REPLACEMENTS: [(&str, &str); 4] = [
+    // Needs a kubelet, so only check that the page has found the pod.
     ("kubectl exec ", "test -n \"$pod\" # "),
-    // The API server of the tests has our objects already, as after an installation with kustomize.
+    // The API server already has our objects, as after an installation with kustomize.
     (
         "--create-namespace",
         "--create-namespace --take-ownership --force-conflicts",
     ),
-    // A reader takes one of the two ways to install.
+    // A reader installs with either Helm or kustomize, not both.
     (
         "kubectl apply --server-side",
         "kubectl apply --server-side --dry-run=server --force-conflicts",
     ),
-    // The tag that the controller has here.
+    // The tag that the controller is started with.
     ("ovn-chassis:0.2.0", "ovn-chassis:test"),
 ];
 
-/// Programs that a page may use. Any other is not found: what is meant for a node must not reach this machine.
-const PROGRAMS: [&str; 5] = ["chmod", "cut", "ln", "ovn-sbctl", "sha256sum"];
+/// The only system binaries in `PATH`, so that a command meant for a node cannot run by accident.
+const SYSTEM_BINARIES: [&str; 5] = ["chmod", "cut", "ln", "ovn-sbctl", "sha256sum"];
 
-/// The page's blocks in that language.
+/// Returns the contents of the page's fenced code blocks in `language`.
+#[deprecated(note = "read_code_blocks")]
 pub fn blocks(page: &str, language: &str) -> Vec<String> {
-    let page = std::fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
-    let start = format!("```{language}\n");
-    page.split(&start)
+    let markdown = std::fs::read_to_string(repository_root().join(page)).unwrap();
+    markdown
+        .split(&format!("```{language}\n"))
         .skip(1)
         .map(|rest| rest.split("```").next().unwrap().to_owned())
         .collect()
 }
 
-/// Gives the reader a home with the programs, and a checkout.
+/// Sets up the reader's home directory, with the binaries and a copy of the chart and manifests.
 pub fn prepare_home(world: &World) {
+    use std::os::unix::fs::symlink;
+
     let bin = world.folder.join(".local/bin");
     std::fs::create_dir_all(&bin).unwrap();
-    let link =
-        |program: &str, path: &Path| std::os::unix::fs::symlink(path, bin.join(program)).unwrap();
-    link("ovn-chassis", &binaries::ovn_chassis());
-    link("kubectl", &binaries::tool("kubectl"));
-    link("helm", &binaries::tool("helm"));
-    PROGRAMS
-        .iter()
-        .for_each(|program| link(program, &Path::new("/usr/bin").join(program)));
+    symlink(binaries::ovn_chassis(), bin.join("ovn-chassis")).unwrap();
+    for name in ["kubectl", "helm"] {
+        symlink(binaries::tool(name), bin.join(name)).unwrap();
+    }
+    for name in SYSTEM_BINARIES {
+        symlink(Path::new("/usr/bin").join(name), bin.join(name)).unwrap();
+    }
+
+    let sources = ["chart", "manifests"].map(|directory| repository_root().join(directory));
     let mut copy = Command::new("cp");
-    copy.arg("-r")
-        .args(["chart", "manifests"].map(|folder| Path::new(ROOT).join(folder)))
-        .arg(world.folder.path());
-    run(&mut copy, Duration::from_secs(10)).unwrap();
+    copy.arg("-r").args(sources).arg(world.folder.path());
+    run(&mut copy, COPY_TIMEOUT).unwrap();
 }
 
-/// Runs a block; what it prints.
+/// Runs `script` in the home directory from [`prepare_home`] and returns its output.
+#[deprecated(note = "run_script")]
 pub fn shell(world: &World, script: &str) -> Result<String, String> {
     let mut command = Command::new("/bin/bash");
     command
         .args(["-e", "-o", "pipefail", "-c", script])
-        .current_dir(world.folder.path());
-    command
+        .current_dir(world.folder.path())
         .env("HOME", world.folder.path())
-        .env("PATH", world.folder.join(".local/bin"));
-    command
+        .env("PATH", world.folder.join(".local/bin"))
         .env("KUBECONFIG", &world.lane.admin_kubeconfig)
         .env("OVN_SB_DB", world.central.southbound.sockets());
-    run(&mut command, Duration::from_secs(240))
+    run(&mut command, SCRIPT_TIMEOUT)
 }
 
-/// Runs `read` while the cluster does what a real one does by itself.
-pub fn with_nodes<T>(world: &World, nodes: &[&str], ports: &[&str], read: impl FnOnce() -> T) -> T {
-    let is_over = AtomicBool::new(false);
+/// Runs `test` while a thread simulates OVN for `ports` and the OVS DaemonSet for `nodes`.
+pub fn with_simulated_nodes<T>(
+    world: &World,
+    nodes: &[&str],
+    ports: &[&str],
+    test: impl FnOnce() -> T,
+) -> T {
+    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| play_the_nodes(world, nodes, ports, &is_over));
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(read));
-        is_over.store(true, Ordering::Relaxed);
+        scope.spawn(|| simulate_nodes(world, nodes, ports, &stop));
+        let result = std::panic::catch_unwind(AssertUnwindSafe(test));
+        stop.store(true, Ordering::Relaxed);
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-/// Each port is on its first choice. Pods come and end with their node's owner label, and run the image of their DaemonSet.
-fn play_the_nodes(world: &World, nodes: &[&str], ports: &[&str], is_over: &AtomicBool) {
-    let mut pods: Vec<Option<String>> = vec![None; nodes.len()];
-    let mut bound = vec![String::new(); ports.len()];
-    while !is_over.load(Ordering::Relaxed) {
-        for (port, last) in ports.iter().zip(&mut bound) {
-            let rows = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
-            let first = rows
-                .split_whitespace()
-                .next()
-                .and_then(|row| row.strip_prefix(port))
-                .unwrap_or_default();
-            let first = first.trim_start_matches(['-', '_']).to_owned();
-            if !first.is_empty() && first != *last {
-                bind(world, port, &first);
-                *last = first;
+fn simulate_nodes(world: &World, nodes: &[&str], ports: &[&str], stop: &AtomicBool) {
+    let mut pods = vec![None; nodes.len()];
+    let mut bindings = vec![String::new(); ports.len()];
+
+    while !stop.load(Ordering::Relaxed) {
+        for (port, bound_to) in ports.iter().zip(&mut bindings) {
+            let preferred = preferred_chassis(world, port);
+            if !preferred.is_empty() && preferred != *bound_to {
+                bind(world, port, &preferred);
+                *bound_to = preferred;
             }
         }
         for (node, pod) in nodes.iter().zip(&mut pods) {
-            match (world.owner_label(node), pod.take()) {
-                (None, Some(old)) => world.end_pod(&old),
-                (None, None) => {}
-                (Some(_), old) => {
-                    let name = old.unwrap_or_else(|| world.add_daemon_pod(node, "ovs"));
-                    let set = world.kube.get(
-                        DAEMON_SET,
-                        &world.namespace,
-                        &format!("{}-ovs", world.chassis),
-                    );
-                    let image = set.map(|set| {
-                        set["spec"]["template"]["spec"]["containers"][0]["image"].clone()
-                    });
-                    let patch = json!([{"op": "replace", "path": "/spec/containers/0/image", "value": image}]);
-                    let path = POD.path(&world.namespace, &name);
-                    world
-                        .kube
-                        .request("PATCH", &path, "application/json-patch+json", Some(&patch))
-                        .unwrap();
-                    *pod = Some(name);
-                }
-            }
+            *pod = sync_pod(world, node, pod.take());
         }
-        std::thread::sleep(Duration::from_millis(300));
+        std::thread::sleep(SIMULATION_INTERVAL);
     }
 }
 
-/// The block with names of this world in place of those that a reader has to replace.
-fn fill_in(block: &str, names: &[(&str, &str)]) -> String {
-    let words = block.split_inclusive(|c: char| !c.is_ascii_uppercase() && c != '_');
-    let fill = |word: &str| match names.iter().find(|(name, _)| *name == word.trim_end()) {
-        Some((name, value)) => word.replace(name, value),
-        None => word.to_owned(),
-    };
-    words.map(fill).collect()
+/// Returns the chassis with the highest priority for `port`, or an empty string if it has none.
+fn preferred_chassis(world: &World, port: &str) -> String {
+    let rows = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
+    let row_name = rows.split_whitespace().next().unwrap_or_default();
+    let suffix = row_name.strip_prefix(port).unwrap_or_default();
+    suffix.trim_start_matches(['-', '_']).to_owned()
+}
+
+/// Keeps a pod with the DaemonSet's current image on `node` while that has the owner label.
+/// Returns the name of the pod.
+fn sync_pod(world: &World, node: &str, pod: Option<String>) -> Option<String> {
+    if world.owner_label(node).is_none() {
+        if let Some(pod) = pod {
+            world.end_pod(&pod);
+        }
+        return None;
+    }
+
+    let pod = pod.unwrap_or_else(|| world.add_daemon_pod(node, "ovs"));
+    let name = format!("{}-ovs", world.chassis);
+    let daemon_set = world
+        .kube
+        .get(DAEMON_SET, &world.namespace, &name)
+        .unwrap_or_default();
+    let image = &daemon_set["spec"]["template"]["spec"]["containers"][0]["image"];
+    let patch = json!([{"op": "replace", "path": "/spec/containers/0/image", "value": image}]);
+    let path = POD.path(&world.namespace, &pod);
+    world
+        .kube
+        .request("PATCH", &path, "application/json-patch+json", Some(&patch))
+        .unwrap();
+    Some(pod)
+}
+
+/// Turns a code block into a script that can run here, filling in upper-case `placeholders`.
+fn adapt_block(block: &str, placeholders: &[(&str, &str)]) -> String {
+    let lines: Vec<_> = block
+        .lines()
+        .filter(|line| {
+            !SKIPPED_PREFIXES
+                .iter()
+                .any(|prefix| line.starts_with(prefix))
+        })
+        .collect();
+    let text = lines.join("\n");
+
+    let mut script = String::new();
+    for word in text.split_inclusive(|c: char| !c.is_ascii_uppercase() && c != '_') {
+        match placeholders
+            .iter()
+            .find(|(name, _)| *name == word.trim_end())
+        {
+            Some((name, value)) => script.push_str(&word.replace(name, value)),
+            None => script.push_str(word),
+        }
+    }
+    for (from, to) in REPLACEMENTS {
+        script = script.replace(from, to);
+    }
+    script
+}
+
+/// Runs all shell blocks of [`PAGES`] and returns their output. Panics at the end if any failed.
+fn run_pages(world: &World, placeholders: &[(&str, &str)]) -> String {
+    let mut outputs = Vec::new();
+    let mut errors = Vec::new();
+    for page in PAGES {
+        for block in blocks(page, "sh") {
+            match shell(world, &adapt_block(&block, placeholders)) {
+                Ok(output) => outputs.push(output),
+                Err(error) => errors.push(format!("{page}: {error}")),
+            }
+        }
+    }
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    outputs.join("\n")
+}
+
+#[track_caller]
+fn kubectl(world: &World, arguments: &str) -> String {
+    let arguments: Vec<_> = arguments.split(' ').collect();
+    world.lane.kubectl(&arguments).unwrap()
 }
 
 #[test]
-fn the_commands_of_all_pages_work_one_after_the_other() {
+fn commands_run_in_order() {
     let mut world = World::as_in_the_guide(Shape::default().without_northd());
-    // Helm owns our objects from here on.
+    // Helm takes ownership of our objects, so no other test can reuse this API server.
     world.lane.is_spent = true;
     prepare_home(&world);
-    std::fs::create_dir(world.folder.join("overlay")).unwrap();
-    std::fs::write(
-        world.folder.join("overlay/kustomization.yaml"),
-        &blocks("docs/install.md", "yaml")[0],
-    )
-    .unwrap();
+    let overlay = world.folder.join("overlay");
+    std::fs::create_dir(&overlay).unwrap();
+    let kustomization = &blocks("docs/install.md", "yaml")[0];
+    std::fs::write(overlay.join("kustomization.yaml"), kustomization).unwrap();
     for kind in ["PodMonitor", "PrometheusRule"] {
-        world
-            .kube
-            .create(CRD, "", foreign_crd("monitoring.coreos.com", "v1", kind));
+        let crd = foreign_crd("monitoring.coreos.com", "v1", kind);
+        world.kube.create(CRD, "", crd);
     }
     world.create_node_object("node-a", false, false);
     world.create_node_object("node-b", true, false);
     world.central.seed_chassis(&["leftover"]);
     world.start_controller(&[], &[]);
-    let agents = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
+    let agent_task = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
 
     let job = world.job_name("chassis-del", "node-a");
-    let names = [
+    let placeholders = [
         ("NODE", "node-b"),
         ("NAMESPACE", "openstack"),
         ("CHASSIS", "controlplane-chassis"),
@@ -209,88 +262,78 @@ fn the_commands_of_all_pages_work_one_after_the_other() {
         ("SYSTEM_ID", "leftover"),
         ("ID", "leftover"),
     ];
-    let run = |(page, block): &(&str, String)| {
-        let lines = block
-            .lines()
-            .filter(|line| !LEFT_OUT.iter().any(|start| line.starts_with(start)));
-        let script = fill_in(&lines.collect::<Vec<_>>().join("\n"), &names);
-        let script = CHANGED
-            .iter()
-            .fold(script, |script, (old, new)| script.replace(old, new));
-        shell(&world, &script).map_err(|error| format!("{page}: {error}"))
-    };
-    let all = PAGES
-        .iter()
-        .flat_map(|page| blocks(page, "sh").into_iter().map(|block| (*page, block)));
-    let all: Vec<_> = all.collect();
-    let results: Vec<_> = with_nodes(&world, &["node-a", "node-b"], &[], || {
-        all.iter().map(run).collect()
+    let output = with_simulated_nodes(&world, &["node-a", "node-b"], &[], || {
+        run_pages(&world, &placeholders)
     });
-    agents.abort();
-    let failed: Vec<_> = results
-        .iter()
-        .filter_map(|result| result.as_ref().err())
-        .map(String::as_str)
-        .collect();
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
-    let all = results.into_iter().flatten().collect::<Vec<_>>().join("\n");
-    for words in [
+    agent_task.abort();
+
+    for expected in [
         "node/node-a drained",
         "node/node-a undrained",
         "2 of 2 nodes ready",
     ] {
-        assert!(all.contains(words), "{words:?} is not in {all}");
+        assert!(output.contains(expected), "{expected:?} is not in {output}");
     }
-    assert!(world.chassis_node("node-a").is_none() && world.central.chassis_names().is_empty());
-    assert_eq!(
-        world.chassis_node("node-b").unwrap()["spec"]["overwriteSettings"],
-        true
+    assert_eq!(world.chassis_node("node-a"), None);
+    assert!(world.central.chassis_names().is_empty());
+    let node_b = world.chassis_node("node-b").unwrap();
+    assert_eq!(node_b["spec"]["overwriteSettings"], true);
+
+    let image_path = "jsonpath={.items[0].spec.template.spec.containers[0].image}";
+    let image = kubectl(
+        &world,
+        &format!("get deployment -n ovn-chassis-system -o {image_path}"),
     );
-    let kubectl = |words: &str| {
-        world
-            .lane
-            .kubectl(&words.split(' ').collect::<Vec<_>>())
-            .unwrap()
-    };
-    let image = "jsonpath={.items[0].spec.template.spec.containers[0].image}";
-    let image = kubectl(&format!("get deployment -n ovn-chassis-system -o {image}"));
     assert_eq!(
         image,
         concat!("registry.example/ovn-chassis:", env!("CARGO_PKG_VERSION"))
     );
-    let monitors =
-        kubectl("get podmonitor,prometheusrule -A -l release=kube-prometheus-stack -o name");
+    let monitors = kubectl(
+        &world,
+        "get podmonitor,prometheusrule -A -l release=kube-prometheus-stack -o name",
+    );
     assert_eq!(monitors.lines().count(), 2, "{monitors}");
-    kubectl("auth can-i create ovnchassis -n openstack --as=a --as-group=network-admins");
+    // Exits with a non-zero status if the answer is no.
+    kubectl(
+        &world,
+        "auth can-i create ovnchassis -n openstack --as=a --as-group=network-admins",
+    );
 }
 
 #[test]
-fn no_page_is_forgotten_and_no_exception_is_without_need() {
-    let all = PAGES.map(|page| blocks(page, "sh").concat()).concat();
-    for start in LEFT_OUT {
+fn exceptions_are_still_needed() {
+    let commands = PAGES.map(|page| blocks(page, "sh").concat()).concat();
+    for prefix in SKIPPED_PREFIXES {
         assert!(
-            all.lines().any(|line| line.starts_with(start)),
-            "no page has {start:?} any more"
+            commands.lines().any(|line| line.starts_with(prefix)),
+            "no page uses {prefix:?}"
         );
     }
-    for (old, _) in CHANGED {
-        assert!(all.contains(old), "no page has {old:?} any more");
+    for (from, _) in REPLACEMENTS {
+        assert!(commands.contains(from), "no page uses {from:?}");
     }
-    let build = std::fs::read_to_string(Path::new(ROOT).join("tests/lab/build-image")).unwrap();
+
+    let script = std::fs::read_to_string(repository_root().join("tests/lab/build-image")).unwrap();
     assert!(
-        build.contains("-f Dockerfile ."),
+        script.contains("-f Dockerfile ."),
         "the lab does not build the Dockerfile"
     );
-    for file in std::fs::read_dir(Path::new(ROOT).join("docs")).unwrap() {
-        let page = format!("docs/{}", file.unwrap().file_name().to_str().unwrap());
-        if page.ends_with(".md")
-            && !TESTED_SEPARATELY.contains(&page.as_str())
-            && !PAGES.contains(&page.as_str())
-        {
-            // Pages for developers.
-            let is_make = |block: &String| block.lines().all(|line| line.contains("make "));
+}
+
+#[test]
+fn every_page_is_tested() {
+    for entry in std::fs::read_dir(repository_root().join("docs")).unwrap() {
+        let page = format!("docs/{}", entry.unwrap().file_name().to_str().unwrap());
+        let is_tested =
+            PAGES.contains(&page.as_str()) || TESTED_SEPARATELY.contains(&page.as_str());
+        if is_tested || !page.ends_with(".md") {
+            continue;
+        }
+
+        // The remaining pages are for developers and may only call make.
+        for block in blocks(&page, "sh") {
             assert!(
-                blocks(&page, "sh").iter().all(is_make),
+                block.lines().all(|line| line.contains("make ")),
                 "no test runs the commands of {page}"
             );
         }
@@ -298,27 +341,25 @@ fn no_page_is_forgotten_and_no_exception_is_without_need() {
 }
 
 #[test]
-fn the_api_server_takes_the_settings_that_the_pages_show() {
+fn spec_snippets_are_valid() {
     let world = World::as_in_the_guide(Shape::default().without_northd());
     world.create_chassis(json!({}));
-    let path = format!(
-        "{}?dryRun=All&fieldValidation=Strict",
-        OVN_CHASSIS.path(&world.namespace, &world.chassis)
-    );
-    let all = ["docs/settings.md", "docs/security.md"]
-        .map(|page| blocks(page, "yaml"))
-        .concat();
-    let settings: Vec<_> = all
-        .iter()
+    let path = OVN_CHASSIS.path(&world.namespace, &world.chassis);
+    let url = format!("{path}?dryRun=All&fieldValidation=Strict");
+
+    let snippets: Vec<_> = ["docs/settings.md", "docs/security.md"]
+        .into_iter()
+        .flat_map(|page| blocks(page, "yaml"))
         .filter(|block| block.starts_with("spec:"))
         .collect();
-    assert!(settings.len() > 4, "{settings:?}");
-    for block in settings {
-        let patch: Value = serde_saphyr::from_str(block).unwrap();
-        let answer =
+    assert!(snippets.len() > 4, "{snippets:?}");
+
+    for snippet in snippets {
+        let patch: Value = serde_saphyr::from_str(&snippet).unwrap();
+        let result =
             world
                 .kube
-                .request("PATCH", &path, "application/merge-patch+json", Some(&patch));
-        answer.unwrap_or_else(|refused| panic!("{refused}: {block}"));
+                .request("PATCH", &url, "application/merge-patch+json", Some(&patch));
+        result.unwrap_or_else(|error| panic!("{error}: {snippet}"));
     }
 }

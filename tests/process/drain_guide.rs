@@ -1,194 +1,205 @@
-//! Row 2 at process level: the commands that our users type today, with the names they use, against our controller and a real agent.
+//! Runs the kubectl commands of the drain guide against the controller and a real agent.
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-
 use test_support::central::Shape;
 use test_support::daemon::run;
 use test_support::world::{SOON, World, hash8};
-use test_support::{binaries, until};
+use test_support::{binaries, until, until_true};
 
-/// Runs shell commands as a user would type them, each failing the whole (`bash -e`); what they print.
-fn shell(world: &World, script: &str) -> String {
-    let folder = binaries::tools_dir();
-    let path = format!(
-        "{}:{}",
-        folder.display(),
-        std::env::var("PATH").unwrap_or_default()
-    );
+use crate::gateways::has_gateway_flag;
+
+const NODE: &str = "guide-a";
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(90);
+
+const FIND_NODE: &str = r#"
+unset NODE HASH
+NODE="$(kubectl get nodes -l openstack.c5c3.io/chassis=true \
+  -o jsonpath='{.items[0].metadata.name}')"
+HASH="$(printf '%s' "$NODE" | sha256sum | cut -c1-8)"
+echo "$NODE -> $HASH"
+"#;
+
+const EVACUATE: &str = r#"
+kubectl label node "$NODE" openstack.c5c3.io/gateway-
+kubectl wait --for=create -n openstack "job/controlplane-chassis-evacuate-${HASH}" --timeout=30s
+kubectl wait --for=condition=complete -n openstack \
+  "job/controlplane-chassis-apply-${HASH}" --timeout=5m
+kubectl wait --for=condition=complete -n openstack \
+  "job/controlplane-chassis-evacuate-${HASH}" --timeout=5m
+"#;
+
+const SHOW_GATEWAY_STATUS: &str = r#"
+echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack \
+  -o jsonpath='{.status.nodes[0].gatewayEvacuated} {.status.nodes[0].gateway}')]"
+"#;
+
+const REMOVE_CHASSIS_LABEL: &str = r#"
+kubectl label node "$NODE" openstack.c5c3.io/chassis-
+kubectl wait --for=jsonpath='{.spec.role}'=None -n openstack ovnchassisnode/"$NODE" --timeout=30s
+"#;
+
+const SHOW_CONFIG_MAP_ENTRY: &str = r#"
+echo "[$(kubectl get configmap controlplane-chassis-nodes -n openstack \
+  -o jsonpath="{.data['$NODE']}")]"
+"#;
+
+const WAIT_FOR_DEREGISTRATION: &str = r#"
+kubectl wait --for=condition=complete -n openstack \
+  "job/controlplane-chassis-chassis-del-${HASH}" --timeout=5m
+echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack \
+  -o jsonpath='{.status.nodes} {.status.desiredNumberScheduled}')]"
+"#;
+
+const WAIT_FOR_IDLE: &str = r#"
+REASON='{.status.conditions[?(@.type=="MaintenanceReady")].reason}'
+kubectl wait --for=jsonpath="$REASON"=MaintenanceIdle -n openstack \
+  ovnchassis/controlplane-chassis --timeout=30s
+echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack -o jsonpath="$REASON")]"
+"#;
+
+const WAIT_FOR_FAILURE: &str = r#"
+kubectl label node "$NODE" openstack.c5c3.io/gateway-
+kubectl wait --for=create -n openstack "job/controlplane-chassis-evacuate-${HASH}" --timeout=30s
+kubectl wait --for=condition=failed -n openstack \
+  "job/controlplane-chassis-evacuate-${HASH}" --timeout=1m
+"#;
+
+const SHOW_EVENTS: &str =
+    "kubectl get events -n openstack --field-selector reason=ChassisMaintenanceJobFailed";
+
+const RETRY: &str = r#"
+kubectl delete job -n openstack "controlplane-chassis-evacuate-${HASH}"
+kubectl wait --for=create -n openstack "job/controlplane-chassis-evacuate-${HASH}" --timeout=30s
+kubectl wait --for=condition=complete -n openstack \
+  "job/controlplane-chassis-evacuate-${HASH}" --timeout=1m
+"#;
+
+/// Runs `script` with `$NODE` and `$HASH` set, and returns its output. Panics if a command fails.
+#[track_caller]
+fn run_step(world: &World, script: &str) -> String {
+    let inherited_path = std::env::var("PATH").unwrap_or_default();
+    let path = format!("{}:{inherited_path}", binaries::tools_dir().display());
     let mut command = Command::new("bash");
     command
         .args(["-e", "-o", "pipefail", "-c", script])
         .env("PATH", path)
-        .env("KUBECONFIG", &world.lane.admin_kubeconfig);
-    run(
-        command.env("HOME", world.folder.path()),
-        Duration::from_secs(90),
-    )
-    .unwrap_or_else(|e| panic!("{e}"))
+        .env("HOME", world.folder.path())
+        .env("KUBECONFIG", &world.lane.admin_kubeconfig)
+        .env("NODE", NODE)
+        .env("HASH", hash8(NODE));
+    run(&mut command, SCRIPT_TIMEOUT).unwrap_or_else(|error| panic!("{error}"))
 }
 
-const FIND_NODE: &str = r#"NODE="$(kubectl get nodes -l openstack.c5c3.io/chassis=true -o jsonpath='{.items[0].metadata.name}')"
-HASH="$(printf '%s' "$NODE" | sha256sum | cut -c1-8)"
-echo "$NODE -> $HASH""#;
+#[track_caller]
+fn assert_last_line(world: &World, script: &str, expected: &str) {
+    let output = run_step(world, script);
+    assert_eq!(output.lines().last(), Some(expected), "{output}");
+}
 
-fn guide_world(gateway_only_one: bool) -> World {
+/// Starts a world with the guide's names and one gateway. Returns it with the node's system ID.
+fn guide_world(controller_arguments: &[&str]) -> (World, String) {
     let mut world = World::as_in_the_guide(Shape::default());
     world.create_chassis(json!({}));
-    world.add_node("guide-a", true, true);
-    world.start_controller(&[], &[]);
-    world.start_agent("guide-a");
-    world.wait_applied("guide-a");
-    let node = world.recorded_system_id("guide-a");
-    let others: &[(&str, u32)] = if gateway_only_one {
-        &[]
-    } else {
-        &[("foreign", 1)]
-    };
-    world.seed_gateway_ports("lr0", 2, &[&[(node.as_str(), 5)], others].concat());
-    world.seed_ha_group("lr0", "group0", &[&[(node.as_str(), 5)], others].concat());
-    world
+    world.add_node(NODE, true, true);
+    world.start_controller(controller_arguments, &[]);
+    world.start_agent(NODE);
+    world.wait_applied(NODE);
+    let id = world.recorded_system_id(NODE);
+    (world, id)
 }
 
-fn walk_through(gateway_only_one: bool) {
-    let mut world = guide_world(gateway_only_one);
-    let central = &world.central;
-    let id = world.recorded_system_id("guide-a");
-    world
-        .nodes
-        .get_mut("guide-a")
-        .unwrap()
-        .start_ovn_controller(central);
-    until("the chassis row", SOON, || {
-        if world.central.chassis_names() == [id.clone()] {
-            Ok(())
-        } else {
-            Err("not yet")
-        }
+/// Drains and removes a gateway that shares its three ports with `other_gateways`.
+fn follow_guide(other_gateways: &[(&str, u32)]) {
+    let (mut world, id) = guide_world(&[]);
+    let mut gateways = vec![(id.as_str(), 5)];
+    gateways.extend(other_gateways);
+    world.seed_gateway_ports("lr0", 2, &gateways);
+    world.seed_ha_group("lr0", "group0", &gateways);
+    let node = world.nodes.get_mut(NODE).unwrap();
+    node.start_ovn_controller(&world.central);
+    until_true("the chassis to register", SOON, || {
+        world.central.chassis_names() == [id.as_str()]
     });
-    // One pod of each DaemonSet, which ends when the test lets it, as pods take their time on a real node.
-    let pods = ["ovs", "ovn-controller"].map(|s| world.add_daemon_pod("guide-a", s));
+    let pods = ["ovs", "ovn-controller"].map(|component| world.add_daemon_pod(NODE, component));
 
-    let printed = shell(&world, FIND_NODE);
-    assert_eq!(printed.trim(), format!("guide-a -> {}", hash8("guide-a")));
+    let output = run_step(&world, FIND_NODE);
+    assert_eq!(output.trim(), format!("{NODE} -> {}", hash8(NODE)));
 
-    let printed = shell(
-        &world,
-        &format!(
-            r#"{FIND_NODE}
-kubectl label node "$NODE" openstack.c5c3.io/gateway-
-kubectl wait --for=create -n openstack "job/controlplane-chassis-evacuate-${{HASH}}" --timeout=30s
-kubectl wait --for=condition=complete -n openstack "job/controlplane-chassis-apply-${{HASH}}" --timeout=5m
-kubectl wait --for=condition=complete -n openstack "job/controlplane-chassis-evacuate-${{HASH}}" --timeout=5m
-echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack -o jsonpath='{{.status.nodes[0].gatewayEvacuated}} {{.status.nodes[0].gateway}}')]""#
-        ),
-    );
-    assert_eq!(printed.lines().last(), Some("[true ]"), "{printed}");
+    run_step(&world, EVACUATE);
+    assert_last_line(&world, SHOW_GATEWAY_STATUS, "[true ]");
     let rows = world.central.gateway_rows();
     assert!(!rows.contains(&id), "{rows:?}");
-    assert_eq!(rows.len(), if gateway_only_one { 0 } else { 3 });
-    assert!(
-        !world
-            .node("guide-a")
-            .external_id("ovn-cms-options")
-            .contains("enable-chassis-as-gw")
-    );
+    assert_eq!(rows.len(), 3 * other_gateways.len());
+    assert!(!has_gateway_flag(&world, NODE));
 
-    let printed = shell(
-        &world,
-        r#"NODE=guide-a
-kubectl label node "$NODE" openstack.c5c3.io/chassis-
-kubectl wait --for=jsonpath='{.spec.role}'=None -n openstack ovnchassisnode/"$NODE" --timeout=30s >/dev/null
-for _ in $(seq 50); do kubectl get configmap controlplane-chassis-nodes -n openstack -o jsonpath="{.data['$NODE']}" | grep -q LEAVING && break; sleep 0.1; done
-echo "[$(kubectl get configmap controlplane-chassis-nodes -n openstack -o jsonpath="{.data['$NODE']}")]""#,
-    );
-    assert!(printed.trim_end().ends_with("LEAVING=true]"), "{printed}");
-    assert!(printed.contains(&format!("SYSTEM_ID={id}")), "{printed}");
+    run_step(&world, REMOVE_CHASSIS_LABEL);
+    let entry = until("the ConfigMap to mark the node as leaving", SOON, || {
+        let entry = run_step(&world, SHOW_CONFIG_MAP_ENTRY);
+        if entry.trim_end().ends_with("LEAVING=true]") {
+            Ok(entry)
+        } else {
+            Err(entry)
+        }
+    });
+    assert!(entry.contains(&format!("SYSTEM_ID={id}")), "{entry}");
     assert_eq!(
         world.central.chassis_names(),
         [id.as_str()],
-        "the registration stays while pods run"
+        "the chassis must stay registered while its pods run"
     );
 
-    // The node's kubelet at work: the label is gone, so the daemons stop and the pods end.
-    until("our label to leave the node", SOON, || {
-        world.owner_label("guide-a").map_or(Ok(()), Err)
+    // Act as the kubelet: without the owner label, the daemons stop and the pods terminate.
+    until("the owner label to be removed", SOON, || {
+        world.owner_label(NODE).map_or(Ok(()), Err)
     });
-    world.node_mut("guide-a").stop_ovn_controller();
+    world.node_mut(NODE).stop_ovn_controller();
     for pod in &pods {
         world.end_pod(pod);
     }
-    let printed = shell(
-        &world,
-        r#"HASH="$(printf '%s' guide-a | sha256sum | cut -c1-8)"
-kubectl wait --for=condition=complete -n openstack "job/controlplane-chassis-chassis-del-${HASH}" --timeout=5m
-echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack -o jsonpath='{.status.nodes} {.status.desiredNumberScheduled}')]"
-echo "[$(kubectl get configmap controlplane-chassis-nodes -n openstack -o jsonpath="{.data['guide-a']}")]"
-kubectl wait --for=jsonpath='{.status.conditions[?(@.type=="MaintenanceReady")].reason}'=MaintenanceIdle -n openstack ovnchassis/controlplane-chassis --timeout=30s >/dev/null
-echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack -o jsonpath='{.status.conditions[?(@.type=="MaintenanceReady")].reason}')]""#,
-    );
-    let last: Vec<&str> = printed.lines().rev().take(3).collect();
-    assert_eq!(last, ["[MaintenanceIdle]", "[]", "[ 0]"], "{printed}");
+
+    assert_last_line(&world, WAIT_FOR_DEREGISTRATION, "[ 0]");
+    assert_last_line(&world, SHOW_CONFIG_MAP_ENTRY, "[]");
+    assert_last_line(&world, WAIT_FOR_IDLE, "[MaintenanceIdle]");
     for table in ["chassis", "chassis_private", "encap"] {
         assert!(world.central.southbound_names(table).is_empty(), "{table}");
     }
 }
 
 #[test]
-fn row02_the_guides_commands_print_what_the_guide_says() {
-    walk_through(false);
+fn drains_one_of_two_gateways() {
+    follow_guide(&[("foreign", 1)]);
 }
 
 #[test]
-fn row02_the_guides_commands_on_one_node_that_is_the_only_gateway() {
-    walk_through(true);
+fn drains_the_only_gateway() {
+    follow_guide(&[]);
 }
 
 #[test]
-fn row02_the_guides_failure_section() {
-    let mut world = World::as_in_the_guide(Shape::default());
-    world.create_chassis(json!({}));
-    world.add_node("guide-f", true, true);
-    world.start_controller(&["--job-deadline-seconds", "8"], &[]);
-    world.start_agent("guide-f");
-    world.wait_applied("guide-f");
-    let id = world.recorded_system_id("guide-f");
+fn retries_a_failed_job() {
+    let (world, id) = guide_world(&["--job-deadline-seconds", "8"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
+    let job = world.job_name("evacuate", NODE);
 
     world.central.northbound.members[0].daemon.pause();
-    let printed = shell(
-        &world,
-        r#"kubectl label node guide-f openstack.c5c3.io/gateway-
-HASH="$(printf '%s' guide-f | sha256sum | cut -c1-8)"
-kubectl wait --for=create -n openstack "job/controlplane-chassis-evacuate-${HASH}" --timeout=30s
-kubectl wait --for=condition=failed -n openstack "job/controlplane-chassis-evacuate-${HASH}" --timeout=1m
-for _ in $(seq 50); do kubectl get events -n openstack --field-selector reason=ChassisMaintenanceJobFailed 2>/dev/null | grep -q Job && break; sleep 0.1; done
-kubectl get events -n openstack --field-selector reason=ChassisMaintenanceJobFailed"#,
-    );
-    assert!(
-        printed.contains(&world.job_name("evacuate", "guide-f")),
-        "{printed}"
-    );
+    run_step(&world, WAIT_FOR_FAILURE);
+    until("an event that names the Job", SOON, || {
+        let events = run_step(&world, SHOW_EVENTS);
+        if events.contains(&job) {
+            Ok(())
+        } else {
+            Err(events)
+        }
+    });
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
-    let message = condition["message"].as_str().unwrap_or_default();
-    for words in [
-        "evacuate",
-        &world.job_name("evacuate", "guide-f"),
-        "guide-f",
-    ] {
-        assert!(message.contains(words), "{words:?} is not in {message:?}");
-    }
+    let message = condition["message"].as_str().unwrap();
+    assert!(message.contains(&job), "{message}");
+    assert!(message.contains(NODE), "{message}");
 
     world.central.northbound.members[0].daemon.resume();
-    let printed = shell(
-        &world,
-        r#"HASH="$(printf '%s' guide-f | sha256sum | cut -c1-8)"
-kubectl delete job -n openstack "controlplane-chassis-evacuate-${HASH}"
-kubectl wait --for=create -n openstack "job/controlplane-chassis-evacuate-${HASH}" --timeout=30s
-kubectl wait --for=condition=complete -n openstack "job/controlplane-chassis-evacuate-${HASH}" --timeout=1m
-echo "[$(kubectl get ovnchassis controlplane-chassis -n openstack -o jsonpath='{.status.nodes[0].gatewayEvacuated} {.status.nodes[0].gateway}')]""#,
-    );
-    assert_eq!(printed.lines().last(), Some("[true ]"), "{printed}");
+    run_step(&world, RETRY);
+    assert_last_line(&world, SHOW_GATEWAY_STATUS, "[true ]");
     assert!(world.central.gateway_rows().is_empty());
 }

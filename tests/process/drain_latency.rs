@@ -1,107 +1,109 @@
-//! Row 16: from the label's removal to `gatewayEvacuated: true`, measured over many drains. `make bench` runs it; nothing here asserts a time.
+//! Measures the time from removing the gateway label to `gatewayEvacuated: true`.
+//!
+//! `make bench` runs this benchmark. It reports latencies and asserts none.
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-
 use test_support::central::Shape;
 use test_support::kube_api::OVN_CHASSIS;
-use test_support::until;
-use test_support::world::{GATEWAY_LABEL, SOON, World, record_in};
+use test_support::repository_root;
+use test_support::world::{GATEWAY_LABEL, World, record_in};
+
+const NAME: &str = "label-to-evacuated";
+const NODE: &str = "bench-a";
+const PORTS: usize = 20;
+const DEFAULT_DRAINS: usize = 200;
+/// How long a removal of rows that the controller has already started gets to commit.
+const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 #[test]
-#[ignore = "a measurement: `make bench`"]
-fn bench_label_to_evacuated() {
-    let drains: usize = std::env::var("OVN_CHASSIS_DRAINS")
-        .ok()
-        .and_then(|v| v.parse().ok())
-        .unwrap_or(200);
-    let world = World::ready(
-        "bench",
-        Shape::raft().without_northd(),
-        &["bench-a"],
-        &["bench-a"],
-    );
-    let id = world.recorded_system_id("bench-a");
+#[ignore = "benchmark: run `make bench`"]
+fn label_to_evacuated() {
+    let drains = match std::env::var("OVN_CHASSIS_DRAINS") {
+        Ok(value) => value.parse().unwrap_or(DEFAULT_DRAINS),
+        Err(_) => DEFAULT_DRAINS,
+    };
+    let world = World::ready("bench", Shape::raft().without_northd(), &[NODE], &[NODE]);
+    let id = world.recorded_system_id(NODE);
     world.central.seed_chassis(&[&id, "foreign"]);
-    world.seed_gateway_ports("lr0", 20, &[(&id, 2), ("foreign", 1)]);
-    let restore: Vec<String> = (0..20)
-        .flat_map(|p| {
-            [
-                "--",
-                "lrp-set-gateway-chassis",
-                &format!("lr0-p{p}"),
-                &id,
-                "2",
-            ]
-            .map(str::to_owned)
-        })
-        .collect();
-    let restore: Vec<&str> = restore.iter().map(String::as_str).collect();
+    world.seed_gateway_ports("lr0", PORTS, &[(&id, 2), ("foreign", 1)]);
 
-    let mut seconds = Vec::with_capacity(drains);
+    let mut latencies = Vec::with_capacity(drains);
     for _ in 0..drains {
-        let version = world.chassis_object()["metadata"]["resourceVersion"]
-            .as_str()
-            .unwrap()
-            .parse()
-            .unwrap();
-        let started = Instant::now();
-        world.label("bench-a", &[(GATEWAY_LABEL, None)]);
-        // The recorder's watch is a reader like any other: the moment at which it is told counts, and no polling adds to it.
-        let shown = |o: &Value| {
-            record_in(o, "bench-a").is_some_and(|r| r["gatewayEvacuated"] == json!(true))
-        };
-        let at = world
-            .recorder
-            .wait_for("the evacuation", OVN_CHASSIS, version, shown)
-            .at;
-        seconds.push((at - started).as_secs_f64());
-        world.central.nbctl(&restore);
-        world.label("bench-a", &[(GATEWAY_LABEL, Some("true"))]);
-        until("the role to be back", SOON, || {
-            match world.record("bench-a") {
-                Some(record)
-                    if record["gateway"] == json!(true) && record["gatewayEvacuated"].is_null() =>
-                {
-                    Ok(())
-                }
-                other => Err(format!("{other:?}")),
-            }
-        });
-        world.wait_applied("bench-a");
-        std::thread::sleep(Duration::from_millis(20));
-        let rows = world
-            .central
-            .gateway_rows()
-            .iter()
-            .filter(|n| **n == id)
-            .count();
-        assert!(rows == 0 || rows == 20, "{rows} of 20 rows restored");
-        if rows == 0 {
-            world.central.nbctl(&restore);
-        }
+        latencies.push(measure_drain(&world));
+        restore_gateway(&world, &id);
     }
-    seconds.sort_by(f64::total_cmp);
-    let quantile =
-        |q: f64| seconds[((seconds.len() as f64 * q).ceil() as usize).clamp(1, seconds.len()) - 1];
-    let (p50, p99) = (quantile(0.50), quantile(0.99));
+
+    latencies.sort();
+    let p50 = percentile(&latencies, 50).as_secs_f64();
+    let p99 = percentile(&latencies, 99).as_secs_f64();
     println!("{:<24} {:>6} {:>9} {:>9}", "name", "n", "p50_s", "p99_s");
-    println!(
-        "{:<24} {drains:>6} {p50:>9.3} {p99:>9.3}",
-        "label-to-evacuated"
-    );
-    write_row(json!({"name": "label-to-evacuated", "n": drains, "p50_s": p50, "p99_s": p99}));
+    println!("{NAME:<24} {drains:>6} {p50:>9.3} {p99:>9.3}");
+    save_result(json!({"name": NAME, "n": drains, "p50_s": p50, "p99_s": p99}));
 }
 
-/// Puts one row into target/bench.json and keeps those of other measurements.
-fn write_row(row: Value) {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("target/bench.json");
-    let mut rows: Vec<Value> = std::fs::read(&path)
-        .ok()
-        .and_then(|b| serde_json::from_slice(&b).ok())
-        .unwrap_or_default();
-    rows.retain(|r| r["name"] != row["name"]);
-    rows.push(row);
+fn measure_drain(world: &World) -> Duration {
+    let chassis = world.chassis_object();
+    let version = chassis["metadata"]["resourceVersion"].as_str().unwrap();
+    let version = version.parse().unwrap();
+
+    let started = Instant::now();
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    // Use the arrival time of the watch event, so that polling adds nothing to the latency.
+    let evacuated = world
+        .recorder
+        .wait_for("the evacuation", OVN_CHASSIS, version, is_evacuated);
+    evacuated.at - started
+}
+
+fn is_evacuated(chassis: &Value) -> bool {
+    record_in(chassis, NODE).is_some_and(|record| record["gatewayEvacuated"] == true)
+}
+
+/// Makes the node a gateway of all ports again.
+fn restore_gateway(world: &World, id: &str) {
+    create_rows(world, id);
+    world.label(NODE, &[(GATEWAY_LABEL, Some("true"))]);
+    world.wait_gateway(NODE);
+
+    // The controller may have removed the rows again before it saw the label.
+    std::thread::sleep(COMMIT_DELAY);
+    let rows = world.central.gateway_rows();
+    match rows.iter().filter(|chassis| *chassis == id).count() {
+        PORTS => {}
+        0 => create_rows(world, id),
+        count => panic!("only {count} of {PORTS} rows are left"),
+    }
+}
+
+/// Creates a Gateway_Chassis row for each port, in one transaction.
+fn create_rows(world: &World, id: &str) {
+    let ports: Vec<_> = (0..PORTS).map(|index| format!("lr0-p{index}")).collect();
+    let arguments: Vec<_> = ports
+        .iter()
+        .flat_map(|port| ["--", "lrp-set-gateway-chassis", port, id, "2"])
+        .collect();
+    world.central.nbctl(&arguments);
+}
+
+/// Returns a percentile by the nearest-rank method.
+fn percentile(sorted: &[Duration], percent: usize) -> Duration {
+    let rank = (sorted.len() * percent).div_ceil(100);
+    sorted[rank - 1]
+}
+
+/// Replaces this benchmark's entry in target/bench.json and keeps the others.
+fn save_result(result: Value) {
+    let path = repository_root().join("target/bench.json");
+    let contents = std::fs::read(&path).unwrap_or_default();
+    let mut results: Vec<Value> = serde_json::from_slice(&contents).unwrap_or_default();
+    results.retain(|other| other["name"] != result["name"]);
+    results.push(result);
+
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-    std::fs::write(&path, serde_json::to_string_pretty(&rows).unwrap() + "\n").unwrap();
+    std::fs::write(
+        &path,
+        serde_json::to_string_pretty(&results).unwrap() + "\n",
+    )
+    .unwrap();
 }

@@ -1,172 +1,164 @@
-//! Nodes that were in use before they got the chassis label, and nodes whose addresses are not the obvious ones.
-use serde_json::json;
-
+//! Nodes that already had OVS settings when they were labeled, and the choice of tunnel address.
+use serde_json::{Value, json};
 use test_support::central::Shape;
-use test_support::kube_api::{self, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::kube_api::{self, NODE, OVN_CHASSIS_NODE};
 use test_support::until;
 use test_support::world::{SOON, World};
 
-/// A world with one node whose database holds this already.
-fn used(test: &str, node: &str, settings: &[&str], spec: serde_json::Value) -> World {
+use crate::gateways::patch_spec;
+
+const OVERWRITE_ANNOTATION: &str = "ovn.openstack.c5c3.io/overwrite-settings";
+
+/// Starts a world with one node whose Open_vSwitch table already has `external_ids`.
+fn world_with_existing_host(test: &str, node: &str, external_ids: &[&str], spec: Value) -> World {
     let mut world = World::new(test, Shape::default().without_northd());
     world.create_chassis(spec);
     world.add_node(node, true, false);
-    let pairs: Vec<String> = settings
-        .iter()
-        .map(|pair| format!("external_ids:{pair}"))
-        .collect();
-    let words: Vec<&str> = ["set", "open_vswitch", "."]
-        .into_iter()
-        .chain(pairs.iter().map(String::as_str))
-        .collect();
-    world.node(node).vsctl(&words);
+    for pair in external_ids {
+        let column = format!("external_ids:{pair}");
+        world
+            .node(node)
+            .vsctl(&["set", "open_vswitch", ".", &column]);
+    }
     world.start_controller(&[], &[]);
     world.start_agent(node);
     world
 }
 
-#[track_caller]
-fn wait_applied_says(world: &World, node: &str, words: &[&str]) -> String {
-    until("the condition Applied", SOON, || {
-        let object = world
-            .kube
-            .get(OVN_CHASSIS_NODE, &world.namespace, node)
-            .unwrap_or_default();
-        let shown = kube_api::show_condition(&object, "Applied");
-        if words.iter().all(|word| shown.contains(word)) {
-            Ok(shown)
-        } else {
-            Err(shown)
-        }
-    })
+/// Returns the node's `Applied` condition as `type=status/reason: message`.
+fn applied_condition(world: &World, node: &str) -> String {
+    let chassis_node = world.chassis_node(node).unwrap_or_default();
+    kube_api::show_condition(&chassis_node, "Applied")
 }
 
 #[track_caller]
-pub fn wait_external_id(world: &World, node: &str, key: &str, wanted: &str) {
-    until(&format!("{key} of {node}"), SOON, || {
-        let found = world.node(node).external_id(key);
-        if found == wanted {
+fn wait_for_applied_condition(world: &World, node: &str, fragments: &[&str]) {
+    until(
+        &format!("an Applied condition with {fragments:?}"),
+        SOON,
+        || {
+            let condition = applied_condition(world, node);
+            if fragments
+                .iter()
+                .all(|fragment| condition.contains(fragment))
+            {
+                Ok(())
+            } else {
+                Err(condition)
+            }
+        },
+    );
+}
+
+/// Waits until `external_ids:{key}` in the node's Open_vSwitch table is `expected`.
+#[track_caller]
+pub fn wait_external_id(world: &World, node: &str, key: &str, expected: &str) {
+    until(&format!("{key} of {node} to be {expected:?}"), SOON, || {
+        let actual = world.node(node).external_id(key);
+        if actual == expected {
             Ok(())
         } else {
-            Err(format!("{found:?} instead of {wanted:?}"))
+            Err(actual)
         }
     });
 }
 
+fn annotate_overwrite(world: &World, node: &str, value: Option<&str>) {
+    let patch = json!({"metadata": {"annotations": {OVERWRITE_ANNOTATION: value}}});
+    world.kube.merge(NODE, "", node, patch);
+}
+
+fn set_addresses(world: &World, node: &str, addresses: Value) {
+    let status = json!({"addresses": addresses});
+    world.kube.merge_status(NODE, "", node, status);
+}
+
 #[test]
-fn field58_settings_of_an_earlier_installation_stay_until_the_administrator_agrees() {
-    let node = "field58-a";
-    let settings = [
+fn overwriting_needs_annotation() {
+    let node = "existing-a";
+    let external_ids = [
         "system-id=earlier",
         "hostname=a.example",
         "ovn-encap-ip=10.20.0.12",
         "ovn-bridge-mappings=\"physnet9:br-nine\"",
     ];
-    let world = used("field58", node, &settings, json!({}));
-    let before = world.node(node).vsctl(&["list", "open_vswitch"]);
-    let differences = [
-        "SettingsDiffer",
-        "10.20.0.12",
-        "physnet9:br-nine",
-        "overwrite-settings",
-    ];
-    wait_applied_says(&world, node, &differences);
-    assert_eq!(world.node(node).vsctl(&["list", "open_vswitch"]), before);
+    let world = world_with_existing_host("existing", node, &external_ids, json!({}));
+    let host = world.node(node);
+    let original = host.vsctl(&["list", "open_vswitch"]);
 
-    // One is put into the specification, the administrator agrees to the others.
-    let mapping = json!([{"physicalNetwork": "physnet9", "bridge": "br-nine"}]);
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"bridgeMappings": mapping}}),
+    wait_for_applied_condition(
+        &world,
+        node,
+        &[
+            "SettingsDiffer",
+            "10.20.0.12",
+            "physnet9:br-nine",
+            "overwrite-settings",
+        ],
     );
-    until("one difference less", SOON, || {
-        let object = world
-            .kube
-            .get(OVN_CHASSIS_NODE, &world.namespace, node)
-            .unwrap_or_default();
-        let shown = kube_api::show_condition(&object, "Applied");
-        if shown.contains("10.20.0.12") && !shown.contains("br-nine") {
+    assert_eq!(host.vsctl(&["list", "open_vswitch"]), original);
+
+    // The administrator copies the bridge mapping into the spec.
+    let mapping = json!({"physicalNetwork": "physnet9", "bridge": "br-nine"});
+    patch_spec(&world, json!({"bridgeMappings": [mapping]}));
+    until("only the tunnel address to differ", SOON, || {
+        let condition = applied_condition(&world, node);
+        if condition.contains("10.20.0.12") && !condition.contains("br-nine") {
             Ok(())
         } else {
-            Err(shown)
+            Err(condition)
         }
     });
-    assert_eq!(world.node(node).external_id("ovn-encap-ip"), "10.20.0.12");
-    let agreed =
-        json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/overwrite-settings": "true"}}});
-    world.kube.merge(NODE, "", node, agreed);
-    world.wait_applied(node);
-    assert_eq!(
-        world.node(node).external_id("ovn-encap-ip"),
-        world.node(node).encap_ip
-    );
-    assert_eq!(world.node(node).system_id(), "earlier");
-    assert_eq!(world.node(node).external_id("hostname"), "a.example");
+    assert_eq!(host.external_id("ovn-encap-ip"), "10.20.0.12");
 
-    // From now on they are ours: a change needs no consent, also after the annotation is gone.
-    world.kube.merge(
-        NODE,
-        "",
-        node,
-        json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/overwrite-settings": null}}}),
-    );
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"encapType": "vxlan"}}),
-    );
+    // The rest may be overwritten.
+    annotate_overwrite(&world, node, Some("true"));
+    world.wait_applied(node);
+    assert_eq!(host.external_id("ovn-encap-ip"), host.encap_ip);
+    assert_eq!(host.system_id(), "earlier");
+    assert_eq!(host.external_id("hostname"), "a.example");
+
+    // The agent now owns the settings, so later changes need no annotation.
+    annotate_overwrite(&world, node, None);
+    patch_spec(&world, json!({"encapType": "vxlan"}));
     wait_external_id(&world, node, "ovn-encap-type", "vxlan");
 }
 
 #[test]
-fn field60_the_tunnel_address_follows_the_nodes_own() {
-    let node = "field60-a";
-    let world = used("field60", node, &["note=mine"], json!({}));
+fn encap_ip_follows_node_address() {
+    let node = "address-a";
+    let world = world_with_existing_host("address", node, &["note=mine"], json!({}));
+    let host = world.node(node);
     world.wait_applied(node);
-    assert_eq!(
-        world.node(node).external_id("ovn-encap-ip"),
-        world.node(node).encap_ip
-    );
+    assert_eq!(host.external_id("ovn-encap-ip"), host.encap_ip);
+
     for address in ["192.0.2.21", "2001:db8::21"] {
-        let addresses = json!([{"type": "Hostname", "address": node}, {"type": "InternalIP", "address": address}]);
-        world
-            .kube
-            .merge_status(NODE, "", node, json!({"addresses": addresses}));
+        let addresses = json!([
+            {"type": "Hostname", "address": node},
+            {"type": "InternalIP", "address": address},
+        ]);
+        set_addresses(&world, node, addresses);
         wait_external_id(&world, node, "ovn-encap-ip", address);
     }
-    // A Node that has none for a moment changes nothing.
-    world
-        .kube
-        .merge_status(NODE, "", node, json!({"addresses": []}));
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"encapType": "vxlan"}}),
-    );
+
+    // A Node without addresses keeps the last one. The later spec change shows that the agent has
+    // applied its settings again.
+    set_addresses(&world, node, json!([]));
+    patch_spec(&world, json!({"encapType": "vxlan"}));
     wait_external_id(&world, node, "ovn-encap-type", "vxlan");
-    assert_eq!(world.node(node).external_id("ovn-encap-ip"), "2001:db8::21");
+    assert_eq!(host.external_id("ovn-encap-ip"), "2001:db8::21");
 }
 
 #[test]
-fn field34_tunnels_use_the_address_inside_the_networks_that_are_named() {
-    let node = "field34-a";
-    let world = used(
-        "field34",
-        node,
-        &["note=mine"],
-        json!({"encapCIDRs": ["127.0.0.0/16"]}),
-    );
+fn encap_cidrs_select_address() {
+    let node = "cidrs-a";
+    let spec = json!({"encapCIDRs": ["127.0.0.0/16"]});
+    let world = world_with_existing_host("cidrs", node, &["note=mine"], spec);
     world.wait_applied(node);
     assert_eq!(world.node(node).external_id("ovn-encap-ip"), "127.0.0.1");
-    let networks = json!({"spec": {"encapCIDRs": ["198.51.100.0/24"]}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, networks);
-    wait_applied_says(
+
+    patch_spec(&world, json!({"encapCIDRs": ["198.51.100.0/24"]}));
+    wait_for_applied_condition(
         &world,
         node,
         &["Applied=False", "198.51.100.0/24", "127.0.0.1"],
@@ -174,13 +166,25 @@ fn field34_tunnels_use_the_address_inside_the_networks_that_are_named() {
     assert_eq!(world.node(node).external_id("ovn-encap-ip"), "127.0.0.1");
 }
 
+fn condition(type_: &str, reason: &str, message: &str) -> Value {
+    json!({
+        "type": type_,
+        "status": "True",
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    })
+}
+
 #[test]
-fn field42_a_report_that_is_too_long_is_refused_whatever_its_field() {
-    let node = "field42-a";
-    let world = World::ready("field42", Shape::default().without_northd(), &[node], &[]);
+fn oversized_status_is_rejected() {
+    let node = "oversized-a";
+    let world = World::ready("oversized", Shape::default().without_northd(), &[node], &[]);
     let long = "x".repeat(400_000);
-    let condition = |message: &str, reason: &str| json!({"type": "Applied", "status": "True", "reason": reason, "message": message, "lastTransitionTime": "2026-01-01T00:00:00Z"});
-    let many: Vec<_> = (0..5000).map(|n| json!({"type": format!("T{n}"), "status": "True", "reason": "R", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"})).collect();
+    let many: Vec<_> = (0..5000)
+        .map(|index| condition(&format!("T{index}"), "R", ""))
+        .collect();
+
     for status in [
         json!({"observed": {"systemID": long}}),
         json!({"observed": {"hostname": long}}),
@@ -189,23 +193,16 @@ fn field42_a_report_that_is_too_long_is_refused_whatever_its_field() {
         json!({"versions": {"ovs": long}}),
         json!({"appliedHash": long}),
         json!({"reportedBy": long}),
-        json!({"conditions": [condition(&long, "Applied")]}),
-        json!({"conditions": [condition("", &long)]}),
+        json!({"conditions": [condition("Applied", "Applied", &long)]}),
+        json!({"conditions": [condition("Applied", &long, "")]}),
         json!({"conditions": many}),
     ] {
-        let answer = world.kube.try_merge(
-            OVN_CHASSIS_NODE,
-            &world.namespace,
-            node,
-            "status",
-            &json!({"status": status}),
-        );
-        let refused = answer.expect_err("a report of 400,000 characters was taken");
-        assert_eq!(
-            refused.code,
-            422,
-            "{}",
-            &refused.message[..refused.message.len().min(300)]
-        );
+        let patch = json!({"status": status});
+        let result =
+            world
+                .kube
+                .try_merge(OVN_CHASSIS_NODE, &world.namespace, node, "status", &patch);
+        let error = result.expect_err("the API server accepted an oversized status");
+        assert_eq!(error.code, 422, "{:.300}", error.message);
     }
 }

@@ -1,72 +1,78 @@
-//! A DaemonSet that is not ours is left alone and named.
+//! A DaemonSet of another operator that has one of our names is reported and left untouched.
 use serde_json::{Value, json};
-
 use test_support::central::Shape;
 use test_support::kube_api::DAEMON_SET;
-use test_support::until;
 use test_support::world::{SOON, World};
+use test_support::{until, until_true};
 
-fn rolling(world: &World, suffix: &str) -> Value {
-    let name = format!("{}-{suffix}", world.chassis);
-    let set = world
+/// Returns the DaemonSet, or null if it does not exist.
+fn fetch_daemon_set(world: &World, name: &str) -> Value {
+    world
         .kube
-        .get(DAEMON_SET, &world.namespace, &name)
-        .unwrap_or(Value::Null);
-    set["spec"]["updateStrategy"]["rollingUpdate"].clone()
+        .get(DAEMON_SET, &world.namespace, name)
+        .unwrap_or_default()
+}
+
+/// Creates a DaemonSet that `chassis` owns, as if left by another operator with the same CRD.
+fn create_foreign_daemon_set(world: &World, name: &str, chassis: &Value) -> Value {
+    let labels = json!({"app": "foreign-ovs"});
+    let daemon_set = json!({
+        "metadata": {
+            "name": name,
+            "ownerReferences": [{
+                "apiVersion": "ovn.openstack.c5c3.io/v1alpha1",
+                "kind": "OVNChassis",
+                "name": world.chassis,
+                "uid": chassis["metadata"]["uid"],
+                "controller": true,
+            }],
+        },
+        "spec": {
+            "selector": {"matchLabels": labels},
+            "template": {
+                "metadata": {"labels": labels},
+                "spec": {"containers": [{"name": "ovsdb-server", "image": "none.example/ovs"}]},
+            },
+        },
+    });
+    world.kube.create(DAEMON_SET, &world.namespace, daemon_set)
 }
 
 #[test]
-fn a_daemon_set_of_another_operator_is_left_alone_and_named_until_it_is_gone() {
+fn is_reported_until_deleted() {
+    let node = "name-taken-a";
     let mut world = World::new("name-taken", Shape::default().without_northd());
     let chassis = world.create_chassis(json!({}));
-    // The same OVNChassis may own it: users come from an operator with the same kind.
     let name = format!("{}-ovs", world.chassis);
-    let owner = json!({"apiVersion": "ovn.openstack.c5c3.io/v1alpha1", "kind": "OVNChassis", "name": world.chassis, "uid": chassis["metadata"]["uid"], "controller": true});
-    let labels = json!({"app": "somebody-elses-ovs"});
-    let containers = json!([{"name": "ovsdb-server", "image": "none.example/ovs"}]);
-    let theirs = world.kube.create(
-        DAEMON_SET,
-        &world.namespace,
-        json!({
-            "metadata": {"name": name, "ownerReferences": [owner]},
-            "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": {"containers": containers}}},
-        }),
-    );
-    world.add_node("name-taken-a", true, false);
+    let foreign = create_foreign_daemon_set(&world, &name, &chassis);
+    world.add_node(node, true, false);
     world.start_controller(&[], &[]);
+
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
     let message = condition["message"].as_str().unwrap();
-    assert!(
-        message.contains(&name) && message.contains("--cascade=orphan"),
-        "{message}"
-    );
-    // The rest of the work goes on.
-    world.start_agent("name-taken-a");
-    world.wait_applied("name-taken-a");
-    until("the other DaemonSet", SOON, || {
-        if rolling(&world, "ovn-controller").is_null() {
-            Err("not there")
-        } else {
-            Ok(())
-        }
+    assert!(message.contains(&name), "{message}");
+    assert!(message.contains("--cascade=orphan"), "{message}");
+
+    // Everything else is still reconciled.
+    world.start_agent(node);
+    world.wait_applied(node);
+    until_true("the ovn-controller DaemonSet", SOON, || {
+        let daemon_set = fetch_daemon_set(&world, &format!("{}-ovn-controller", world.chassis));
+        daemon_set["spec"]["updateStrategy"]["rollingUpdate"].is_object()
     });
-    let now = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
     assert_eq!(
-        now["metadata"]["resourceVersion"], theirs["metadata"]["resourceVersion"],
-        "left alone"
+        fetch_daemon_set(&world, &name)["metadata"]["resourceVersion"],
+        foreign["metadata"]["resourceVersion"]
     );
 
     world.kube.delete(DAEMON_SET, &world.namespace, &name);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
     until("our own DaemonSet", SOON, || {
-        let set = world
-            .kube
-            .get(DAEMON_SET, &world.namespace, &name)
-            .ok_or_else(|| "none".to_owned())?;
-        if set["spec"]["selector"]["matchLabels"]["app.kubernetes.io/name"] == "ovn-chassis" {
+        let selector = fetch_daemon_set(&world, &name)["spec"]["selector"].take();
+        if selector["matchLabels"]["app.kubernetes.io/name"] == "ovn-chassis" {
             Ok(())
         } else {
-            Err(set["spec"]["selector"].to_string())
+            Err(selector)
         }
     });
 }

@@ -1,388 +1,349 @@
-//! Field cases 20, 21, 23 and 24: what a drain says about ports, and what it does when others write too.
+//! How a drain reports on gateway ports, and how it copes with other database clients.
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use test_support::central::Shape;
+use test_support::kube_api::{self, EVENT, OVN_CHASSIS};
+use test_support::world::{GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
 
 use crate::history;
-use test_support::central::Shape;
-use test_support::kube_api::{EVENT, OVN_CHASSIS};
-use test_support::until;
-use test_support::until_true;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
 
-/// Waits for an event or a status of the node that holds all the words.
+/// How long to watch for a change that must not happen, where no later event rules it out.
+/// Longer than the controller's one-second settle period.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
+
+/// Starts a world whose only node is a gateway. Returns it with the node's system ID.
+pub fn single_gateway(test: &str, node: &str) -> (World, String) {
+    let world = World::ready(test, Shape::default().without_northd(), &[node], &[node]);
+    let id = world.recorded_system_id(node);
+    (world, id)
+}
+
+/// Merges `spec` into the spec of the OVNChassis.
+pub fn patch_spec(world: &World, spec: Value) {
+    let patch = json!({"spec": spec});
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+}
+
+/// Returns whether the node's `ovn-cms-options` contain `enable-chassis-as-gw`.
+pub fn has_gateway_flag(world: &World, node: &str) -> bool {
+    let options = world.node(node).external_id("ovn-cms-options");
+    options.contains("enable-chassis-as-gw")
+}
+
+/// Waits for an event or a drain status of `node` that contains all `fragments`, and returns it.
 #[track_caller]
-pub fn wait_said(world: &World, node: &str, words: &[&str]) -> String {
-    until(&format!("{words:?} to be said"), SOON, || {
+pub fn wait_for_message(world: &World, node: &str, fragments: &[&str]) -> String {
+    until(&format!("a message with {fragments:?}"), SOON, || {
         let events = world.kube.list(EVENT, &world.namespace, "");
-        let mut texts: Vec<String> = events
+        let mut messages: Vec<String> = events
             .iter()
-            .filter_map(|e| e["message"].as_str())
+            .filter_map(|event| event["message"].as_str())
             .map(str::to_owned)
             .collect();
-        texts.push(world.record(node).unwrap_or(Value::Null)["message"].to_string());
-        texts.push(world.chassis_node(node).unwrap_or(Value::Null)["status"]["drain"].to_string());
-        texts
+        messages.push(world.record(node).unwrap_or_default()["message"].to_string());
+        messages.push(world.chassis_node(node).unwrap_or_default()["status"]["drain"].to_string());
+
+        messages
             .iter()
-            .find(|t| words.iter().all(|w| t.contains(w)))
+            .find(|message| fragments.iter().all(|fragment| message.contains(fragment)))
             .cloned()
-            .ok_or_else(|| texts.join(" | "))
+            .ok_or_else(|| messages.join(" | "))
     })
 }
 
+/// Waits until the drain status of `node` reports `count` remaining bindings.
+#[track_caller]
+pub fn wait_for_bindings(world: &World, node: &str, count: i64) {
+    until(&format!("{count} remaining bindings"), SOON, || {
+        let record = world.record(node).unwrap_or_default();
+        if record["remainingBindings"] == count {
+            Ok(())
+        } else {
+            Err(record)
+        }
+    });
+}
+
+/// Returns the UUID of the Southbound row that matches `condition`, if there is one.
+pub fn find_southbound_row(world: &World, table: &str, condition: &str) -> Option<String> {
+    let output = world.central.sbctl(&[
+        "--bare",
+        "--no-headings",
+        "--columns=_uuid",
+        "find",
+        table,
+        condition,
+    ]);
+    output.split_whitespace().next().map(str::to_owned)
+}
+
+/// Binds the `chassisredirect` port of `port` to `chassis`, as ovn-controller would.
+///
+/// Creates the Port_Binding row if necessary, as ovn-northd would.
+#[deprecated(note = "bind_port")]
+pub fn bind(world: &World, port: &str, chassis: &str) {
+    let chassis_uuid = find_southbound_row(world, "chassis", &format!("name={chassis}"));
+    let chassis_column = format!("chassis={}", chassis_uuid.unwrap_or_default());
+    let port_column = format!("logical_port=cr-{port}");
+
+    if let Some(binding) = find_southbound_row(world, "port_binding", &port_column) {
+        world
+            .central
+            .sbctl(&["set", "port_binding", &binding, &chassis_column]);
+        return;
+    }
+
+    let bindings = world
+        .central
+        .sbctl(&["--bare", "--columns=_uuid", "list", "port_binding"]);
+    let tunnel_key = format!("tunnel_key={}", 10 + bindings.lines().count());
+    world.central.sbctl(&[
+        "--id=@dp",
+        "create",
+        "datapath_binding",
+        &tunnel_key,
+        &format!("external_ids:name=dp-{port}"),
+        "--",
+        "create",
+        "port_binding",
+        &port_column,
+        "type=chassisredirect",
+        &tunnel_key,
+        "datapath=@dp",
+        &chassis_column,
+    ]);
+}
+
+/// Registers a chassis that has a bridge mapping for one physical network.
+pub fn register_with_network(world: &World, chassis: &str, network: &str) {
+    world.central.seed_chassis(&[chassis]);
+    let mappings = format!("other_config:ovn-bridge-mappings=\"{network}:br-ex\"");
+    world.central.sbctl(&["set", "chassis", chassis, &mappings]);
+}
+
+/// Connects the router port `lr0-p0` to a switch with a localnet port on `physnet1`.
+pub fn connect_to_physnet1(world: &World) {
+    let commands = [
+        "ls-add outside",
+        "lsp-add outside to-lr0",
+        "lsp-set-type to-lr0 router",
+        "lsp-set-options to-lr0 router-port=lr0-p0",
+        "lsp-add outside wire",
+        "lsp-set-type wire localnet",
+        "lsp-set-options wire network_name=physnet1",
+        "lsp-set-addresses wire unknown",
+    ];
+    let transaction = commands.join(" -- ");
+    world
+        .central
+        .nbctl(&transaction.split(' ').collect::<Vec<_>>());
+}
+
 #[test]
-fn field23_the_last_gateway_proceeds_and_its_ports_are_named() {
-    let world = World::ready(
-        "field23-go",
-        Shape::default().without_northd(),
-        &["field23-a"],
-        &["field23-a"],
-    );
-    let id = world.recorded_system_id("field23-a");
+fn last_gateway_names_its_ports() {
+    let node = "last-a";
+    let (world, id) = single_gateway("last", node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 3, &[(&id, 2)]);
     world.seed_gateway_ports("lr1", 1, &[(&id, 2), ("foreign", 1)]);
-    world.label("field23-a", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("field23-a");
-    let said = wait_said(&world, "field23-a", &["lr0-p0"]);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
+
+    let message = wait_for_message(&world, node, &["lr0-p0"]);
     assert!(
-        !said.contains("lr1-p0"),
-        "that one has another gateway: {said}"
+        !message.contains("lr1-p0"),
+        "lr1-p0 has another gateway: {message}"
     );
     history::assert_holds(&world);
 }
 
 #[test]
-fn field23_the_last_gateway_is_held_when_asked_to_and_goes_on_when_there_is_another() {
-    let world = World::ready(
-        "field23-hold",
-        Shape::default().without_northd(),
-        &["field23-h"],
-        &["field23-h"],
-    );
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"drain": {"lastGateway": "Hold"}}}),
-    );
-    let id = world.recorded_system_id("field23-h");
+fn hold_waits_for_another_gateway() {
+    let node = "hold-a";
+    let (world, id) = single_gateway("hold", node);
+    patch_spec(&world, json!({"drain": {"lastGateway": "Hold"}}));
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2)]);
-    world.label("field23-h", &[(GATEWAY_LABEL, None)]);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
-    wait_said(&world, "field23-h", &["lr0-p0"]);
-    let record = world.record("field23-h").unwrap();
-    assert_eq!(
-        (&record["reason"], &record["gateway"]),
-        (&json!("LastGateway"), &json!(true)),
-        "{record}"
-    );
-    assert_eq!(
-        world.central.gateway_rows().len(),
-        2,
-        "nothing was taken away"
-    );
+    wait_for_message(&world, node, &["lr0-p0"]);
+
+    let record = world.record(node).unwrap();
+    assert_eq!(record["reason"], "LastGateway", "{record}");
+    assert_eq!(record["gateway"], true, "{record}");
+    assert_eq!(world.central.gateway_rows().len(), 2);
+    assert!(has_gateway_flag(&world, node));
+    let job = world.job("evacuate", node).unwrap_or_default();
     assert!(
-        world
-            .node("field23-h")
-            .external_id("ovn-cms-options")
-            .contains("enable-chassis-as-gw"),
-        "nor the flag"
+        job["status"]["startTime"].is_null(),
+        "the deadline must not run during a hold"
     );
-    let started = world
-        .job("evacuate", "field23-h")
-        .is_some_and(|j| j["status"]["startTime"].is_string());
-    assert!(!started, "no deadline runs while it is held");
 
     for port in ["lr0-p0", "lr0-p1"] {
         world
             .central
             .nbctl(&["lrp-set-gateway-chassis", port, "foreign", "1"]);
     }
-    world.wait_evacuated("field23-h");
+    world.wait_evacuated(node);
     assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
     history::assert_holds(&world);
 }
 
 #[test]
-fn field23_a_held_gateway_whose_label_comes_back_is_a_gateway_as_before() {
-    let world = World::ready(
-        "field23-back",
-        Shape::default().without_northd(),
-        &["field23-r"],
-        &["field23-r"],
-    );
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"drain": {"lastGateway": "Hold"}}}),
-    );
-    let id = world.recorded_system_id("field23-r");
+fn relabeling_cancels_hold() {
+    let node = "cancel-hold-a";
+    let (world, id) = single_gateway("cancel-hold", node);
+    patch_spec(&world, json!({"drain": {"lastGateway": "Hold"}}));
     world.seed_gateway_ports("lr0", 1, &[(&id, 2)]);
-    world.label("field23-r", &[(GATEWAY_LABEL, None)]);
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
-    world.label("field23-r", &[(GATEWAY_LABEL, Some("true"))]);
+
+    world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
-    world.wait_gateway("field23-r");
+    world.wait_gateway(node);
+
     assert_eq!(world.central.gateway_rows(), [id]);
     history::assert_holds(&world);
 }
 
-/// A gateway port with its `chassisredirect` binding in the Southbound, as northd would make it, bound to `chassis`.
-pub fn bind(world: &World, port: &str, chassis: &str) {
-    let row = |table: &str, condition: &str| {
-        world
-            .central
-            .sbctl(&[
-                "--bare",
-                "--no-headings",
-                "--columns=_uuid",
-                "find",
-                table,
-                condition,
-            ])
-            .trim()
-            .to_owned()
-    };
-    let holder = row("chassis", &format!("name={chassis}"));
-    let existing = row("port_binding", &format!("logical_port=cr-{port}"));
-    if existing.is_empty() {
-        let key = format!(
-            "tunnel_key={}",
-            10 + world
-                .central
-                .sbctl(&["--bare", "--columns=_uuid", "list", "port_binding"])
-                .lines()
-                .count()
-        );
-        world.central.sbctl(&[
-            "--id=@dp",
-            "create",
-            "datapath_binding",
-            &key,
-            &format!("external_ids:name=dp-{port}"),
-            "--",
-            "create",
-            "port_binding",
-            &format!("logical_port=cr-{port}"),
-            "type=chassisredirect",
-            &key,
-            "datapath=@dp",
-            &format!("chassis={holder}"),
-        ]);
-    } else {
-        world.central.sbctl(&[
-            "set",
-            "port_binding",
-            &existing,
-            &format!("chassis={holder}"),
-        ]);
-    }
-}
-
 #[test]
-fn field20_the_drain_is_done_only_when_the_southbound_shows_the_binding_elsewhere() {
-    let world = World::ready(
-        "field20",
-        Shape::default().without_northd(),
-        &["field20-a"],
-        &["field20-a"],
-    );
-    let id = world.recorded_system_id("field20-a");
+fn drain_waits_for_binding_to_move() {
+    let node = "binding-a";
+    let (world, id) = single_gateway("binding", node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("foreign", 1)]);
     bind(&world, "lr0-p0", &id);
-    world.label("field20-a", &[(GATEWAY_LABEL, None)]);
-    until_true("the drain to run", SOON, || {
-        world.job("evacuate", "field20-a").is_some()
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    until_true("the drain to start", SOON, || {
+        world.job("evacuate", node).is_some()
     });
-    std::thread::sleep(Duration::from_secs(2));
-    let record = world.record("field20-a").unwrap();
-    assert_eq!(
-        (&record["gateway"], &record["gatewayEvacuated"]),
-        (&json!(true), &json!(null)),
-        "the binding is still here: {record}"
-    );
-    assert_eq!(record["remainingBindings"], json!(1), "{record}");
+    wait_for_bindings(&world, node, 1);
+    std::thread::sleep(OBSERVATION_PERIOD);
+
+    let record = world.record(node).unwrap();
+    assert_eq!(record["gateway"], true, "{record}");
+    assert!(record["gatewayEvacuated"].is_null(), "{record}");
+    assert_eq!(record["remainingBindings"], 1, "{record}");
 
     bind(&world, "lr0-p0", "foreign");
-    world.wait_evacuated("field20-a");
+    world.wait_evacuated(node);
     assert_eq!(world.central.gateway_rows(), ["foreign"]);
     history::assert_holds(&world);
 }
 
 #[test]
-fn field20_a_binding_that_stays_past_the_deadline_is_named() {
-    let mut world = World::new("field20-late", Shape::default().without_northd());
+fn failed_job_names_stuck_binding() {
+    let node = "stuck-a";
+    let mut world = World::new("stuck", Shape::default().without_northd());
     world.create_chassis(json!({}));
-    world.add_node("field20-b", true, true);
+    world.add_node(node, true, true);
     world.start_controller(&["--job-deadline-seconds", "3"], &[]);
-    world.start_agent("field20-b");
-    world.wait_applied("field20-b");
-    let id = world.recorded_system_id("field20-b");
+    world.start_agent(node);
+    world.wait_applied(node);
+    let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("foreign", 1)]);
     bind(&world, "lr0-p0", &id);
-    world.label("field20-b", &[(GATEWAY_LABEL, None)]);
-    let job = world.wait_job("evacuate", "field20-b", "Failed");
-    let message = test_support::kube_api::condition(&job, "Failed").unwrap()["message"].to_string();
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    let job = world.wait_job("evacuate", node, "Failed");
+
+    let message = kube_api::condition(&job, "Failed").unwrap()["message"].to_string();
     assert!(message.contains("lr0-p0"), "{message}");
+    let annotations = &job["metadata"]["annotations"];
     assert_eq!(
-        job["metadata"]["annotations"]["ovn.openstack.c5c3.io/ports-without-gateway"],
-        json!("lr0-p0")
+        annotations["ovn.openstack.c5c3.io/ports-without-gateway"],
+        "lr0-p0"
     );
-    wait_said(&world, "field20-b", &["lr0-p0"]);
+    wait_for_message(&world, node, &["lr0-p0"]);
 }
 
 #[test]
-fn field21_ports_whose_other_gateways_lack_the_physical_network_are_named() {
-    let mut world = World::new("field21", Shape::default().without_northd());
-    world.create_chassis(json!({"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}], "drain": {"lastGateway": "Hold"}}));
-    world.add_node("field21-a", true, true);
+fn gateway_without_physnet_does_not_count() {
+    let node = "physnet-a";
+    let mut world = World::new("physnet", Shape::default().without_northd());
+    world.create_chassis(json!({
+        "bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}],
+        "drain": {"lastGateway": "Hold"},
+    }));
+    world.add_node(node, true, true);
     world.start_controller(&[], &[]);
-    world.start_agent("field21-a");
-    world.wait_applied("field21-a");
-    let id = world.recorded_system_id("field21-a");
-    register_with_network(&world, &[(&id, "physnet1"), ("poor", "physnet2")]);
-    world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("poor", 1)]);
-    lead_outside(&world);
-    world.label("field21-a", &[(GATEWAY_LABEL, None)]);
-    wait_said(&world, "field21-a", &["lr0-p0"]);
-    world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
-    assert_eq!(
-        world.central.gateway_rows().len(),
-        2,
-        "held before anything was taken away"
-    );
+    world.start_agent(node);
+    world.wait_applied(node);
+    let id = world.recorded_system_id(node);
+    register_with_network(&world, &id, "physnet1");
+    register_with_network(&world, "unmapped", "physnet2");
+    world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("unmapped", 1)]);
+    connect_to_physnet1(&world);
 
-    // Let go on, it says so afterwards too, although the port has a row left.
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": {"drain": {"lastGateway": "Proceed"}}}),
-    );
-    world.wait_evacuated("field21-a");
-    assert_eq!(world.central.gateway_rows(), ["poor"]);
-    let message = world.record("field21-a").unwrap()["message"].to_string();
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_for_message(&world, node, &["lr0-p0"]);
+    world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
+    assert_eq!(world.central.gateway_rows().len(), 2);
+
+    // The port is still reported after the drain, although it has a row left.
+    patch_spec(&world, json!({"drain": {"lastGateway": "Proceed"}}));
+    world.wait_evacuated(node);
+    assert_eq!(world.central.gateway_rows(), ["unmapped"]);
+    let message = world.record(node).unwrap()["message"].to_string();
     assert!(
         message.contains("1 port without a working gateway now: lr0-p0"),
         "{message}"
     );
-    until("the drain's report to name the port", SOON, || {
-        let drain = world.chassis_node("field21-a").unwrap_or_default()["status"]["drain"].clone();
-        let is_done =
-            drain["reason"] == json!("NorthboundConfirmed") && drain["ports"] == json!(["lr0-p0"]);
-        if is_done {
+    until("the drain status to list the port", SOON, || {
+        let drain = world.chassis_node(node).unwrap_or_default()["status"]["drain"].take();
+        if drain["reason"] == "NorthboundConfirmed" && drain["ports"] == json!(["lr0-p0"]) {
             Ok(())
         } else {
-            Err(drain.to_string())
+            Err(drain)
         }
     });
 }
 
-/// Registers chassis, each with a bridge for one physical network.
-pub fn register_with_network(world: &World, all: &[(&str, &str)]) {
-    for (name, network) in all {
-        world.central.seed_chassis(&[name]);
-        let mappings = format!("other_config:ovn-bridge-mappings=\"{network}:br-ex\"");
-        world.central.sbctl(&["set", "chassis", name, &mappings]);
-    }
-}
-
-/// The port `lr0-p0` leads to a switch with a localnet port of physnet1.
-pub fn lead_outside(world: &World) {
-    world.central.nbctl(&[
-        "ls-add",
-        "outside",
-        "--",
-        "lsp-add",
-        "outside",
-        "to-lr0",
-        "--",
-        "lsp-set-type",
-        "to-lr0",
-        "router",
-        "--",
-        "lsp-set-options",
-        "to-lr0",
-        "router-port=lr0-p0",
-        "--",
-        "lsp-add",
-        "outside",
-        "wire",
-        "--",
-        "lsp-set-type",
-        "wire",
-        "localnet",
-        "--",
-        "lsp-set-options",
-        "wire",
-        "network_name=physnet1",
-        "--",
-        "lsp-set-addresses",
-        "wire",
-        "unknown",
-    ]);
-}
-
 #[test]
-fn field20_the_bindings_that_are_left_are_counted_while_it_drains() {
-    let world = World::ready(
-        "field20-count",
-        Shape::default().without_northd(),
-        &["field20-c"],
-        &["field20-c"],
-    );
-    let id = world.recorded_system_id("field20-c");
+fn status_counts_remaining_bindings() {
+    let node = "count-a";
+    let (world, id) = single_gateway("count", node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2), ("foreign", 1)]);
     bind(&world, "lr0-p0", &id);
     bind(&world, "lr0-p1", &id);
-    world.label("field20-c", &[(GATEWAY_LABEL, None)]);
-    let bindings = |wanted: i64| {
-        until(&format!("{wanted} bindings in the status"), SOON, || {
-            let record = world.record("field20-c").unwrap_or(Value::Null);
-            if record["remainingBindings"] == json!(wanted) {
-                Ok(())
-            } else {
-                Err(record.to_string())
-            }
-        });
-    };
-    bindings(2);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_for_bindings(&world, node, 2);
     bind(&world, "lr0-p0", "foreign");
-    bindings(1);
+    wait_for_bindings(&world, node, 1);
     bind(&world, "lr0-p1", "foreign");
-    bindings(0);
-    world.wait_evacuated("field20-c");
+    wait_for_bindings(&world, node, 0);
+    world.wait_evacuated(node);
 }
 
 #[test]
-fn field24_rows_that_another_writer_puts_back_are_found_and_removed() {
-    let world = World::ready(
-        "field24",
-        Shape::default().without_northd(),
-        &["field24-a"],
-        &["field24-a"],
-    );
-    let id = world.recorded_system_id("field24-a");
+fn recreated_rows_are_removed() {
+    let node = "recreated-a";
+    let (world, id) = single_gateway("recreated", node);
     world.seed_gateway_ports("lr0", 3, &[(&id, 2), ("foreign", 1)]);
-    world.label("field24-a", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("field24-a");
-    for round in 0..2 {
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
+
+    for group in ["group0", "group1"] {
         world
             .central
             .nbctl(&["lrp-set-gateway-chassis", "lr0-p1", &id, "2"]);
         world.central.nbctl(&[
-            "--",
             "ha-chassis-group-add",
-            &format!("back{round}"),
+            group,
             "--",
             "ha-chassis-group-add-chassis",
-            &format!("back{round}"),
+            group,
             &id,
             "3",
         ]);
@@ -396,56 +357,37 @@ fn field24_rows_that_another_writer_puts_back_are_found_and_removed() {
         });
     }
     assert_eq!(world.central.gateway_rows(), ["foreign"; 3]);
-    assert_eq!(
-        world.record("field24-a").unwrap()["gatewayEvacuated"],
-        json!(true)
-    );
+    assert_eq!(world.record(node).unwrap()["gatewayEvacuated"], true);
 
-    // With the label back the same rows are welcome.
-    world.label("field24-a", &[(GATEWAY_LABEL, Some("true"))]);
-    world.wait_gateway("field24-a");
+    // Once the node is a gateway again, its rows are kept.
+    world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
+    world.wait_gateway(node);
     world
         .central
         .nbctl(&["lrp-set-gateway-chassis", "lr0-p1", &id, "2"]);
-    std::thread::sleep(Duration::from_secs(1));
+    std::thread::sleep(OBSERVATION_PERIOD);
     assert!(world.central.gateway_rows().contains(&id));
     history::assert_holds(&world);
 }
 
 #[test]
-fn a_drained_gateway_that_gets_its_label_back_and_loses_it_again_is_drained_again() {
-    let world = World::ready(
-        "again",
-        Shape::default().without_northd(),
-        &["again-a"],
-        &["again-a"],
-    );
-    let id = world.recorded_system_id("again-a");
-    let mut uids = std::collections::BTreeSet::new();
+fn repeated_drains_get_new_jobs() {
+    let node = "repeat-a";
+    let (world, id) = single_gateway("repeat", node);
+
+    let mut job_uids = BTreeSet::new();
     for round in 0..4 {
         world.seed_gateway_ports(&format!("lr{round}"), 2, &[(&id, 2), ("foreign", 1)]);
-        world.label("again-a", &[(GATEWAY_LABEL, None)]);
-        world.wait_evacuated("again-a");
-        let job = world.wait_job("evacuate", "again-a", "Complete");
-        assert!(
-            uids.insert(job["metadata"]["uid"].to_string()),
-            "round {round}: the Job of an earlier drain"
-        );
+        world.label(node, &[(GATEWAY_LABEL, None)]);
+        world.wait_evacuated(node);
+
+        let job = world.wait_job("evacuate", node, "Complete");
+        let is_new = job_uids.insert(job["metadata"]["uid"].to_string());
+        assert!(is_new, "round {round} reused the Job of an earlier drain");
         assert!(!world.central.gateway_rows().contains(&id));
-        world.label("again-a", &[(GATEWAY_LABEL, Some("true"))]);
-        until(
-            "gatewayEvacuated to be reset and the role to be back",
-            SOON,
-            || {
-                let record = world.record("again-a").unwrap_or(Value::Null);
-                if record["gateway"] == json!(true) && record["gatewayEvacuated"].is_null() {
-                    Ok(())
-                } else {
-                    Err(record.to_string())
-                }
-            },
-        );
-        world.wait_applied("again-a");
+
+        world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
+        world.wait_gateway(node);
     }
     history::assert_holds(&world);
 }

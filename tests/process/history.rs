@@ -1,245 +1,251 @@
-//! What must hold in every version of every object that was ever written, whatever happened: checked on the recorder's whole history.
-use std::collections::BTreeMap;
+//! Invariants that every recorded version of every object must satisfy, in any test.
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-
-use test_support::kube_api::{JOB, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use serde_json::Value;
+use test_support::kube_api::{self, JOB, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::monitor::RowMonitor;
 use test_support::recorder::Version;
 use test_support::world::{World, job_has, record_in};
 
 const NODE_ANNOTATION: &str = "ovn.openstack.c5c3.io/node";
+const DRAIN_PHASES: [&str; 4] = ["MovingTraffic", "ClearingFlag", "RemovingRows", "Evacuated"];
+/// How many versions are printed before the first violation.
+const MAX_CONTEXT_VERSIONS: usize = 40;
+/// How far a database monitor may lag behind the Kubernetes watch on a loaded machine.
+const MAX_MONITOR_LAG: Duration = Duration::from_millis(500);
 
-fn is_true(value: &Value) -> bool {
-    *value == json!(true)
+/// Returns whether an OVNChassisNode is losing its gateway role or has lost it.
+fn is_draining(chassis_node: &Value) -> bool {
+    let phase = &chassis_node["status"]["drain"]["phase"];
+    chassis_node["spec"]["role"] != "Gateway" && DRAIN_PHASES.iter().any(|name| phase == name)
 }
 
-/// Whether the gateway role of a node is on its way out, or out.
-fn is_draining(object: &Value) -> bool {
-    let is_asked = object["spec"]["role"] != "Gateway";
-    let phases = ["MovingTraffic", "ClearingFlag", "RemovingRows", "Evacuated"];
-    is_asked
-        && phases
-            .iter()
-            .any(|phase| object["status"]["drain"]["phase"] == *phase)
+/// Returns the entries of an OVNChassis' `status.nodes`.
+fn records(chassis: &Value) -> impl Iterator<Item = &Value> {
+    chassis["status"]["nodes"].as_array().into_iter().flatten()
 }
 
-fn kind_of(job: &Value, chassis: &str) -> String {
-    let name = job["metadata"]["name"].as_str().unwrap_or_default();
-    let rest = name.strip_prefix(&format!("{chassis}-")).unwrap_or(name);
-    rest.rsplit_once('-')
-        .map_or(rest, |(kind, _)| kind)
-        .to_owned()
+/// Returns the entry of `node` in `status.nodes`, or null.
+fn record_or_null<'a>(chassis: &'a Value, node: &str) -> &'a Value {
+    record_in(chassis, node).unwrap_or(&Value::Null)
 }
 
-fn annotation(object: &Value, key: &str) -> String {
-    object["metadata"]["annotations"][key]
+fn is_gateway(record: &Value) -> bool {
+    record["gateway"] == true
+}
+
+fn is_evacuated(record: &Value) -> bool {
+    record["gatewayEvacuated"] == true
+}
+
+fn job_node(job: &Value) -> &str {
+    job["metadata"]["annotations"][NODE_ANNOTATION]
         .as_str()
         .unwrap_or_default()
-        .to_owned()
 }
 
-/// The state of the cluster as the history is walked from its first version on.
+fn job_uid(job: &Value) -> &str {
+    job["metadata"]["uid"].as_str().unwrap_or_default()
+}
+
+fn has_started(job: &Value) -> bool {
+    job["status"]["startTime"].is_string()
+}
+
+/// Returns the config hash that a completed apply Job reports as the last word of its message.
+///
+/// The Job may have been created before the ports moved, when the node still had another hash.
+fn reported_hash(job: &Value) -> Option<&str> {
+    let message = kube_api::condition(job, "Complete")?["message"].as_str()?;
+    message.rsplit(' ').next()
+}
+
+struct Violation {
+    resource_version: u64,
+    message: String,
+}
+
+/// Replays the history in order, tracking the state of the cluster and collecting violations.
 #[derive(Default)]
-struct Walk {
+struct Checker {
+    /// The latest version of the OVNChassis.
     chassis: Value,
     /// All versions of the OVNChassis so far.
-    reports: Vec<(u64, Value)>,
+    chassis_versions: Vec<Version>,
+    /// The OVNChassisNodes, by name.
     nodes: BTreeMap<String, Value>,
-    /// The settings under which each node was to be drained so far.
-    drains: BTreeMap<String, Vec<Value>>,
+    /// The config hashes that each node has had while draining.
+    drain_hashes: BTreeMap<String, Vec<Value>>,
+    /// The Jobs, by UID.
     jobs: BTreeMap<String, Value>,
-    /// resourceVersion of a Job's first version, by uid.
-    created: BTreeMap<String, u64>,
-    broken: Vec<String>,
-    /// The place in the history of the first of them.
-    first_broken: Option<u64>,
+    /// The first resourceVersion of each Job, by UID.
+    job_created_at: BTreeMap<String, u64>,
+    violations: Vec<Violation>,
 }
 
-impl Walk {
-    fn complain(&mut self, version: &Version, what: String) {
-        self.broken
-            .push(format!("at version {}: {what}", version.resource_version()));
-        self.first_broken.get_or_insert(version.resource_version());
+impl Checker {
+    fn report(&mut self, version: &Version, message: String) {
+        self.violations.push(Violation {
+            resource_version: version.resource_version(),
+            message,
+        });
     }
 
-    fn report(&mut self, version: &Version) {
-        let before = std::mem::replace(&mut self.chassis, version.object.clone());
-        self.reports
-            .push((version.resource_version(), version.object.clone()));
-        let names = [&before, &version.object]
-            .into_iter()
-            .flat_map(|o| o["status"]["nodes"].as_array().cloned().unwrap_or_default())
-            .map(|n| n["name"].as_str().unwrap_or_default().to_owned());
-        for node in names.collect::<std::collections::BTreeSet<_>>() {
-            let (old, new) = (
-                record_in(&before, &node).unwrap_or(&Value::Null).clone(),
-                record_in(&version.object, &node)
-                    .unwrap_or(&Value::Null)
-                    .clone(),
-            );
-            if is_true(&new["gateway"]) && is_true(&new["gatewayEvacuated"]) {
-                self.complain(
-                    version,
-                    format!("{node} is a gateway and evacuated at once"),
-                );
-            }
-            if is_true(&old["gateway"])
-                && !is_true(&new["gateway"])
-                && !is_true(&new["gatewayEvacuated"])
-            {
-                self.complain(
-                    version,
-                    format!("gateway of {node} went away without gatewayEvacuated: {old} -> {new}"),
-                );
-            }
-            if !is_true(&old["gatewayEvacuated"])
-                && is_true(&new["gatewayEvacuated"])
-                && !is_true(&old["gateway"])
-            {
-                self.complain(
-                    version,
-                    format!("gatewayEvacuated of {node} appeared alone: {old} -> {new}"),
-                );
-            }
-        }
-    }
-
-    fn settings(&mut self, version: &Version) {
-        let name = version.name().to_owned();
-        if version.deleted {
-            self.nodes.remove(&name);
-            return;
-        }
-        let new = &version.object;
-        let old = self
-            .nodes
-            .insert(name.clone(), new.clone())
-            .unwrap_or(Value::Null);
-        if is_draining(new) {
-            self.drains
-                .entry(name.clone())
-                .or_default()
-                .push(new["spec"]["configHash"].clone());
-        }
-        if is_draining(new) && !is_draining(&old) {
-            let earlier = self
-                .jobs
-                .values()
-                .filter(|j| annotation(j, NODE_ANNOTATION) == name && job_has(j, "Complete"));
-            let met: Vec<String> = earlier
-                .map(|j| kind_of(j, &self.chassis_name()))
-                .filter(|k| k == "evacuate")
-                .collect();
-            if !met.is_empty() {
-                self.complain(
-                    version,
-                    format!("a new drain of {name} began while the Complete Job of an earlier one was there"),
-                );
-            }
-        }
-    }
-
-    fn chassis_name(&self) -> String {
-        self.chassis["metadata"]["name"]
+    /// Extracts the kind from a Job name of the form `{chassis}-{kind}-{hash}`.
+    fn job_kind<'a>(&self, job: &'a Value) -> &'a str {
+        let chassis = self.chassis["metadata"]["name"]
             .as_str()
-            .unwrap_or_default()
-            .to_owned()
+            .unwrap_or_default();
+        let name = job["metadata"]["name"].as_str().unwrap_or_default();
+        let suffix = name.strip_prefix(&format!("{chassis}-")).unwrap_or(name);
+        suffix.rsplit_once('-').map_or(suffix, |(kind, _)| kind)
     }
 
-    fn job(&mut self, version: &Version) {
-        let job = &version.object;
-        let (uid, node) = (
-            job["metadata"]["uid"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
-            annotation(job, NODE_ANNOTATION),
-        );
-        if version.deleted {
-            self.jobs.remove(&uid);
-            let object = self.nodes.get(&node).unwrap_or(&Value::Null);
-            let has_applied = object["status"]["appliedHash"] == object["spec"]["configHash"];
-            let is_open = !job_has(job, "Complete") && !job_has(job, "Failed");
-            if is_open
-                && object["spec"]["role"] == "None"
-                && has_applied
-                && kind_of(job, &self.chassis_name()) == "apply"
-            {
-                self.complain(
-                    version,
-                    format!(
-                        "Job apply of {node} went away, and the agent had done what it is about"
-                    ),
-                );
+    /// `gateway` must turn into `gatewayEvacuated` in a single status update.
+    fn check_chassis(&mut self, version: &Version) {
+        let previous = std::mem::replace(&mut self.chassis, version.object.clone());
+        self.chassis_versions.push(version.clone());
+
+        let nodes: BTreeSet<&str> = records(&previous)
+            .chain(records(&version.object))
+            .map(|record| record["name"].as_str().unwrap_or_default())
+            .collect();
+        for node in nodes {
+            let old = record_or_null(&previous, node);
+            let new = record_or_null(&version.object, node);
+
+            if is_gateway(new) && is_evacuated(new) {
+                self.report(version, format!("{node} is both a gateway and evacuated"));
             }
+            if is_gateway(old) && !is_gateway(new) && !is_evacuated(new) {
+                let message = format!("{node} lost its role without evacuation: {old} -> {new}");
+                self.report(version, message);
+            }
+            if is_evacuated(new) && !is_evacuated(old) && !is_gateway(old) {
+                let message = format!("{node} was evacuated but not a gateway: {old} -> {new}");
+                self.report(version, message);
+            }
+        }
+    }
+
+    /// A drain must not start while the completed Job of an earlier drain exists.
+    fn check_chassis_node(&mut self, version: &Version) {
+        let node = version.name();
+        if version.deleted {
+            self.nodes.remove(node);
             return;
         }
-        let first = *self
-            .created
+
+        let new = &version.object;
+        let old = self.nodes.insert(node.to_owned(), new.clone());
+        if !is_draining(new) {
+            return;
+        }
+        let hashes = self.drain_hashes.entry(node.to_owned()).or_default();
+        hashes.push(new["spec"]["configHash"].clone());
+
+        let was_draining = old.as_ref().is_some_and(is_draining);
+        if !was_draining && self.has_completed_evacuate_job(node) {
+            let message = format!("a drain of {node} started while a completed Job existed");
+            self.report(version, message);
+        }
+    }
+
+    fn has_completed_evacuate_job(&self, node: &str) -> bool {
+        self.jobs.values().any(|job| {
+            job_node(job) == node && self.job_kind(job) == "evacuate" && job_has(job, "Complete")
+        })
+    }
+
+    /// The apply Job of a leaving node must complete, not vanish, if the agent has done its work.
+    fn check_deleted_job(&mut self, version: &Version) {
+        let job = &version.object;
+        let node = job_node(job);
+        self.jobs.remove(job_uid(job));
+
+        let is_finished = job_has(job, "Complete") || job_has(job, "Failed");
+        if is_finished || self.job_kind(job) != "apply" {
+            return;
+        }
+        let chassis_node = self.nodes.get(node).unwrap_or(&Value::Null);
+        let spec = &chassis_node["spec"];
+        if spec["role"] == "None" && chassis_node["status"]["appliedHash"] == spec["configHash"] {
+            let message = format!("the apply Job of {node} was deleted instead of completed");
+            self.report(version, message);
+        }
+    }
+
+    /// A chassis-del Job must not start before the node is evacuated.
+    fn check_job(&mut self, version: &Version) {
+        let job = &version.object;
+        let node = job_node(job);
+        let uid = job_uid(job).to_owned();
+        let created_at = *self
+            .job_created_at
             .entry(uid.clone())
             .or_insert(version.resource_version());
-        let old = self.jobs.insert(uid, job.clone()).unwrap_or(Value::Null);
-        let kind = kind_of(job, &self.chassis_name());
-        let started = |j: &Value| j["status"]["startTime"].is_string();
-        let record = record_in(&self.chassis, &node)
-            .cloned()
-            .unwrap_or(Value::Null);
-        if kind == "chassis-del" && started(job) && !started(&old) && is_true(&record["gateway"]) {
-            self.complain(
-                version,
-                format!("chassis-del of {node} started before its evacuation: {record}"),
-            );
+        let old = self.jobs.insert(uid, job.clone()).unwrap_or_default();
+
+        let record = record_or_null(&self.chassis, node);
+        let just_started = has_started(job) && !has_started(&old);
+        if just_started && self.job_kind(job) == "chassis-del" && is_gateway(record) {
+            let message = format!("chassis-del of {node} started before its evacuation: {record}");
+            self.report(version, message);
         }
-        if !job_has(job, "Complete") || job_has(&old, "Complete") {
-            return;
+
+        if job_has(job, "Complete") && !job_has(&old, "Complete") {
+            self.check_completed_job(version, created_at);
         }
-        // A Job that was there before its gateway's ports had moved began with the settings of before: it names its own.
-        let conditions = job["status"]["conditions"].as_array().into_iter().flatten();
-        let complete = conditions.into_iter().find(|c| c["type"] == "Complete");
-        let hash = complete
-            .and_then(|c| c["message"].as_str()?.rsplit(' ').next())
-            .map(str::to_owned);
-        let is_of_a_drain = |h: &str| {
-            self.drains
-                .get(&node)
-                .is_some_and(|all| all.iter().any(|one| one == h))
-        };
-        if kind == "apply" && !hash.as_deref().is_some_and(is_of_a_drain) {
-            self.complain(
-                version,
-                format!("Job apply of {node} is Complete with the settings of no drain: {hash:?}"),
-            );
+    }
+
+    /// A Job must not complete before the status shows its result.
+    fn check_completed_job(&mut self, version: &Version, created_at: u64) {
+        let job = &version.object;
+        let node = job_node(job);
+        let kind = self.job_kind(job);
+        let hash = reported_hash(job);
+
+        if kind == "apply" && !hash.is_some_and(|hash| self.is_drain_hash(node, hash)) {
+            let message = format!("the apply Job of {node} reports the hash of no drain: {hash:?}");
+            self.report(version, message);
         }
-        let shows_result = |report: &Value| {
-            let record = record_in(report, &node).unwrap_or(&Value::Null);
-            match kind.as_str() {
-                "evacuate" => is_true(&record["gatewayEvacuated"]),
-                "chassis-del" => record.is_null(),
-                _ => hash.as_deref().is_some_and(|h| record["configHash"] == h),
-            }
-        };
-        // Another transition may have come in between, so any report since the Job's creation (or the one that stood then) counts.
-        let standing = self
-            .reports
+
+        // The node may have changed again in the meantime, so every status counts, starting with
+        // the one that was current when the Job was created.
+        let first = self
+            .chassis_versions
             .iter()
-            .rposition(|(at, _)| *at < first)
+            .rposition(|chassis| chassis.resource_version() < created_at)
             .unwrap_or(0);
-        if !self.reports[standing.min(self.reports.len())..]
-            .iter()
-            .any(|(_, report)| shows_result(report))
-        {
-            self.complain(
-                version,
-                format!("Job {kind} of {node} is Complete and no status shows its result; record {record}"),
-            );
+        let shows_result = self.chassis_versions[first..].iter().any(|chassis| {
+            let record = record_or_null(&chassis.object, node);
+            match kind {
+                "evacuate" => is_evacuated(record),
+                "chassis-del" => record.is_null(),
+                _ => hash.is_some_and(|hash| record["configHash"] == hash),
+            }
+        });
+        if !shows_result {
+            let record = record_or_null(&self.chassis, node);
+            let message = format!("the {kind} Job of {node} completed ahead of status {record}");
+            self.report(version, message);
         }
+    }
+
+    fn is_drain_hash(&self, node: &str, hash: &str) -> bool {
+        let hashes = self.drain_hashes.get(node);
+        hashes.is_some_and(|hashes| hashes.iter().any(|known| known == hash))
     }
 }
 
-/// Panics with every rule that any version of the history breaks.
+/// Checks the whole recorded history.
+///
+/// # Panics
+///
+/// Panics with a list of all violations, if there are any.
 #[track_caller]
+#[deprecated(note = "assert_invariants")]
 pub fn assert_holds(world: &World) {
     let chassis = world.chassis_object();
     if let Some(version) = chassis["metadata"]["resourceVersion"].as_str() {
@@ -247,48 +253,54 @@ pub fn assert_holds(world: &World) {
             .recorder
             .catch_up(OVN_CHASSIS, &world.chassis, version);
     }
-    let mut walk = Walk::default();
+
     let history = world.recorder.history();
+    let mut checker = Checker::default();
     for version in &history {
         match version.kind {
             OVN_CHASSIS if version.name() == world.chassis && !version.deleted => {
-                walk.report(version)
+                checker.check_chassis(version);
             }
-            OVN_CHASSIS_NODE => walk.settings(version),
-            JOB => walk.job(version),
+            OVN_CHASSIS_NODE => checker.check_chassis_node(version),
+            JOB if version.deleted => checker.check_deleted_job(version),
+            JOB => checker.check_job(version),
             _ => {}
         }
     }
-    if let Some(first) = walk.first_broken {
-        show_what_led_to(&history, first);
-    }
-    assert!(
-        walk.broken.is_empty(),
-        "{} of {} versions break a rule:\n{}",
-        walk.broken.len(),
-        history.len(),
-        walk.broken.join("\n")
+
+    let Some(first) = checker.violations.first() else {
+        return;
+    };
+    print_versions_up_to(&history, first.resource_version);
+    let lines: Vec<_> = checker
+        .violations
+        .iter()
+        .map(|violation| format!("{}: {}", violation.resource_version, violation.message))
+        .collect();
+    panic!(
+        "invariants violated, by resourceVersion:\n{}",
+        lines.join("\n")
     );
 }
 
-/// The versions before the first broken rule, a line each.
-fn show_what_led_to(history: &[Version], first: u64) {
-    const SHOWN: usize = 40;
-    let at = history
+/// Prints the versions that led up to `resource_version`, one per line.
+fn print_versions_up_to(history: &[Version], resource_version: u64) {
+    let last = history
         .iter()
-        .position(|v| v.resource_version() == first)
+        .position(|version| version.resource_version() == resource_version)
         .unwrap_or_default();
-    for version in &history[at.saturating_sub(SHOWN)..=at] {
+
+    for version in &history[last.saturating_sub(MAX_CONTEXT_VERSIONS)..=last] {
         let object = &version.object;
-        let what = match version.kind {
+        let summary = match version.kind {
             OVN_CHASSIS => &object["status"]["nodes"],
             OVN_CHASSIS_NODE => &object["spec"],
             JOB => &object["status"]["conditions"],
             _ => &object["metadata"]["labels"],
         };
-        let gone = if version.deleted { " deleted" } else { "" };
+        let deleted = if version.deleted { " deleted" } else { "" };
         eprintln!(
-            "{} {} {}{gone}: {what}",
+            "{} {} {}{deleted}: {summary}",
             version.resource_version(),
             version.kind.kind,
             version.name()
@@ -296,61 +308,63 @@ fn show_what_led_to(history: &[Version], first: u64) {
     }
 }
 
-/// `gatewayEvacuated` is never seen before the Northbound holds no row of the chassis: compares the recorder's moments with those of monitors on the two tables.
+/// Checks that `gatewayEvacuated` was only ever set after the chassis' rows had been removed from
+/// the monitored Northbound tables. Returns the number of evacuations.
 #[track_caller]
 pub fn assert_confirmed_first(world: &World, monitors: &[&RowMonitor]) -> usize {
-    let (mut before, mut confirmed) = (Value::Null, 0);
+    let mut previous = Value::Null;
+    let mut evacuations = 0;
+
     for version in world.recorder.of(OVN_CHASSIS, &world.chassis) {
-        for record in version.object["status"]["nodes"]
-            .as_array()
-            .into_iter()
-            .flatten()
-        {
-            let was = record_in(&before, record["name"].as_str().unwrap_or_default())
-                .is_some_and(|r| is_true(&r["gatewayEvacuated"]));
-            if was || !is_true(&record["gatewayEvacuated"]) {
+        for record in records(&version.object) {
+            let node = record["name"].as_str().unwrap_or_default();
+            if !is_evacuated(record) || is_evacuated(record_or_null(&previous, node)) {
                 continue;
             }
-            confirmed += 1;
-            // Since the drain began the table must have been without its rows at some moment: a writer that puts rows back
-            // after that moment and before the status is no fault of the order, and is found and removed again.
-            let node = record["name"].as_str().unwrap_or_default();
-            let begun = drain_began(world, node, version.at);
+            evacuations += 1;
+
+            let started = drain_start(world, node, version.at);
             for monitor in monitors {
-                // The two watches arrive by different ways and their lag on a loaded machine is the test's own, so an emptied table may be seen this much later.
-                // That the order is no accident is shown where the Northbound stands still and nothing is ever confirmed (row 5).
-                let seen = version.at + Duration::from_millis(500);
-                let held = |at: Instant| {
-                    monitor
-                        .values_at(at)
-                        .iter()
-                        .filter(|v| **v == record["systemID"])
-                        .count()
-                };
-                let mut moments: Vec<Instant> = monitor.changes().iter().map(|c| c.at).collect();
-                moments.retain(|at| *at > begun && *at <= seen);
-                let confirmed = [begun, version.at]
-                    .into_iter()
-                    .chain(moments)
-                    .any(|at| held(at) == 0);
                 assert!(
-                    confirmed,
-                    "the status of {} says evacuated while the Northbound still holds its rows",
-                    record["name"]
+                    was_cleared(monitor, &record["systemID"], started, version.at),
+                    "{node} was reported as evacuated while it still had Northbound rows"
                 );
             }
         }
-        before = version.object;
+        previous = version.object;
     }
-    confirmed
+    evacuations
 }
 
-/// When the last drain before `moment` was asked for: the first of the last versions in a row that ask for it. The status may show
-/// it after the label is back.
-fn drain_began(world: &World, node: &str, moment: Instant) -> Instant {
+/// Returns whether the table had no row of `system_id` at some point during a drain.
+///
+/// Any point will do: another client may recreate rows before the status is written, and the
+/// controller then removes them again. Because of [`MAX_MONITOR_LAG`], this cannot catch a status
+/// that is only slightly early. The tests in `drain_failures` cover that with a stalled database.
+fn was_cleared(monitor: &RowMonitor, system_id: &Value, start: Instant, end: Instant) -> bool {
+    let mut instants: Vec<_> = monitor.changes().iter().map(|change| change.at).collect();
+    instants.retain(|at| *at > start && *at <= end + MAX_MONITOR_LAG);
+    instants.extend([start, end]);
+
+    instants.into_iter().any(|at| {
+        monitor
+            .values_at(at)
+            .iter()
+            .all(|value| *value != *system_id)
+    })
+}
+
+/// Returns when the last drain of `node` before `instant` started.
+///
+/// That drain may already have been canceled: the status can lag behind the label.
+fn drain_start(world: &World, node: &str, instant: Instant) -> Instant {
     let versions = world.recorder.of(OVN_CHASSIS_NODE, node);
-    let before: Vec<_> = versions.iter().filter(|v| v.at <= moment).collect();
-    let last = before.iter().rev().skip_while(|v| !is_draining(&v.object));
-    let asking = last.take_while(|v| is_draining(&v.object));
-    asking.last().map_or(moment, |v| v.at)
+    let first_of_drain = versions
+        .iter()
+        .rev()
+        .filter(|version| version.at <= instant)
+        .skip_while(|version| !is_draining(&version.object))
+        .take_while(|version| is_draining(&version.object))
+        .last();
+    first_of_drain.map_or(instant, |version| version.at)
 }

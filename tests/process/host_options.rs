@@ -1,23 +1,14 @@
 //! Hostnames, CMS options, pod options, and the example manifests.
-use std::path::Path;
-
 use serde_json::{Value, json};
-
-use crate::existing_hosts::wait_external_id;
 use test_support::central::Shape;
 use test_support::kube_api::{DAEMON_SET, NODE, OVN_CHASSIS};
-use test_support::until;
 use test_support::world::{GATEWAY_LABEL, SOON, World};
+use test_support::{repository_root, until};
 
-fn patch_spec(world: &World, spec: Value) {
-    world.kube.merge(
-        OVN_CHASSIS,
-        &world.namespace,
-        &world.chassis,
-        json!({"spec": spec}),
-    );
-}
+use crate::existing_hosts::wait_external_id;
+use crate::gateways::patch_spec;
 
+/// Sets or removes the hostname annotation of a Node.
 pub fn annotate_hostname(world: &World, node: &str, hostname: Option<&str>) {
     let annotations = json!({"ovn.openstack.c5c3.io/hostname": hostname});
     world.kube.merge(
@@ -30,13 +21,13 @@ pub fn annotate_hostname(world: &World, node: &str, hostname: Option<&str>) {
 
 fn pod_template(world: &World, component: &str) -> Value {
     let name = format!("{}-{component}", world.chassis);
-    let mut set = until("the DaemonSet", SOON, || {
+    let mut daemon_set = until("the DaemonSet", SOON, || {
         world
             .kube
             .get(DAEMON_SET, &world.namespace, &name)
             .ok_or("missing")
     });
-    set["spec"]["template"].take()
+    daemon_set["spec"]["template"].take()
 }
 
 #[test]
@@ -60,7 +51,7 @@ fn hostname_follows_configuration() {
     world.start_controller(&[], &[]);
     world.start_agent(node);
 
-    // The node's own word does not prove that the registration belongs to it. The annotation does.
+    // A node cannot prove ownership of a chassis by reporting its hostname. The annotation can.
     world.wait_condition("NodesReady", "False", "ForeignSystemID");
     annotate_hostname(&world, node, Some("compute-7"));
     world.wait_applied(node);
@@ -140,7 +131,11 @@ fn pod_options_reach_their_daemon_set() {
     patch_spec(&world, json!({"controller": {"podLabels": null}}));
     until("the label to be removed", SOON, || {
         let labels = pod_template(&world, "ovn-controller")["metadata"]["labels"].take();
-        labels["application"].is_null().then_some(()).ok_or(labels)
+        if labels["application"].is_null() {
+            Ok(())
+        } else {
+            Err(labels)
+        }
     });
 }
 
@@ -206,7 +201,7 @@ fn examples_pass_strict_validation() {
     let world = World::new("examples", Shape::default().without_northd());
     let collection = OVN_CHASSIS.path(&world.namespace, "");
     let url = format!("{collection}?dryRun=All&fieldValidation=Strict");
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests/examples");
+    let directory = repository_root().join("manifests/examples");
     for entry in std::fs::read_dir(directory).unwrap() {
         let file = entry.unwrap().path();
         let text = std::fs::read_to_string(&file).unwrap();

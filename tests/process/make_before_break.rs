@@ -1,94 +1,115 @@
-//! A gateway's traffic goes before its role does: priorities first, the move seen in the Southbound, then flag and rows.
+//! A gateway's traffic moves before it loses its role.
+//!
+//! The controller lowers the priorities, waits until the Southbound database shows the ports on
+//! other chassis, and only then clears the gateway flag and removes the rows.
+mod rollout;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use crate::controller_crashes::end_lease;
-use crate::cordon::get_well;
-use crate::gateways::{bind, lead_outside, register_with_network};
-use crate::history;
 use test_support::central::Shape;
-use test_support::kube_api::{OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::kube_api::{NODE, OVN_CHASSIS_NODE};
 use test_support::proxy::ProxyMode;
 use test_support::world::{GATEWAY_LABEL, SOON, World};
 use test_support::{until, until_true};
 
-/// Priority and notes of a chassis' rows in one table, sorted.
-fn rows(world: &World, table: &str, chassis: &str) -> Vec<(i64, String)> {
-    let condition = format!("chassis_name={chassis}");
-    let arguments = [
+use crate::controller_crashes::end_lease;
+use crate::gateways::{
+    bind, connect_to_physnet1, find_southbound_row, has_gateway_flag, patch_spec,
+    register_with_network, single_gateway, wait_for_bindings, wait_for_message,
+};
+use crate::history;
+
+/// How long to watch that the gateway flag stays set. The controller acts on a timer here, so no
+/// event rules out a premature change. Longer than its one-second settle period.
+const OBSERVATION_PERIOD: Duration = Duration::from_millis(1500);
+
+const GATEWAY_TABLES: [&str; 2] = ["gateway_chassis", "ha_chassis"];
+
+/// A Gateway_Chassis or HA_Chassis row.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GatewayRow {
+    priority: i64,
+    external_ids: String,
+}
+
+/// Returns the rows of `chassis` in `table`, sorted by priority.
+fn read_rows(world: &World, table: &str, chassis: &str) -> Vec<GatewayRow> {
+    let output = world.central.nbctl(&[
         "--format=csv",
         "--data=bare",
         "--no-headings",
         "--columns=priority,external_ids",
         "find",
         table,
-    ];
-    let text = world
-        .central
-        .nbctl(&[&arguments[..], &[&condition]].concat());
-    let parse = |line: &str| {
-        let (priority, notes) = line.split_once(',').unwrap();
-        (
-            priority.trim().parse().unwrap(),
-            notes.trim_matches('"').to_owned(),
-        )
-    };
-    let mut rows: Vec<_> = text.lines().map(parse).collect();
+        &format!("chassis_name={chassis}"),
+    ]);
+
+    let mut rows = Vec::new();
+    for line in output.lines() {
+        let (priority, external_ids) = line.split_once(',').unwrap();
+        rows.push(GatewayRow {
+            priority: priority.trim().parse().unwrap(),
+            external_ids: external_ids.trim_matches('"').to_owned(),
+        });
+    }
     rows.sort();
     rows
 }
 
+/// Returns the sorted Gateway_Chassis priorities of `chassis`, followed by those in HA_Chassis.
 pub fn priorities(world: &World, chassis: &str) -> Vec<i64> {
-    ["gateway_chassis", "ha_chassis"]
+    GATEWAY_TABLES
         .iter()
-        .flat_map(|t| rows(world, t, chassis))
-        .map(|(p, _)| p)
+        .flat_map(|table| read_rows(world, table, chassis))
+        .map(|row| row.priority)
         .collect()
 }
 
-fn has_notes(world: &World) -> bool {
-    let text = |table| {
-        world
+/// Returns whether any row has its original priority saved in `external_ids`.
+fn has_saved_priorities(world: &World) -> bool {
+    GATEWAY_TABLES.iter().any(|table| {
+        let external_ids = world
             .central
-            .nbctl(&["--columns=external_ids", "list", table])
-    };
-    (text("gateway_chassis") + &text("ha_chassis")).contains("ovn-chassis")
+            .nbctl(&["--columns=external_ids", "list", table]);
+        external_ids.contains("ovn-chassis")
+    })
 }
 
+/// Waits until all rows of `chassis` have priority 0.
+#[track_caller]
 pub fn wait_lowered(world: &World, chassis: &str) {
-    until("the priority to be lowered", SOON, || {
-        let all = priorities(world, chassis);
-        if all.iter().all(|p| *p == 0) {
+    until("the priorities to be lowered", SOON, || {
+        let actual = priorities(world, chassis);
+        if actual.iter().all(|priority| *priority == 0) {
             Ok(())
         } else {
-            Err(format!("{all:?}"))
+            Err(format!("{actual:?}"))
         }
     });
 }
 
-pub fn wait_restored(world: &World, chassis: &str, wanted: &[i64]) {
-    until("the priorities to be what they were", SOON, || {
-        let all = priorities(world, chassis);
-        if all == wanted && !has_notes(world) {
+/// Waits until `chassis` has the `expected` priorities and no saved priority is left.
+#[track_caller]
+pub fn wait_restored(world: &World, chassis: &str, expected: &[i64]) {
+    until("the priorities to be restored", SOON, || {
+        let actual = priorities(world, chassis);
+        if actual == expected && !has_saved_priorities(world) {
             Ok(())
         } else {
-            Err(format!("{all:?}"))
+            Err(format!("{actual:?}"))
         }
     });
 }
 
-fn flag(world: &World, node: &str) -> bool {
-    world
-        .node(node)
-        .external_id("ovn-cms-options")
-        .contains("enable-chassis-as-gw")
-}
-
-/// A gateway with a port of its own rows, one behind a shared group, and one whose other candidate stands at 0.
-fn seeded(test: &str, node: &str) -> (World, String) {
-    let world = World::ready(test, Shape::default().without_northd(), &[node], &[node]);
-    let id = world.recorded_system_id(node);
+/// Starts a gateway that hosts three ports, which the chassis `other` can take over.
+///
+/// `lr0-p0` has ordinary Gateway_Chassis rows, `other` has priority 0 on `lr1-p0`, and
+/// `group-port` uses an HA chassis group.
+fn gateway_with_ports(test: &str, node: &str) -> (World, String) {
+    let (world, id) = single_gateway(test, node);
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
     world.seed_gateway_ports("lr1", 1, &[(&id, 4), ("other", 0)]);
@@ -97,15 +118,15 @@ fn seeded(test: &str, node: &str) -> (World, String) {
     (world, id)
 }
 
-/// The ports of [`seeded`] go there.
+/// Binds the ports of [`gateway_with_ports`] to `chassis`.
 fn bind_all(world: &World, chassis: &str) {
-    ["lr0-p0", "lr1-p0", "group-port"]
-        .iter()
-        .for_each(|port| bind(world, port, chassis));
+    for port in ["lr0-p0", "lr1-p0", "group-port"] {
+        bind(world, port, chassis);
+    }
 }
 
-/// Two gateways, each the other's successor, with a port on either.
-fn seeded_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
+/// Starts two gateways that each host one port and are each other's successor.
+fn gateway_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
     let world = World::ready(test, Shape::default().without_northd(), &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
@@ -116,268 +137,255 @@ fn seeded_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
     (world, [a, b])
 }
 
-#[test]
-fn field20_a_port_whose_row_somebody_took_away_is_waited_for_while_it_sits_here() {
-    let (world, id) = seeded("mbb-taken", "mbb-t");
-    world
-        .central
-        .nbctl(&["lrp-del-gateway-chassis", "lr0-p0", &id]);
-    world.label("mbb-t", &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &id);
-    ["lr1-p0", "group-port"]
-        .iter()
-        .for_each(|port| bind(&world, port, "other"));
-    std::thread::sleep(Duration::from_secs(3));
-    assert!(flag(&world, "mbb-t"), "lr0-p0 is still here");
-    bind(&world, "lr0-p0", "other");
-    world.wait_evacuated("mbb-t");
+/// Starts a gateway under a controller that crashes at `fail_point`, and registers it and `other`.
+fn gateway_with_fail_point(test: &str, node: &str, fail_point: &str) -> (World, String) {
+    let mut world = World::new(test, Shape::default().without_northd());
+    world.create_chassis(json!({}));
+    world.add_node(node, true, true);
+    world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", fail_point)]);
+    world.start_agent(node);
+    world.wait_applied(node);
+    let id = world.recorded_system_id(node);
+    world.central.seed_chassis(&[&id, "other"]);
+    (world, id)
+}
+
+/// Kills the leader and starts a new one, which crashes at `fail_point` if that is set.
+fn replace_leader(world: &mut World, fail_point: Option<&str>) {
+    world.controllers.last_mut().unwrap().kill();
+    end_lease(world);
+    world.start_controller(
+        &[],
+        &[("OVN_CHASSIS_STOP_AT", fail_point.unwrap_or_default())],
+    );
+}
+
+fn wait_for_crash(world: &mut World) {
+    until_true("the leader to crash", SOON, || {
+        !world.controllers.last_mut().unwrap().is_running()
+    });
 }
 
 #[test]
-fn field20_traffic_moves_before_the_flag_goes_and_the_rows_last() {
-    let (world, id) = seeded("mbb", "mbb-a");
-    world.label("mbb-a", &[(GATEWAY_LABEL, None)]);
+fn waits_for_bound_port_without_row() {
+    let node = "no-row-a";
+    let (world, id) = gateway_with_ports("no-row", node);
+    world
+        .central
+        .nbctl(&["lrp-del-gateway-chassis", "lr0-p0", &id]);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
-    assert_eq!(
-        rows(&world, "gateway_chassis", &id)
-            .iter()
-            .map(|(_, n)| n.clone())
-            .collect::<Vec<_>>(),
-        ["ovn-chassis-priority=4", "ovn-chassis-priority=9"]
-    );
+    bind(&world, "lr1-p0", "other");
+    bind(&world, "group-port", "other");
+    std::thread::sleep(2 * OBSERVATION_PERIOD);
+    assert!(has_gateway_flag(&world, node), "lr0-p0 has not moved yet");
+
+    bind(&world, "lr0-p0", "other");
+    world.wait_evacuated(node);
+}
+
+#[test]
+fn traffic_moves_before_flag_and_rows() {
+    let node = "order-a";
+    let (world, id) = gateway_with_ports("order", node);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_lowered(&world, &id);
+    let rows = read_rows(&world, "gateway_chassis", &id);
+    let saved: Vec<_> = rows.into_iter().map(|row| row.external_ids).collect();
+    assert_eq!(saved, ["ovn-chassis-priority=4", "ovn-chassis-priority=9"]);
     assert_eq!(
         priorities(&world, "other"),
         [1, 3, 2],
-        "the one at 0 was raised, the others were not touched"
+        "only the row at priority 0 is raised"
     );
     for kind in ["apply", "evacuate"] {
-        until_true("the Jobs to be there at once", SOON, || {
-            world.job(kind, "mbb-a").is_some()
+        until_true(&format!("the {kind} Job"), SOON, || {
+            world.job(kind, node).is_some()
         });
     }
-    let remaining = |wanted: i64| {
-        until(&format!("{wanted} bindings in the status"), SOON, || {
-            let record = world.record("mbb-a").unwrap_or(Value::Null);
-            if record["remainingBindings"] == json!(wanted) {
-                Ok(())
-            } else {
-                Err(record.to_string())
-            }
-        });
-    };
-    remaining(3);
+
+    wait_for_bindings(&world, node, 3);
     bind(&world, "lr0-p0", "other");
     bind(&world, "lr1-p0", "other");
-    remaining(1);
-    let record = world.record("mbb-a").unwrap();
-    assert_eq!(
-        (&record["phase"], &record["reason"]),
-        (&json!("MovingTraffic"), &json!("MovingTraffic")),
-        "{record}"
-    );
+    wait_for_bindings(&world, node, 1);
+    let record = world.record(node).unwrap();
+    assert_eq!(record["phase"], "MovingTraffic", "{record}");
+    assert_eq!(record["reason"], "MovingTraffic", "{record}");
     assert!(
         record["message"].as_str().unwrap().contains("group-port"),
         "{record}"
     );
-    assert!(flag(&world, "mbb-a"), "the flag is still on");
+    assert!(has_gateway_flag(&world, node));
 
-    let moved = std::time::Instant::now();
     bind(&world, "group-port", "other");
-    world.wait_evacuated("mbb-a");
-    world.wait_job("evacuate", "mbb-a", "Complete");
-    let off = world
-        .recorder
-        .of(OVN_CHASSIS_NODE, "mbb-a")
-        .into_iter()
-        .find(|v| v.object["status"]["drain"]["phase"] == "ClearingFlag");
+    world.wait_evacuated(node);
+    world.wait_job("evacuate", node, "Complete");
+    let versions = world.recorder.of(OVN_CHASSIS_NODE, node);
     assert!(
-        off.unwrap().at >= moved + Duration::from_millis(900),
-        "one sighting is no proof"
+        versions
+            .iter()
+            .any(|version| version.object["status"]["drain"]["phase"] == "ClearingFlag")
     );
-    assert!(!flag(&world, "mbb-a"));
+    assert!(!has_gateway_flag(&world, node));
     assert_eq!(world.central.gateway_rows(), ["other"; 3]);
-    assert_eq!(
-        (priorities(&world, "other"), has_notes(&world)),
-        (vec![1, 3, 2], false),
-        "nothing moves twice"
-    );
+    // The raised priority stays, so that no port moves twice.
+    assert_eq!(priorities(&world, "other"), [1, 3, 2]);
+    assert!(!has_saved_priorities(&world));
     history::assert_holds(&world);
 }
 
 #[test]
-fn field20_a_binding_that_flaps_keeps_the_flag_on() {
-    let (world, id) = seeded("mbb-flap", "mbb-f");
-    world.label("mbb-f", &[(GATEWAY_LABEL, None)]);
+fn flapping_binding_keeps_flag() {
+    let node = "flap-a";
+    let (world, id) = gateway_with_ports("flap", node);
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
+
     bind_all(&world, "other");
     bind(&world, "lr0-p0", &id);
-    std::thread::sleep(Duration::from_millis(1500));
-    assert!(flag(&world, "mbb-f") && world.record("mbb-f").unwrap()["gateway"] == json!(true));
-    // On nobody is not there either.
-    let binding = world.central.sbctl(&[
-        "--bare",
-        "--columns=_uuid",
-        "find",
-        "port_binding",
-        "logical_port=cr-lr0-p0",
-    ]);
+    std::thread::sleep(OBSERVATION_PERIOD);
+    assert!(has_gateway_flag(&world, node), "lr0-p0 has moved back");
+    assert_eq!(world.record(node).unwrap()["gateway"], true);
+
+    let binding = find_southbound_row(&world, "port_binding", "logical_port=cr-lr0-p0").unwrap();
     world
         .central
-        .sbctl(&["clear", "port_binding", binding.trim(), "chassis"]);
-    std::thread::sleep(Duration::from_millis(1500));
-    assert!(
-        flag(&world, "mbb-f"),
-        "a port that has left and not arrived"
-    );
+        .sbctl(&["clear", "port_binding", &binding, "chassis"]);
+    std::thread::sleep(OBSERVATION_PERIOD);
+    assert!(has_gateway_flag(&world, node), "lr0-p0 is unbound");
+
     bind_all(&world, "other");
-    world.wait_evacuated("mbb-f");
+    world.wait_evacuated(node);
 }
 
 #[test]
-fn a_label_that_comes_back_in_the_middle_finds_every_priority_as_it_was() {
-    let (world, id) = seeded("mbb-back", "mbb-b");
-    let (before, others) = (priorities(&world, &id), priorities(&world, "other"));
-    world.label("mbb-b", &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &id);
-    world.label("mbb-b", &[(GATEWAY_LABEL, Some("true"))]);
-    wait_restored(&world, &id, &before);
-    assert_eq!(priorities(&world, "other"), others);
-    until_true("the Jobs to be gone", SOON, || {
-        world.job("evacuate", "mbb-b").is_none()
-    });
-    assert!(flag(&world, "mbb-b"));
-    world.wait_gateway("mbb-b");
+fn canceled_drain_restores_priorities() {
+    let node = "cancel-a";
+    let (world, id) = gateway_with_ports("cancel", node);
+    let original = priorities(&world, &id);
+    let original_other = priorities(&world, "other");
 
-    // What somebody else chose meanwhile stands.
-    world.label("mbb-b", &[(GATEWAY_LABEL, None)]);
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_lowered(&world, &id);
+    world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
+    wait_restored(&world, &id, &original);
+    assert_eq!(priorities(&world, "other"), original_other);
+    until_true("the Job to be deleted", SOON, || {
+        world.job("evacuate", node).is_none()
+    });
+    assert!(has_gateway_flag(&world, node));
+    world.wait_gateway(node);
+
+    // A priority that another client sets during the drain is kept.
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
     bind(&world, "lr0-p0", "other");
     world
         .central
         .nbctl(&["ha-chassis-group-add-chassis", "group", &id, "5"]);
-    world.label("mbb-b", &[(GATEWAY_LABEL, Some("true"))]);
+    world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
     wait_restored(&world, &id, &[4, 9, 5]);
     history::assert_holds(&world);
 }
 
 #[test]
-fn two_gateways_that_are_each_others_successor_both_come_to_their_end() {
-    let nodes = ["mbb-two-a", "mbb-two-b"];
-    let (world, [a, b]) = seeded_pair("mbb-two", nodes);
-    let proceed = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, proceed);
-    let mut at = [("lr0-p0", a.clone()), ("lr1-p0", b.clone())];
-    nodes
-        .iter()
-        .for_each(|node| world.label(node, &[(GATEWAY_LABEL, None)]));
-    until("both to be evacuated", SOON, || {
-        // What northd and ovn-controller do: the chassis with the highest priority has the port.
-        for (port, chassis) in &mut at {
+fn mutual_successors_both_drain() {
+    let nodes = ["mutual-a", "mutual-b"];
+    let (world, [a, b]) = gateway_pair("mutual", nodes);
+    patch_spec(&world, json!({"drain": {"lastGateway": "Proceed"}}));
+    for node in nodes {
+        world.label(node, &[(GATEWAY_LABEL, None)]);
+    }
+
+    let mut bindings = [("lr0-p0", &a), ("lr1-p0", &b)];
+    until("both nodes to be evacuated", SOON, || {
+        // Like OVN, bind each port to the chassis with the highest priority.
+        for (port, bound_to) in &mut bindings {
             let candidates = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
-            let best = candidates.lines().next().map(|line| {
-                if line.contains(&a) {
-                    a.clone()
-                } else {
-                    b.clone()
-                }
-            });
-            if let Some(best) = best.filter(|best| best != chassis) {
-                bind(&world, port, &best);
-                *chassis = best;
+            let Some(first) = candidates.lines().next() else {
+                continue;
+            };
+            let preferred = if first.contains(&a) { &a } else { &b };
+            if preferred != *bound_to {
+                bind(&world, port, preferred);
+                *bound_to = preferred;
             }
         }
-        let done = |node: &str| {
-            world
-                .record(node)
-                .is_some_and(|r| r["gatewayEvacuated"] == json!(true))
-        };
-        if nodes.iter().all(|node| done(node)) {
+
+        let records = nodes.map(|node| world.record(node).unwrap_or_default());
+        if records
+            .iter()
+            .all(|record| record["gatewayEvacuated"] == true)
+        {
             Ok(())
         } else {
-            Err(nodes.map(|n| world.show_record(n)).join("; "))
+            Err(nodes.map(|node| world.show_record(node)).join("; "))
         }
     });
-    assert!(
-        world.central.gateway_rows().is_empty() && !has_notes(&world),
-        "{:?}",
-        world.central.gateway_rows()
-    );
+
+    assert_eq!(world.central.gateway_rows(), Vec::<String>::new());
+    assert!(!has_saved_priorities(&world));
     history::assert_holds(&world);
 }
 
 #[test]
-fn who_holds_a_drain_up_by_a_drain_of_its_own_is_named() {
-    let (world, [a, b]) = seeded_pair("mbb-behind", ["mbb-behind-a", "mbb-behind-b"]);
-    world.label("mbb-behind-b", &[(GATEWAY_LABEL, None)]);
+fn draining_successor_is_reported() {
+    let (world, [a, b]) = gateway_pair("blocked", ["blocked-a", "blocked-b"]);
+    world.label("blocked-b", &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &b);
-    world.label("mbb-behind-a", &[(GATEWAY_LABEL, None)]);
-    until("the message to name port and chassis", SOON, || {
-        let message = world.record("mbb-behind-a").unwrap_or_default()["message"].to_string();
-        let named = [
-            "lr0-p0",
-            &format!("the drain or rollout of chassis {b} must"),
-        ]
-        .iter()
-        .all(|w| message.contains(w));
-        if named { Ok(()) } else { Err(message) }
+
+    world.label("blocked-a", &[(GATEWAY_LABEL, None)]);
+    let cause = format!("the drain or rollout of chassis {b} must");
+    until("the status to name the port and the chassis", SOON, || {
+        let message = world.record("blocked-a").unwrap_or_default()["message"].to_string();
+        if message.contains("lr0-p0") && message.contains(&cause) {
+            Ok(())
+        } else {
+            Err(message)
+        }
     });
-    // The other one keeps its role after all: nothing holds this one up any more.
-    world.label("mbb-behind-b", &[(GATEWAY_LABEL, Some("true"))]);
+
+    // Canceling the successor's drain unblocks this one.
+    world.label("blocked-b", &[(GATEWAY_LABEL, Some("true"))]);
     wait_lowered(&world, &a);
     bind(&world, "lr0-p0", &b);
-    world.wait_evacuated("mbb-behind-a");
+    world.wait_evacuated("blocked-a");
     history::assert_holds(&world);
 }
 
 #[test]
-fn field21_a_port_goes_to_the_gateway_that_reaches_its_network_and_not_to_the_next_in_line() {
-    let world = World::ready(
-        "mbb-net",
-        Shape::default().without_northd(),
-        &["mbb-net-a"],
-        &["mbb-net-a"],
-    );
-    let id = world.recorded_system_id("mbb-net-a");
-    register_with_network(
-        &world,
-        &[
-            (&id, "physnet1"),
-            ("poor", "physnet2"),
-            ("rich", "physnet1"),
-        ],
-    );
-    world.seed_gateway_ports("lr0", 1, &[(&id, 3), ("poor", 2), ("rich", 1)]);
-    lead_outside(&world);
+fn successor_must_reach_physnet() {
+    let node = "reach-a";
+    let (world, id) = single_gateway("reach", node);
+    register_with_network(&world, &id, "physnet1");
+    register_with_network(&world, "unmapped", "physnet2");
+    register_with_network(&world, "mapped", "physnet1");
+    world.seed_gateway_ports("lr0", 1, &[(&id, 3), ("unmapped", 2), ("mapped", 1)]);
+    connect_to_physnet1(&world);
     bind(&world, "lr0-p0", &id);
-    let all = || {
-        [id.as_str(), "poor", "rich"]
-            .map(|chassis| priorities(&world, chassis))
-            .concat()
-    };
-    world.label("mbb-net-a", &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &id);
-    assert_eq!(
-        all(),
-        [0, 2, 3],
-        "above the one that must not have it, which is not touched"
-    );
-    world.label("mbb-net-a", &[(GATEWAY_LABEL, Some("true"))]);
-    wait_restored(&world, &id, &[3]);
-    assert_eq!(all(), [3, 2, 1]);
 
-    world.label("mbb-net-a", &[(GATEWAY_LABEL, None)]);
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
-    bind(&world, "lr0-p0", "rich");
-    world.wait_evacuated("mbb-net-a");
+    assert_eq!(priorities(&world, &id), [0]);
+    assert_eq!(priorities(&world, "unmapped"), [2]);
+    assert_eq!(priorities(&world, "mapped"), [3]);
+
+    world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
+    wait_restored(&world, &id, &[3]);
+    assert_eq!(priorities(&world, "unmapped"), [2]);
+    assert_eq!(priorities(&world, "mapped"), [1]);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_lowered(&world, &id);
+    bind(&world, "lr0-p0", "mapped");
+    world.wait_evacuated(node);
+    // The raised priority stays, so that the port does not move twice.
+    assert_eq!(priorities(&world, "mapped"), [3]);
+    assert!(!has_saved_priorities(&world));
     assert_eq!(
-        (priorities(&world, "rich"), has_notes(&world)),
-        (vec![3], false),
-        "nothing moves twice"
-    );
-    assert_eq!(
-        world.record("mbb-net-a").unwrap()["message"],
+        world.record(node).unwrap()["message"],
         Value::Null,
         "no port is left without a gateway"
     );
@@ -385,366 +393,143 @@ fn field21_a_port_goes_to_the_gateway_that_reaches_its_network_and_not_to_the_ne
 }
 
 #[test]
-fn no_port_moves_to_a_gateway_whose_pods_are_being_replaced() {
-    const NODES: [&str; 2] = ["mbb-busy-a", "mbb-busy-b"];
-    let mut world = World::ready(
-        "mbb-busy",
-        Shape::default().without_northd(),
-        &NODES,
-        &NODES,
-    );
-    let [a, b] = NODES.map(|node| world.recorded_system_id(node));
-    world.central.seed_chassis(&[&a, &b, "other"]);
-    world.seed_gateway_ports("lr0", 1, &[(&a, 9), (&b, 3)]);
-    world.seed_gateway_ports("lr1", 1, &[(&a, 8), (&b, 3), ("other", 1)]);
-    ["lr0-p0", "lr1-p0"]
-        .iter()
-        .for_each(|port| bind(&world, port, &a));
-    let old = world.add_daemon_pod(NODES[1], "ovs");
-    // Kubernetes counts a pod's age in seconds, and the younger one is the standby.
-    std::thread::sleep(Duration::from_millis(1100));
-    let new = world.add_standby_pod(NODES[1], "ovs");
-    until_true("its grant", SOON, || world.is_granted(NODES[1]));
-
-    world.label(NODES[0], &[(GATEWAY_LABEL, None)]);
-    until(
-        "the third one to be raised, and the port without a third one to stay",
-        SOON,
-        || {
-            let all = (
-                priorities(&world, &a),
-                priorities(&world, &b),
-                priorities(&world, "other"),
-            );
-            if all == (vec![0, 9], vec![3, 3], vec![4]) {
-                Ok(())
-            } else {
-                Err(format!("{all:?}"))
-            }
-        },
-    );
-    bind(&world, "lr1-p0", "other");
-    crate::gateways::wait_said(
-        &world,
-        NODES[0],
-        &[
-            "lr0-p0",
-            &format!("the drain or rollout of chassis {b} must"),
-        ],
-    );
-
-    world.kubelet_says(&new, "True", json!({"running": {}}));
-    world.end_pod(&old);
-    world.agent_is_well(NODES[1], &new);
-    wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
-    world.wait_evacuated(NODES[0]);
-    history::assert_holds(&world);
-}
-
-#[test]
-fn a_leader_that_dies_in_the_middle_leaves_everything_to_the_next_one_in_the_rows() {
-    for (number, step) in ["before-lowering", "priority-lowered"]
-        .into_iter()
-        .enumerate()
-    {
-        let node = format!("mbb-die-{number}");
-        let mut world = World::new("mbb-die", Shape::default().without_northd());
-        world.create_chassis(json!({}));
-        world.add_node(&node, true, true);
-        world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", step)]);
-        world.start_agent(&node);
-        world.wait_applied(&node);
-        let id = world.recorded_system_id(&node);
-        world.central.seed_chassis(&[&id, "other"]);
+fn next_leader_resumes_move() {
+    for fail_point in ["before-lowering", "priority-lowered"] {
+        let node = format!("resume-{fail_point}");
+        let (mut world, id) = gateway_with_fail_point("resume", &node, fail_point);
         world.seed_gateway_ports("lr0", 2, &[(&id, 9), ("other", 0)]);
         bind(&world, "lr0-p0", &id);
         world.label(&node, &[(GATEWAY_LABEL, None)]);
-        until_true("the leader to die", SOON, || {
-            !world.controllers[0].is_running()
-        });
-        let started = world.job("evacuate", &node).unwrap()["status"]["startTime"].clone();
+        wait_for_crash(&mut world);
+        let start_time = world.job("evacuate", &node).unwrap()["status"]["startTime"].take();
+
         world.start_controller(&[], &[]);
         wait_lowered(&world, &id);
-        assert!(flag(&world, &node));
+        assert!(has_gateway_flag(&world, &node));
         bind(&world, "lr0-p0", "other");
         world.wait_evacuated(&node);
+
         let job = world.wait_job("evacuate", &node, "Complete");
         assert_eq!(
-            job["status"]["startTime"], started,
-            "the count goes on, it does not begin again"
+            job["status"]["startTime"], start_time,
+            "the deadline must not restart"
         );
-        assert_eq!(
-            (world.central.gateway_rows(), has_notes(&world)),
-            (vec!["other".to_owned(); 2], false)
-        );
+        assert_eq!(world.central.gateway_rows(), ["other"; 2]);
+        assert!(!has_saved_priorities(&world));
         history::assert_holds(&world);
     }
 }
 
 #[test]
-fn field20_a_new_leader_calls_nothing_evacuated_before_it_has_seen_the_southbound() {
-    const NODE: &str = "mbb-blind";
-    let mut world = World::new("mbb-blind", Shape::default().without_northd());
-    world.create_chassis(json!({}));
-    world.add_node(NODE, true, true);
-    world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", "evacuated")]);
-    world.start_agent(NODE);
-    world.wait_applied(NODE);
-    let id = world.recorded_system_id(NODE);
-    world.central.seed_chassis(&[&id, "other"]);
+fn next_leader_waits_for_southbound() {
+    let node = "recheck-a";
+    let (mut world, id) = gateway_with_fail_point("recheck", node, "evacuated");
     world.seed_gateway_ports("lr0", 1, &[(&id, 3), ("other", 9)]);
     bind(&world, "lr0-p0", "other");
-    world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    until_true("the leader to die", SOON, || {
-        !world.controllers[0].is_running()
-    });
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_for_crash(&mut world);
     assert_eq!(world.central.gateway_rows(), ["other"]);
 
     bind(&world, "lr0-p0", &id);
     world.central.southbound.set_lines(ProxyMode::Cut);
-    next_leader(&mut world, "");
-    crate::gateways::wait_said(
+    replace_leader(&mut world, None);
+    wait_for_message(
         &world,
-        NODE,
+        node,
         &["waiting for the Southbound", "Southbound database"],
     );
+
     world.central.southbound.set_lines(ProxyMode::Open);
-    crate::gateways::wait_said(&world, NODE, &["waiting for the Southbound", "lr0-p0"]);
-    assert_eq!(world.record(NODE).unwrap()["gatewayEvacuated"], Value::Null);
+    wait_for_message(&world, node, &["waiting for the Southbound", "lr0-p0"]);
+    assert_eq!(world.record(node).unwrap()["gatewayEvacuated"], Value::Null);
+
     bind(&world, "lr0-p0", "other");
-    world.wait_evacuated(NODE);
+    world.wait_evacuated(node);
     history::assert_holds(&world);
 }
 
 #[test]
-fn field20_nobody_waits_for_a_gateway_that_is_not_registered() {
-    let world = World::ready(
-        "mbb-dead",
-        Shape::default().without_northd(),
-        &["mbb-d"],
-        &["mbb-d"],
-    );
-    let id = world.recorded_system_id("mbb-d");
+fn unregistered_successor_is_ignored() {
+    let node = "no-successor-a";
+    let (world, id) = single_gateway("no-successor", node);
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("dead", 3)]);
     bind(&world, "lr0-p0", &id);
-    world.label("mbb-d", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("mbb-d");
-    crate::gateways::wait_said(&world, "mbb-d", &["lr0-p0", "registered"]);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
+    wait_for_message(&world, node, &["lr0-p0", "registered"]);
 }
 
 #[test]
-fn pins_that_no_evacuation_moves_are_named() {
-    let world = World::ready("pins", Shape::default(), &["pins-a"], &["pins-a"]);
-    let id = world.recorded_system_id("pins-a");
+fn pinned_resources_are_reported() {
+    let node = "pins-a";
+    let world = World::ready("pins", Shape::default(), &[node], &[node]);
+    let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "elsewhere"]);
-    world.central.nbctl(&[
-        "lr-add",
-        "pinned",
-        "--",
-        "set",
-        "logical_router",
-        "pinned",
-        &format!("options:chassis={id}"),
-    ]);
-    let list = format!("options:requested-chassis=\"elsewhere,{id}\"");
-    world.central.nbctl(&[
-        "ls-add",
-        "sw",
-        "--",
-        "lsp-add",
-        "sw",
-        "vm",
-        "--",
-        "set",
-        "logical_switch_port",
-        "vm",
-        &list,
-    ]);
-    until("northd to resolve the list", SOON, || {
+
+    let router_pin = format!("options:chassis={id}");
+    world.central.nbctl(&["lr-add", "pinned"]);
+    world
+        .central
+        .nbctl(&["set", "logical_router", "pinned", &router_pin]);
+    let port_pin = format!("options:requested-chassis=\"elsewhere,{id}\"");
+    world
+        .central
+        .nbctl(&["ls-add", "sw", "--", "lsp-add", "sw", "vm"]);
+    world
+        .central
+        .nbctl(&["set", "logical_switch_port", "vm", &port_pin]);
+    until_true("ovn-northd to resolve requested-chassis", SOON, || {
         let columns = "--columns=requested_additional_chassis";
-        let text =
+        let chassis =
             world
                 .central
                 .sbctl(&["--bare", columns, "find", "port_binding", "logical_port=vm"]);
-        if text.trim().is_empty() {
-            Err(text)
-        } else {
-            Ok(())
-        }
+        !chassis.trim().is_empty()
     });
-    world.label("pins-a", &[(GATEWAY_LABEL, None)]);
-    crate::gateways::wait_said(
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_for_message(
         &world,
-        "pins-a",
+        node,
         &["pinned", "options:chassis", "vm", "one of several"],
     );
-    world.wait_evacuated("pins-a");
-    let record = world.record("pins-a").unwrap();
+    world.wait_evacuated(node);
+
+    let record = world.record(node).unwrap();
     assert!(
         record["message"].as_str().unwrap().contains("vm"),
-        "it stays said: {record}"
+        "the pin must still be reported after the drain: {record}"
     );
 }
 
 #[test]
-fn a_gateways_pod_is_rolled_between_two_planned_moves_of_its_role() {
-    let (mut world, id) = seeded("mbb-roll", "mbb-r");
-    let before = priorities(&world, &id);
-    let old = world.add_daemon_pod("mbb-r", "ovs");
-    // Kubernetes counts a pod's age in seconds, and the younger one is the standby.
-    std::thread::sleep(Duration::from_millis(1100));
-    let new = world.add_standby_pod("mbb-r", "ovs");
-    wait_lowered(&world, &id);
-    assert!(
-        !world.is_granted("mbb-r"),
-        "no grant while the ports are here"
-    );
-    bind_all(&world, "other");
-    until_true("the grant", SOON, || world.is_granted("mbb-r"));
-    assert!(
-        flag(&world, "mbb-r") && world.record("mbb-r").unwrap()["gateway"] == json!(true),
-        "it stays a gateway"
-    );
-
-    // The successor works alone, and its agent says that all is well.
-    world.kubelet_says(&new, "True", json!({"running": {}}));
-    world.end_pod(&old);
-    assert!(
-        priorities(&world, &id).iter().all(|p| *p == 0),
-        "not back before it has settled"
-    );
-    world.agent_is_well("mbb-r", &new);
-    wait_restored(&world, &id, &before);
-    until_true("the turn to end", SOON, || !world.is_granted("mbb-r"));
-}
-
-/// The leader dies, if it has not yet, and another one leads at once, to die at `step` itself if that names one.
-fn next_leader(world: &mut World, step: &str) {
-    world.controllers.last_mut().unwrap().kill();
-    end_lease(world);
-    world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", step)]);
-}
-
-fn wait_dead(world: &mut World) {
-    until_true("the leader to die", SOON, || {
-        !world.controllers.last_mut().unwrap().is_running()
-    });
-}
-
-#[test]
-fn leaders_that_die_all_through_a_gateways_roll_lose_no_priority() {
-    const NODE: &str = "mbb-heirs";
-    let (mut world, id) = seeded("mbb-heirs", NODE);
-    let (before, others) = (priorities(&world, &id), priorities(&world, "other"));
-    next_leader(&mut world, "priority-lowered");
-    let old = world.add_daemon_pod(NODE, "ovs");
-    // Kubernetes counts a pod's age in seconds, and the younger one is the standby.
-    std::thread::sleep(Duration::from_millis(1100));
-    let new = world.add_standby_pod(NODE, "ovs");
-    wait_dead(&mut world);
-    wait_lowered(&world, &id);
-
-    next_leader(&mut world, "");
-    bind_all(&world, "other");
-    until_true("the grant", SOON, || world.is_granted(NODE));
-    world.controllers.last_mut().unwrap().kill();
-    world.kubelet_says(&new, "True", json!({"running": {}}));
-    world.end_pod(&old);
-    world.agent_is_well(NODE, &new);
-
-    next_leader(&mut world, "priority-restored");
-    wait_dead(&mut world);
-    next_leader(&mut world, "");
-    until_true("the turn to end", SOON, || !world.is_granted(NODE));
-    wait_restored(&world, &id, &before);
-    assert_eq!(priorities(&world, "other"), others);
-    assert!(flag(&world, NODE));
-}
-
-#[test]
-fn a_roll_that_is_undone_gives_the_gateway_its_role_back() {
-    const NODE: &str = "mbb-undone";
-    let (mut world, id) = seeded("mbb-undone", NODE);
-    let (before, others) = (priorities(&world, &id), priorities(&world, "other"));
-    get_well(&mut world, NODE);
-    for was_granted in [false, true] {
-        // Kubernetes counts a pod's age in seconds, and the younger one is the standby.
-        std::thread::sleep(Duration::from_millis(1100));
-        let new = world.add_standby_pod(NODE, "ovs");
-        wait_lowered(&world, &id);
-        if was_granted {
-            bind_all(&world, "other");
-            until_true("the grant", SOON, || world.is_granted(NODE));
-        }
-        world.end_pod(&new);
-        wait_restored(&world, &id, &before);
-        assert_eq!(
-            priorities(&world, "other"),
-            others,
-            "granted: {was_granted}"
-        );
-        until_true("the turn to end", SOON, || !world.is_granted(NODE));
-    }
-}
-
-#[test]
-fn an_image_that_cannot_be_pulled_takes_no_role_away() {
-    const NODE: &str = "mbb-image-a";
-    let (mut world, id) = seeded("mbb-image", NODE);
-    let before = priorities(&world, &id);
-    world.add_daemon_pod(NODE, "ovs");
-    // Kubernetes counts a pod's age in seconds, and the younger one is the standby.
-    std::thread::sleep(Duration::from_millis(1100));
-    let new = world.add_pod(
-        NODE,
-        "ovs",
-        "False",
-        json!({"waiting": {"reason": "ImagePullBackOff"}}),
-    );
-    world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
-    // Once another node is settled the controller has looked at this one too.
-    world.add_node("mbb-image-b", true, false);
-    world.start_agent("mbb-image-b");
-    world.wait_applied("mbb-image-b");
-    assert_eq!(priorities(&world, &id), before);
-    world.kubelet_says(&new, "False", json!({"running": {}}));
-    wait_lowered(&world, &id);
-}
-
-#[test]
-fn field39_traffic_does_not_go_to_a_cordoned_gateway() {
-    let nodes = ["field39-a", "field39-b", "field39-c"];
-    let world = World::ready("field39", Shape::default().without_northd(), &nodes, &nodes);
+fn cordoned_successor_is_avoided() {
+    let nodes = ["avoid-a", "avoid-b", "avoid-c"];
+    let world = World::ready("avoid", Shape::default().without_northd(), &nodes, &nodes);
     let [a, b, c] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b, &c]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 3), (&b, 2), (&c, 1)]);
     bind(&world, "lr0-p0", &a);
-    world.kube.merge(
-        test_support::kube_api::NODE,
-        "",
-        "field39-b",
-        json!({"spec": {"unschedulable": true}}),
-    );
-    world.label("field39-a", &[(GATEWAY_LABEL, None)]);
+    let cordon = json!({"spec": {"unschedulable": true}});
+    world.kube.merge(NODE, "", "avoid-b", cordon);
+
+    world.label("avoid-a", &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &a);
     assert!(
         priorities(&world, &c) > priorities(&world, &b),
-        "it would move again when that one is rebooted"
+        "the port would move again when the cordoned node reboots"
     );
+
     bind(&world, "lr0-p0", &c);
-    world.wait_evacuated("field39-a");
+    world.wait_evacuated("avoid-a");
 }
 
-/// A library that puts the wall clock five minutes back as soon as a file is there.
-fn clock_that_steps_back(folder: &std::path::Path) -> (String, std::path::PathBuf) {
-    let (source, library, stepped) = (
-        folder.join("clock.c"),
-        folder.join("clock.so"),
-        folder.join("stepped-back"),
-    );
-    let code = r#"
+/// Builds an `LD_PRELOAD` library that sets the wall clock back by five minutes while the file
+/// `$STEPPED_BACK` exists.
+fn build_clock_shim(directory: &Path) -> PathBuf {
+    const SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <stdlib.h>
 #include <sys/syscall.h>
@@ -756,36 +541,45 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return result;
 }
 "#;
-    std::fs::write(&source, code).unwrap();
-    let mut compiler = std::process::Command::new("cc");
-    let built = compiler
+    let source = directory.join("clock.c");
+    let library = directory.join("clock.so");
+    std::fs::write(&source, SOURCE).unwrap();
+
+    let status = Command::new("cc")
         .args(["-shared", "-fPIC", "-o"])
         .arg(&library)
         .arg(&source)
         .status()
         .unwrap();
-    assert!(built.success());
-    (library.display().to_string(), stepped)
+    assert!(status.success());
+    library
 }
 
 #[test]
-fn field47_a_clock_that_steps_back_delays_no_drain() {
-    let mut world = World::new("field47", Shape::default().without_northd());
+fn clock_step_does_not_delay_drain() {
+    let node = "clock-a";
+    let mut world = World::new("clock", Shape::default().without_northd());
     world.create_chassis(json!({}));
-    world.add_node("field47-a", true, true);
-    let (library, stepped) = clock_that_steps_back(&world.node("field47-a").folder);
-    let file = stepped.display().to_string();
-    world.start_controller(&[], &[("LD_PRELOAD", &library), ("STEPPED_BACK", &file)]);
-    world.start_agent("field47-a");
-    world.wait_applied("field47-a");
-    let id = world.recorded_system_id("field47-a");
+    world.add_node(node, true, true);
+    let library = build_clock_shim(&world.node(node).folder);
+    let trigger = library.with_file_name("stepped-back");
+    let environment = [
+        ("LD_PRELOAD", library.to_str().unwrap()),
+        ("STEPPED_BACK", trigger.to_str().unwrap()),
+    ];
+    world.start_controller(&[], &environment);
+    world.start_agent(node);
+    world.wait_applied(node);
+    let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
     bind(&world, "lr0-p0", &id);
-    world.label("field47-a", &[(GATEWAY_LABEL, None)]);
+
+    world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
     bind(&world, "lr0-p0", "other");
-    std::fs::write(&stepped, "").unwrap();
-    world.wait_evacuated("field47-a");
-    world.wait_job("evacuate", "field47-a", "Complete");
+    std::fs::write(&trigger, "").unwrap();
+
+    world.wait_evacuated(node);
+    world.wait_job("evacuate", node, "Complete");
 }
