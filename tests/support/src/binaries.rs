@@ -1,29 +1,34 @@
-//! Where the programs are that the tests run: built once by the project, or somebody's own.
+//! Locates the binaries that the tests run.
+
 use std::path::PathBuf;
 
 const CERT_MANAGER: &str = "cert-manager-1.21.3/cert-manager";
 
-/// The cache folder, as `tests/lab/settings.bash` has it.
-fn cache() -> PathBuf {
-    let folder = |name| {
-        std::env::var_os(name)
-            .filter(|v| !v.is_empty())
-            .map(PathBuf::from)
-    };
-    let user = || {
-        folder("XDG_CACHE_HOME")
-            .unwrap_or_else(|| folder("HOME").unwrap_or_default().join(".cache"))
-    };
-    folder("LAB_CACHE").unwrap_or_else(|| user().join("ovn-chassis"))
+/// Reads a path from an environment variable. An empty value counts as unset.
+fn path_from_env(name: &str) -> Option<PathBuf> {
+    let value = std::env::var_os(name)?;
+    (!value.is_empty()).then(|| value.into())
 }
 
-/// The directory with the programs of `tests/lab/tools.txt`.
+/// Returns the cache directory. Must match `tests/lab/settings.bash`.
+fn cache_dir() -> PathBuf {
+    if let Some(directory) = path_from_env("LAB_CACHE") {
+        return directory;
+    }
+    path_from_env("XDG_CACHE_HOME")
+        .unwrap_or_else(|| path_from_env("HOME").unwrap_or_default().join(".cache"))
+        .join("ovn-chassis")
+}
+
+/// Returns the directory that holds the tools listed in `tests/lab/tools.txt`.
 pub fn tools_dir() -> PathBuf {
-    cache().join("tools/bin")
+    cache_dir().join("tools/bin")
 }
 
-/// A program of `tests/lab/tools.txt`. One of the same name in `KUBEBUILDER_ASSETS` takes
-/// precedence, which allows testing against another Kubernetes version.
+/// Returns the path of a tool listed in `tests/lab/tools.txt`.
+///
+/// A binary of the same name in `KUBEBUILDER_ASSETS` takes precedence, which allows testing against
+/// another Kubernetes version.
 pub fn tool(name: &str) -> PathBuf {
     let path = std::env::var_os("KUBEBUILDER_ASSETS")
         .map(|assets| PathBuf::from(assets).join(name))
@@ -37,18 +42,18 @@ pub fn tool(name: &str) -> PathBuf {
     path
 }
 
-/// Its definitions are in the folder `crds` beside it.
+/// Returns the path of the cert-manager controller. Its CRDs are in the sibling directory `crds`.
 pub fn cert_manager() -> PathBuf {
-    let path = cache().join(CERT_MANAGER);
+    let path = cache_dir().join(CERT_MANAGER);
     assert!(
         path.is_file(),
-        "{} is missing: tests/lab/build-cert-manager builds it",
+        "{} is missing: run tests/lab/build-cert-manager",
         path.display()
     );
     path
 }
 
-/// Our own binary as cargo built it for this test.
+/// Returns the path of the `ovn-chassis` binary that Cargo built for this test run.
 pub fn ovn_chassis() -> PathBuf {
     assert_cmd::cargo::cargo_bin("ovn-chassis")
 }

@@ -1,13 +1,21 @@
-//! The central OVN databases: one member each, or three with Raft; always TLS for clients, and a proxy in front of each member that can be cut.
+//! The central OVN databases, either standalone or as Raft clusters.
+//!
+//! Clients connect over TLS through one proxy per member, so that tests can interrupt connections.
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::daemon::{Daemon, Program, run};
-use super::pki::{CertificateAuthority, TlsFiles};
-use super::proxy::{Proxy, ProxyMode};
-use super::{scratch, until};
+use crate::daemon::{Daemon, LOG_TO_CONSOLE, Program, run};
+use crate::pki::{CertificateAuthority, TlsFiles};
+use crate::proxy::{Proxy, ProxyMode};
+use crate::{scratch, until};
 
+const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Identifies one of the two OVN databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schema {
     Northbound,
@@ -15,30 +23,81 @@ pub enum Schema {
 }
 
 impl Schema {
+    /// Returns the name of the database.
     pub fn database(self) -> &'static str {
         match self {
             Self::Northbound => "OVN_Northbound",
             Self::Southbound => "OVN_Southbound",
         }
     }
-    fn short(self) -> &'static str {
+
+    fn abbreviation(self) -> &'static str {
         match self {
             Self::Northbound => "nb",
             Self::Southbound => "sb",
         }
     }
-    fn file(self) -> String {
-        format!("/usr/share/ovn/ovn-{}.ovsschema", self.short())
+
+    fn path(self) -> String {
+        format!("/usr/share/ovn/ovn-{}.ovsschema", self.abbreviation())
     }
 }
 
+/// One `ovsdb-server` and the proxy in front of it.
 pub struct Member {
     pub daemon: Daemon,
     pub proxy: Proxy,
+    /// The Unix socket, which bypasses the proxy.
     pub socket: PathBuf,
+    /// The socket for `ovs-appctl`.
     pub control: PathBuf,
 }
 
+impl Member {
+    /// Starts a server for `database`, which is a file name or a `relay:` specification.
+    fn start(name: &str, directory: &Path, tls: &TlsFiles, database: &str) -> Self {
+        let socket = directory.join(format!("{name}.sock"));
+        let control = directory.join(format!("{name}.ctl"));
+        let port = scratch::free_port();
+
+        let daemon = Program::new(name, "ovsdb-server", directory)
+            .arg(database)
+            .arg(format!("--remote=punix:{}", socket.display()))
+            .arg(format!("--remote=pssl:{port}:127.0.0.1"))
+            .arg(format!("--unixctl={}", control.display()))
+            .args(tls.ovs_arguments())
+            .args(LOG_TO_CONSOLE)
+            .start();
+        Self {
+            daemon,
+            proxy: Proxy::for_port(port),
+            socket,
+            control,
+        }
+    }
+
+    fn unix_remote(&self) -> String {
+        format!("unix:{}", self.socket.display())
+    }
+
+    fn cluster_status(&self, schema: Schema) -> Result<String, String> {
+        let mut command = Command::new("ovs-appctl");
+        command
+            .args(["--timeout=1", "-t"])
+            .arg(&self.control)
+            .args(["cluster/status", schema.database()]);
+        run(&mut command, Duration::from_secs(2))
+    }
+
+    fn is_leader(&self, schema: Schema) -> bool {
+        self.daemon.answers()
+            && self
+                .cluster_status(schema)
+                .is_ok_and(|status| status.contains("Role: leader"))
+    }
+}
+
+/// The Northbound or the Southbound database.
 pub struct Database {
     pub schema: Schema,
     pub members: Vec<Member>,
@@ -46,160 +105,157 @@ pub struct Database {
 }
 
 impl Database {
-    fn start(schema: Schema, members: usize, folder: &Path, tls: &TlsFiles) -> Self {
-        let raft: Vec<u16> = (0..members).map(|_| scratch::free_port()).collect();
-        let clustered = members > 1;
-        let mut database = Self {
+    fn start(schema: Schema, size: usize, directory: &Path, tls: &TlsFiles) -> Self {
+        let raft_remotes: Vec<String> = (0..size)
+            .map(|_| format!("ssl:127.0.0.1:{}", scratch::free_port()))
+            .collect();
+        let clustered = size > 1;
+
+        let mut members = Vec::new();
+        for (index, raft_remote) in raft_remotes.iter().enumerate() {
+            let name = format!("{}{index}", schema.abbreviation());
+            let file = directory.join(format!("{name}.db")).display().to_string();
+
+            let mut tool = Command::new("ovsdb-tool");
+            if !clustered {
+                tool.args(["create", &file, &schema.path()]);
+            } else if index == 0 {
+                tool.args(["create-cluster", &file, &schema.path(), raft_remote]);
+            } else {
+                tool.args(["join-cluster", &file, schema.database()]);
+                tool.args([raft_remote, &raft_remotes[0]]);
+            }
+            run(&mut tool, CREATE_TIMEOUT).expect("failed to create the database");
+
+            members.push(Member::start(&name, directory, tls, &file));
+        }
+
+        let database = Self {
             schema,
-            members: Vec::new(),
+            members,
             clustered,
         };
-        for (index, raft_port) in raft.iter().enumerate() {
-            let name = format!("{}{index}", schema.short());
-            let file = folder.join(format!("{name}.db"));
-            let mut tool = Command::new("ovsdb-tool");
-            match (clustered, index) {
-                (false, _) => tool.arg("create").arg(&file).arg(schema.file()),
-                (true, 0) => tool
-                    .arg("create-cluster")
-                    .arg(&file)
-                    .arg(schema.file())
-                    .arg(format!("ssl:127.0.0.1:{raft_port}")),
-                (true, _) => tool
-                    .arg("join-cluster")
-                    .arg(&file)
-                    .arg(schema.database())
-                    .arg(format!("ssl:127.0.0.1:{raft_port}"))
-                    .arg(format!("ssl:127.0.0.1:{}", raft[0])),
-            };
-            run(&mut tool, Duration::from_secs(10)).expect("ovsdb-tool makes the database");
-            database
-                .members
-                .push(member(&name, folder, tls, &file.display().to_string()));
-        }
         for member in &database.members {
-            let wanted = if clustered {
-                "status: cluster member"
-            } else {
-                ""
-            };
-            until("the database to serve", Duration::from_secs(20), || {
-                if clustered {
-                    let status = cluster_status(member, schema)?;
-                    if !status.to_lowercase().contains(wanted) {
-                        return Err(status);
-                    }
-                }
-                run(
-                    Command::new("ovsdb-client")
-                        .args(["--timeout=2", "list-dbs"])
-                        .arg(format!("unix:{}", member.socket.display())),
-                    Duration::from_secs(3),
-                )
+            until("the database to be ready", STARTUP_TIMEOUT, || {
+                database.check_ready(member)
             });
         }
         database
     }
 
-    /// As an OVNCentral's status would name them: through the proxies.
+    fn check_ready(&self, member: &Member) -> Result<(), String> {
+        if self.clustered {
+            let status = member.cluster_status(self.schema)?;
+            if !status.to_lowercase().contains("status: cluster member") {
+                return Err(status);
+            }
+        }
+
+        let mut command = Command::new("ovsdb-client");
+        command.args(["--timeout=2", "list-dbs", &member.unix_remote()]);
+        run(&mut command, Duration::from_secs(3))?;
+        Ok(())
+    }
+
+    /// Returns the comma-separated remotes of the proxies, as an OVNCentral's status lists them.
     pub fn addresses(&self) -> String {
         self.members
             .iter()
-            .map(|m| format!("ssl:127.0.0.1:{}", m.proxy.port))
+            .map(|member| format!("ssl:127.0.0.1:{}", member.proxy.port))
             .collect::<Vec<_>>()
             .join(",")
     }
 
-    /// For the test's own tools, past the proxies: the members that are neither killed nor paused.
+    /// Returns the comma-separated Unix remotes of the members that are neither killed nor paused.
     pub fn sockets(&self) -> String {
-        let answering = self.members.iter().filter(|m| m.daemon.answers());
-        answering
-            .map(|m| format!("unix:{}", m.socket.display()))
+        self.members
+            .iter()
+            .filter(|member| member.daemon.answers())
+            .map(Member::unix_remote)
             .collect::<Vec<_>>()
             .join(",")
     }
 
-    /// Cuts, stalls or opens the way to every member.
-    pub fn set_lines(&self, line: ProxyMode) {
+    /// Sets the mode of every member's proxy.
+    #[deprecated(note = "set_proxy_mode")]
+    pub fn set_lines(&self, mode: ProxyMode) {
         for member in &self.members {
-            member.proxy.set_mode(line);
+            member.proxy.set_mode(mode);
         }
     }
 
-    /// The member that leads by its own word.
+    /// Waits until a member reports that it is the leader, and returns its index.
     pub fn leader(&self) -> usize {
         if !self.clustered {
             return 0;
         }
-        until("a Raft leader", Duration::from_secs(20), || {
-            let leads = |m: &Member| {
-                m.daemon.answers()
-                    && cluster_status(m, self.schema).is_ok_and(|s| s.contains("Role: leader"))
-            };
+        until("a Raft leader", ELECTION_TIMEOUT, || {
             self.members
                 .iter()
-                .position(leads)
-                .ok_or("no member says that it leads")
+                .position(|member| member.is_leader(self.schema))
+                .ok_or("no member is the leader")
         })
     }
 
+    /// Returns the indexes of all members except the leader.
     pub fn followers(&self) -> Vec<usize> {
         let leader = self.leader();
-        (0..self.members.len()).filter(|i| *i != leader).collect()
+        (0..self.members.len())
+            .filter(|index| *index != leader)
+            .collect()
     }
 
-    /// All rows of all tables as `ovsdb-client dump` prints them: what "not changed by a byte" is checked on.
+    /// Dumps `table` as JSON, or all tables if `table` is empty.
     pub fn dump(&self, table: &str) -> String {
         let leader = &self.members[self.leader()];
         let mut command = Command::new("ovsdb-client");
         command
             .args(["--timeout=10", "-f", "json", "dump"])
-            .arg(format!("unix:{}", leader.socket.display()))
+            .arg(leader.unix_remote())
             .arg(self.schema.database());
         if !table.is_empty() {
             command.arg(table);
         }
-        run(&mut command, Duration::from_secs(15)).expect("ovsdb-client dump")
+        run(&mut command, Duration::from_secs(15)).expect("failed to dump the database")
+    }
+
+    /// Runs `ovn-nbctl` or `ovn-sbctl` and returns its output.
+    fn try_ctl(&self, arguments: &[&str]) -> Result<String, String> {
+        let mut command = Command::new(format!("ovn-{}ctl", self.schema.abbreviation()));
+        command
+            .arg(format!("--db={}", self.sockets()))
+            .arg("--timeout=15")
+            .args(arguments);
+        run(&mut command, Duration::from_secs(20))
+    }
+
+    /// Like [`Self::try_ctl`], but waits for a leader first and panics on failure.
+    #[track_caller]
+    fn ctl(&self, arguments: &[&str]) -> String {
+        self.leader();
+        self.try_ctl(arguments)
+            .unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Returns the values of one column, in no particular order.
+    fn list_column(&self, table: &str, column: &str) -> Vec<String> {
+        let columns = format!("--columns={column}");
+        self.ctl(&["--bare", "--no-headings", &columns, "list", table])
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect()
     }
 }
 
-fn member(name: &str, folder: &Path, tls: &TlsFiles, database: &str) -> Member {
-    let (socket, control, port) = (
-        folder.join(format!("{name}.sock")),
-        folder.join(format!("{name}.ctl")),
-        scratch::free_port(),
-    );
-    let daemon = Program::new(name, "ovsdb-server", folder)
-        .arg(database)
-        .arg(format!("--remote=punix:{}", socket.display()))
-        .arg(format!("--remote=pssl:{port}:127.0.0.1"))
-        .arg(format!("--unixctl={}", control.display()))
-        .args(tls.ovs_arguments())
-        .args(["-vconsole:info", "-vsyslog:off", "-vfile:off"])
-        .start();
-    Member {
-        daemon,
-        proxy: Proxy::for_port(port),
-        socket,
-        control,
-    }
-}
-
-fn cluster_status(member: &Member, schema: Schema) -> Result<String, String> {
-    run(
-        Command::new("ovs-appctl")
-            .arg("--timeout=1")
-            .arg("-t")
-            .arg(&member.control)
-            .args(["cluster/status", schema.database()]),
-        Duration::from_secs(2),
-    )
-}
-
+/// Selects the processes that [`Central`] runs.
 #[derive(Clone, Copy, Debug)]
+#[deprecated(note = "Topology")]
 pub struct Shape {
+    /// The number of servers per database. More than one form a Raft cluster.
     pub members: usize,
+    /// Whether to run a Southbound relay.
     pub relay: bool,
+    /// Whether to run `ovn-northd`.
     pub northd: bool,
 }
 
@@ -214,23 +270,22 @@ impl Default for Shape {
 }
 
 impl Shape {
+    /// Runs each database as a Raft cluster of three members.
     pub fn raft() -> Self {
         Self {
             members: 3,
             ..Self::default()
         }
     }
-    pub fn with_relay(self) -> Self {
-        Self {
-            relay: true,
-            ..self
-        }
+
+    pub fn with_relay(mut self) -> Self {
+        self.relay = true;
+        self
     }
-    pub fn without_northd(self) -> Self {
-        Self {
-            northd: false,
-            ..self
-        }
+
+    pub fn without_northd(mut self) -> Self {
+        self.northd = false;
+        self
     }
 }
 
@@ -248,133 +303,98 @@ pub fn write_server_certificates(
     })
 }
 
+/// The processes and certificates that an OVNCentral stands for.
 pub struct Central {
     pub northbound: Database,
     pub southbound: Database,
     pub relay: Option<Member>,
     pub northd: Option<Daemon>,
     pub authority: CertificateAuthority,
-    /// The client certificate that a central's `clientSecretName` holds.
+    /// The client certificate, as stored in the Secret that `clientSecretName` refers to.
     pub client: TlsFiles,
 }
 
 impl Central {
-    pub fn start(shape: Shape, folder: &Path) -> Self {
-        Self::start_named(shape, folder, "central", "openstack")
+    /// Starts the databases of the OVNCentral `openstack/central`.
+    pub fn start(topology: Shape, directory: &Path) -> Self {
+        Self::start_named(topology, directory, "central", "openstack")
     }
 
     /// Starts the databases with the certificates that CobaltCore issues for this OVNCentral.
-    pub fn start_named(shape: Shape, folder: &Path, name: &str, namespace: &str) -> Self {
+    pub fn start_named(topology: Shape, directory: &Path, name: &str, namespace: &str) -> Self {
         let authority = CertificateAuthority::new("ovn-central");
         let [nb_tls, sb_tls, relay_tls] =
-            write_server_certificates(&authority, folder, name, namespace);
-        let client = authority.write(folder, "client", &authority.identity("client", None));
-        let northbound = Database::start(Schema::Northbound, shape.members, folder, &nb_tls);
-        let southbound = Database::start(Schema::Southbound, shape.members, folder, &sb_tls);
-        let relay = shape.relay.then(|| {
-            member(
-                "relay",
-                folder,
-                &relay_tls,
-                &format!("relay:OVN_Southbound:{}", southbound.addresses()),
-            )
+            write_server_certificates(&authority, directory, name, namespace);
+        let client = authority.write(directory, "client", &authority.identity("client", None));
+
+        let northbound = Database::start(Schema::Northbound, topology.members, directory, &nb_tls);
+        let southbound = Database::start(Schema::Southbound, topology.members, directory, &sb_tls);
+        let relay = topology.relay.then(|| {
+            let source = format!("relay:OVN_Southbound:{}", southbound.addresses());
+            Member::start("relay", directory, &relay_tls, &source)
         });
-        let mut central = Self {
+        northbound.ctl(&["init"]);
+        southbound.ctl(&["init"]);
+
+        let northd = topology.northd.then(|| {
+            let control = directory.join("northd.ctl");
+            Program::new("northd", "ovn-northd", directory)
+                .arg(format!("--ovnnb-db={}", northbound.sockets()))
+                .arg(format!("--ovnsb-db={}", southbound.sockets()))
+                .arg(format!("--unixctl={}", control.display()))
+                .args(LOG_TO_CONSOLE)
+                .start()
+        });
+        Self {
             northbound,
             southbound,
             relay,
-            northd: None,
+            northd,
             authority,
             client,
-        };
-        central.nbctl(&["init"]);
-        central.sbctl(&["init"]);
-        central.northd = shape.northd.then(|| {
-            Program::new("northd", "ovn-northd", folder)
-                .arg(format!("--ovnnb-db={}", central.northbound.sockets()))
-                .arg(format!("--ovnsb-db={}", central.southbound.sockets()))
-                .arg(format!("--unixctl={}", folder.join("northd.ctl").display()))
-                .args(["-vconsole:info", "-vsyslog:off", "-vfile:off"])
-                .start()
-        });
-        central
+        }
     }
 
-    pub fn try_nbctl(&self, arguments: &[&str]) -> Result<String, String> {
-        run(
-            Command::new("ovn-nbctl")
-                .arg(format!("--db={}", self.northbound.sockets()))
-                .arg("--timeout=15")
-                .args(arguments),
-            Duration::from_secs(20),
-        )
-    }
-
+    /// Runs `ovn-sbctl` and returns its output, or a description of the failure.
     pub fn try_sbctl(&self, arguments: &[&str]) -> Result<String, String> {
-        run(
-            Command::new("ovn-sbctl")
-                .arg(format!("--db={}", self.southbound.sockets()))
-                .arg("--timeout=15")
-                .args(arguments),
-            Duration::from_secs(20),
-        )
+        self.southbound.try_ctl(arguments)
     }
 
+    /// Waits for a leader, runs `ovn-nbctl` and returns its output. Panics on failure.
     #[track_caller]
     pub fn nbctl(&self, arguments: &[&str]) -> String {
-        self.northbound.leader();
-        self.try_nbctl(arguments).unwrap_or_else(|e| panic!("{e}"))
+        self.northbound.ctl(arguments)
     }
 
+    /// Waits for a leader, runs `ovn-sbctl` and returns its output. Panics on failure.
     #[track_caller]
     pub fn sbctl(&self, arguments: &[&str]) -> String {
-        self.southbound.leader();
-        self.try_sbctl(arguments).unwrap_or_else(|e| panic!("{e}"))
+        self.southbound.ctl(arguments)
     }
 
-    /// Names of the Gateway_Chassis and HA_Chassis rows' chassis in the Northbound, one entry a row, sorted.
+    /// Returns the `chassis_name` of every Northbound `Gateway_Chassis` and `HA_Chassis` row,
+    /// sorted.
     pub fn gateway_rows(&self) -> Vec<String> {
-        let mut names: Vec<String> = ["gateway_chassis", "ha_chassis"]
-            .iter()
-            .flat_map(|table| {
-                self.nbctl(&[
-                    "--bare",
-                    "--no-headings",
-                    "--columns=chassis_name",
-                    "list",
-                    table,
-                ])
-                .split_whitespace()
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
-            })
-            .collect();
+        let mut names = Vec::new();
+        for table in ["gateway_chassis", "ha_chassis"] {
+            names.extend(self.northbound.list_column(table, "chassis_name"));
+        }
         names.sort();
         names
     }
 
-    /// Names in the Southbound's Chassis table, sorted.
+    /// Returns the sorted names in the Southbound `Chassis` table.
     pub fn chassis_names(&self) -> Vec<String> {
         self.southbound_names("chassis")
     }
 
+    /// Returns the sorted chassis names in a Southbound table.
     pub fn southbound_names(&self, table: &str) -> Vec<String> {
-        let column = if table == "encap" {
-            "chassis_name"
-        } else {
-            "name"
+        let column = match table {
+            "encap" => "chassis_name",
+            _ => "name",
         };
-        let mut names: Vec<String> = self
-            .sbctl(&[
-                "--bare",
-                "--no-headings",
-                &format!("--columns={column}"),
-                "list",
-                table,
-            ])
-            .split_whitespace()
-            .map(str::to_owned)
-            .collect();
+        let mut names = self.southbound.list_column(table, column);
         names.sort();
         names
     }

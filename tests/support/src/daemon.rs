@@ -1,218 +1,273 @@
-//! A child process that can be paused, killed and started again, and that never outlives the test.
-use std::fs::File;
+//! Child processes that can be paused, killed and restarted, and that never outlive the test.
+
+use std::fs::{self, File};
+use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Sender, channel, sync_channel};
-use std::sync::{Mutex, OnceLock};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
-type SpawnRequest = (Command, std::sync::mpsc::SyncSender<std::io::Result<Child>>);
+/// Makes an OVS or OVN daemon log to stderr only, which [`Daemon`] captures.
+pub(crate) const LOG_TO_CONSOLE: [&str; 3] = ["-vconsole:info", "-vsyslog:off", "-vfile:off"];
 
-/// All children are started by one thread that lives as long as the binary: the kernel's "kill me when my parent dies" means the parent *thread*, and a test's thread ends with its test.
-fn spawner() -> Sender<SpawnRequest> {
-    static SPAWNER: OnceLock<Mutex<Sender<SpawnRequest>>> = OnceLock::new();
-    let sender = SPAWNER.get_or_init(|| {
-        let (sender, requests) = channel::<SpawnRequest>();
-        std::thread::Builder::new()
-            .name("spawner".into())
-            .spawn(move || {
-                for (mut command, reply) in requests {
-                    let _ = reply.send(command.spawn());
-                }
-            })
-            .expect("the spawner thread");
-        Mutex::new(sender)
-    });
-    sender
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-        .clone()
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+struct SpawnRequest {
+    command: Command,
+    reply: Sender<io::Result<Child>>,
 }
 
-/// What to start: kept, so that a killed daemon can be started again as it was.
+/// Spawns `command` from a thread that lives as long as the test binary.
+///
+/// The kernel sends the parent-death signal when the parent *thread* exits (prctl(2)), and a test's
+/// thread exits with the test, while pooled servers must keep running.
+fn spawn_from_static_thread(command: Command) -> io::Result<Child> {
+    static SPAWNER: LazyLock<Sender<SpawnRequest>> = LazyLock::new(|| {
+        let (sender, requests) = mpsc::channel::<SpawnRequest>();
+        thread::Builder::new()
+            .name("spawner".into())
+            .spawn(move || {
+                for mut request in requests {
+                    let _ = request.reply.send(request.command.spawn());
+                }
+            })
+            .expect("failed to start the spawner thread");
+        sender
+    });
+
+    let (reply, response) = mpsc::channel();
+    SPAWNER
+        .send(SpawnRequest { command, reply })
+        .expect("the spawner thread has exited");
+    response.recv().expect("the spawner thread has exited")
+}
+
+fn pid_of(child: &Child) -> Pid {
+    Pid::from_raw(child.id().cast_signed())
+}
+
+/// Describes how to start a [`Daemon`]. Unlike [`Command`], it can be cloned and edited.
 #[derive(Clone, Debug)]
+#[deprecated(note = "DaemonCommand")]
 pub struct Program {
+    /// The name used in messages and for the log file.
     pub name: String,
     pub path: PathBuf,
     pub arguments: Vec<String>,
     pub environment: Vec<(String, String)>,
+    /// The file that receives stdout and stderr.
     pub log: PathBuf,
 }
 
 impl Program {
-    pub fn new(name: &str, path: impl Into<PathBuf>, log_folder: &Path) -> Self {
+    /// Creates a command that logs to `<log_dir>/<name>.log`.
+    pub fn new(name: &str, path: impl Into<PathBuf>, log_dir: &Path) -> Self {
         Self {
             name: name.into(),
             path: path.into(),
             arguments: Vec::new(),
             environment: Vec::new(),
-            log: log_folder.join(format!("{name}.log")),
+            log: log_dir.join(format!("{name}.log")),
         }
     }
+
     pub fn arg(mut self, argument: impl Into<String>) -> Self {
         self.arguments.push(argument.into());
         self
     }
+
     pub fn args<S: Into<String>>(mut self, arguments: impl IntoIterator<Item = S>) -> Self {
         self.arguments.extend(arguments.into_iter().map(Into::into));
         self
     }
+
+    /// Adds a flag whose value is a path.
+    pub fn path_arg(self, flag: &str, path: &Path) -> Self {
+        self.arg(flag).arg(path.display().to_string())
+    }
+
     pub fn env(mut self, key: &str, value: impl Into<String>) -> Self {
         self.environment.push((key.into(), value.into()));
         self
     }
+
+    /// Sets an environment variable whose value is a path.
+    pub fn path_env(self, key: &str, path: &Path) -> Self {
+        self.env(key, path.display().to_string())
+    }
+
     pub fn start(self) -> Daemon {
         Daemon::start(self)
     }
+
+    fn to_command(&self) -> io::Result<Command> {
+        let log = File::options().create(true).append(true).open(&self.log)?;
+        let mut command = Command::new("setpriv");
+        command
+            .args(["--pdeathsig", "KILL", "--"])
+            .arg(&self.path)
+            .args(&self.arguments)
+            .envs(self.environment.iter().cloned())
+            .env_remove("KUBERNETES_SERVICE_HOST")
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .process_group(0);
+        Ok(command)
+    }
 }
 
+/// A child process. Its process group is killed on drop.
 pub struct Daemon {
+    #[deprecated(note = "command")]
     pub program: Program,
     child: Option<Child>,
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
     paused: AtomicBool,
 }
 
 impl Daemon {
-    pub fn start(program: Program) -> Self {
+    pub fn start(daemon_command: Program) -> Self {
         let mut daemon = Self {
-            program,
+            program: daemon_command,
             child: None,
-            ended: None,
+            exit_status: None,
             paused: AtomicBool::new(false),
         };
         daemon.start_again();
         daemon
     }
 
-    /// Starts the program (again); the log goes on in the same file.
+    /// Starts the process after it has exited. Output is appended to the same log file.
+    #[deprecated(note = "respawn")]
     pub fn start_again(&mut self) {
-        assert!(self.child.is_none(), "{} runs already", self.program.name);
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&self.program.log)
-            .expect("a log file");
-        let mut command = Command::new("setpriv");
-        command
-            .args(["--pdeathsig", "KILL", "--"])
-            .arg(&self.program.path)
-            .args(&self.program.arguments);
-        command.envs(self.program.environment.iter().map(|(k, v)| (k, v)));
-        command
-            .env_remove("KUBERNETES_SERVICE_HOST")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a second log handle"))
-            .stderr(log)
-            .process_group(0);
-        let (reply, answer) = sync_channel(1);
-        spawner().send((command, reply)).expect("the spawner lives");
-        let child = answer.recv().expect("the spawner answers");
-        self.child = Some(
-            child.unwrap_or_else(|e| panic!("cannot start {}: {e}", self.program.path.display())),
-        );
-        self.ended = None;
+        let name = &self.program.name;
+        assert!(self.child.is_none(), "{name} is already running");
+
+        let child = self
+            .program
+            .to_command()
+            .and_then(spawn_from_static_thread)
+            .unwrap_or_else(|error| panic!("failed to start {name}: {error}"));
+        self.child = Some(child);
+        self.exit_status = None;
         self.paused.store(false, Ordering::Relaxed);
     }
 
+    /// Returns the PID, unless the process has been reaped.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Neither killed nor paused by the test.
+    /// Returns `true` if the test has neither killed nor paused the process.
+    #[deprecated(note = "is_active")]
     pub fn answers(&self) -> bool {
         self.pid().is_some() && !self.paused.load(Ordering::Relaxed)
     }
 
-    fn process(&self) -> Pid {
-        Pid::from_raw(
-            self.pid()
-                .unwrap_or_else(|| panic!("{} is not running", self.program.name))
-                as i32,
-        )
-    }
-
-    /// SIGSTOP: its connections stay open and nothing answers.
-    pub fn pause(&self) {
-        killpg(self.process(), Signal::SIGSTOP).expect("SIGSTOP");
-        self.paused.store(true, Ordering::Relaxed);
-    }
-
-    pub fn resume(&self) {
-        killpg(self.process(), Signal::SIGCONT).expect("SIGCONT");
-        self.paused.store(false, Ordering::Relaxed);
-    }
-
-    /// SIGKILL to its whole group, and reaped.
-    pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = killpg(Pid::from_raw(child.id() as i32), Signal::SIGKILL);
-            self.ended = child.wait().ok();
+    fn running_pid(&self) -> Pid {
+        match &self.child {
+            Some(child) => pid_of(child),
+            None => panic!("{} is not running", self.program.name),
         }
     }
 
-    /// SIGTERM, as Kubernetes would; panics when it has not ended after `limit`.
-    #[track_caller]
-    pub fn terminate(&mut self, limit: Duration) -> ExitStatus {
-        kill(self.process(), Signal::SIGTERM).expect("SIGTERM");
-        self.wait(limit)
+    /// Suspends the process group with `SIGSTOP`. Its connections stay open.
+    pub fn pause(&self) {
+        killpg(self.running_pid(), Signal::SIGSTOP).expect("failed to send SIGSTOP");
+        self.paused.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for the process to end by itself.
+    /// Resumes the process group with `SIGCONT`.
+    pub fn resume(&self) {
+        killpg(self.running_pid(), Signal::SIGCONT).expect("failed to send SIGCONT");
+        self.paused.store(false, Ordering::Relaxed);
+    }
+
+    /// Sends `SIGKILL` to the process group and reaps the process.
+    pub fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            let _ = killpg(pid_of(&child), Signal::SIGKILL);
+            self.exit_status = child.wait().ok();
+        }
+    }
+
+    /// Sends `SIGTERM` and waits for the process to exit. Panics after `timeout`.
     #[track_caller]
-    pub fn wait(&mut self, limit: Duration) -> ExitStatus {
-        let started = Instant::now();
+    pub fn terminate(&mut self, timeout: Duration) -> ExitStatus {
+        kill(self.running_pid(), Signal::SIGTERM).expect("failed to send SIGTERM");
+        self.wait(timeout)
+    }
+
+    /// Waits for the process to exit. Panics after `timeout`.
+    #[track_caller]
+    pub fn wait(&mut self, timeout: Duration) -> ExitStatus {
+        let start = Instant::now();
         loop {
             if let Some(status) = self.try_wait() {
                 return status;
             }
             assert!(
-                started.elapsed() < limit,
-                "{} has not ended after {limit:?}; its log ends:\n{}",
+                start.elapsed() < timeout,
+                "{} did not exit within {timeout:?}; last log lines:\n{}",
                 self.program.name,
                 self.log_tail(40)
             );
-            std::thread::sleep(Duration::from_millis(10));
+            thread::sleep(EXIT_POLL_INTERVAL);
         }
     }
 
+    /// Returns the exit status if the process has exited.
     pub fn try_wait(&mut self) -> Option<ExitStatus> {
-        if let Some(child) = self.child.as_mut()
+        if let Some(child) = &mut self.child
             && let Ok(Some(status)) = child.try_wait()
         {
-            self.ended = Some(status);
+            self.exit_status = Some(status);
             self.child = None;
         }
-        if self.child.is_none() {
-            self.ended
-        } else {
-            None
-        }
+        self.exit_status
     }
 
     pub fn is_running(&mut self) -> bool {
         self.try_wait().is_none() && self.child.is_some()
     }
 
+    /// Panics with the end of the log if the process has exited.
+    #[track_caller]
+    pub fn assert_running(&mut self) {
+        if let Some(status) = self.try_wait() {
+            panic!(
+                "{} exited unexpectedly ({status}); last log lines:\n{}",
+                self.program.name,
+                self.log_tail(30)
+            );
+        }
+    }
+
+    /// Returns the signal that terminated a process, if any.
+    #[deprecated(note = "termination_signal")]
     pub fn was_killed_by(status: ExitStatus) -> Option<i32> {
         status.signal()
     }
 
+    /// Returns everything that the process has written to stdout and stderr.
     pub fn log(&self) -> String {
-        std::fs::read(&self.program.log)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
+        let bytes = fs::read(&self.program.log).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    pub fn log_tail(&self, lines: usize) -> String {
+    /// Returns the last `count` lines of the log.
+    pub fn log_tail(&self, count: usize) -> String {
         let log = self.log();
-        let all: Vec<&str> = log.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(count)..].join("\n")
     }
 }
 
@@ -222,37 +277,35 @@ impl Drop for Daemon {
     }
 }
 
-/// Runs a tool to its end with a deadline; standard output on success, everything it said otherwise.
-pub fn run(command: &mut Command, limit: Duration) -> Result<String, String> {
-    let shown = format!("{command:?}");
-    let mut child = command
+/// Runs a command to completion and returns its stdout. It is killed after `timeout`.
+///
+/// # Errors
+///
+/// Returns the command line, exit status, stdout and stderr if the command fails.
+pub fn run(command: &mut Command, timeout: Duration) -> Result<String, String> {
+    let child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(|e| format!("{shown}: {e}"))?;
-    let pid = child.id() as i32;
-    let (done, finished) = channel();
-    std::thread::spawn(move || {
-        if finished.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        .map_err(|error| format!("{command:?}: {error}"))?;
+
+    let pid = pid_of(&child);
+    let (cancel_watchdog, cancelled) = mpsc::channel::<()>();
+    thread::spawn(move || {
+        if cancelled.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+            let _ = kill(pid, Signal::SIGKILL);
         }
-    });
-    let mut errors = child.stderr.take().expect("piped");
-    let reader = std::thread::spawn(move || {
-        let mut text = String::new();
-        let _ = std::io::Read::read_to_string(&mut errors, &mut text);
-        text
     });
     let output = child
         .wait_with_output()
-        .map_err(|e| format!("{shown}: {e}"))?;
-    let _ = done.send(());
-    let errors = reader.join().unwrap_or_default();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() {
-        Ok(text)
-    } else {
-        Err(format!("{shown}: {}: {text}{errors}", output.status))
+        .map_err(|error| format!("{command:?}: {error}"))?;
+    drop(cancel_watchdog);
+
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{command:?}: {}: {stdout}{stderr}", output.status));
     }
+    Ok(stdout.into_owned())
 }

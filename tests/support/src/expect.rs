@@ -1,87 +1,140 @@
-//! What a test reads from its world and waits for.
+//! Reads the state of a [`World`] and waits for it to change.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::kube_api::{self, JOB, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use super::until;
-use super::world::{SOON, World, hash8, job_has, record_in};
+use crate::kube_api::{self, CONFIG_MAP, EVENT, JOB, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use crate::until;
+use crate::world::{SOON, World, hash8, job_has, record_in};
+
+const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
 
 impl World {
+    /// Returns the OVNChassis, or `Value::Null` if it does not exist.
     pub fn chassis_object(&self) -> Value {
         self.kube
             .get(OVN_CHASSIS, &self.namespace, &self.chassis)
-            .unwrap_or(Value::Null)
+            .unwrap_or_default()
     }
 
+    /// Returns the node's OVNChassisNode.
     pub fn chassis_node(&self, node: &str) -> Option<Value> {
         self.kube.get(OVN_CHASSIS_NODE, &self.namespace, node)
     }
 
-    /// The node's entry in `status.nodes`, and beside it what the node's own object says of its way.
+    /// Returns the node's entry in `status.nodes`, merged with the drain status of its
+    /// OVNChassisNode.
+    #[deprecated(note = "node_status")]
     pub fn record(&self, node: &str) -> Option<Value> {
-        let mut record = record_in(&self.chassis_object(), node).cloned()?;
-        let drain = self.chassis_node(node).unwrap_or_default()["status"]["drain"].clone();
+        let mut status = record_in(&self.chassis_object(), node)?.clone();
+        let chassis_node = self.chassis_node(node).unwrap_or_default();
         for field in ["phase", "reason", "message", "remainingBindings"] {
-            record[field] = drain[field].clone();
+            status[field] = chassis_node["status"]["drain"][field].clone();
         }
-        Some(record)
+        Some(status)
     }
 
+    /// Formats the node's status and the `MaintenanceReady` condition for a failure message.
+    #[deprecated(note = "describe_node")]
+    pub fn show_record(&self, node: &str) -> String {
+        let condition = kube_api::show_condition(&self.chassis_object(), "MaintenanceReady");
+        let status = self.record(node).unwrap_or_default();
+        format!("node status {status}; {condition}")
+    }
+
+    /// Returns the node's system-id from `status.nodes`. Panics if there is none.
     pub fn recorded_system_id(&self, node: &str) -> String {
-        self.record(node)
-            .and_then(|r| r["systemID"].as_str().map(str::to_owned))
-            .unwrap_or_else(|| panic!("no system-id recorded for {node}"))
+        match self.record(node).unwrap_or_default()["systemID"].as_str() {
+            Some(system_id) => system_id.to_owned(),
+            None => panic!("no system-id recorded for {node}"),
+        }
     }
 
-    /// Waits until the agent reports the settings that the controller wants now.
+    /// Returns `true` if a standby pod on the node has been granted the handover.
+    pub fn is_granted(&self, node: &str) -> bool {
+        self.chassis_node(node)
+            .is_some_and(|object| object["spec"]["handover"]["grants"].is_array())
+    }
+
+    /// Returns the value of the Node's ownership label, which both DaemonSets select on.
+    pub fn owner_label(&self, node: &str) -> Option<String> {
+        let object = self.kube.get(NODE, "", node)?;
+        object["metadata"]["labels"][OWNER_LABEL]
+            .as_str()
+            .map(str::to_owned)
+    }
+
+    /// Waits until the agent has applied the node's current settings.
     pub fn wait_applied(&self, node: &str) {
-        until(
-            &format!("{node} to have its settings applied"),
-            SOON,
-            || {
-                let object = self
-                    .chassis_node(node)
-                    .ok_or_else(|| "no OVNChassisNode".to_owned())?;
-                let record = self
-                    .record(node)
-                    .ok_or_else(|| "no entry in status.nodes".to_owned())?;
-                let wanted = &object["spec"]["configHash"];
-                let applied = object["status"]["appliedHash"] == *wanted
-                    && object["status"]["observedGeneration"] == object["metadata"]["generation"];
-                if wanted.as_str().is_some_and(|h| !h.is_empty())
-                    && object["spec"]["systemID"].is_string()
-                    && applied
-                    && record["configHash"] == *wanted
-                {
-                    Ok(())
-                } else {
-                    Err(format!(
-                        "spec {} status {} record {record}",
-                        object["spec"], object["status"]
-                    ))
-                }
-            },
-        );
+        until(&format!("{node} to apply its settings"), SOON, || {
+            self.check_applied(node)
+        });
     }
 
-    /// Waits until the node announces the gateway role and the status says so. Needed after the label came back: settings of before stand as applied until the
-    /// controller has seen the change.
+    fn check_applied(&self, node: &str) -> Result<(), String> {
+        let object = self.chassis_node(node).ok_or("no OVNChassisNode")?;
+        let entry = self.record(node).ok_or("no entry in status.nodes")?;
+        let spec = &object["spec"];
+        let status = &object["status"];
+        let hash = &spec["configHash"];
+
+        let is_configured =
+            hash.as_str().is_some_and(|hash| !hash.is_empty()) && spec["systemID"].is_string();
+        let is_applied = status["appliedHash"] == *hash
+            && status["observedGeneration"] == object["metadata"]["generation"];
+        if is_configured && is_applied && entry["configHash"] == *hash {
+            Ok(())
+        } else {
+            Err(format!("spec {spec}, status {status}, entry {entry}"))
+        }
+    }
+
+    /// Waits until the node is reported as a gateway and has applied its settings.
+    ///
+    /// After restoring the gateway label, [`Self::wait_applied`] is not enough: the old settings
+    /// count as applied until the controller has seen the label.
     #[track_caller]
     pub fn wait_gateway(&self, node: &str) {
-        until(&format!("{node} to be a gateway"), SOON, || {
-            match self.record(node) {
-                Some(record)
-                    if record["gateway"] == json!(true) && record["gatewayEvacuated"].is_null() =>
-                {
-                    Ok(())
-                }
-                _ => Err(self.show_record(node)),
-            }
+        self.wait_for_node_status(node, "be a gateway", |status| {
+            status["gateway"] == true && status["gatewayEvacuated"].is_null()
         });
         self.wait_applied(node);
     }
 
-    /// How often the first controller has connected to a database so far.
+    /// Waits until the node reports `gatewayEvacuated`.
+    #[track_caller]
+    pub fn wait_evacuated(&self, node: &str) {
+        self.wait_for_node_status(node, "be evacuated", |status| {
+            status["gatewayEvacuated"] == true
+        });
+    }
+
+    #[track_caller]
+    fn wait_for_node_status(&self, node: &str, goal: &str, predicate: impl Fn(&Value) -> bool) {
+        until(&format!("{node} to {goal}"), SOON, || {
+            match self.record(node) {
+                Some(status) if predicate(&status) => Ok(()),
+                _ => Err(self.show_record(node)),
+            }
+        });
+    }
+
+    /// Waits until the node's status entry, OVNChassisNode and ConfigMap key are all gone.
+    #[track_caller]
+    #[deprecated(note = "wait_removed")]
+    pub fn wait_forgotten(&self, node: &str) {
+        let name = format!("{}-nodes", self.chassis);
+        until(&format!("{node} to be removed"), SOON, || {
+            let config_map = self.kube.get(CONFIG_MAP, &self.namespace, &name);
+            let entry = &config_map.unwrap_or_default()["data"][node];
+            if self.record(node).is_none() && self.chassis_node(node).is_none() && entry.is_null() {
+                Ok(())
+            } else {
+                Err(format!("{}; ConfigMap: {entry}", self.show_record(node)))
+            }
+        });
+    }
+
+    /// Returns how many times the first controller replica has connected to `database`.
     pub fn connections(&self, database: &str) -> usize {
         self.controllers[0]
             .log()
@@ -89,23 +142,18 @@ impl World {
             .count()
     }
 
-    /// Waits until it has connected once more than `before`: it backs off while nobody answers.
+    /// Waits until [`Self::connections`] exceeds `previous`. The controller backs off during an
+    /// outage, so it does not reconnect immediately.
     #[track_caller]
-    pub fn wait_connected(&self, database: &str, before: usize) {
-        until(
-            &format!("the controller to connect to {database} again"),
-            SOON,
-            || {
-                let now = self.connections(database);
-                if now > before { Ok(()) } else { Err(now) }
-            },
-        );
+    pub fn wait_connected(&self, database: &str, previous: usize) {
+        let description = format!("the controller to reconnect to {database}");
+        until(&description, SOON, || match self.connections(database) {
+            count if count > previous => Ok(()),
+            count => Err(format!("{count} connections")),
+        });
     }
 
-    pub fn label(&self, node: &str, labels: &[(&str, Option<&str>)]) {
-        self.kube.label_node(node, labels);
-    }
-
+    /// Returns the name of the node's Job of this kind, such as `evacuate`.
     pub fn job_name(&self, kind: &str, node: &str) -> String {
         format!("{}-{kind}-{}", self.chassis, hash8(node))
     }
@@ -115,110 +163,57 @@ impl World {
             .get(JOB, &self.namespace, &self.job_name(kind, node))
     }
 
-    /// Waits for a condition (`Complete`, `Failed`) of a Job.
+    /// Waits until a Job's condition (`Complete` or `Failed`) is true, and returns the Job.
     #[track_caller]
     pub fn wait_job(&self, kind: &str, node: &str, condition: &str) -> Value {
-        until(
-            &format!("Job {kind} of {node} to be {condition}"),
-            SOON,
-            || {
-                let job = self
-                    .job(kind, node)
-                    .ok_or_else(|| format!("no such Job; {}", self.show_record(node)))?;
-                if job_has(&job, condition) {
-                    Ok(job)
-                } else {
-                    Err(format!("{}; {}", job["status"], self.show_record(node)))
-                }
-            },
-        )
+        let description = format!("the {kind} Job of {node} to be {condition}");
+        until(&description, SOON, || match self.job(kind, node) {
+            Some(job) if job_has(&job, condition) => Ok(job),
+            Some(job) => Err(format!("{}; {}", job["status"], self.show_record(node))),
+            None => Err(format!("no such Job; {}", self.show_record(node))),
+        })
     }
 
+    /// Waits for a condition of the OVNChassis and returns it. An empty `reason` matches any.
     #[track_caller]
-    pub fn wait_evacuated(&self, node: &str) {
-        until(&format!("{node} to be evacuated"), SOON, || {
-            match self.record(node) {
-                Some(record) if record["gatewayEvacuated"] == json!(true) => Ok(()),
-                _ => Err(self.show_record(node)),
-            }
-        });
+    pub fn wait_condition(&self, condition_type: &str, status: &str, reason: &str) -> Value {
+        self.wait_said(condition_type, status, reason, &[])
     }
 
-    /// Waits until nothing in the cluster knows the node any more.
+    /// Like [`Self::wait_condition`], but also waits until the message contains all `fragments`.
+    /// A message that lists nodes may gain them one at a time.
     #[track_caller]
-    pub fn wait_forgotten(&self, node: &str) {
-        until(&format!("{node} to be forgotten"), SOON, || {
-            let view = self
-                .kube
-                .get(
-                    kube_api::CONFIG_MAP,
-                    &self.namespace,
-                    &format!("{}-nodes", self.chassis),
-                )
-                .unwrap_or(Value::Null);
-            if self.record(node).is_none()
-                && self.chassis_node(node).is_none()
-                && view["data"][node].is_null()
+    #[deprecated(note = "wait_condition_message")]
+    pub fn wait_said(
+        &self,
+        condition_type: &str,
+        status: &str,
+        reason: &str,
+        fragments: &[&str],
+    ) -> Value {
+        let description = format!("condition {condition_type}={status}/{reason} {fragments:?}");
+        until(&description, SOON, || {
+            let chassis = self.chassis_object();
+            if let Some(condition) = kube_api::condition(&chassis, condition_type)
+                && condition["status"] == status
+                && (reason.is_empty() || condition["reason"] == reason)
+                && message_contains(condition, fragments)
             {
-                Ok(())
-            } else {
-                Err(format!(
-                    "{}; ConfigMap: {}",
-                    self.show_record(node),
-                    view["data"][node]
-                ))
+                return Ok(condition.clone());
             }
-        });
+            Err(kube_api::show_condition(&chassis, condition_type))
+        })
     }
 
-    pub fn show_record(&self, node: &str) -> String {
-        let chassis = self.chassis_object();
-        format!(
-            "record {}; {}",
-            self.record(node).unwrap_or_default(),
-            kube_api::show_condition(&chassis, "MaintenanceReady")
-        )
-    }
-
-    /// Waits for a condition of the OVNChassis by status and reason; an empty reason means any.
-    #[track_caller]
-    pub fn wait_condition(&self, kind: &str, status: &str, reason: &str) -> Value {
-        self.wait_said(kind, status, reason, &[])
-    }
-
-    /// The same, until its message has these words: it may name one node after the other.
-    #[track_caller]
-    pub fn wait_said(&self, kind: &str, status: &str, reason: &str, words: &[&str]) -> Value {
-        until(
-            &format!("condition {kind}={status}/{reason} {words:?}"),
-            SOON,
-            || {
-                let chassis = self.chassis_object();
-                let says = |c: &Value| {
-                    words
-                        .iter()
-                        .all(|word| c["message"].as_str().unwrap_or_default().contains(word))
-                };
-                match kube_api::condition(&chassis, kind) {
-                    Some(c)
-                        if c["status"] == status
-                            && (reason.is_empty() || c["reason"] == reason)
-                            && says(c) =>
-                    {
-                        Ok(c.clone())
-                    }
-                    _ => Err(kube_api::show_condition(&chassis, kind)),
-                }
-            },
-        )
-    }
-
-    /// Events about the OVNChassis with this reason.
+    /// Returns the Events in the test's namespace that have this reason.
     pub fn events(&self, reason: &str) -> Vec<Value> {
-        self.kube
-            .list(kube_api::EVENT, &self.namespace, "")
-            .into_iter()
-            .filter(|e| e["reason"] == reason)
-            .collect()
+        let mut events = self.kube.list(EVENT, &self.namespace, "");
+        events.retain(|event| event["reason"] == reason);
+        events
     }
+}
+
+fn message_contains(condition: &Value, fragments: &[&str]) -> bool {
+    let message = condition["message"].as_str().unwrap_or_default();
+    fragments.iter().all(|fragment| message.contains(fragment))
 }

@@ -1,11 +1,24 @@
-//! The Kubernetes API as JSON: tests read what is really there, not what our own types make of it.
+//! A blocking, untyped Kubernetes client.
+//!
+//! Tests use JSON so that they see what the API server stores, not what our types deserialize.
+
+use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
 use axum::http::Request;
+use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 
-/// Where objects of a kind live.
+use crate::runtime;
+
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A resource type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind {
     pub api_version: &'static str,
@@ -14,100 +27,92 @@ pub struct Kind {
     pub namespaced: bool,
 }
 
-const fn kind(
-    api_version: &'static str,
-    kind: &'static str,
-    plural: &'static str,
-    namespaced: bool,
-) -> Kind {
-    Kind {
-        api_version,
-        kind,
-        plural,
-        namespaced,
-    }
-}
+const OVN_API: &str = "ovn.openstack.c5c3.io/v1alpha1";
 
-pub const NAMESPACE: Kind = kind("v1", "Namespace", "namespaces", false);
-pub const NODE: Kind = kind("v1", "Node", "nodes", false);
-pub const POD: Kind = kind("v1", "Pod", "pods", true);
-pub const SECRET: Kind = kind("v1", "Secret", "secrets", true);
-pub const CONFIG_MAP: Kind = kind("v1", "ConfigMap", "configmaps", true);
-pub const EVENT: Kind = kind("v1", "Event", "events", true);
-pub const SERVICE_ACCOUNT: Kind = kind("v1", "ServiceAccount", "serviceaccounts", true);
-pub const RESOURCE_QUOTA: Kind = kind("v1", "ResourceQuota", "resourcequotas", true);
-pub const ROLE_BINDING: Kind = kind(
-    "rbac.authorization.k8s.io/v1",
-    "RoleBinding",
-    "rolebindings",
-    true,
-);
-pub const JOB: Kind = kind("batch/v1", "Job", "jobs", true);
-pub const DAEMON_SET: Kind = kind("apps/v1", "DaemonSet", "daemonsets", true);
-pub const LEASE: Kind = kind("coordination.k8s.io/v1", "Lease", "leases", true);
-pub const CRD: Kind = kind(
+pub const NAMESPACE: Kind = Kind::cluster_scoped("v1", "Namespace", "namespaces");
+pub const NODE: Kind = Kind::cluster_scoped("v1", "Node", "nodes");
+pub const CRD: Kind = Kind::cluster_scoped(
     "apiextensions.k8s.io/v1",
     "CustomResourceDefinition",
     "customresourcedefinitions",
-    false,
 );
-pub const OVN_CHASSIS: Kind = kind(
-    "ovn.openstack.c5c3.io/v1alpha1",
-    "OVNChassis",
-    "ovnchassis",
-    true,
+pub const POD: Kind = Kind::namespaced("v1", "Pod", "pods");
+pub const SECRET: Kind = Kind::namespaced("v1", "Secret", "secrets");
+pub const CONFIG_MAP: Kind = Kind::namespaced("v1", "ConfigMap", "configmaps");
+pub const EVENT: Kind = Kind::namespaced("v1", "Event", "events");
+pub const SERVICE_ACCOUNT: Kind = Kind::namespaced("v1", "ServiceAccount", "serviceaccounts");
+pub const RESOURCE_QUOTA: Kind = Kind::namespaced("v1", "ResourceQuota", "resourcequotas");
+pub const ROLE_BINDING: Kind = Kind::namespaced(
+    "rbac.authorization.k8s.io/v1",
+    "RoleBinding",
+    "rolebindings",
 );
-pub const OVN_CHASSIS_NODE: Kind = kind(
-    "ovn.openstack.c5c3.io/v1alpha1",
-    "OVNChassisNode",
-    "ovnchassisnodes",
-    true,
-);
-pub const OVN_CENTRAL: Kind = kind(
-    "ovn.openstack.c5c3.io/v1alpha1",
-    "OVNCentral",
-    "ovncentrals",
-    true,
-);
+pub const JOB: Kind = Kind::namespaced("batch/v1", "Job", "jobs");
+pub const DAEMON_SET: Kind = Kind::namespaced("apps/v1", "DaemonSet", "daemonsets");
+pub const LEASE: Kind = Kind::namespaced("coordination.k8s.io/v1", "Lease", "leases");
+pub const OVN_CHASSIS: Kind = Kind::namespaced(OVN_API, "OVNChassis", "ovnchassis");
+pub const OVN_CHASSIS_NODE: Kind = Kind::namespaced(OVN_API, "OVNChassisNode", "ovnchassisnodes");
+pub const OVN_CENTRAL: Kind = Kind::namespaced(OVN_API, "OVNCentral", "ovncentrals");
 
 impl Kind {
+    const fn namespaced(
+        api_version: &'static str,
+        kind: &'static str,
+        plural: &'static str,
+    ) -> Self {
+        Self {
+            api_version,
+            kind,
+            plural,
+            namespaced: true,
+        }
+    }
+
+    const fn cluster_scoped(
+        api_version: &'static str,
+        kind: &'static str,
+        plural: &'static str,
+    ) -> Self {
+        Self {
+            namespaced: false,
+            ..Self::namespaced(api_version, kind, plural)
+        }
+    }
+
+    /// Returns the URL path of an object. An empty `name` selects the collection, and an empty
+    /// `namespace` selects all namespaces.
     pub fn path(&self, namespace: &str, name: &str) -> String {
-        let root = if self.api_version.contains('/') {
-            "apis"
-        } else {
-            "api"
-        };
-        let namespace = if self.namespaced && !namespace.is_empty() {
-            format!("/namespaces/{namespace}")
-        } else {
-            String::new()
-        };
-        let name = if name.is_empty() {
-            String::new()
-        } else {
-            format!("/{name}")
-        };
-        format!(
-            "/{root}/{}{namespace}/{}{name}",
-            self.api_version, self.plural
-        )
+        let has_group = self.api_version.contains('/');
+        let root = if has_group { "/apis" } else { "/api" };
+
+        let mut segments = vec![root, self.api_version];
+        if self.namespaced && !namespace.is_empty() {
+            segments.extend(["namespaces", namespace]);
+        }
+        segments.push(self.plural);
+        if !name.is_empty() {
+            segments.push(name);
+        }
+        segments.join("/")
     }
 }
 
-/// A refusal of the API server.
+/// A failed request.
 #[derive(Clone, Debug)]
+#[deprecated(note = "RequestError")]
 pub struct Refused {
+    /// The HTTP status code, or 0 if there was no response.
     pub code: u16,
     pub message: String,
 }
 
-impl std::fmt::Display for Refused {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.code, self.message)
     }
 }
 
-/// One user's way to the API server.
+/// A client for one user. Methods named `try_*` return errors; their counterparts panic.
 #[derive(Clone)]
 pub struct KubeApi {
     pub client: kube::Client,
@@ -115,19 +120,19 @@ pub struct KubeApi {
 
 impl KubeApi {
     pub fn from_kubeconfig(path: &Path) -> Self {
-        super::runtime().block_on(async {
-            let file = kube::config::Kubeconfig::read_from(path).expect("a kubeconfig");
-            let mut config = kube::Config::from_custom_kubeconfig(file, &Default::default())
+        runtime().block_on(async {
+            let kubeconfig = Kubeconfig::read_from(path).expect("failed to read the kubeconfig");
+            let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default())
                 .await
-                .expect("a usable kubeconfig");
-            config.connect_timeout = Some(Duration::from_secs(5));
-            Self {
-                client: kube::Client::try_from(config).expect("a client"),
-            }
+                .expect("invalid kubeconfig");
+            config.connect_timeout = Some(CONNECT_TIMEOUT);
+
+            let client = kube::Client::try_from(config).expect("failed to create the client");
+            Self { client }
         })
     }
 
-    /// One request; the answer's JSON or the API server's refusal.
+    /// Sends a request and returns the response body.
     pub fn request(
         &self,
         method: &str,
@@ -135,10 +140,10 @@ impl KubeApi {
         content_type: &str,
         body: Option<&Value>,
     ) -> Result<Value, Refused> {
-        super::runtime().block_on(self.send(method, path, content_type, body))
+        runtime().block_on(self.send(method, path, content_type, body))
     }
 
-    /// The same beside others.
+    /// The async version of [`Self::request`].
     pub async fn send(
         &self,
         method: &str,
@@ -146,51 +151,46 @@ impl KubeApi {
         content_type: &str,
         body: Option<&Value>,
     ) -> Result<Value, Refused> {
-        let bytes = body
-            .map(|b| serde_json::to_vec(b).expect("JSON"))
-            .unwrap_or_default();
+        let body = body.map(Value::to_string).unwrap_or_default();
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header("content-type", content_type)
-            .body(bytes)
-            .expect("a request");
-        match tokio::time::timeout(
-            Duration::from_secs(30),
-            self.client.request::<Value>(request),
-        )
-        .await
-        {
+            .body(body.into_bytes())
+            .expect("invalid request");
+
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.client.request(request)).await {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(kube::Error::Api(status))) => Err(Refused {
                 code: status.code,
                 message: status.message.clone(),
             }),
-            Ok(Err(other)) => Err(Refused {
+            Ok(Err(error)) => Err(Refused {
                 code: 0,
-                message: format!("{method} {path}: {other}"),
+                message: format!("{method} {path}: {error}"),
             }),
             Err(_) => Err(Refused {
                 code: 0,
-                message: format!("{method} {path}: no answer in 30 s"),
+                message: format!("{method} {path}: timed out after {REQUEST_TIMEOUT:?}"),
             }),
         }
     }
 
     pub fn try_get(&self, kind: Kind, namespace: &str, name: &str) -> Result<Value, Refused> {
-        self.request("GET", &kind.path(namespace, name), "application/json", None)
+        self.request("GET", &kind.path(namespace, name), JSON, None)
     }
 
-    /// The object, or nothing when it does not exist.
+    /// Returns the object, or `None` if it does not exist.
     #[track_caller]
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<Value> {
         match self.try_get(kind, namespace, name) {
-            Ok(value) => Some(value),
-            Err(refused) if refused.code == 404 => None,
-            Err(refused) => panic!("cannot read {} {namespace}/{name}: {refused}", kind.kind),
+            Ok(object) => Some(object),
+            Err(error) if error.code == 404 => None,
+            Err(error) => panic!("failed to get {} {namespace}/{name}: {error}", kind.kind),
         }
     }
 
+    /// Lists the objects that match `label_selector`, which may be empty.
     #[track_caller]
     pub fn list(&self, kind: Kind, namespace: &str, label_selector: &str) -> Vec<Value> {
         let selector = label_selector
@@ -198,15 +198,17 @@ impl KubeApi {
             .replace('/', "%2F")
             .replace(',', "%2C");
         let path = format!("{}?labelSelector={selector}", kind.path(namespace, ""));
+
         let mut list = self
-            .request("GET", &path, "application/json", None)
-            .unwrap_or_else(|e| panic!("cannot list {}: {e}", kind.plural));
+            .request("GET", &path, JSON, None)
+            .unwrap_or_else(|error| panic!("failed to list {}: {error}", kind.plural));
         match list["items"].take() {
             Value::Array(items) => items,
             _ => Vec::new(),
         }
     }
 
+    /// Creates an object, filling in its `apiVersion` and `kind`.
     pub fn try_create(
         &self,
         kind: Kind,
@@ -215,20 +217,16 @@ impl KubeApi {
     ) -> Result<Value, Refused> {
         object["apiVersion"] = json!(kind.api_version);
         object["kind"] = json!(kind.kind);
-        self.request(
-            "POST",
-            &kind.path(namespace, ""),
-            "application/json",
-            Some(&object),
-        )
+        self.request("POST", &kind.path(namespace, ""), JSON, Some(&object))
     }
 
     #[track_caller]
     pub fn create(&self, kind: Kind, namespace: &str, object: Value) -> Value {
         self.try_create(kind, namespace, object)
-            .unwrap_or_else(|e| panic!("cannot create {}: {e}", kind.kind))
+            .unwrap_or_else(|error| panic!("failed to create {}: {error}", kind.kind))
     }
 
+    /// Applies a JSON merge patch to an object, or to its `subresource` if that is not empty.
     pub fn try_merge(
         &self,
         kind: Kind,
@@ -241,76 +239,68 @@ impl KubeApi {
         if !subresource.is_empty() {
             path = format!("{path}/{subresource}");
         }
-        self.request("PATCH", &path, "application/merge-patch+json", Some(patch))
+        self.request("PATCH", &path, MERGE_PATCH, Some(patch))
     }
 
     #[track_caller]
     pub fn merge(&self, kind: Kind, namespace: &str, name: &str, patch: Value) -> Value {
-        self.try_merge(kind, namespace, name, "", &patch)
-            .unwrap_or_else(|e| panic!("cannot patch {} {namespace}/{name}: {e}", kind.kind))
-    }
-
-    #[track_caller]
-    pub fn merge_status(&self, kind: Kind, namespace: &str, name: &str, status: Value) -> Value {
-        let patch = json!({ "status": status });
-        self.try_merge(kind, namespace, name, "status", &patch)
-            .unwrap_or_else(|e| {
-                panic!(
-                    "cannot patch the status of {} {namespace}/{name}: {e}",
-                    kind.kind
-                )
-            })
-    }
-
-    pub fn try_delete(&self, kind: Kind, namespace: &str, name: &str) -> Result<Value, Refused> {
-        self.request(
-            "DELETE",
-            &kind.path(namespace, name),
-            "application/json",
-            Some(&json!({"propagationPolicy": "Background"})),
-        )
-    }
-
-    /// Deletes the object; its absence is fine.
-    #[track_caller]
-    pub fn delete(&self, kind: Kind, namespace: &str, name: &str) {
-        if let Err(refused) = self.try_delete(kind, namespace, name)
-            && refused.code != 404
-        {
-            panic!("cannot delete {} {namespace}/{name}: {refused}", kind.kind);
+        match self.try_merge(kind, namespace, name, "", &patch) {
+            Ok(object) => object,
+            Err(error) => panic!("failed to patch {} {namespace}/{name}: {error}", kind.kind),
         }
     }
 
-    /// Sets (`Some`) and removes (`None`) labels of a Node in one write, like one `kubectl label`.
+    /// Merges `status` into the object's status.
+    #[track_caller]
+    pub fn merge_status(&self, kind: Kind, namespace: &str, name: &str, status: Value) -> Value {
+        let patch = json!({"status": status});
+        match self.try_merge(kind, namespace, name, "status", &patch) {
+            Ok(object) => object,
+            Err(error) => panic!(
+                "failed to patch the status of {} {namespace}/{name}: {error}",
+                kind.kind
+            ),
+        }
+    }
+
+    pub fn try_delete(&self, kind: Kind, namespace: &str, name: &str) -> Result<Value, Refused> {
+        let options = json!({"propagationPolicy": "Background"});
+        self.request("DELETE", &kind.path(namespace, name), JSON, Some(&options))
+    }
+
+    /// Deletes the object if it exists.
+    #[track_caller]
+    pub fn delete(&self, kind: Kind, namespace: &str, name: &str) {
+        if let Err(error) = self.try_delete(kind, namespace, name)
+            && error.code != 404
+        {
+            panic!("failed to delete {} {namespace}/{name}: {error}", kind.kind);
+        }
+    }
+
+    /// Sets (`Some`) and removes (`None`) labels of a Node in a single request.
     #[track_caller]
     pub fn label_node(&self, node: &str, labels: &[(&str, Option<&str>)]) {
-        let map: serde_json::Map<String, Value> = labels
-            .iter()
-            .map(|(k, v)| ((*k).to_string(), v.map_or(Value::Null, |v| json!(v))))
-            .collect();
-        self.merge(NODE, "", node, json!({"metadata": {"labels": map}}));
+        let labels: Value = labels.iter().copied().collect();
+        self.merge(NODE, "", node, json!({"metadata": {"labels": labels}}));
     }
 }
 
-/// The condition of a type in an object's status.
-pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+/// Finds a condition in the object's status.
+pub fn condition<'a>(object: &'a Value, condition_type: &str) -> Option<&'a Value> {
     object["status"]["conditions"]
         .as_array()?
         .iter()
-        .find(|c| c["type"] == kind)
+        .find(|condition| condition["type"] == condition_type)
 }
 
-/// `type=status/reason: message`, or that it is missing.
-pub fn show_condition(object: &Value, kind: &str) -> String {
-    condition(object, kind).map_or_else(
-        || format!("no condition {kind}"),
-        |c| {
-            format!(
-                "{kind}={}/{}: {}",
-                c["status"].as_str().unwrap_or("?"),
-                c["reason"].as_str().unwrap_or("?"),
-                c["message"].as_str().unwrap_or("?")
-            )
-        },
-    )
+/// Formats a condition as `type=status/reason: message`.
+#[deprecated(note = "format_condition")]
+pub fn show_condition(object: &Value, condition_type: &str) -> String {
+    let Some(condition) = condition(object, condition_type) else {
+        return format!("no condition {condition_type}");
+    };
+    let [status, reason, message] =
+        ["status", "reason", "message"].map(|field| condition[field].as_str().unwrap_or("?"));
+    format!("{condition_type}={status}/{reason}: {message}")
 }

@@ -1,17 +1,24 @@
-//! The process-level harness: real etcd and kube-apiserver, real OVN databases with TLS, northd, ovn-controller, our own binary as processes; nodes are API objects.
+//! The harness that the integration tests and benchmarks share.
 //!
-//! Everything listens on loopback at ports of its own, keeps its files in one scratch folder per test and is ended by its own pid, whatever becomes of the test:
-//! each child is its own process group, is killed when its handle is dropped, and is killed by the kernel when the test binary itself dies.
+//! It runs real etcd, kube-apiserver, OVN databases with TLS, `ovn-northd`, `ovn-controller` and
+//! the `ovn-chassis` binary as child processes. There is no kubelet: nodes and pods are only API
+//! objects.
 //!
-//! A test takes a [`World`](world::World). Worlds share at most [`control_plane::LANES`] API servers, which are started once per test binary and lent to one test at a time,
-//! because the controller works cluster-wide: two tests on one API server would see each other's OVNChassis.
+//! Every server listens on its own loopback port and keeps its files in a per-test scratch
+//! directory. Each child process leads its own process group. It is killed when its handle is
+//! dropped, or by the kernel if the test binary dies.
+//!
+//! Most tests start by creating a [`World`](world::World), which leases a control plane from a
+//! small pool. The lease is exclusive because the controller watches all namespaces, so two tests
+//! on one API server would see each other's objects.
 
 pub mod binaries;
 pub mod central;
 pub mod control_plane;
 pub mod daemon;
-pub mod expect;
+mod expect;
 pub mod kube_api;
+mod kubelet;
 pub mod monitor;
 pub mod node;
 pub mod ovsdb;
@@ -19,14 +26,19 @@ pub mod pki;
 pub mod proxy;
 pub mod recorder;
 pub mod scratch;
-pub mod seed;
+mod seed;
 pub mod world;
 
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-/// The top-level directory of the checkout.
+use tokio::runtime::Runtime;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns the top-level directory of the checkout.
 pub fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
@@ -34,43 +46,51 @@ pub fn repository_root() -> &'static Path {
         .expect("this crate is in tests/support")
 }
 
-/// The one runtime of a test binary: clients, proxies and recorders outlive the test thread that made them.
-pub fn runtime() -> &'static tokio::runtime::Runtime {
-    static RUNTIME: OnceLock<tokio::runtime::Runtime> = OnceLock::new();
+/// Returns the Tokio runtime that all tests of a binary share.
+///
+/// It is shared because clients, proxies and recorders outlive the test thread that created them.
+pub fn runtime() -> &'static Runtime {
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     RUNTIME.get_or_init(|| {
         let _ = rustls::crypto::ring::default_provider().install_default();
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()
-            .expect("a tokio runtime")
+            .expect("failed to build the Tokio runtime")
     })
 }
 
-/// Looks every 20 ms until `look` returns something; panics with `what` and the last thing seen after `limit`.
+/// Calls `check` until it succeeds, and returns its result.
+///
+/// # Panics
+///
+/// Panics with `description` and the last error once `timeout` has elapsed.
 #[track_caller]
-pub fn until<T, S: std::fmt::Display>(
-    what: &str,
-    limit: Duration,
-    mut look: impl FnMut() -> Result<T, S>,
+#[deprecated(note = "poll_until")]
+pub fn until<T, E: Display>(
+    description: &str,
+    timeout: Duration,
+    mut check: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let started = Instant::now();
+    let start = Instant::now();
     loop {
-        match look() {
-            Ok(found) => return found,
-            Err(seen) if started.elapsed() > limit => {
-                panic!(
-                    "waited {:.1} s for {what}; last seen: {seen}",
-                    started.elapsed().as_secs_f64()
-                )
-            }
-            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+        match check() {
+            Ok(value) => return value,
+            Err(error) if start.elapsed() > timeout => panic!(
+                "timed out after {:.1} s waiting for {description}: {error}",
+                start.elapsed().as_secs_f64()
+            ),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// Like [`until`] for a plain condition.
+/// Like [`poll_until`], for a boolean condition.
 #[track_caller]
-pub fn until_true(what: &str, limit: Duration, mut look: impl FnMut() -> bool) {
-    until(what, limit, || if look() { Ok(()) } else { Err("not yet") });
+#[deprecated(note = "poll_until_true")]
+pub fn until_true(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
+    until(description, timeout, || {
+        condition().then_some(()).ok_or("the condition is false")
+    });
 }

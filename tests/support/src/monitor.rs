@@ -1,124 +1,105 @@
-//! Records every change of one column of an OVSDB table, by `ovsdb-client monitor`, with the moment it arrived.
+//! Records the changes to one column of an OVSDB table, using `ovsdb-client monitor`.
+
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::until_true;
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// One line of monitor output.
 #[derive(Clone, Debug)]
 pub struct RowChange {
+    /// When the update arrived.
     pub at: Instant,
+    /// The UUID of the row.
     pub row: String,
     /// `initial`, `insert`, `delete`, `old` or `new`.
     pub action: String,
+    /// The value of the monitored column.
     pub value: Value,
 }
 
+/// A running `ovsdb-client monitor`, which is killed on drop.
 pub struct RowMonitor {
     changes: Arc<Mutex<Vec<RowChange>>>,
     child: Child,
 }
 
-/// The changes of one update. A changed row comes as two lines, `old` with the row's id and `new` without it.
-fn changes_in(update: &Value, column: usize, at: Instant) -> Vec<RowChange> {
-    let mut changes: Vec<RowChange> = Vec::new();
-    for entry in update["data"].as_array().into_iter().flatten() {
-        let text = |i: usize| entry[i].as_str().unwrap_or_default().to_owned();
-        let row = match (text(0), changes.last()) {
-            (id, Some(before)) if id.is_empty() => before.row.clone(),
-            (id, _) => id,
-        };
-        changes.push(RowChange {
-            at,
-            row,
-            action: text(1),
-            value: entry[column].clone(),
-        });
-    }
-    changes
-}
-
 impl RowMonitor {
+    /// Starts the monitor and waits for its first update.
     pub fn start(socket: &Path, database: &str, table: &str, column: &str) -> Self {
-        let mut command = Command::new("setpriv");
-        command.args([
-            "--pdeathsig",
-            "KILL",
-            "--",
-            "ovsdb-client",
-            "-f",
-            "json",
-            "monitor",
-        ]);
-        // All tables, because of an empty one alone there would be no first answer to wait for.
-        command
+        // Monitor all tables: an empty table alone would produce no initial update to wait for.
+        let mut child = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL", "--"])
+            .args(["ovsdb-client", "-f", "json", "monitor"])
             .arg(format!("unix:{}", socket.display()))
-            .args([database, "ALL"]);
-        let (table, column) = (table.to_owned(), column.to_owned());
-        let mut child = command
+            .args([database, "ALL"])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
-            .expect("ovsdb-client monitor");
-        let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let changes = Arc::new(Mutex::new(Vec::new()));
-        let (sink, started) = (changes.clone(), Arc::new(Mutex::new(false)));
-        let first = started.clone();
+            .expect("failed to start ovsdb-client");
+        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
+        let monitor = Self {
+            changes: Arc::default(),
+            child,
+        };
+
+        let changes = Arc::clone(&monitor.changes);
+        let table = table.to_owned();
+        let column = column.to_owned();
+        let (notify, updates) = mpsc::channel();
         std::thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                let at = Instant::now();
+            for line in stdout.lines().map_while(Result::ok) {
+                let received_at = Instant::now();
                 let Ok(update) = serde_json::from_str::<Value>(&line) else {
                     continue;
                 };
-                let position = |name: &str| {
-                    update["headings"]
-                        .as_array()?
-                        .iter()
-                        .position(|h| h == name)
-                };
-                if let Some(column) =
-                    position(&column).filter(|_| update["caption"] == table.as_str())
-                {
-                    sink.lock()
-                        .expect("not poisoned")
-                        .extend(changes_in(&update, column, at));
+                if update["caption"] == table {
+                    let parsed = parse_changes(&update, &column, received_at);
+                    changes.lock().unwrap().extend(parsed);
                 }
-                *first.lock().expect("not poisoned") = true;
+                let _ = notify.send(());
             }
         });
-        until_true("ovsdb-client to monitor", Duration::from_secs(10), || {
-            *started.lock().expect("not poisoned")
-        });
-        Self { changes, child }
+
+        updates
+            .recv_timeout(STARTUP_TIMEOUT)
+            .expect("ovsdb-client sent no initial update");
+        monitor
     }
 
+    /// Returns all changes so far, oldest first.
     pub fn changes(&self) -> Vec<RowChange> {
-        self.changes.lock().expect("not poisoned").clone()
+        self.changes.lock().unwrap().clone()
     }
 
-    /// The values of the rows that were there at `moment`.
-    pub fn values_at(&self, moment: Instant) -> Vec<Value> {
-        let mut rows = std::collections::BTreeMap::new();
-        for change in self.changes().into_iter().take_while(|c| c.at <= moment) {
-            match change.action.as_str() {
-                "delete" => drop(rows.remove(&change.row)),
-                "old" => {}
-                _ => drop(rows.insert(change.row, change.value)),
+    /// Returns the column's value in every row that existed at `instant`.
+    pub fn values_at(&self, instant: Instant) -> Vec<Value> {
+        let mut rows = BTreeMap::new();
+        for change in self.changes() {
+            if change.at > instant {
+                break;
+            }
+            if change.action == "delete" {
+                rows.remove(&change.row);
+            } else if change.action != "old" {
+                rows.insert(change.row, change.value);
             }
         }
         rows.into_values().collect()
     }
 
-    /// How many rows with this value were deleted so far.
+    /// Returns how many rows with this value have been deleted.
     pub fn deletions(&self, value: &str) -> usize {
         self.changes()
             .iter()
-            .filter(|c| c.action == "delete" && c.value == value)
+            .filter(|change| change.action == "delete" && change.value == value)
             .count()
     }
 }
@@ -128,4 +109,29 @@ impl Drop for RowMonitor {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Parses one table update. A modified row takes two lines: `old` with its UUID, `new` without.
+fn parse_changes(update: &Value, column: &str, at: Instant) -> Vec<RowChange> {
+    let mut headings = update["headings"].as_array().into_iter().flatten();
+    let Some(column_index) = headings.position(|heading| heading == column) else {
+        return Vec::new();
+    };
+
+    let mut changes = Vec::new();
+    let mut row = "";
+    for line in update["data"].as_array().into_iter().flatten() {
+        if let Some(uuid) = line[0].as_str()
+            && !uuid.is_empty()
+        {
+            row = uuid;
+        }
+        changes.push(RowChange {
+            at,
+            row: row.to_owned(),
+            action: line[1].as_str().unwrap_or_default().to_owned(),
+            value: line[column_index].clone(),
+        });
+    }
+    changes
 }

@@ -1,23 +1,39 @@
-//! One simulated chassis node: its own Open vSwitch database, and on demand a real ovn-controller on it.
-use std::path::PathBuf;
+//! A simulated chassis node: an Open vSwitch database and, on demand, the daemons that use it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::central::Central;
-use super::daemon::{Daemon, Program, run};
-use super::pki::TlsFiles;
-use super::{binaries, until};
+use serde_json::Value;
 
+use crate::central::Central;
+use crate::daemon::{Daemon, LOG_TO_CONSOLE, Program, run};
+use crate::pki::TlsFiles;
+use crate::world::SOON;
+use crate::{binaries, until};
+
+const SCHEMA_PATH: &str = "/usr/share/openvswitch/vswitch.ovsschema";
+
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+const OVSDB_TOOL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The directories and processes of one node.
 pub struct SimNode {
     pub name: String,
+    #[deprecated(note = "dir")]
     pub folder: PathBuf,
-    /// Tunnel address: the Southbound takes each but once.
+    /// The tunnel address, which the Southbound schema requires to be unique.
     pub encap_ip: String,
-    /// The run folder that holds `db.sock`, as /run/openvswitch does.
+    /// Stands in for `/run/openvswitch`, and holds `db.sock`.
     pub ovs_rundir: PathBuf,
+    /// Stands in for `/run/ovn`.
     pub ovn_rundir: PathBuf,
+    /// The directory that the agent shares with the hooks.
     pub run_dir: PathBuf,
-    /// Of the pod to which `ovsdb-server` and the agents belong that are started from now on.
+    /// The `POD_UID` of `ovsdb-server` and of agents that are started from now on.
     pub pod_uid: String,
     pub database: Daemon,
     pub ovn_controller: Option<Daemon>,
@@ -25,29 +41,31 @@ pub struct SimNode {
 }
 
 impl SimNode {
-    pub fn start(name: &str, folder: PathBuf) -> Self {
-        let [ovs_rundir, ovn_rundir, run_dir] = ["ovs", "ovn", "run"].map(|f| folder.join(f));
+    /// Starts the node's `ovsdb-server` on an empty database.
+    pub fn start(name: &str, directory: PathBuf) -> Self {
+        let ovs_rundir = directory.join("ovs");
+        let ovn_rundir = directory.join("ovn");
+        let run_dir = directory.join("run");
         for path in [&ovs_rundir, &ovn_rundir, &run_dir] {
-            std::fs::create_dir_all(path).expect("the node's folders");
+            fs::create_dir_all(path).expect("failed to create a node directory");
         }
-        let conf = folder.join("conf.db");
-        create_conf(&conf);
+        create_database(&directory.join("conf.db"));
+
+        // The agent only writes to a database that was started by our entrypoint.
         let pod_uid = "pod-1".to_owned();
-        // As on a real node: the agent writes only into a database that an entrypoint of ours serves.
-        let database = Program::new("ovsdb-server", binaries::ovn_chassis(), &folder)
+        let database = Program::new("ovsdb-server", binaries::ovn_chassis(), &directory)
             .args(["hook", "start", "ovsdb-server"])
             .env("POD_UID", &pod_uid)
-            .env("OVS_RUNDIR", ovs_rundir.display().to_string())
-            .env("OVN_RUNDIR", ovn_rundir.display().to_string())
-            .env("OVS_DBDIR", folder.display().to_string())
-            .env("OVN_CHASSIS_RUN_DIR", run_dir.display().to_string())
+            .path_env("OVS_RUNDIR", &ovs_rundir)
+            .path_env("OVN_RUNDIR", &ovn_rundir)
+            .path_env("OVS_DBDIR", &directory)
+            .path_env("OVN_CHASSIS_RUN_DIR", &run_dir)
             .start();
-        static ADDRESSES: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
-        let number = ADDRESSES.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+
         let node = Self {
             name: name.into(),
-            encap_ip: format!("127.1.{}.{}", number / 250, number % 250 + 1),
-            folder,
+            folder: directory,
+            encap_ip: next_encap_ip(),
             ovs_rundir,
             ovn_rundir,
             run_dir,
@@ -60,191 +78,171 @@ impl SimNode {
         node
     }
 
+    fn database_remote(&self) -> String {
+        format!("unix:{}", self.ovs_rundir.join("db.sock").display())
+    }
+
     fn wait_for_database(&self) {
-        until("the node's database", Duration::from_secs(10), || {
+        until("the node's database", STARTUP_TIMEOUT, || {
             self.try_vsctl(&["init"])
         });
     }
 
-    /// The pod of the database is gone, and another one runs it.
+    fn respawn_database(&mut self) {
+        self.database.start_again();
+        self.wait_for_database();
+    }
+
+    /// Restarts `ovsdb-server` as part of another pod.
+    #[deprecated(note = "restart_database_in_pod")]
     pub fn move_database(&mut self, pod_uid: &str) {
         self.database.kill();
         self.pod_uid = pod_uid.to_owned();
-        for (_, value) in self
-            .database
-            .program
-            .environment
-            .iter_mut()
-            .filter(|(key, _)| key == "POD_UID")
-        {
-            *value = pod_uid.to_owned();
+        for (key, value) in &mut self.database.program.environment {
+            if key == "POD_UID" {
+                *value = pod_uid.to_owned();
+            }
         }
-        self.database.start_again();
-        self.wait_for_database();
+        self.respawn_database();
     }
 
-    /// The disk is lost: an empty database in place of the old one.
+    /// Replaces the database with an empty one, as after the loss of a disk.
+    #[deprecated(note = "wipe_database")]
     pub fn lose_database(&mut self) {
         self.database.kill();
-        let conf = self.folder.join("conf.db");
-        let _ = std::fs::remove_file(&conf);
-        let _ = std::fs::remove_file(self.folder.join(".conf.db.~lock~"));
-        create_conf(&conf);
-        self.database.start_again();
-        self.wait_for_database();
+        let path = self.folder.join("conf.db");
+        let _ = fs::remove_file(&path);
+        let _ = fs::remove_file(self.folder.join(".conf.db.~lock~"));
+        create_database(&path);
+        self.respawn_database();
     }
 
+    /// Converts the database to another schema version, as a different image would.
+    #[deprecated(note = "set_schema_version")]
+    pub fn give_schema_version(&mut self, version: &str) {
+        self.database.kill();
+
+        let schema = fs::read_to_string(SCHEMA_PATH).expect("failed to read the schema");
+        let mut schema: Value = serde_json::from_str(&schema).expect("invalid schema");
+        schema["version"] = version.into();
+        let schema_path = self.folder.join("other.ovsschema");
+        fs::write(&schema_path, schema.to_string()).expect("failed to write the schema");
+
+        let mut command = Command::new("ovsdb-tool");
+        command
+            .arg("convert")
+            .arg(self.folder.join("conf.db"))
+            .arg(schema_path);
+        run(&mut command, OVSDB_TOOL_TIMEOUT).expect("failed to convert the database");
+
+        self.respawn_database();
+    }
+
+    /// Runs `ovs-vsctl --no-wait` and returns its output, or a description of the failure.
     pub fn try_vsctl(&self, arguments: &[&str]) -> Result<String, String> {
-        let remote = format!("--db=unix:{}", self.ovs_rundir.join("db.sock").display());
-        run(
-            Command::new("ovs-vsctl")
-                .args([&remote, "--no-wait", "--timeout=10"])
-                .args(arguments),
-            Duration::from_secs(12),
-        )
+        let mut command = Command::new("ovs-vsctl");
+        command
+            .arg(format!("--db={}", self.database_remote()))
+            .args(["--no-wait", "--timeout=10"])
+            .args(arguments);
+        run(&mut command, Duration::from_secs(12))
     }
 
+    /// Like [`Self::try_vsctl`], but panics on failure.
     #[track_caller]
     pub fn vsctl(&self, arguments: &[&str]) -> String {
-        self.try_vsctl(arguments).unwrap_or_else(|e| panic!("{e}"))
+        self.try_vsctl(arguments)
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// A key of `Open_vSwitch.external_ids`, empty when it is not there.
+    /// Returns a value of `Open_vSwitch.external_ids`, or an empty string if the key is not set.
     pub fn external_id(&self, key: &str) -> String {
-        self.vsctl(&[
-            "--if-exists",
-            "get",
-            "open_vswitch",
-            ".",
-            &format!("external_ids:{key}"),
-        ])
-        .trim()
-        .trim_matches('"')
-        .to_owned()
+        let column = format!("external_ids:{key}");
+        let value = self.vsctl(&["--if-exists", "get", "open_vswitch", ".", &column]);
+        value.trim().trim_matches('"').to_owned()
     }
 
     #[track_caller]
     pub fn wait_external_id(&self, key: &str, expected: &str) {
-        until(
-            &format!("{key}={expected}"),
-            super::world::SOON,
-            || match self.external_id(key) {
-                found if found == expected => Ok(()),
-                found => Err(found),
-            },
-        );
+        until(&format!("{key}={expected}"), SOON, || {
+            let value = self.external_id(key);
+            if value == expected {
+                Ok(())
+            } else {
+                Err(value)
+            }
+        });
     }
 
     pub fn system_id(&self) -> String {
         self.external_id("system-id")
     }
 
-    /// Key, certificate and CA where the agent keeps those of the node's own.
+    /// Returns the paths at which the agent stores the per-node certificate.
+    #[deprecated(note = "tls_files")]
     pub fn own_certificate(&self) -> TlsFiles {
-        let [certificate, key, authority] =
-            ["tls.crt", "tls.key", "ca.crt"].map(|name| self.run_dir.join("tls").join(name));
+        let directory = self.run_dir.join("tls");
         TlsFiles {
-            certificate,
-            key,
-            ca_certificate: authority,
+            certificate: directory.join("tls.crt"),
+            key: directory.join("tls.key"),
+            ca_certificate: directory.join("ca.crt"),
         }
     }
 
-    /// A real ovs-vswitchd with a datapath that needs no kernel.
+    /// Starts `ovs-vswitchd` with the dummy datapath, which needs no kernel module.
     pub fn start_vswitchd(&self) -> Daemon {
+        let pidfile = self.ovs_rundir.join("ovs-vswitchd.pid");
+        let control = self.ovs_rundir.join("ovs-vswitchd.ctl");
         Program::new("ovs-vswitchd", "ovs-vswitchd", &self.folder)
-            .arg(format!(
-                "unix:{}",
-                self.ovs_rundir.join("db.sock").display()
-            ))
-            .arg(format!(
-                "--pidfile={}",
-                self.ovs_rundir.join("ovs-vswitchd.pid").display()
-            ))
-            .arg(format!(
-                "--unixctl={}",
-                self.ovs_rundir.join("ovs-vswitchd.ctl").display()
-            ))
-            .args([
-                "--enable-dummy=system",
-                "--disable-system",
-                "-vconsole:info",
-                "-vsyslog:off",
-                "-vfile:off",
-            ])
-            .env("OVS_RUNDIR", self.ovs_rundir.display().to_string())
+            .arg(self.database_remote())
+            .arg(format!("--pidfile={}", pidfile.display()))
+            .arg(format!("--unixctl={}", control.display()))
+            .args(["--enable-dummy=system", "--disable-system"])
+            .args(LOG_TO_CONSOLE)
+            .path_env("OVS_RUNDIR", &self.ovs_rundir)
             .start()
     }
 
-    /// The database as an image with another schema version would have left it.
-    pub fn give_schema_version(&mut self, version: &str) {
-        self.database.kill();
-        let schema = std::fs::read_to_string(SCHEMA).expect("the installed schema");
-        let mut schema: serde_json::Value =
-            serde_json::from_str(&schema).expect("a schema is JSON");
-        schema["version"] = version.into();
-        let (conf, file) = (
-            self.folder.join("conf.db"),
-            self.folder.join("other.ovsschema"),
-        );
-        std::fs::write(&file, schema.to_string()).expect("a schema file");
-        let mut convert = Command::new("ovsdb-tool");
-        run(
-            convert.arg("convert").args([&conf, &file]),
-            Duration::from_secs(10),
-        )
-        .expect("ovsdb-tool convert");
-        self.database.start_again();
-        self.wait_for_database();
-    }
-
-    /// A real ovn-controller: registers this node in the Southbound as soon as the database holds its settings. Needs no vswitchd for that.
+    /// Starts `ovn-controller`. It registers the chassis as soon as the node's database holds its
+    /// settings, even without `ovs-vswitchd`.
     pub fn start_ovn_controller(&mut self, central: &Central) {
+        let pidfile = self.ovn_rundir.join("ovn-controller.pid");
         let daemon = Program::new("ovn-controller", "ovn-controller", &self.folder)
-            .arg(format!(
-                "unix:{}",
-                self.ovs_rundir.join("db.sock").display()
-            ))
-            .arg(format!(
-                "--pidfile={}",
-                self.ovn_rundir.join("ovn-controller.pid").display()
-            ))
+            .arg(self.database_remote())
+            .arg(format!("--pidfile={}", pidfile.display()))
             .args(central.client.ovs_arguments())
-            .args(["-vconsole:info", "-vsyslog:off", "-vfile:off"])
-            .env("OVS_RUNDIR", self.ovs_rundir.display().to_string())
-            .env("OVN_RUNDIR", self.ovn_rundir.display().to_string())
+            .args(LOG_TO_CONSOLE)
+            .path_env("OVS_RUNDIR", &self.ovs_rundir)
+            .path_env("OVN_RUNDIR", &self.ovn_rundir)
             .start();
         self.ovn_controller = Some(daemon);
     }
 
-    /// The gentle stop of the chassis-side daemon, as the preStop hook does it.
+    /// Stops `ovn-controller` with `exit --restart`, as the preStop hook does.
     pub fn stop_ovn_controller(&mut self) {
-        if let Some(mut daemon) = self.ovn_controller.take() {
-            let pid = daemon.pid().expect("ovn-controller runs");
-            let socket = self.ovn_rundir.join(format!("ovn-controller.{pid}.ctl"));
-            run(
-                Command::new("ovn-appctl")
-                    .arg("--timeout=5")
-                    .arg("-t")
-                    .arg(socket)
-                    .args(["exit", "--restart"]),
-                Duration::from_secs(6),
-            )
-            .expect("ovn-controller exits");
-            daemon.wait(Duration::from_secs(10));
-        }
+        let Some(mut daemon) = self.ovn_controller.take() else {
+            return;
+        };
+        let pid = daemon.pid().expect("ovn-controller is not running");
+
+        let mut command = Command::new("ovn-appctl");
+        command
+            .args(["--timeout=5", "-t"])
+            .arg(self.ovn_rundir.join(format!("ovn-controller.{pid}.ctl")))
+            .args(["exit", "--restart"]);
+        run(&mut command, Duration::from_secs(6)).expect("failed to stop ovn-controller");
+        daemon.wait(EXIT_TIMEOUT);
     }
 }
 
-const SCHEMA: &str = "/usr/share/openvswitch/vswitch.ovsschema";
+fn next_encap_ip() -> String {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    format!("127.1.{}.{}", number / 250, number % 250 + 1)
+}
 
-fn create_conf(path: &std::path::Path) {
-    run(
-        Command::new("ovsdb-tool")
-            .arg("create")
-            .arg(path)
-            .arg(SCHEMA),
-        Duration::from_secs(10),
-    )
-    .expect("conf.db");
+fn create_database(path: &Path) {
+    let mut command = Command::new("ovsdb-tool");
+    command.arg("create").arg(path).arg(SCHEMA_PATH);
+    run(&mut command, OVSDB_TOOL_TIMEOUT).expect("failed to create the database");
 }

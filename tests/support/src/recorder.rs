@@ -1,17 +1,25 @@
-//! Keeps every version of the objects of some kinds, in the order in which the API server hands them out, so that a test can assert on the whole history.
-use std::sync::{Arc, Mutex};
+//! Records every version of the watched objects, so that tests can assert on their history.
+
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use axum::http::Request;
 use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::Value;
+use tokio::task::JoinHandle;
 
-use super::kube_api::{Kind, KubeApi};
-use super::{runtime, until};
+use crate::kube_api::{Kind, KubeApi};
+use crate::world::SOON;
+use crate::{runtime, until};
 
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+
+/// One version of an object.
 #[derive(Clone, Debug)]
 pub struct Version {
+    /// When the watch event arrived.
     pub at: Instant,
     pub kind: Kind,
     pub deleted: bool,
@@ -22,111 +30,109 @@ impl Version {
     pub fn name(&self) -> &str {
         self.object["metadata"]["name"].as_str().unwrap_or_default()
     }
+
     pub fn resource_version(&self) -> u64 {
         self.object["metadata"]["resourceVersion"]
             .as_str()
-            .and_then(|v| v.parse().ok())
+            .and_then(|version| version.parse().ok())
             .unwrap_or(0)
     }
 }
 
+#[derive(Default)]
+struct Recording {
+    versions: Mutex<Vec<Version>>,
+    /// The first error after which a watch could not be resumed.
+    error: OnceLock<String>,
+}
+
+/// Watches objects in one namespace until it is dropped.
 pub struct Recorder {
-    versions: Arc<Mutex<Vec<Version>>>,
-    broken: Arc<Mutex<Option<String>>>,
-    tasks: Vec<tokio::task::JoinHandle<()>>,
+    recording: Arc<Recording>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
 impl Recorder {
-    /// Starts before it returns: a write after this call is recorded.
+    /// Starts recording. Every write after this call returns is recorded.
     pub fn start(kube: &KubeApi, namespace: &str, kinds: &[Kind]) -> Self {
-        let versions = Arc::new(Mutex::new(Vec::new()));
-        let broken = Arc::new(Mutex::new(None));
+        let recording = Arc::<Recording>::default();
         let mut tasks = Vec::new();
-        for kind in kinds {
-            let path = kind.path(namespace, "");
+        for &kind in kinds {
             let list = kube
-                .request("GET", &path, "application/json", None)
-                .unwrap_or_else(|e| panic!("cannot list {}: {e}", kind.plural));
-            let mut from = list["metadata"]["resourceVersion"]
+                .try_get(kind, namespace, "")
+                .unwrap_or_else(|error| panic!("failed to list {}: {error}", kind.plural));
+            let resource_version = list["metadata"]["resourceVersion"]
                 .as_str()
-                .expect("a list has a version")
-                .to_owned();
-            let (client, versions, broken, kind) =
-                (kube.client.clone(), versions.clone(), broken.clone(), *kind);
-            tasks.push(runtime().spawn(async move {
-                loop {
-                    if let Err(cause) = follow(&client, kind, &path, &mut from, &versions).await {
-                        broken
-                            .lock()
-                            .expect("not poisoned")
-                            .get_or_insert(format!("{}: {cause}", kind.plural));
-                        return;
-                    }
-                }
-            }));
+                .expect("the list has no resourceVersion");
+
+            let watcher = Watcher {
+                client: kube.client.clone(),
+                kind,
+                path: kind.path(namespace, ""),
+                resource_version: resource_version.to_owned(),
+                recording: Arc::clone(&recording),
+            };
+            tasks.push(runtime().spawn(watcher.run()));
         }
-        Self {
-            versions,
-            broken,
-            tasks,
-        }
+        Self { recording, tasks }
     }
 
-    /// All versions so far, in the order of their resourceVersion (one etcd counts them all, so the order holds across kinds).
+    /// Returns all versions so far, ordered by resourceVersion. The order holds across kinds,
+    /// because they are stored in the same etcd.
     #[track_caller]
     pub fn history(&self) -> Vec<Version> {
-        if let Some(cause) = self.broken.lock().expect("not poisoned").as_ref() {
-            panic!("the recorder lost its watch, so the history has a hole: {cause}");
+        if let Some(error) = self.recording.error.get() {
+            panic!("the history is incomplete because a watch failed: {error}");
         }
-        let mut all = self.versions.lock().expect("not poisoned").clone();
-        all.sort_by_key(Version::resource_version);
-        all
+        let mut versions = self.recording.versions.lock().unwrap().clone();
+        versions.sort_by_key(Version::resource_version);
+        versions
     }
 
+    /// Returns the history of one object.
+    #[deprecated(note = "object_history")]
     pub fn of(&self, kind: Kind, name: &str) -> Vec<Version> {
-        self.history()
-            .into_iter()
-            .filter(|v| v.kind == kind && v.name() == name)
-            .collect()
+        let mut versions = self.history();
+        versions.retain(|version| version.kind == kind && version.name() == name);
+        versions
     }
 
-    /// The first version after resourceVersion `after` that `wanted` takes: seen when the watch brings it, without asking the API server.
+    /// Waits for the first version that is newer than resourceVersion `after` and satisfies
+    /// `predicate`. This sends no requests to the API server.
     #[track_caller]
     pub fn wait_for(
         &self,
-        what: &str,
+        description: &str,
         kind: Kind,
         after: u64,
-        wanted: impl Fn(&Value) -> bool,
+        predicate: impl Fn(&Value) -> bool,
     ) -> Version {
-        until(what, super::world::SOON, || {
-            let all = self.versions.lock().expect("not poisoned");
-            // Newest first: the history is long and what is waited for is at its end.
-            let recent = all
+        until(description, SOON, || {
+            // Search backwards: the history is long, and the match is near its end.
+            let versions = self.recording.versions.lock().unwrap();
+            versions
                 .iter()
                 .rev()
-                .take_while(|v| v.kind != kind || v.resource_version() > after);
-            let found = recent
-                .filter(|v| v.kind == kind && !v.deleted && wanted(&v.object))
-                .last();
-            found.cloned().ok_or("not yet")
+                .filter(|version| version.kind == kind)
+                .take_while(|version| version.resource_version() > after)
+                .filter(|version| !version.deleted && predicate(&version.object))
+                .last()
+                .cloned()
+                .ok_or("no matching version")
         })
     }
 
-    /// Waits until the watch has brought what was written up to `version`: a history read too early would miss the last writes.
-    pub fn catch_up(&self, kind: Kind, name: &str, version: &str) {
-        let wanted: u64 = version.parse().unwrap_or(0);
-        until("the recorder to catch up", Duration::from_secs(10), || {
-            let seen = self
-                .of(kind, name)
-                .iter()
-                .map(Version::resource_version)
-                .max()
-                .unwrap_or(0);
-            if seen >= wanted {
+    /// Waits until the object has been recorded up to `resource_version`. A history that is read
+    /// earlier may lack the latest writes.
+    pub fn catch_up(&self, kind: Kind, name: &str, resource_version: &str) {
+        let target: u64 = resource_version.parse().unwrap_or(0);
+        until("the recorder to catch up", CATCH_UP_TIMEOUT, || {
+            let history = self.of(kind, name);
+            let latest = history.last().map_or(0, Version::resource_version);
+            if latest >= target {
                 Ok(())
             } else {
-                Err(format!("{seen} of {wanted}"))
+                Err(format!("at version {latest} of {target}"))
             }
         });
     }
@@ -140,46 +146,67 @@ impl Drop for Recorder {
     }
 }
 
-/// One watch to its end. An interrupted one is taken up at the last version seen, so nothing is missed.
-async fn follow(
-    client: &kube::Client,
+/// Records the objects of one kind.
+struct Watcher {
+    client: kube::Client,
     kind: Kind,
-    path: &str,
-    from: &mut String,
-    versions: &Mutex<Vec<Version>>,
-) -> Result<(), String> {
-    let uri = format!(
-        "{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={from}"
-    );
-    let request = Request::get(uri)
-        .body(Vec::new())
-        .map_err(|e| e.to_string())?;
-    let Ok(stream) = client.request_events::<Value>(request).await else {
-        // The API server restarts in some tests.
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        return Ok(());
-    };
-    let mut stream = std::pin::pin!(stream);
-    while let Some(event) = stream.next().await {
-        let (object, deleted) = match event {
-            Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => (object, false),
-            Ok(WatchEvent::Deleted(object)) => (object, true),
-            Ok(WatchEvent::Bookmark(mark)) => {
-                *from = mark.metadata.resource_version;
-                continue;
+    path: String,
+    /// The last version seen, from which an interrupted watch resumes without a gap.
+    resource_version: String,
+    recording: Arc<Recording>,
+}
+
+impl Watcher {
+    async fn run(mut self) {
+        let error = loop {
+            if let Err(error) = self.watch().await {
+                break format!("{}: {error}", self.kind.plural);
             }
-            Ok(WatchEvent::Error(status)) => return Err(format!("{status:?}")),
-            Err(_) => return Ok(()),
         };
-        if let Some(version) = object["metadata"]["resourceVersion"].as_str() {
-            *from = version.to_owned();
+        let _ = self.recording.error.set(error);
+    }
+
+    /// Runs one watch request. Returns `Ok` if the watch can be resumed.
+    async fn watch(&mut self) -> Result<(), String> {
+        let uri = format!(
+            "{}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={}",
+            self.path, self.resource_version
+        );
+        let request = Request::get(uri)
+            .body(Vec::new())
+            .map_err(|error| error.to_string())?;
+        let client = self.client.clone();
+        let Ok(events) = client.request_events::<Value>(request).await else {
+            // Some tests restart the API server.
+            tokio::time::sleep(RECONNECT_DELAY).await;
+            return Ok(());
+        };
+
+        let mut events = std::pin::pin!(events);
+        while let Some(Ok(event)) = events.next().await {
+            match event {
+                WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                    self.push(object, false)
+                }
+                WatchEvent::Deleted(object) => self.push(object, true),
+                WatchEvent::Bookmark(bookmark) => {
+                    self.resource_version = bookmark.metadata.resource_version;
+                }
+                WatchEvent::Error(status) => return Err(format!("{status:?}")),
+            }
         }
-        versions.lock().map_err(|e| e.to_string())?.push(Version {
+        Ok(())
+    }
+
+    fn push(&mut self, object: Value, deleted: bool) {
+        if let Some(version) = object["metadata"]["resourceVersion"].as_str() {
+            self.resource_version = version.to_owned();
+        }
+        self.recording.versions.lock().unwrap().push(Version {
             at: Instant::now(),
-            kind,
+            kind: self.kind,
             deleted,
             object,
         });
     }
-    Ok(())
 }

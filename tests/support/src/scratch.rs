@@ -1,41 +1,66 @@
-//! Scratch folders and ports of a test binary.
+//! Scratch directories and TCP ports.
+
 use std::collections::BTreeSet;
+use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// The folder of this test binary. Short, because the path of a unix socket may have 107 characters. What an earlier binary left behind goes first.
+/// Kept short, because the path of a Unix socket is limited to 107 bytes.
+const ROOT_PREFIX: &str = "oc-";
+
+/// The range of test ports lies below the kernel's ephemeral range, which starts at 32768.
+const MIN_PORT: u16 = 20_000;
+const MAX_PORT: u16 = 32_000;
+
+/// Returns the scratch directory of this test binary.
+///
+/// The first call also removes the directories of test binaries that have exited.
 pub fn root() -> &'static Path {
     static ROOT: OnceLock<PathBuf> = OnceLock::new();
     ROOT.get_or_init(|| {
-        let base = std::env::temp_dir();
-        for entry in std::fs::read_dir(&base).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let Some(pid) = name.strip_prefix("oc-").and_then(|p| p.parse::<u32>().ok()) else {
-                continue;
-            };
-            if !Path::new(&format!("/proc/{pid}")).exists() {
-                let _ = std::fs::remove_dir_all(entry.path());
-            }
-        }
-        let root = base.join(format!("oc-{}", std::process::id()));
-        std::fs::create_dir_all(&root).expect("a scratch folder");
+        let temp_dir = std::env::temp_dir();
+        remove_stale_roots(&temp_dir);
+
+        let root = temp_dir.join(format!("{ROOT_PREFIX}{}", std::process::id()));
+        fs::create_dir_all(&root).expect("failed to create the scratch directory");
         root
     })
 }
 
-/// One test's folder: removed when the test passes, kept and named when it fails.
+fn remove_stale_roots(temp_dir: &Path) {
+    let Ok(entries) = fs::read_dir(temp_dir) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        if let Some(pid) = entry
+            .file_name()
+            .to_string_lossy()
+            .strip_prefix(ROOT_PREFIX)
+            && let Ok(pid) = pid.parse::<u32>()
+            && !Path::new(&format!("/proc/{pid}")).exists()
+        {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
+/// The directory of one test. It is removed on drop, unless the test has failed.
+#[deprecated(note = "ScratchDir")]
 pub struct Folder(PathBuf);
 
 impl Folder {
+    /// Creates the directory `name` below [`root`].
     pub fn new(name: &str) -> Self {
         let path = root().join(name);
-        std::fs::create_dir_all(&path).expect("a folder for the test");
+        fs::create_dir_all(&path).expect("failed to create the test directory");
         Self(path)
     }
+
     pub fn path(&self) -> &Path {
         &self.0
     }
+
     pub fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         self.0.join(name)
     }
@@ -46,29 +71,27 @@ impl Drop for Folder {
         if std::thread::panicking() {
             eprintln!("files of the failed test are kept in {}", self.0.display());
         } else {
-            let _ = std::fs::remove_dir_all(&self.0);
+            let _ = fs::remove_dir_all(&self.0);
         }
     }
 }
 
-/// A loopback port that nobody listens on and that no outgoing connection is given (the kernel hands those out from 32768 up).
+/// Returns an unused loopback port that this process has not handed out before.
 pub fn free_port() -> u16 {
-    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut taken = TAKEN
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
-    let mut candidate =
-        20_000 + (std::process::id().wrapping_mul(97) % 12_000) as u16 + taken.len() as u16;
-    for _ in 0..12_000 {
-        candidate = if candidate >= 32_000 {
-            20_000
-        } else {
-            candidate + 1
-        };
-        if !taken.contains(&candidate) && TcpListener::bind(("127.0.0.1", candidate)).is_ok() {
-            taken.insert(candidate);
-            return candidate;
+    static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut allocated = ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner);
+
+    // The offset depends on the PID, so that concurrent test binaries rarely compete for a port.
+    let range_size = MAX_PORT - MIN_PORT;
+    let offset = (std::process::id().wrapping_mul(97) % u32::from(range_size)) as u16;
+    let mut port = MIN_PORT + offset + allocated.len() as u16;
+
+    for _ in 0..range_size {
+        port = if port >= MAX_PORT { MIN_PORT } else { port + 1 };
+        if !allocated.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            allocated.insert(port);
+            return port;
         }
     }
-    panic!("no free port between 20000 and 32000");
+    panic!("no free port between {MIN_PORT} and {MAX_PORT}");
 }

@@ -1,116 +1,80 @@
-//! What a test puts into the Northbound for the drain to find.
+//! Populates the OVN databases with test data.
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::central::Central;
-use super::world::World;
+use crate::central::Central;
+use crate::world::World;
 
 impl Central {
-    /// Registrations as ovn-controller would write them: Chassis, Encap and Chassis_Private.
+    /// Creates the `Chassis`, `Encap` and `Chassis_Private` rows that ovn-controller would.
     pub fn seed_chassis(&self, names: &[&str]) {
-        static ADDRESSES: AtomicUsize = AtomicUsize::new(0);
+        // The Southbound schema requires unique tunnel addresses.
+        static NEXT_ADDRESS: AtomicUsize = AtomicUsize::new(0);
+
         for name in names {
-            let number = ADDRESSES.fetch_add(1, Ordering::Relaxed);
-            // The Southbound takes each address but once.
+            let number = NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed);
             let address = format!("198.18.{}.{}", number / 250, number % 250 + 1);
-            let private = format!("name={name}");
-            self.sbctl(&[
-                "chassis-add",
-                name,
-                "geneve",
-                &address,
-                "--",
-                "create",
-                "chassis_private",
-                &private,
-            ]);
+            let add_chassis = ["chassis-add", name, "geneve", &address];
+            let add_private = ["--", "create", "chassis_private", &format!("name={name}")];
+            self.sbctl(&[add_chassis, add_private].concat());
         }
     }
 
-    /// A router with `ports` gateway ports, each with a Gateway_Chassis row per `(chassis, priority)`.
+    /// Creates a router with `ports` gateway ports. Each port gets one `Gateway_Chassis` row per
+    /// `(chassis, priority)`.
     pub fn seed_gateway_ports(&self, router: &str, ports: usize, gateways: &[(&str, u32)]) {
-        let mut call: Vec<String> = ["--", "--may-exist", "lr-add", router]
-            .map(String::from)
-            .to_vec();
-        for port in 0..ports {
-            let (name, high, low) = (format!("{router}-p{port}"), port / 250, port % 250);
-            call.extend(
-                [
-                    "--",
-                    "lrp-add",
-                    router,
-                    &name,
-                    &format!("02:00:00:00:{high:02x}:{low:02x}"),
-                    &format!("10.{high}.{low}.1/24"),
-                ]
-                .map(String::from),
-            );
+        let mut commands = vec![format!("--may-exist lr-add {router}")];
+        for index in 0..ports {
+            let port = format!("{router}-p{index}");
+            let high = index / 250;
+            let low = index % 250;
+            commands.push(format!(
+                "lrp-add {router} {port} 02:00:00:00:{high:02x}:{low:02x} 10.{high}.{low}.1/24"
+            ));
             for (chassis, priority) in gateways {
-                call.extend(
-                    [
-                        "--",
-                        "lrp-set-gateway-chassis",
-                        &name,
-                        chassis,
-                        &priority.to_string(),
-                    ]
-                    .map(String::from),
-                );
+                commands.push(format!(
+                    "lrp-set-gateway-chassis {port} {chassis} {priority}"
+                ));
             }
         }
-        self.nbctl(&call.iter().map(String::as_str).collect::<Vec<_>>());
+        self.nbctl_transaction(&commands);
     }
 
-    /// An HA chassis group with members, and a port of `router` that uses it.
+    /// Creates an HA chassis group of `(chassis, priority)` members, and a port of `router` that
+    /// uses it.
     pub fn seed_ha_group(&self, router: &str, group: &str, members: &[(&str, u32)]) {
-        let mut call: Vec<String> = ["--", "ha-chassis-group-add", group]
-            .map(String::from)
-            .to_vec();
+        let mut commands = vec![format!("ha-chassis-group-add {group}")];
         for (chassis, priority) in members {
-            call.extend(
-                [
-                    "--",
-                    "ha-chassis-group-add-chassis",
-                    group,
-                    chassis,
-                    &priority.to_string(),
-                ]
-                .map(String::from),
-            );
+            commands.push(format!(
+                "ha-chassis-group-add-chassis {group} {chassis} {priority}"
+            ));
         }
-        self.nbctl(&call.iter().map(String::as_str).collect::<Vec<_>>());
-        let id = self.nbctl(&[
-            "--bare",
-            "--no-headings",
-            "--columns=_uuid",
-            "find",
-            "ha_chassis_group",
-            &format!("name={group}"),
+        self.nbctl_transaction(&commands);
+
+        let uuid = self.nbctl_transaction(&[format!(
+            "--bare --no-headings --columns=_uuid find ha_chassis_group name={group}"
+        )]);
+        self.nbctl_transaction(&[
+            format!("--may-exist lr-add {router}"),
+            format!("lrp-add {router} {group}-port 02:00:00:01:00:01 172.16.0.1/24"),
+            format!("set logical_router_port {group}-port ha_chassis_group={uuid}"),
         ]);
-        let port = format!("{group}-port");
-        self.nbctl(&[
-            "--may-exist",
-            "lr-add",
-            router,
-            "--",
-            "lrp-add",
-            router,
-            &port,
-            "02:00:00:01:00:01",
-            "172.16.0.1/24",
-            "--",
-            "set",
-            "logical_router_port",
-            &port,
-            &format!("ha_chassis_group={}", id.trim()),
-        ]);
+    }
+
+    /// Runs `ovn-nbctl` commands in one transaction. Arguments are split at whitespace.
+    fn nbctl_transaction(&self, commands: &[String]) -> String {
+        let command_line = commands.join(" -- ");
+        self.nbctl(&Vec::from_iter(command_line.split_whitespace()))
     }
 }
 
 impl World {
+    /// See [`Central::seed_gateway_ports`].
     pub fn seed_gateway_ports(&self, router: &str, ports: usize, gateways: &[(&str, u32)]) {
         self.central.seed_gateway_ports(router, ports, gateways);
     }
 
+    /// See [`Central::seed_ha_group`].
     pub fn seed_ha_group(&self, router: &str, group: &str, members: &[(&str, u32)]) {
         self.central.seed_ha_group(router, group, members);
     }
