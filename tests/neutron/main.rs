@@ -1,12 +1,14 @@
-//! A real Neutron as the second writer of the Northbound (field case 24): run by `make test-neutron`, which installs it.
+//! Tests the controller while a real Neutron also writes to the Northbound database.
+//!
+//! `make test-neutron` installs Neutron and runs this suite.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::indexing_slicing,
-    reason = "a test may panic: that is how it fails"
+    reason = "a test fails by panicking"
 )]
 
-mod chassis_side;
-mod second_writer;
+mod fake_chassis;
+mod gateway_lifecycle;
 mod server;
 mod transactions;

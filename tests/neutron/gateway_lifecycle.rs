@@ -1,0 +1,369 @@
+//! Rolls out, drains, restores and removes gateways while Neutron schedules routers onto them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use test_support::central::Shape;
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::{until, until_true};
+
+use crate::fake_chassis::{self, TaskGuard};
+use crate::server::Neutron;
+use crate::transactions;
+
+const NODES: [&str; 3] = ["neutron-a", "neutron-b", "neutron-c"];
+const ROUTERS: usize = 4;
+
+/// Three times as long as Neutron takes to react to a Southbound event.
+const SETTLE_PERIOD: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The steps share one test because Neutron is slow to start.
+#[test]
+#[ignore = "needs Neutron; run by `make test-neutron`"]
+fn gateway_lifecycle() {
+    let mut scenario = Scenario::start();
+    let baseline = scenario.neutron.inconsistencies();
+
+    scenario.rollout_during_neutron_restart();
+    assert_eq!(scenario.neutron.inconsistencies(), baseline);
+    scenario.rollout_while_gateway_joins();
+    scenario.drain_during_neutron_restart();
+    scenario.recreated_rows_are_removed();
+    scenario.restore_gateway();
+    scenario.remove_node();
+
+    let inconsistencies = &scenario.neutron.inconsistencies() - &baseline;
+    assert!(inconsistencies.is_empty(), "{inconsistencies:#?}");
+
+    let managed_chassis = scenario.system_ids.iter().cloned().collect();
+    let audit = transactions::audit(&scenario.world.folder.join("nb0.db"), &managed_chassis);
+    assert!(audit.transactions > 0, "no transaction has our comment");
+    assert!(audit.violations.is_empty(), "{:#?}", audit.violations);
+}
+
+// `world` is declared last, so that it is dropped after everything that uses its databases.
+struct Scenario {
+    neutron: Neutron,
+    external_network: String,
+    routers: Vec<String>,
+    /// The system-id of each of [`NODES`].
+    system_ids: [String; 3],
+    registrations: [Option<TaskGuard>; 3],
+    port_binder: Option<TaskGuard>,
+    world: World,
+}
+
+impl Scenario {
+    fn start() -> Self {
+        let mut world = World::new("neutron", Shape::default());
+        world.create_chassis(json!({
+            "bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}],
+        }));
+        for node in NODES {
+            world.add_node(node, true, true);
+        }
+        world.start_controller(&[], &[]);
+        for node in NODES {
+            world.start_agent(node);
+        }
+        for node in NODES {
+            world.wait_applied(node);
+        }
+
+        let system_ids = NODES.map(|node| world.recorded_system_id(node));
+        let registrations =
+            NODES.map(|node| Some(fake_chassis::register(&world, world.node(node))));
+        let port_binder = Some(fake_chassis::bind_gateway_ports(&world));
+
+        let neutron = Neutron::start(world.folder.join("neutron"), &world.central);
+        let external_network = neutron.create_external_network();
+        let routers = (0..ROUTERS)
+            .map(|index| neutron.create_router(&format!("router{index}"), &external_network))
+            .collect();
+
+        let scenario = Self {
+            neutron,
+            external_network,
+            routers,
+            system_ids,
+            registrations,
+            port_binder,
+            world,
+        };
+        scenario.wait_for_row_counts([ROUTERS; 3]);
+        scenario
+    }
+
+    /// The gateway hosts no ports during its handover, so Neutron prefers it for a new router.
+    fn rollout_during_neutron_restart(&mut self) {
+        let rows_before = self.gateway_rows();
+        let ports_before = self.bound_ports(2);
+
+        let router = self.roll_out(2, |scenario| {
+            scenario.neutron.restart_api();
+            let router = scenario.create_router("during-rollout");
+            let temporary = scenario.create_router("temporary");
+            scenario.neutron.delete_router(&temporary);
+            router
+        });
+        until("the ports to move back", SOON, || {
+            let ports = self.bound_ports(2);
+            if ports_before.is_subset(&ports) && ports.len() == ports_before.len() + 1 {
+                Ok(())
+            } else {
+                Err(format!("{ports:?}, previously {ports_before:?}"))
+            }
+        });
+
+        self.neutron.delete_router(&router);
+        wait_for_value("the original priorities", SOON, &rows_before, || {
+            self.gateway_rows()
+        });
+    }
+
+    /// Neutron renumbers all priorities when a gateway joins. The controller must not undo that.
+    fn rollout_while_gateway_joins(&mut self) {
+        let renumbered = self.roll_out(0, |scenario| {
+            let central = &scenario.world.central;
+            central.seed_chassis(&["joined"]);
+            central.sbctl(&[
+                "set",
+                "chassis",
+                "joined",
+                "other_config:ovn-cms-options=enable-chassis-as-gw",
+                "other_config:ovn-bridge-mappings=\"physnet1:br-ex\"",
+            ]);
+            until_true("the new gateway to be scheduled", SOON, || {
+                scenario.row_counts().get("joined") == Some(&ROUTERS)
+            });
+            scenario.gateway_rows_except(0)
+        });
+        assert_eq!(self.gateway_rows_except(0), renumbered);
+
+        self.world.central.sbctl(&["chassis-del", "joined"]);
+        self.wait_for_row_counts([ROUTERS; 3]);
+    }
+
+    fn drain_during_neutron_restart(&mut self) {
+        self.world.label(NODES[0], &[(GATEWAY_LABEL, None)]);
+        self.neutron.restart_api();
+        self.neutron.delete_router(&self.routers.remove(0));
+        self.routers.push(self.create_router("during-drain"));
+
+        self.world.wait_evacuated(NODES[0]);
+        self.world.wait_job("evacuate", NODES[0], "Complete");
+        self.wait_for_row_counts([0, ROUTERS, ROUTERS]);
+
+        self.routers.push(self.create_router("after-drain"));
+        self.wait_for_row_counts([0, ROUTERS + 1, ROUTERS + 1]);
+        self.assert_stays_unscheduled(0);
+    }
+
+    fn recreated_rows_are_removed(&self) {
+        let central = &self.world.central;
+        let system_id = &self.system_ids[0];
+        let groups = central.nbctl(&["--bare", "--columns=name", "list", "ha_chassis_group"]);
+        let group = groups
+            .split_whitespace()
+            .find(|name| name.contains("neutron"))
+            .expect("Neutron created no HA chassis group");
+
+        for _ in 0..3 {
+            central.nbctl(&["ha-chassis-group-add-chassis", group, system_id, "1"]);
+            until_true("the row to be removed", SOON, || {
+                !self.row_counts().contains_key(system_id)
+            });
+        }
+
+        until("the node to report the removals", SOON, || {
+            let message = self.world.record(NODES[0]).unwrap_or_default()["message"].to_string();
+            if message.contains("recreated gateway rows were removed") {
+                Ok(())
+            } else {
+                Err(message)
+            }
+        });
+    }
+
+    /// Neutron schedules the gateway again, and the controller must leave the new rows alone.
+    fn restore_gateway(&self) {
+        self.world.label(NODES[0], &[(GATEWAY_LABEL, Some("true"))]);
+        self.world.wait_gateway(NODES[0]);
+
+        let counts = [self.routers.len(); 3];
+        self.wait_for_row_counts(counts);
+        thread::sleep(SETTLE_PERIOD);
+        assert_eq!(self.row_counts(), self.counts_by_chassis(counts));
+    }
+
+    fn remove_node(&mut self) {
+        let node = NODES[1];
+        self.world
+            .label(node, &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
+        self.neutron.delete_router(&self.routers.remove(0));
+        wait_for_value("the owner label to be removed", SOON, &None, || {
+            self.world.owner_label(node)
+        });
+
+        // ovn-controller exits with its pod, before the chassis is deleted.
+        self.registrations[1] = None;
+        self.world.wait_job("chassis-del", node, "Complete");
+        self.world.wait_forgotten(node);
+
+        self.wait_for_row_counts([self.routers.len(), 0, self.routers.len()]);
+        self.assert_stays_unscheduled(1);
+        let chassis = self.world.central.chassis_names();
+        assert!(!chassis.contains(&self.system_ids[1]), "{chassis:?}");
+    }
+
+    /// Replaces the OVS pod of an active gateway, and calls `during_handover` while its priorities
+    /// are lowered but its ports have not moved yet.
+    fn roll_out<T>(&mut self, index: usize, during_handover: impl FnOnce(&mut Self) -> T) -> T {
+        let node = NODES[index];
+        assert!(!self.bound_ports(index).is_empty(), "{node} is not active");
+
+        // The newer pod is the standby, and creation timestamps have a resolution of one second.
+        let old_pod = self.world.add_daemon_pod(node, "ovs");
+        thread::sleep(Duration::from_millis(1100));
+        // The handover cannot complete while nothing rebinds the ports.
+        self.port_binder = None;
+        let new_pod = self.world.add_standby_pod(node, "ovs");
+
+        self.wait_for_lowered_priorities(index);
+        let result = during_handover(self);
+        self.wait_for_lowered_priorities(index);
+        assert!(!self.world.is_granted(node), "{node} still hosts ports");
+
+        self.port_binder = Some(fake_chassis::bind_gateway_ports(&self.world));
+        until_true("the grant", SOON, || self.world.is_granted(node));
+        assert_eq!(self.bound_ports(index), BTreeSet::new());
+
+        self.world
+            .kubelet_says(&new_pod, "True", json!({"running": {}}));
+        self.world.end_pod(&old_pod);
+        self.world.agent_is_well(node, &new_pod);
+        until_true("the handover to end", SOON, || !self.world.is_granted(node));
+
+        let mut marked_rows = self.gateway_rows();
+        marked_rows.retain(|row| row.contains("ovn-chassis"));
+        assert!(marked_rows.is_empty(), "{marked_rows:#?}");
+
+        self.world.start_agent(node);
+        result
+    }
+
+    fn create_router(&self, name: &str) -> String {
+        self.neutron.create_router(name, &self.external_network)
+    }
+
+    /// Returns every `Gateway_Chassis` and `HA_Chassis` row as a line of CSV.
+    fn gateway_rows(&self) -> BTreeSet<String> {
+        let mut rows = BTreeSet::new();
+        for table in ["gateway_chassis", "ha_chassis"] {
+            let csv = self.world.central.nbctl(&[
+                "--format=csv",
+                "--data=bare",
+                "--no-headings",
+                "--columns=_uuid,chassis_name,priority,external_ids",
+                "list",
+                table,
+            ]);
+            rows.extend(csv.lines().map(str::to_owned));
+        }
+        rows
+    }
+
+    fn gateway_rows_except(&self, index: usize) -> BTreeSet<String> {
+        let mut rows = self.gateway_rows();
+        rows.retain(|row| !row.contains(&self.system_ids[index]));
+        rows
+    }
+
+    /// Returns the number of gateway rows per chassis name.
+    fn row_counts(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for name in self.world.central.gateway_rows() {
+            *counts.entry(name).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Converts one count per node to the format of [`Self::row_counts`].
+    fn counts_by_chassis(&self, counts: [usize; 3]) -> BTreeMap<String, usize> {
+        let system_ids = self.system_ids.iter().cloned();
+        system_ids
+            .zip(counts)
+            .filter(|(_, count)| *count > 0)
+            .collect()
+    }
+
+    /// Returns the gateway ports that are bound to a node.
+    fn bound_ports(&self, index: usize) -> BTreeSet<String> {
+        let chassis = fake_chassis::chassis_uuid(&self.world, &self.system_ids[index]);
+        let ports = self.world.central.sbctl(&[
+            "--bare",
+            "--columns=logical_port",
+            "find",
+            "port_binding",
+            "type=chassisredirect",
+            &format!("chassis={chassis}"),
+        ]);
+        ports.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[track_caller]
+    fn wait_for_row_counts(&self, counts: [usize; 3]) {
+        let expected = self.counts_by_chassis(counts);
+        wait_for_value("the row counts", SOON * 2, &expected, || self.row_counts());
+    }
+
+    #[track_caller]
+    fn wait_for_lowered_priorities(&self, index: usize) {
+        let system_id = &self.system_ids[index];
+        let lowered = format!("{system_id},0,");
+        until("priority 0 on every router", SOON, || {
+            for row in self.gateway_rows() {
+                if row.contains(system_id) && !row.contains(&lowered) {
+                    return Err(row);
+                }
+            }
+            Ok(())
+        });
+    }
+
+    /// Asserts that no gateway row refers to the node for [`SETTLE_PERIOD`].
+    #[track_caller]
+    fn assert_stays_unscheduled(&self, index: usize) {
+        let start = Instant::now();
+        while start.elapsed() < SETTLE_PERIOD {
+            let counts = self.row_counts();
+            assert!(
+                !counts.contains_key(&self.system_ids[index]),
+                "a row of {} was recreated: {counts:?}",
+                NODES[index]
+            );
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+#[track_caller]
+fn wait_for_value<T: PartialEq + Debug>(
+    description: &str,
+    timeout: Duration,
+    expected: &T,
+    read: impl Fn() -> T,
+) {
+    until(description, timeout, || {
+        let actual = read();
+        if actual == *expected {
+            Ok(())
+        } else {
+            Err(format!("expected {expected:#?}, found {actual:#?}"))
+        }
+    });
+}
