@@ -53,7 +53,7 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
 /// excluded, so that changing them does not make the agent apply its settings again.
 ///
 /// The hash must be stable across releases, or an upgrade reconfigures every node. See
-/// `tests/golden/node.yaml`.
+/// the `chassis_node` snapshot in `tests/golden`.
 fn config_hash(spec: &OVNChassisNodeSpec) -> String {
     let applied = OVNChassisNodeSpec {
         chassis_name: String::new(),

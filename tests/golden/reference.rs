@@ -1,0 +1,200 @@
+//! Generates the command, field and metric pages in `docs/reference`.
+
+use ovn_chassis::agent::metrics::AgentMetrics;
+use ovn_chassis::controller::ControllerMetrics;
+use ovn_chassis::ops::Metrics;
+use ovn_chassis::ops::metrics::MetricInfo;
+use serde_json::Value;
+
+use crate::{assert_golden, ovn_chassis, read, strings};
+
+/// The subcommands that the top-level `--help` does not list.
+const HIDDEN_SUBCOMMANDS: [&str; 6] = ["agent", "controller", "hook", "install", "crd", "say"];
+
+/// Fields with Kubernetes types, whose subfields the Kubernetes API reference documents.
+const KUBERNETES_FIELDS: [&str; 3] = ["resources", "tolerations", "conditions"];
+
+const METRICS_HEADER: &str = "\
+# Metrics
+
+Generated from the source code. The agents and the controller serve these metrics on `/metrics`.
+
+| Metric | Type | Description |
+| --- | --- | --- |
+";
+
+/// Returns the subcommands that a help text lists, except `help`.
+fn parse_subcommands(help: &str) -> Vec<&str> {
+    let Some((_, list)) = help.split_once("Commands:\n") else {
+        return Vec::new();
+    };
+    list.lines()
+        .take_while(|line| !line.trim().is_empty())
+        // Continuation lines are indented further.
+        .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
+        .filter_map(|line| line.split_whitespace().next())
+        .filter(|name| *name != "help")
+        .collect()
+}
+
+/// Appends the help of a command and, recursively, of its subcommands.
+fn append_help(page: &mut String, command: &[&str]) {
+    let arguments = [command, &["--help"]].concat();
+    let help = ovn_chassis(&arguments);
+    page.push_str(&format!(
+        "## ovn-chassis {}\n\n```\n{}\n```\n\n",
+        arguments.join(" "),
+        help.trim_end()
+    ));
+
+    for subcommand in parse_subcommands(&help) {
+        append_help(page, &[command, &[subcommand]].concat());
+    }
+}
+
+#[test]
+fn commands_page() {
+    let mut page = "# Commands\n\nGenerated from the output of `--help`.\n\n".to_owned();
+    append_help(&mut page, &[]);
+    for subcommand in HIDDEN_SUBCOMMANDS {
+        append_help(&mut page, &[subcommand]);
+    }
+
+    assert!(page.contains("ovn-chassis drain --help"));
+    assert!(page.contains("ovn-chassis status --help"));
+    let page = format!("{}\n", page.trim_end());
+    assert_golden("docs/reference/commands.md", &page);
+}
+
+/// Describes the type of an OpenAPI schema.
+fn format_type(schema: &Value) -> String {
+    if schema["x-kubernetes-int-or-string"] == true {
+        return "integer or string".to_owned();
+    }
+    match schema["type"].as_str().unwrap_or("any") {
+        "array" => format!("list of {}", format_type(&schema["items"])),
+        "object" if schema["additionalProperties"].is_object() => {
+            format!("map of {}", format_type(&schema["additionalProperties"]))
+        }
+        _ if schema["enum"].is_array() => strings(&schema["enum"])
+            .map(|value| format!("`{value}`"))
+            .collect::<Vec<_>>()
+            .join(", "),
+        name => name.to_owned(),
+    }
+}
+
+fn format_default(field: &Value, is_required: bool) -> String {
+    match &field["default"] {
+        Value::Null if is_required => "required".to_owned(),
+        Value::Null => String::new(),
+        value => format!("`{}`", value.to_string().trim_matches('"')),
+    }
+}
+
+/// Appends a table row for every field below `parent_path`.
+fn append_fields(page: &mut String, parent_path: &str, schema: &Value) {
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        let is_list = field["type"] == "array";
+        let element = if is_list { &field["items"] } else { field };
+        let mut path = format!("{parent_path}.{name}");
+        if is_list && element["properties"].is_object() {
+            path.push_str("[]");
+        }
+
+        let is_required = strings(&schema["required"]).any(|required| required == name);
+        let description = field["description"]
+            .as_str()
+            .unwrap_or_default()
+            .replace('\n', " ")
+            .replace('|', "\\|");
+        page.push_str(&format!(
+            "| `{path}` | {} | {} | {description} |\n",
+            format_type(field),
+            format_default(field, is_required),
+        ));
+
+        if !KUBERNETES_FIELDS.contains(&name.as_str()) {
+            append_fields(page, &path, element);
+        }
+    }
+}
+
+#[test]
+fn fields_page() {
+    let mut page =
+        "# Fields\n\nGenerated from the Rust types. `kubectl explain` shows the same text.\n"
+            .to_owned();
+    for crd in ovn_chassis::api::crds() {
+        let names = &crd.spec.names;
+        let version = &crd.spec.versions[0];
+        page.push_str(&format!(
+            "\n## {}\n\n`{}/{}`, short name `{}`\n\n\
+             | Field | Type | Default | Description |\n| --- | --- | --- | --- |\n",
+            names.kind,
+            crd.spec.group,
+            version.name,
+            names.short_names.as_ref().unwrap()[0],
+        ));
+
+        let schema = serde_json::to_value(&version.schema).unwrap();
+        for root in ["spec", "status"] {
+            append_fields(
+                &mut page,
+                root,
+                &schema["openAPIV3Schema"]["properties"][root],
+            );
+        }
+    }
+
+    assert!(page.contains("`spec.gateway.nodeSelector`"));
+    assert!(page.contains("`status.nodes[].gatewayEvacuated`"));
+    assert_golden("docs/reference/fields.md", &page);
+}
+
+fn registered_metrics() -> Vec<MetricInfo> {
+    let metrics = Metrics::default();
+    AgentMetrics::register(&metrics);
+    ControllerMetrics::register(&metrics);
+    metrics.descriptions()
+}
+
+#[test]
+fn metrics_page() {
+    let mut page = METRICS_HEADER.to_owned();
+    for metric in registered_metrics() {
+        page.push_str(&format!(
+            "| `{}` | {} | {} |\n",
+            metric.name, metric.kind, metric.help
+        ));
+    }
+    assert_golden("docs/reference/metrics.md", &page);
+}
+
+fn exports_series(metric: &MetricInfo, series: &str) -> bool {
+    let Some(suffix) = series.strip_prefix(&metric.name) else {
+        return false;
+    };
+    match metric.kind.as_str() {
+        "histogram" => matches!(suffix, "_bucket" | "_sum" | "_count"),
+        _ => suffix.is_empty(),
+    }
+}
+
+#[test]
+fn alerts_and_dashboard_use_known_metrics() {
+    let metrics = registered_metrics();
+    let mut checked = 0;
+    for file in ["chart/files/alerts.yaml", "chart/files/dashboard.json"] {
+        let text = read(file);
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        for series in words.filter(|word| word.starts_with("ovn_chassis_")) {
+            assert!(
+                metrics.iter().any(|metric| exports_series(metric, series)),
+                "{file} uses the unknown metric {series}"
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked > 20, "found only {checked} uses of metrics");
+}

@@ -1,0 +1,104 @@
+//! Snapshots of the objects that the controller renders for the sample OVNChassis.
+
+use insta::assert_snapshot;
+use k8s_openapi::api::batch::v1::Job;
+use ovn_chassis::api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
+use ovn_chassis::controller::resources::{
+    ControllerImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
+};
+use ovn_chassis::model::ids::NodeName;
+use ovn_chassis::model::names::JobKind;
+use serde::Serialize;
+
+use crate::read;
+
+const NODE_NAME: &str = "node-a";
+
+fn to_yaml(object: &impl Serialize) -> String {
+    format!("---\n{}", serde_saphyr::to_string(object).unwrap())
+}
+
+/// Returns the sample OVNChassis, with a UID as the API server would assign it.
+fn sample_chassis() -> OVNChassis {
+    let yaml = read("manifests/sample/ovnchassis.yaml");
+    let mut chassis: OVNChassis = serde_saphyr::from_str(&yaml).unwrap();
+    chassis.metadata.uid = Some("00000000-0000-4000-8000-000000000001".to_owned());
+    chassis
+}
+
+fn sample_image() -> ControllerImage {
+    ControllerImage {
+        reference: "ovn-chassis:1".to_owned(),
+        pull_policy: "Always".to_owned(),
+        pull_secrets: ["registry".to_owned()].into(),
+    }
+}
+
+fn sample_node(chassis: &OVNChassis) -> OVNChassisNode {
+    let mut object = node::chassis_node(chassis, &NodeName::from(NODE_NAME), Role::Gateway, None);
+    let spec = OVNChassisNodeSpec {
+        node_ip: Some("192.0.2.11".to_owned()),
+        system_id: Some("3f0e8cb1-52a2-4e2c-8d0a-2f6f1a1c9b11".to_owned()),
+        gateway: true,
+        ovn_remote: Some("ssl:192.0.2.1:6642".to_owned()),
+        ..object.spec
+    };
+    object.spec = node::with_settings(chassis, spec);
+    object
+}
+
+fn sample_job(kind: JobKind) -> Job {
+    let node = NodeName::from(NODE_NAME);
+    jobs::job(&sample_chassis(), &sample_image(), 300, kind, &node)
+}
+
+#[test]
+fn daemon_sets() {
+    let chassis = sample_chassis();
+    let context = RenderContext {
+        image: sample_image(),
+        node_client_secret: Some("ovn-client".to_owned()),
+        max_handovers: 1,
+        blocked_standbys: Default::default(),
+        api_server: None,
+    };
+    let ovs = daemon_sets::ovs_daemon_set(&chassis, &context);
+    let ovn_controller = daemon_sets::ovn_controller_daemon_set(&chassis, &context);
+    assert_snapshot!(to_yaml(&ovs) + &to_yaml(&ovn_controller));
+}
+
+#[test]
+fn chassis_node() {
+    let node = sample_node(&sample_chassis());
+    assert_snapshot!(to_yaml(&node));
+}
+
+#[test]
+fn nodes_config_map() {
+    let chassis = sample_chassis();
+    let node = sample_node(&chassis);
+    let config_map = config_map::nodes_config_map(&chassis, [&node.spec]).unwrap();
+    assert_snapshot!(to_yaml(&config_map));
+}
+
+#[test]
+fn jobs() {
+    let jobs = JobKind::ALL.map(|kind| to_yaml(&sample_job(kind)));
+    assert_snapshot!(jobs.concat());
+}
+
+#[test]
+fn failure_log_pod() {
+    let mut job = sample_job(JobKind::Evacuate);
+    job.metadata.uid = Some("00000000-0000-4000-8000-000000000002".to_owned());
+    let pod = jobs::failure_log_pod(&job, &sample_image(), "Northbound database unreachable");
+    assert_snapshot!(to_yaml(&pod));
+}
+
+#[test]
+fn agent_rbac() {
+    let chassis = sample_chassis();
+    let service_account = rbac::agent_service_account(&chassis);
+    let role_binding = rbac::agent_role_binding(&chassis);
+    assert_snapshot!(to_yaml(&service_account) + &to_yaml(&role_binding));
+}
