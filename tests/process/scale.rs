@@ -145,7 +145,12 @@ fn for_each_concurrent(indices: Range<usize>, send: impl AsyncFn(usize)) {
 
 /// Polls at a given interval, because frequent large requests would distort the measurement.
 #[track_caller]
-fn poll_until(what: &str, timeout: Duration, interval: Duration, is_done: impl Fn() -> bool) {
+fn poll_with_interval(
+    what: &str,
+    timeout: Duration,
+    interval: Duration,
+    is_done: impl Fn() -> bool,
+) {
     let started = Instant::now();
     loop {
         std::thread::sleep(interval);
@@ -213,7 +218,7 @@ fn seed_routers(world: &World) {
 fn measure_registration(world: &World, nodes: usize) -> Duration {
     let interval = Duration::from_millis(100 + nodes as u64 / 3);
     let started = Instant::now();
-    poll_until("all nodes", REGISTRATION_TIMEOUT, interval, || {
+    poll_with_interval("all nodes", REGISTRATION_TIMEOUT, interval, || {
         let objects = world.kube.list(OVN_CHASSIS_NODE, &world.namespace, "");
         let active = objects
             .iter()
@@ -293,7 +298,7 @@ fn measure_removal(world: &World, nodes: usize) -> Duration {
         let response = world.kube.send("PATCH", &path, MERGE_PATCH, Some(&patch));
         response.await.unwrap();
     });
-    poll_until(
+    poll_with_interval(
         "the removal",
         REMOVAL_TIMEOUT,
         REMOVAL_POLL_INTERVAL,
@@ -309,7 +314,7 @@ fn measure_removal(world: &World, nodes: usize) -> Duration {
 fn measure_takeover(world: &mut World) -> Duration {
     let node = node_name(0);
     world.label(&node, &[(GATEWAY_LABEL, Some("true"))]);
-    poll_until("the gateway role", GATEWAY_TIMEOUT, POLL_INTERVAL, || {
+    poll_with_interval("the gateway role", GATEWAY_TIMEOUT, POLL_INTERVAL, || {
         world.record(&node).unwrap_or_default()["gateway"] == true
     });
 
@@ -317,7 +322,7 @@ fn measure_takeover(world: &mut World) -> Duration {
     world.controllers[0].kill();
     world.start_controller(&[], &CONTROLLER_ENV);
     world.label(&node, &[(GATEWAY_LABEL, None)]);
-    poll_until("the drain", TAKEOVER_TIMEOUT, POLL_INTERVAL, || {
+    poll_with_interval("the drain", TAKEOVER_TIMEOUT, POLL_INTERVAL, || {
         is_evacuated(&world.chassis_object(), &node)
     });
     started.elapsed().saturating_sub(LEASE_DURATION)
