@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::daemon::Program;
+use test_support::daemon::DaemonCommand;
 
 #[test]
 fn reports_problems_until_fixed() {
@@ -60,7 +60,7 @@ fn restart_agent_without_modules(fixture: &mut Fixture) {
     agent.kill();
 
     let script = r#"{ [ ! -d /sys/module ] || mount -t tmpfs tmpfs /sys/module; } && exec "$@""#;
-    let mut command = Program::new("agent-without-modules", "unshare", &node.folder)
+    let mut command = DaemonCommand::new("agent-without-modules", "unshare", &node.dir)
         .args(["--mount", "sh", "-c", script, "sh"])
         .args(cmdline.split_terminator('\0'));
     for (key, value) in environ.split('\0').filter_map(|var| var.split_once('=')) {
@@ -76,7 +76,7 @@ fn reports_missing_kernel_module() {
 
     // With --disable-system, the kernel datapath is unavailable even if the module is loaded.
     let node = fixture.world.node(NODE);
-    let _vswitchd = Program::new("ovs-vswitchd", "ovs-vswitchd", &node.folder)
+    let _vswitchd = DaemonCommand::new("ovs-vswitchd", "ovs-vswitchd", &node.dir)
         .arg(format!(
             "unix:{}",
             node.ovs_rundir.join("db.sock").display()

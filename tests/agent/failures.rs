@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
-use test_support::until;
-use test_support::world::SOON;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
 
 #[test]
 fn reconnects_to_local_database() {
@@ -17,8 +17,8 @@ fn reconnects_to_local_database() {
     let resource_version = fixture.object()["metadata"]["resourceVersion"].clone();
     let database = &mut fixture.world.node_mut(NODE).database;
     database.kill();
-    database.start_again();
-    until("the database is back", SOON, || {
+    database.respawn();
+    poll_until("the database is back", DEFAULT_TIMEOUT, || {
         fixture.world.node(NODE).try_vsctl(&["show"])
     });
     std::thread::sleep(Duration::from_secs(2));
@@ -35,7 +35,7 @@ fn reconnects_to_local_database() {
     assert_eq!(fixture.object()["status"]["observed"]["systemID"], "id-a");
 
     fixture.patch_spec(json!({"gateway": true}));
-    fixture.world.node_mut(NODE).database.start_again();
+    fixture.world.node_mut(NODE).database.respawn();
     fixture.wait_applied();
     assert_eq!(
         fixture.external_ids()["ovn-cms-options"],
@@ -47,8 +47,8 @@ fn reconnects_to_local_database() {
 fn restores_lost_system_id() {
     let mut fixture = Fixture::applied("agent-lost");
     let before = fixture.external_ids();
-    fixture.world.node_mut(NODE).lose_database();
-    until("all keys are back", SOON, || {
+    fixture.world.node_mut(NODE).wipe_database();
+    poll_until("all keys are back", DEFAULT_TIMEOUT, || {
         if fixture.external_ids() == before {
             Ok(())
         } else {
@@ -60,10 +60,10 @@ fn restores_lost_system_id() {
 #[test]
 fn repairs_without_api_server() {
     let mut fixture = Fixture::applied("agent-no-api");
-    fixture.world.lane.api_server.pause();
+    fixture.world.control_plane.api_server.pause();
 
     fixture.set_external_ids(&["ovn-encap-type=vxlan"]);
-    until("the repair", SOON, || {
+    poll_until("the repair", DEFAULT_TIMEOUT, || {
         let found = fixture.external_ids()["ovn-encap-type"].clone();
         if found == "geneve" {
             Ok(())
@@ -71,7 +71,7 @@ fn repairs_without_api_server() {
             Err(found.to_string())
         }
     });
-    fixture.world.lane.api_server.resume();
+    fixture.world.control_plane.api_server.resume();
     fixture.wait_condition("Applied", "True/DriftRepaired");
 
     fixture.patch_spec(json!({"gateway": true}));
@@ -98,7 +98,7 @@ fn reports_southbound_outage() {
         .unwrap()
         .start_ovn_controller(&world.central);
     fixture.wait_condition("ControllerReady", "True/Connected");
-    until("the OVN version", SOON, || {
+    poll_until("the OVN version", DEFAULT_TIMEOUT, || {
         let versions = fixture.object()["status"]["versions"].clone();
         if versions["ovn"].is_string() {
             Ok(())
@@ -110,7 +110,7 @@ fn reports_southbound_outage() {
         .world
         .central
         .southbound
-        .set_lines(test_support::proxy::ProxyMode::Cut);
+        .set_proxy_mode(test_support::proxy::ProxyMode::Cut);
     fixture.wait_condition("ControllerReady", "False/NotConnected");
     assert!(
         fixture.condition("Applied").starts_with("Applied=True"),
@@ -121,7 +121,7 @@ fn reports_southbound_outage() {
         .world
         .central
         .southbound
-        .set_lines(test_support::proxy::ProxyMode::Open);
+        .set_proxy_mode(test_support::proxy::ProxyMode::Open);
     fixture.wait_condition("ControllerReady", "True/Connected");
 }
 
@@ -156,7 +156,7 @@ fn reports_schema_mismatch() {
         condition.contains(&format!("Open vSwitch {version} is running")),
         "{condition}"
     );
-    until("the version in the status", SOON, || {
+    poll_until("the version in the status", DEFAULT_TIMEOUT, || {
         let versions = fixture.object()["status"]["versions"].clone();
         if versions["ovs"] == version {
             Ok(())
@@ -166,11 +166,15 @@ fn reports_schema_mismatch() {
     });
 
     // A newer schema with the same major version. The entrypoint converts any other.
-    let image = run(Command::new("ovsdb-tool").arg("schema-version"), SOON).unwrap();
+    let image = run(
+        Command::new("ovsdb-tool").arg("schema-version"),
+        DEFAULT_TIMEOUT,
+    )
+    .unwrap();
     let newer = format!("{}.99.1", image.split('.').next().unwrap());
     let node = fixture.world.node_mut(NODE);
     node.agent = None;
-    node.give_schema_version(&newer);
+    node.set_schema_version(&newer);
     fixture.world.start_agent(NODE);
     let condition = fixture.wait_condition("OVSReady", "True/SchemaDiffers");
     assert!(

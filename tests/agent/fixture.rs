@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use test_support::central::Shape;
-use test_support::daemon::{Daemon, Program};
+use test_support::central::Topology;
+use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::{self, Kind, OVN_CHASSIS_NODE};
-use test_support::until;
-use test_support::world::{SOON, World};
+use test_support::poll_until;
+use test_support::world::{DEFAULT_TIMEOUT, World};
 
 const ROLE_BINDING: Kind = Kind {
     api_version: "rbac.authorization.k8s.io/v1",
@@ -26,10 +26,10 @@ pub struct Fixture {
 impl Fixture {
     /// A node with an empty database, without an agent or an OVNChassisNode.
     pub fn new(test: &str) -> Self {
-        Self::with_central(test, Shape::default().without_northd())
+        Self::with_central(test, Topology::default().without_northd())
     }
 
-    fn with_central(test: &str, shape: Shape) -> Self {
+    fn with_central(test: &str, shape: Topology) -> Self {
         let mut world = World::new(test, shape);
         let service_account = format!("{}-agent", world.chassis);
         let namespace = world.namespace.clone();
@@ -63,7 +63,7 @@ impl Fixture {
 
     /// Like [`Self::applied`], with `ovn-northd` to generate logical flows.
     pub fn applied_with_northd(test: &str) -> Self {
-        Self::with_central(test, Shape::default()).apply()
+        Self::with_central(test, Topology::default()).apply()
     }
 
     fn apply(mut self) -> Self {
@@ -117,25 +117,29 @@ impl Fixture {
     }
 
     pub fn condition(&self, kind: &str) -> String {
-        kube_api::show_condition(&self.object(), kind)
+        kube_api::format_condition(&self.object(), kind)
     }
 
     #[track_caller]
     pub fn wait_condition(&self, kind: &str, prefix: &str) -> String {
-        until(&format!("{kind} to start with {prefix}"), SOON, || {
-            let condition = self.condition(kind);
-            if condition.starts_with(&format!("{kind}={prefix}")) {
-                Ok(condition)
-            } else {
-                Err(condition)
-            }
-        })
+        poll_until(
+            &format!("{kind} to start with {prefix}"),
+            DEFAULT_TIMEOUT,
+            || {
+                let condition = self.condition(kind);
+                if condition.starts_with(&format!("{kind}={prefix}")) {
+                    Ok(condition)
+                } else {
+                    Err(condition)
+                }
+            },
+        )
     }
 
     /// Waits until the agent reports the current spec as applied.
     #[track_caller]
     pub fn wait_applied(&self) {
-        until("the settings to be applied", SOON, || {
+        poll_until("the settings to be applied", DEFAULT_TIMEOUT, || {
             let object = self.object();
             let done = object["status"]["appliedHash"] == object["spec"]["configHash"]
                 && object["status"]["observedGeneration"] == object["metadata"]["generation"];
@@ -163,7 +167,7 @@ impl Fixture {
     /// Waits until the status reports this number of virtual machines.
     #[track_caller]
     pub fn wait_workloads(&self, count: u32) {
-        until(&format!("{count} workloads"), SOON, || {
+        poll_until(&format!("{count} workloads"), DEFAULT_TIMEOUT, || {
             let found = self.object()["status"]["workloads"].take();
             if found == count { Ok(()) } else { Err(found) }
         });
@@ -189,7 +193,7 @@ impl Fixture {
     }
 
     /// Appends a hook command for the pod `uid` to the `wrapper` command.
-    pub fn hook(&self, wrapper: Program, uid: &str, args: &[&str]) -> Program {
+    pub fn hook(&self, wrapper: DaemonCommand, uid: &str, args: &[&str]) -> DaemonCommand {
         let node = self.world.node(NODE);
         wrapper
             .args([env!("CARGO_BIN_EXE_ovn-chassis"), "hook"])
@@ -197,7 +201,7 @@ impl Fixture {
             .env("POD_UID", uid)
             .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
             .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
-            .env("OVS_DBDIR", node.folder.display().to_string())
+            .env("OVS_DBDIR", node.dir.display().to_string())
             .env("OVN_CHASSIS_RUN_DIR", node.run_dir.display().to_string())
     }
 
@@ -216,11 +220,8 @@ impl Fixture {
     }
 
     pub fn start_vswitchd_with_args(&self, uid: &str, extra_args: &[&str]) -> Daemon {
-        let unshare = Program::new(
-            "ovs-vswitchd-hook",
-            "unshare",
-            &self.world.node(NODE).folder,
-        );
+        let unshare =
+            DaemonCommand::new("ovs-vswitchd-hook", "unshare", &self.world.node(NODE).dir);
         let unshare = unshare.args(["--pid", "--fork", "--kill-child", "--mount-proc"]);
         let start = self.hook(
             unshare,
@@ -234,16 +235,16 @@ impl Fixture {
 
     /// Stops the container as the kubelet does: preStop hook, then SIGTERM.
     pub fn stop_vswitchd(&self, uid: &str, mut container: Daemon) {
-        let pre_stop = Program::new("pre-stop", "env", &self.world.node(NODE).folder);
+        let pre_stop = DaemonCommand::new("pre-stop", "env", &self.world.node(NODE).dir);
         self.hook(pre_stop, uid, &["pre-stop", "ovs-vswitchd"])
             .start()
-            .wait(SOON);
+            .wait(DEFAULT_TIMEOUT);
         container.terminate(Duration::from_secs(15));
     }
 
     /// Starts a real `ovn-controller` through its entrypoint, in a separate pod.
     pub fn start_ovn_controller(&self) -> Daemon {
-        let wrapper = Program::new("ovn-controller-hook", "env", &self.world.node(NODE).folder);
+        let wrapper = DaemonCommand::new("ovn-controller-hook", "env", &self.world.node(NODE).dir);
         let start = self.hook(wrapper, "pod-ovn", &["start", "ovn-controller", "--"]);
         start
             .args(self.world.central.client.ovs_arguments())

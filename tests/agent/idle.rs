@@ -52,7 +52,7 @@ fn idle_cpu_usage() {
     fixture.wait_condition("ControllerReady", "True/Connected");
     fixture.wait_condition("OVSReady", "True/Running");
 
-    let processes = find_processes(&fixture.world.node(NODE).folder);
+    let processes = find_processes(&fixture.world.node(NODE).dir);
     let before: Vec<f64> = processes
         .iter()
         .map(|process| cpu_seconds(process))

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
+use test_support::poll_until;
 use test_support::proxy::ProxyMode;
-use test_support::until;
-use test_support::world::SOON;
+use test_support::world::DEFAULT_TIMEOUT;
 
 const MAC: &str = "50:54:00:00:00:05";
 
@@ -21,7 +21,7 @@ struct Workloads<'a> {
 impl<'a> Workloads<'a> {
     fn new(fixture: &'a Fixture) -> Self {
         let node = fixture.world.node(NODE);
-        let capture = node.folder.join("p2.pcap");
+        let capture = node.dir.join("p2.pcap");
         fixture.vsctl("add-port br-int p1 -- set interface p1 type=dummy external_ids:iface-id=p1");
         fixture.vsctl(&format!(
             "add-port br-int p2 -- set interface p2 type=dummy external_ids:iface-id=p2 \
@@ -58,7 +58,7 @@ impl<'a> Workloads<'a> {
                 .arg("-t")
                 .arg(control)
                 .args(["netdev-dummy/receive", "p1", &packet]),
-            SOON,
+            DEFAULT_TIMEOUT,
         )
         .unwrap();
     }
@@ -97,11 +97,11 @@ fn slow_southbound_loses_no_packets() {
         .nbctl(&["set", "NB_Global", ".", "nb_cfg=7"]);
 
     let mut controller = fixture.start_ovn_controller();
-    until("br-int exists", SOON, || {
+    poll_until("br-int exists", DEFAULT_TIMEOUT, || {
         node.try_vsctl(&["br-exists", "br-int"])
     });
     let workloads = Workloads::new(&fixture);
-    until("the workloads reach each other", SOON, || {
+    poll_until("the workloads reach each other", DEFAULT_TIMEOUT, || {
         workloads.send(0);
         if workloads.arrived().contains_key(&0) {
             Ok(())
@@ -109,7 +109,7 @@ fn slow_southbound_loses_no_packets() {
             Err(controller.log_tail(5))
         }
     });
-    until("the first start completes", SOON, || {
+    poll_until("the first start completes", DEFAULT_TIMEOUT, || {
         if count_completed_starts(&fixture) > 0 {
             Ok(())
         } else {
@@ -120,19 +120,19 @@ fn slow_southbound_loses_no_packets() {
     let before = count_completed_starts(&fixture);
     controller.terminate(Duration::from_secs(15));
     let southbound = &fixture.world.central.southbound;
-    southbound.set_lines(ProxyMode::Stalled);
+    southbound.set_proxy_mode(ProxyMode::Stalled);
     let controller = fixture.start_ovn_controller();
     let mut connections = 0;
     let mut sent = 0;
     let mut last_response = Instant::now();
     let earlier = workloads.arrived()[&0];
-    until("the flows are installed", SOON, || {
+    poll_until("the flows are installed", DEFAULT_TIMEOUT, || {
         // Allow one request and response at a time, slower than the agent's stable period.
         let connected = controller.log().contains(": connected");
         if last_response.elapsed() > Duration::from_millis(if connected { 2000 } else { 50 }) {
-            southbound.set_lines(ProxyMode::Open);
+            southbound.set_proxy_mode(ProxyMode::Open);
             std::thread::sleep(Duration::from_millis(2));
-            southbound.set_lines(ProxyMode::Stalled);
+            southbound.set_proxy_mode(ProxyMode::Stalled);
             last_response = Instant::now();
         }
         connections += 1;
@@ -146,7 +146,7 @@ fn slow_southbound_loses_no_packets() {
         }
     });
 
-    southbound.set_lines(ProxyMode::Open);
+    southbound.set_proxy_mode(ProxyMode::Open);
     let reported = node.vsctl(&[
         "--if-exists",
         "get",
@@ -173,7 +173,7 @@ fn slow_southbound_loses_no_packets() {
         waiting.len()
     );
     waiting.truncate(3);
-    until("new connections work", SOON, || {
+    poll_until("new connections work", DEFAULT_TIMEOUT, || {
         waiting
             .iter()
             .for_each(|connection| workloads.send(*connection));

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
-use test_support::until;
-use test_support::world::SOON;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
 
 /// Creates the bridge as a restart finds it: configured, but without flows.
 const ADD_BRIDGE: &str = "add-br br-int -- set bridge br-int fail-mode=secure";
@@ -20,7 +20,7 @@ fn wait_for_log(fixture: &Fixture, message: &str) {
 /// Waits for `message` in the agent's log after the first `offset` bytes.
 #[track_caller]
 fn wait_for_log_after(fixture: &Fixture, message: &str, offset: usize) {
-    until(message, SOON, || {
+    poll_until(message, DEFAULT_TIMEOUT, || {
         if fixture.agent_log()[offset..].contains(message) {
             Ok(())
         } else {
@@ -35,7 +35,7 @@ fn ofctl(fixture: &Fixture, args: &[&str]) -> String {
         command
             .env("OVS_RUNDIR", &fixture.world.node(NODE).ovs_rundir)
             .args(args),
-        SOON,
+        DEFAULT_TIMEOUT,
     )
     .unwrap()
 }
@@ -107,7 +107,7 @@ fn handles_100k_flows() {
         )
         .unwrap();
     }
-    let file = node.folder.join("flows");
+    let file = node.dir.join("flows");
     std::fs::write(&file, flows).unwrap();
     ofctl(
         &fixture,

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
 use test_support::monitor::RowMonitor;
-use test_support::until;
-use test_support::world::SOON;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
 
 #[test]
 fn waits_for_system_id() {
@@ -97,7 +97,7 @@ fn writes_only_managed_keys() {
     assert_eq!(&after["note"], &before["note"]);
     assert_eq!(&after["ovn-bridge"], &before["ovn-bridge"]);
     assert_eq!(fixture.world.node(NODE).vsctl(&["list-br"]).trim(), "br-ex");
-    until("the write to be seen", SOON, || {
+    poll_until("the write to be seen", DEFAULT_TIMEOUT, || {
         if count_writes(&monitor) == 1 {
             Ok(())
         } else {
@@ -110,7 +110,7 @@ fn writes_only_managed_keys() {
     fixture.wait_applied();
     let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
     agent.kill();
-    agent.start_again();
+    agent.respawn();
 
     fixture.patch_spec(json!({"gateway": false}));
     fixture.wait_applied();
@@ -184,7 +184,7 @@ fn repairs_drift_with_backoff() {
         (repairs as f64) < 3.0 * seconds,
         "{repairs} repairs within {seconds:.1} s"
     );
-    until("the final repair", Duration::from_secs(60), || {
+    poll_until("the final repair", Duration::from_secs(60), || {
         let found = fixture.external_ids()["ovn-encap-ip"].clone();
         if found == encap_ip.as_str() {
             Ok(())
@@ -313,7 +313,7 @@ impl Address {
     fn add(address: &'static str) -> Self {
         run(
             Command::new("ip").args(["address", "add", address, "dev", "lo"]),
-            SOON,
+            DEFAULT_TIMEOUT,
         )
         .unwrap();
         Self(address)
@@ -324,14 +324,14 @@ impl Drop for Address {
     fn drop(&mut self) {
         let _ = run(
             Command::new("ip").args(["address", "del", self.0, "dev", "lo"]),
-            SOON,
+            DEFAULT_TIMEOUT,
         );
     }
 }
 
 #[track_caller]
 fn wait_encap_ip(fixture: &Fixture, expected: &str) {
-    until(&format!("encap IP {expected}"), SOON, || {
+    poll_until(&format!("encap IP {expected}"), DEFAULT_TIMEOUT, || {
         let found = fixture.external_ids()["ovn-encap-ip"].clone();
         if found == expected {
             Ok(())
@@ -352,7 +352,7 @@ fn encap_ip_tracks_node_addresses() {
 
     // Unless promote_secondaries is set, the kernel removes secondary addresses with the primary.
     drop(first);
-    let condition = until("another address, or none", SOON, || {
+    let condition = poll_until("another address, or none", DEFAULT_TIMEOUT, || {
         let condition = fixture.condition("Applied");
         let found = fixture.external_ids()["ovn-encap-ip"].clone();
         if condition.contains("False/InvalidSettings") || found == "198.18.34.12" {

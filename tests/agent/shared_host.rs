@@ -5,26 +5,26 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::daemon::{Daemon, Program, run};
+use test_support::daemon::{Daemon, DaemonCommand, run};
 use test_support::kube_api::OVN_CHASSIS_NODE;
-use test_support::until;
-use test_support::world::SOON;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
 
 /// Starts another CNI's `ovsdb-server` on the default socket. Also returns its PID file.
 fn start_cni(fixture: &Fixture) -> (Daemon, String) {
     let node = fixture.world.node(NODE);
-    let database = node.folder.join("cni.db");
+    let database = node.dir.join("cni.db");
     let schema = "/usr/share/openvswitch/vswitch.ovsschema";
     run(
         Command::new("ovsdb-tool")
             .arg("create")
             .arg(&database)
             .arg(schema),
-        SOON,
+        DEFAULT_TIMEOUT,
     )
     .unwrap();
     let pid_file = node.ovs_rundir.join("cni.pid").display().to_string();
-    let foreign = Program::new("cni", "ovsdb-server", &node.folder)
+    let foreign = DaemonCommand::new("cni", "ovsdb-server", &node.dir)
         .arg(database.display().to_string())
         .arg(format!(
             "--remote=punix:{}",
@@ -71,7 +71,7 @@ fn never_writes_foreign_database() {
     let mut fixture = Fixture::new("agent-other-cni");
     fixture.world.node_mut(NODE).database.kill();
     let (foreign, pid_file) = start_cni(&fixture);
-    until("the other CNI's database", SOON, || {
+    poll_until("the other CNI's database", DEFAULT_TIMEOUT, || {
         fixture.world.node(NODE).try_vsctl(&["init"])
     });
 
@@ -96,8 +96,8 @@ fn never_writes_foreign_database() {
         );
     }
     let ours = &mut fixture.world.node_mut(NODE).database;
-    ours.start_again();
-    until("our ovsdb-server waits", SOON, || {
+    ours.respawn();
+    poll_until("our ovsdb-server waits", DEFAULT_TIMEOUT, || {
         let log = ours.log();
         if log.contains("is waiting") {
             Ok(())
@@ -148,7 +148,7 @@ fn rejoin_keeps_foreign_settings() {
         .agent
         .as_mut()
         .unwrap()
-        .start_again();
+        .respawn();
     let condition = fixture.wait_condition("Applied", "False/SettingsDiffer");
     assert!(
         condition.contains("10.20.0.12") && condition.contains("physnet9:br-nine"),
@@ -173,7 +173,7 @@ fn reports_lost_foreign_settings() {
     fixture.set_external_ids(&["ovn-monitor-all=true"]);
     fixture.wait_condition("OVSReady", "True/Running");
     let record = fixture.world.node(NODE).run_dir.join("ovn-chassis.json");
-    until("the port to be recorded", SOON, || {
+    poll_until("the port to be recorded", DEFAULT_TIMEOUT, || {
         let text = std::fs::read_to_string(&record).unwrap_or_default();
         if text.contains("eth1") && text.contains("ovn-monitor-all") {
             Ok(())
@@ -184,8 +184,8 @@ fn reports_lost_foreign_settings() {
 
     let node = fixture.world.node_mut(NODE);
     node.database.kill();
-    std::fs::write(node.folder.join("conf.db"), "").unwrap();
-    node.database.start_again();
+    std::fs::write(node.dir.join("conf.db"), "").unwrap();
+    node.database.respawn();
     let condition = fixture.wait_condition("OVSReady", "False/DatabaseReplaced");
     assert!(
         condition.contains("port eth1 (on br-ex)")
@@ -214,7 +214,7 @@ fn reports_rollback_until_dismissed() {
     fixture.wait_condition("OVSReady", "True/Running");
     let node = fixture.world.node(NODE);
     let record = node.run_dir.join("ovn-chassis.json");
-    let older = std::fs::read(node.folder.join("conf.db")).unwrap();
+    let older = std::fs::read(node.dir.join("conf.db")).unwrap();
 
     // Like a user's `ovs-vsctl`, this waits for ovs-vswitchd and so increments next_cfg.
     let socket = format!("--db=unix:{}", node.ovs_rundir.join("db.sock").display());
@@ -223,10 +223,10 @@ fn reports_rollback_until_dismissed() {
         Command::new("ovs-vsctl")
             .args([&socket, "--timeout=10"])
             .args(bond.split_whitespace()),
-        SOON,
+        DEFAULT_TIMEOUT,
     )
     .unwrap();
-    until("the port to be recorded", SOON, || {
+    poll_until("the port to be recorded", DEFAULT_TIMEOUT, || {
         let text = std::fs::read_to_string(&record).unwrap_or_default();
         if text.contains("bond0") {
             Ok(())
@@ -237,8 +237,8 @@ fn reports_rollback_until_dismissed() {
 
     let node = fixture.world.node_mut(NODE);
     node.database.kill();
-    std::fs::write(node.folder.join("conf.db"), older).unwrap();
-    node.database.start_again();
+    std::fs::write(node.dir.join("conf.db"), older).unwrap();
+    node.database.respawn();
     let condition = fixture.wait_condition("OVSReady", "False/DatabaseReplaced");
     for part in [
         "bridge br-p",

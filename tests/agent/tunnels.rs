@@ -2,8 +2,8 @@
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
-use test_support::until;
-use test_support::world::SOON;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
 
 #[test]
 fn waits_for_bfd_sessions() {
@@ -27,10 +27,10 @@ fn waits_for_bfd_sessions() {
         .to_string();
 
     // One end comes up a packet before the other.
-    until("both ends of the session to be up", SOON, || {
+    poll_until("both ends of the session to be up", DEFAULT_TIMEOUT, || {
         let output = run(
             std::process::Command::new("ovs-appctl").args(["-t", &control, "bfd/show"]),
-            SOON,
+            DEFAULT_TIMEOUT,
         )?;
         if output.matches("Local Session State: up").count() == 2 {
             Ok(())

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::until;
-use test_support::world::SOON;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
 
 #[test]
 fn only_claim_holder_writes() {
@@ -16,7 +16,7 @@ fn only_claim_holder_writes() {
     let first = fixture.world.node_mut(NODE).agent.take().unwrap();
     fixture.world.node_mut(NODE).pod_uid = "pod-2".to_owned();
     fixture.world.start_agent(NODE);
-    until("the second stands by", SOON, || {
+    poll_until("the second stands by", DEFAULT_TIMEOUT, || {
         if fixture.agent_log().contains("standing by") {
             Ok(())
         } else {
@@ -39,7 +39,7 @@ fn only_claim_holder_writes() {
     // first is still running.
     std::fs::write(&claim, "").unwrap();
     first.pause();
-    until("the claim passes", SOON, || {
+    poll_until("the claim passes", DEFAULT_TIMEOUT, || {
         let holder = std::fs::read_to_string(&claim).unwrap();
         if !holder.is_empty() && holder != first_uid {
             Ok(())
@@ -48,7 +48,7 @@ fn only_claim_holder_writes() {
         }
     });
     first.resume();
-    until("the first notices", SOON, || {
+    poll_until("the first notices", DEFAULT_TIMEOUT, || {
         if first.log().contains("lost the claim") {
             Ok(())
         } else {
@@ -72,7 +72,10 @@ fn takes_over_from_dead_pod() {
     fixture.world.node_mut(NODE).pod_uid = "pod-2".to_owned();
     fixture.world.start_agent(NODE);
     first.kill();
-    fixture.world.node_mut(NODE).move_database("pod-2");
+    fixture
+        .world
+        .node_mut(NODE)
+        .restart_database_in_pod("pod-2");
 
     fixture.patch_spec(json!({"gateway": true}));
     fixture.wait_applied();

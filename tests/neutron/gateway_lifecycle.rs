@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use test_support::central::Shape;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::central::Topology;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use crate::fake_chassis::{self, TaskGuard};
 use crate::server::Neutron;
@@ -40,7 +40,7 @@ fn gateway_lifecycle() {
     assert!(inconsistencies.is_empty(), "{inconsistencies:#?}");
 
     let managed_chassis = scenario.system_ids.iter().cloned().collect();
-    let audit = transactions::audit(&scenario.world.folder.join("nb0.db"), &managed_chassis);
+    let audit = transactions::audit(&scenario.world.dir.join("nb0.db"), &managed_chassis);
     assert!(audit.transactions > 0, "no transaction has our comment");
     assert!(audit.violations.is_empty(), "{:#?}", audit.violations);
 }
@@ -59,7 +59,7 @@ struct Scenario {
 
 impl Scenario {
     fn start() -> Self {
-        let mut world = World::new("neutron", Shape::default());
+        let mut world = World::new("neutron", Topology::default());
         world.create_chassis(json!({
             "bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}],
         }));
@@ -79,7 +79,7 @@ impl Scenario {
             NODES.map(|node| Some(fake_chassis::register(&world, world.node(node))));
         let port_binder = Some(fake_chassis::bind_gateway_ports(&world));
 
-        let neutron = Neutron::start(world.folder.join("neutron"), &world.central);
+        let neutron = Neutron::start(world.dir.join("neutron"), &world.central);
         let external_network = neutron.create_external_network();
         let routers = (0..ROUTERS)
             .map(|index| neutron.create_router(&format!("router{index}"), &external_network))
@@ -110,7 +110,7 @@ impl Scenario {
             scenario.neutron.delete_router(&temporary);
             router
         });
-        until("the ports to move back", SOON, || {
+        poll_until("the ports to move back", DEFAULT_TIMEOUT, || {
             let ports = self.bound_ports(2);
             if ports_before.is_subset(&ports) && ports.len() == ports_before.len() + 1 {
                 Ok(())
@@ -120,9 +120,12 @@ impl Scenario {
         });
 
         self.neutron.delete_router(&router);
-        wait_for_value("the original priorities", SOON, &rows_before, || {
-            self.gateway_rows()
-        });
+        wait_for_value(
+            "the original priorities",
+            DEFAULT_TIMEOUT,
+            &rows_before,
+            || self.gateway_rows(),
+        );
     }
 
     /// Neutron renumbers all priorities when a gateway joins. The controller must not undo that.
@@ -137,7 +140,7 @@ impl Scenario {
                 "other_config:ovn-cms-options=enable-chassis-as-gw",
                 "other_config:ovn-bridge-mappings=\"physnet1:br-ex\"",
             ]);
-            until_true("the new gateway to be scheduled", SOON, || {
+            poll_until_true("the new gateway to be scheduled", DEFAULT_TIMEOUT, || {
                 scenario.row_counts().get("joined") == Some(&ROUTERS)
             });
             scenario.gateway_rows_except(0)
@@ -174,13 +177,14 @@ impl Scenario {
 
         for _ in 0..3 {
             central.nbctl(&["ha-chassis-group-add-chassis", group, system_id, "1"]);
-            until_true("the row to be removed", SOON, || {
+            poll_until_true("the row to be removed", DEFAULT_TIMEOUT, || {
                 !self.row_counts().contains_key(system_id)
             });
         }
 
-        until("the node to report the removals", SOON, || {
-            let message = self.world.record(NODES[0]).unwrap_or_default()["message"].to_string();
+        poll_until("the node to report the removals", DEFAULT_TIMEOUT, || {
+            let message =
+                self.world.node_status(NODES[0]).unwrap_or_default()["message"].to_string();
             if message.contains("recreated gateway rows were removed") {
                 Ok(())
             } else {
@@ -205,14 +209,17 @@ impl Scenario {
         self.world
             .label(node, &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
         self.neutron.delete_router(&self.routers.remove(0));
-        wait_for_value("the owner label to be removed", SOON, &None, || {
-            self.world.owner_label(node)
-        });
+        wait_for_value(
+            "the owner label to be removed",
+            DEFAULT_TIMEOUT,
+            &None,
+            || self.world.owner_label(node),
+        );
 
         // ovn-controller exits with its pod, before the chassis is deleted.
         self.registrations[1] = None;
         self.world.wait_job("chassis-del", node, "Complete");
-        self.world.wait_forgotten(node);
+        self.world.wait_removed(node);
 
         self.wait_for_row_counts([self.routers.len(), 0, self.routers.len()]);
         self.assert_stays_unscheduled(1);
@@ -239,14 +246,16 @@ impl Scenario {
         assert!(!self.world.is_granted(node), "{node} still hosts ports");
 
         self.port_binder = Some(fake_chassis::bind_gateway_ports(&self.world));
-        until_true("the grant", SOON, || self.world.is_granted(node));
+        poll_until_true("the grant", DEFAULT_TIMEOUT, || self.world.is_granted(node));
         assert_eq!(self.bound_ports(index), BTreeSet::new());
 
         self.world
-            .kubelet_says(&new_pod, "True", json!({"running": {}}));
-        self.world.end_pod(&old_pod);
-        self.world.agent_is_well(node, &new_pod);
-        until_true("the handover to end", SOON, || !self.world.is_granted(node));
+            .set_pod_status(&new_pod, "True", json!({"running": {}}));
+        self.world.force_delete_pod(&old_pod);
+        self.world.fake_healthy_agent(node, &new_pod);
+        poll_until_true("the handover to end", DEFAULT_TIMEOUT, || {
+            !self.world.is_granted(node)
+        });
 
         let mut marked_rows = self.gateway_rows();
         marked_rows.retain(|row| row.contains("ovn-chassis"));
@@ -318,14 +327,16 @@ impl Scenario {
     #[track_caller]
     fn wait_for_row_counts(&self, counts: [usize; 3]) {
         let expected = self.counts_by_chassis(counts);
-        wait_for_value("the row counts", SOON * 2, &expected, || self.row_counts());
+        wait_for_value("the row counts", DEFAULT_TIMEOUT * 2, &expected, || {
+            self.row_counts()
+        });
     }
 
     #[track_caller]
     fn wait_for_lowered_priorities(&self, index: usize) {
         let system_id = &self.system_ids[index];
         let lowered = format!("{system_id},0,");
-        until("priority 0 on every router", SOON, || {
+        poll_until("priority 0 on every router", DEFAULT_TIMEOUT, || {
             for row in self.gateway_rows() {
                 if row.contains(system_id) && !row.contains(&lowered) {
                     return Err(row);
@@ -358,7 +369,7 @@ fn wait_for_value<T: PartialEq + Debug>(
     expected: &T,
     read: impl Fn() -> T,
 ) {
-    until(description, timeout, || {
+    poll_until(description, timeout, || {
         let actual = read();
         if actual == *expected {
             Ok(())

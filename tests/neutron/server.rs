@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use test_support::central::Central;
-use test_support::daemon::{Daemon, Program, run};
-use test_support::{scratch, until};
+use test_support::daemon::{Daemon, DaemonCommand, run};
+use test_support::{poll_until, scratch};
 
 const PROJECT_ID: &str = "0123456789abcdef0123456789abcdef";
 
@@ -60,7 +60,7 @@ impl Neutron {
         run(&mut python, STARTUP_TIMEOUT).expect("failed to create Neutron's tables");
 
         let port = scratch::free_port();
-        let api = Program::new("neutron-api", venv.join("bin/uwsgi"), &directory)
+        let api = DaemonCommand::new("neutron-api", venv.join("bin/uwsgi"), &directory)
             .args(["--http-socket", &format!("127.0.0.1:{port}")])
             .args(["--module", "neutron.wsgi.api:application"])
             .args(["--master", "--die-on-term", "--lazy-apps"])
@@ -69,14 +69,14 @@ impl Neutron {
             .path_env("OS_NEUTRON_CONFIG_DIR", &directory)
             .env("OS_NEUTRON_CONFIG_FILES", "neutron.conf")
             .start();
-        until("the Neutron API to respond", STARTUP_TIMEOUT, || {
+        poll_until("the Neutron API to respond", STARTUP_TIMEOUT, || {
             try_request(port, "GET", "networks", None)
                 .map_err(|error| format!("{error}; {}", api.log_tail(5)))
         });
 
         // Started after the API, because both populate the database at startup.
         let binary = venv.join("bin/neutron-ovn-maintenance-worker");
-        let maintenance_worker = Program::new("neutron-maintenance", binary, &directory)
+        let maintenance_worker = DaemonCommand::new("neutron-maintenance", binary, &directory)
             .path_arg("--config-file", &config_file)
             .start();
         Self {
@@ -93,10 +93,10 @@ impl Neutron {
     pub fn restart_api(&mut self) {
         self.api.kill();
         // The uWSGI worker exits slightly later than the master.
-        until("the port to be released", STARTUP_TIMEOUT, || {
+        poll_until("the port to be released", STARTUP_TIMEOUT, || {
             TcpListener::bind(("127.0.0.1", self.port))
         });
-        self.api.start_again();
+        self.api.respawn();
     }
 
     /// Sends a request, retrying while the connection is refused. Other errors are not retried,
@@ -204,7 +204,7 @@ fn start_mariadb(directory: &Path) -> (Daemon, String) {
     run(&mut install, STARTUP_TIMEOUT).expect("failed to initialize MariaDB");
 
     let socket = data_dir.join("socket");
-    let mariadb = Program::new("mariadb", "/usr/sbin/mariadbd", directory)
+    let mariadb = DaemonCommand::new("mariadb", "/usr/sbin/mariadbd", directory)
         .args(["--no-defaults", "--user=root", &data_dir_flag])
         .args(["--skip-networking", "--skip-grant-tables"])
         // Test data does not need to survive a crash.
@@ -212,7 +212,7 @@ fn start_mariadb(directory: &Path) -> (Daemon, String) {
         .arg("--innodb-buffer-pool-size=64M")
         .arg(format!("--socket={}", socket.display()))
         .start();
-    until("MariaDB to listen", STARTUP_TIMEOUT, || {
+    poll_until("MariaDB to listen", STARTUP_TIMEOUT, || {
         UnixStream::connect(&socket)
     });
 

@@ -97,7 +97,7 @@ async fn leaves_deposed_leader() {
 
     // A paused leader loses its leadership, and learns that when it resumes.
     cluster.members[leader].pause();
-    let successor = test_support::until("a new leader", TIMEOUT, || {
+    let successor = test_support::poll_until("a new leader", TIMEOUT, || {
         members_except(&cluster, leader)
             .find(|member| member.is_leader())
             .ok_or("no leader")

@@ -246,7 +246,7 @@ async fn answers_server_echo() {
         "db:OVN_Northbound,NB_Global,connections",
     ]);
     let listener = SocketAddr::new(ip, 6650);
-    test_support::until("the second listener", TIMEOUT, || {
+    test_support::poll_until("the second listener", TIMEOUT, || {
         TcpStream::connect(listener)
     });
 

@@ -7,26 +7,26 @@ use serde_json::{Value, json};
 
 use ovn_chassis::api::OVNChassis;
 use ovn_chassis::controller::resources::rbac;
-use test_support::control_plane::Lane;
+use test_support::control_plane::PooledControlPlane;
 use test_support::kube_api::{
-    KubeApi, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, ROLE_BINDING, Refused, SECRET,
-    SERVICE_ACCOUNT,
+    KubeApi, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, ROLE_BINDING, RequestError,
+    SECRET, SERVICE_ACCOUNT,
 };
-use test_support::scratch::Folder;
-use test_support::until;
-use test_support::world::SOON;
+use test_support::poll_until;
+use test_support::scratch::ScratchDir;
+use test_support::world::DEFAULT_TIMEOUT;
 
 const CHASSIS: &str = "drain";
 const AGENT_ACCOUNT: &str = "drain-agent";
 const POLICY: &str = "ovn-chassis-agent-own-node";
 
-type ApiResult = Result<Value, Refused>;
+type ApiResult = Result<Value, RequestError>;
 
 /// An API server with two Nodes and two namespaces. Each namespace has an OVNChassis and the
 /// ServiceAccount of its agents.
 struct Fixture {
-    lane: Lane,
-    directory: Folder,
+    lane: PooledControlPlane,
+    directory: ScratchDir,
     /// The namespace of the agent under test. It has an OVNChassisNode for each Node.
     namespace: String,
     other_namespace: String,
@@ -38,8 +38,8 @@ struct Fixture {
 impl Fixture {
     fn new(test: &str) -> Self {
         let fixture = Self {
-            lane: Lane::take(),
-            directory: Folder::new(test),
+            lane: PooledControlPlane::acquire(),
+            directory: ScratchDir::new(test),
             namespace: format!("{test}-home"),
             other_namespace: format!("{test}-other"),
             node: format!("{test}-a"),
@@ -130,15 +130,17 @@ impl Fixture {
         let agent = self.client(AGENT_ACCOUNT, Some(&self.node));
         let status = json!({"observedGeneration": 0});
 
-        until("the RoleBinding to take effect", SOON, || {
+        poll_until("the RoleBinding to take effect", DEFAULT_TIMEOUT, || {
             patch_status(&agent, &self.namespace, &self.node, &status)
         });
-        until("the policy to take effect", SOON, || {
-            match patch_status(&agent, &self.namespace, &self.other_node, &status) {
+        poll_until(
+            "the policy to take effect",
+            DEFAULT_TIMEOUT,
+            || match patch_status(&agent, &self.namespace, &self.other_node, &status) {
                 Err(error) if error.message.contains(POLICY) => Ok(()),
                 other => Err(format!("{other:?}")),
-            }
-        });
+            },
+        );
         agent
     }
 
@@ -330,7 +332,7 @@ fn policy_limits_broad_role_binding() {
             .create(SERVICE_ACCOUNT, namespace, named(account));
     }
     let agent = fixture.client(AGENT_ACCOUNT, Some(node));
-    until("the RoleBinding to take effect", SOON, || {
+    poll_until("the RoleBinding to take effect", DEFAULT_TIMEOUT, || {
         agent.try_get(OVN_CHASSIS_NODE, other_namespace, node)
     });
 

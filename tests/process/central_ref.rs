@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{OVN_CENTRAL, OVN_CHASSIS};
 use test_support::world::{GATEWAY_LABEL, World};
 
@@ -15,7 +15,12 @@ fn publish_status(world: &World, status: Value) {
 #[test]
 fn nodes_use_published_addresses() {
     const NODE: &str = "published-a";
-    let mut world = World::ready("published", Shape::default().without_northd(), &[NODE], &[]);
+    let mut world = World::ready(
+        "published",
+        Topology::default().without_northd(),
+        &[NODE],
+        &[],
+    );
     let internal = world.central.southbound.addresses();
     world.node(NODE).wait_external_id("ovn-remote", &internal);
 
@@ -29,7 +34,7 @@ fn nodes_use_published_addresses() {
         &world,
         json!({"northbound": cleared, "southbound": cleared, "relayAddress": ""}),
     );
-    world.wait_said(
+    world.wait_condition_message(
         "CentralReady",
         "False",
         "CentralNotReady",
@@ -73,7 +78,7 @@ fn publish_failure(world: &World, failing: &str) {
 #[test]
 fn failed_backup_does_not_block_nodes() {
     const NODE: &str = "backup-a";
-    let mut world = World::new("backup", Shape::default().without_northd());
+    let mut world = World::new("backup", Topology::default().without_northd());
     publish_failure(&world, "BackupReady");
     world.create_chassis(json!({}));
     world.add_node(NODE, true, true);
@@ -88,12 +93,15 @@ fn failed_backup_does_not_block_nodes() {
 
     // A new relay's address is published before its pods run.
     publish_failure(&world, "RelayReady");
-    world.wait_said("CentralReady", "False", "CentralNotReady", &["RelayReady"]);
+    world.wait_condition_message("CentralReady", "False", "CentralNotReady", &["RelayReady"]);
 }
 
 #[test]
 fn rejects_certificate_of_another_service() {
-    let mut world = World::new("impostor", Shape::default().with_relay().without_northd());
+    let mut world = World::new(
+        "impostor",
+        Topology::default().with_relay().without_northd(),
+    );
     // The relay serves the same database, with a certificate from the same CA.
     let relay_port = world.central.relay.as_ref().unwrap().proxy.port;
     let relay = format!("ssl:127.0.0.1:{relay_port}");
@@ -102,7 +110,7 @@ fn rejects_certificate_of_another_service() {
     world.start_controller(&[], &[]);
 
     let expected = format!("central-sb.{}.svc.cluster.local", world.namespace);
-    world.wait_said(
+    world.wait_condition_message(
         "CentralReady",
         "False",
         "DatabaseNotReachable",

@@ -8,13 +8,13 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::history;
-use test_support::central::{Shape, write_server_certificates};
+use test_support::central::{Topology, write_server_certificates};
 use test_support::daemon::run;
 use test_support::kube_api::SECRET;
 use test_support::pki::{CertificateAuthority, TlsFiles};
+use test_support::poll_until;
 use test_support::proxy::ProxyMode;
-use test_support::until;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 const NODE: &str = "rotation-a";
 /// Longer than the `--timeout` that the command gets.
@@ -38,7 +38,7 @@ fn copy_into(file: &Path, directory: &Path) -> PathBuf {
 
 /// Copies the client's files, which [`rotate_ca`] overwrites.
 fn back_up_client_files(world: &World) -> TlsFiles {
-    let directory = world.folder.join("backup");
+    let directory = world.dir.join("backup");
     fs::create_dir(&directory).unwrap();
 
     let client = &world.central.client;
@@ -51,7 +51,7 @@ fn back_up_client_files(world: &World) -> TlsFiles {
 
 /// Reissues all certificates from a new CA and restarts the databases. Leaves the Secret as is.
 fn rotate_ca(world: &mut World) {
-    let directory = world.folder.path().to_owned();
+    let directory = world.dir.path().to_owned();
     let authority = CertificateAuthority::new("rotated central");
     write_server_certificates(
         &authority,
@@ -63,18 +63,18 @@ fn rotate_ca(world: &mut World) {
     world.central.authority = authority;
 
     for database in [&mut world.central.northbound, &mut world.central.southbound] {
-        database.set_lines(ProxyMode::Cut);
+        database.set_proxy_mode(ProxyMode::Cut);
         for member in &mut database.members {
             member.daemon.kill();
-            member.daemon.start_again();
+            member.daemon.respawn();
         }
-        database.set_lines(ProxyMode::Open);
+        database.set_proxy_mode(ProxyMode::Open);
     }
 }
 
 #[test]
 fn drain_resumes_with_rotated_secret() {
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("rotation", shape, &[NODE], &[NODE]);
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2), ("foreign", 1)]);
@@ -82,25 +82,31 @@ fn drain_resumes_with_rotated_secret() {
     let old_files = back_up_client_files(&world);
     try_connect(&world, &old_files).expect("the old certificate should be accepted");
     rotate_ca(&mut world);
-    until("the servers to accept the new certificate", SOON, || {
-        try_connect(&world, &world.central.client)
-    });
+    poll_until(
+        "the servers to accept the new certificate",
+        DEFAULT_TIMEOUT,
+        || try_connect(&world, &world.central.client),
+    );
     try_connect(&world, &old_files).expect_err("the old certificate should be rejected");
 
     // The controller still has the old certificate.
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    until("the drain to report a certificate error", SOON, || {
-        let job = world.job("evacuate", NODE).unwrap_or_default();
-        let record = world.record(NODE).unwrap_or_default();
-        let message = record["message"].as_str().unwrap_or_default();
-        let has_started = job["status"]["startTime"].is_string();
-        if has_started && message.to_lowercase().contains("certificate") {
-            Ok(())
-        } else {
-            Err(record.to_string())
-        }
-    });
-    assert!(world.record(NODE).unwrap()["gatewayEvacuated"].is_null());
+    poll_until(
+        "the drain to report a certificate error",
+        DEFAULT_TIMEOUT,
+        || {
+            let job = world.job("evacuate", NODE).unwrap_or_default();
+            let record = world.node_status(NODE).unwrap_or_default();
+            let message = record["message"].as_str().unwrap_or_default();
+            let has_started = job["status"]["startTime"].is_string();
+            if has_started && message.to_lowercase().contains("certificate") {
+                Ok(())
+            } else {
+                Err(record.to_string())
+            }
+        },
+    );
+    assert!(world.node_status(NODE).unwrap()["gatewayEvacuated"].is_null());
 
     let patch = json!({"data": world.client_secret_data()});
     world
@@ -111,5 +117,5 @@ fn drain_resumes_with_rotated_secret() {
     assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
     // Nothing restarts the controller here, so this is still the original process.
     assert!(world.controllers[0].is_running());
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }

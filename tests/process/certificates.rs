@@ -8,14 +8,14 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::{Value, json};
 
 use crate::host_options::annotate_hostname;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::control_plane::base64;
-use test_support::daemon::{Daemon, Program, run};
+use test_support::daemon::{Daemon, DaemonCommand, run};
 use test_support::kube_api::{self, DAEMON_SET, Kind, OVN_CHASSIS_NODE, SECRET};
 use test_support::node::SimNode;
 use test_support::pki::{CertificateAuthority, TlsFiles};
-use test_support::world::{CHASSIS_LABEL, SOON, World};
-use test_support::{binaries, scratch, until};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
+use test_support::{binaries, poll_until, scratch};
 
 const ISSUER: Kind = Kind {
     api_version: "cert-manager.io/v1",
@@ -47,7 +47,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(test: &str, nodes: &[&str]) -> Self {
-        let world = World::new(test, Shape::default());
+        let world = World::new(test, Topology::default());
         let rbac_port = scratch::free_port();
         let mut fixture = Self {
             world,
@@ -84,7 +84,7 @@ impl Fixture {
     /// Restarts the Southbound database so that it trusts the central's CA and the current node CA.
     /// The Northbound database trusts only the former.
     fn trust_node_ca(&mut self) {
-        let bundle_path = self.world.folder.join("southbound-ca.crt");
+        let bundle_path = self.world.dir.join("southbound-ca.crt");
         let bundle = format!(
             "{}{}",
             self.world.central.authority.certificate, self.node_ca.certificate
@@ -93,20 +93,22 @@ impl Fixture {
 
         for member in &mut self.world.central.southbound.members {
             member.daemon.kill();
-            let args = &mut member.daemon.program.arguments;
+            let args = &mut member.daemon.command.arguments;
             args.retain(|arg| !arg.starts_with("--ca-cert=") && !arg.starts_with("--remote=db:"));
             args.push(format!("--ca-cert={}", bundle_path.display()));
             args.push("--remote=db:OVN_Southbound,SB_Global,connections".to_owned());
-            member.daemon.start_again();
+            member.daemon.respawn();
         }
-        until("the Southbound database to respond", SOON, || {
-            self.world.central.try_sbctl(&["show"])
-        });
+        poll_until(
+            "the Southbound database to respond",
+            DEFAULT_TIMEOUT,
+            || self.world.central.try_sbctl(&["show"]),
+        );
     }
 
     fn install_cert_manager(&mut self) {
         let binary = binaries::cert_manager();
-        let plane = &self.world.lane;
+        let plane = &self.world.control_plane;
 
         let crds = binary.with_file_name("crds").display().to_string();
         plane
@@ -117,7 +119,7 @@ impl Fixture {
             .kubectl(&["wait", established, "crd", "--all", "--timeout=30s"])
             .unwrap();
 
-        let daemon = Program::new("cert-manager", binary, self.world.folder.path())
+        let daemon = DaemonCommand::new("cert-manager", binary, self.world.dir.path())
             .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
             .start();
         self.cert_manager = Some(daemon);
@@ -153,38 +155,46 @@ impl Fixture {
     /// Returns the node's `CertificateReady` condition as text.
     fn certificate_condition(&self, node: &str) -> String {
         let chassis_node = self.world.chassis_node(node).unwrap_or_default();
-        kube_api::show_condition(&chassis_node, "CertificateReady")
+        kube_api::format_condition(&chassis_node, "CertificateReady")
     }
 
     #[track_caller]
     fn wait_for_certificate(&self, node: &str) {
-        until(&format!("{node} to have a certificate"), SOON, || {
-            let condition = self.certificate_condition(node);
-            if condition.starts_with("CertificateReady=True") {
-                return Ok(());
-            }
-            let record = self.world.record(node).unwrap_or_default();
-            Err(format!("{condition}; {record}"))
-        });
+        poll_until(
+            &format!("{node} to have a certificate"),
+            DEFAULT_TIMEOUT,
+            || {
+                let condition = self.certificate_condition(node);
+                if condition.starts_with("CertificateReady=True") {
+                    return Ok(());
+                }
+                let record = self.world.node_status(node).unwrap_or_default();
+                Err(format!("{condition}; {record}"))
+            },
+        );
     }
 
     /// Waits until the controller reports why the node's certificate is not signed.
     #[track_caller]
     fn wait_for_signing_error(&self, node: &str, expected: &str) {
-        until(&format!("{node} to report {expected:?}"), SOON, || {
-            let record = self.world.record(node).unwrap_or_default();
-            let message = record["message"].as_str().unwrap_or_default();
-            if record["reason"] == "CertificateNotSigned" && message.contains(expected) {
-                Ok(())
-            } else {
-                Err(record.to_string())
-            }
-        });
+        poll_until(
+            &format!("{node} to report {expected:?}"),
+            DEFAULT_TIMEOUT,
+            || {
+                let record = self.world.node_status(node).unwrap_or_default();
+                let message = record["message"].as_str().unwrap_or_default();
+                if record["reason"] == "CertificateNotSigned" && message.contains(expected) {
+                    Ok(())
+                } else {
+                    Err(record.to_string())
+                }
+            },
+        );
     }
 
     #[track_caller]
     fn wait_for_registration(&self, id: &str) {
-        until(&format!("{id} to register"), SOON, || {
+        poll_until(&format!("{id} to register"), DEFAULT_TIMEOUT, || {
             let names = self.world.central.chassis_names();
             if names.iter().any(|name| name == id) {
                 Ok(())
@@ -238,24 +248,26 @@ impl Fixture {
 
     #[track_caller]
     fn wait_for_binding(&self, port: &str, id: &str) {
-        until(&format!("{id} to bind {port}"), SOON, || {
-            match self.bound_chassis(port) {
+        poll_until(
+            &format!("{id} to bind {port}"),
+            DEFAULT_TIMEOUT,
+            || match self.bound_chassis(port) {
                 Some(chassis) if chassis == id => Ok(()),
                 other => Err(format!("bound to {other:?}")),
-            }
-        });
+            },
+        );
     }
 }
 
 /// Starts the entrypoint of the ovn-controller container, as the DaemonSet does.
 fn start_ovn_controller(node: &SimNode) -> Daemon {
-    let mut container = Program::new("ovn-controller", binaries::ovn_chassis(), &node.folder)
+    let mut container = DaemonCommand::new("ovn-controller", binaries::ovn_chassis(), &node.dir)
         .args(["hook", "start", "ovn-controller"])
         .env("POD_UID", &node.pod_uid);
     for (variable, path) in [
         ("OVS_RUNDIR", &node.ovs_rundir),
         ("OVN_RUNDIR", &node.ovn_rundir),
-        ("OVS_DBDIR", &node.folder),
+        ("OVS_DBDIR", &node.dir),
         ("OVN_CHASSIS_RUN_DIR", &node.run_dir),
         ("OVN_CHASSIS_CERTIFICATE_DIR", &node.run_dir.join("tls")),
     ] {
@@ -265,7 +277,7 @@ fn start_ovn_controller(node: &SimNode) -> Daemon {
 }
 
 fn read_private_key(node: &SimNode) -> String {
-    fs::read_to_string(node.own_certificate().key).unwrap()
+    fs::read_to_string(node.tls_files().key).unwrap()
 }
 
 /// Returns a PEM certificate signing request for a new key.
@@ -296,14 +308,18 @@ fn key_grants_access_to_own_rows_only() {
     let _vswitchd = fixture.world.node(node_a).start_vswitchd();
     let controllers = [node_a, node_b].map(|node| start_ovn_controller(fixture.world.node(node)));
 
-    until("the entrypoint to wait for a certificate", SOON, || {
-        let log = controllers[0].log();
-        if log.contains("waiting for this node's own certificate") {
-            Ok(())
-        } else {
-            Err(log)
-        }
-    });
+    poll_until(
+        "the entrypoint to wait for a certificate",
+        DEFAULT_TIMEOUT,
+        || {
+            let log = controllers[0].log();
+            if log.contains("waiting for this node's own certificate") {
+                Ok(())
+            } else {
+                Err(log)
+            }
+        },
+    );
     let condition = fixture.certificate_condition(node_a);
     assert!(condition.contains("WaitingForCertificate"), "{condition}");
     assert!(fixture.world.central.chassis_names().is_empty());
@@ -322,7 +338,7 @@ fn key_grants_access_to_own_rows_only() {
         .nbctl(&["ls-add", "ls0", "--", "lsp-add", "ls0", "vm0"]);
     let add_port = "--may-exist add-port br-int vm0 -- set interface vm0 external_ids:iface-id=vm0";
     let add_port: Vec<&str> = add_port.split(' ').collect();
-    until("br-int to exist", SOON, || {
+    poll_until("br-int to exist", DEFAULT_TIMEOUT, || {
         world.node(node_a).try_vsctl(&add_port)
     });
     fixture.wait_for_binding("vm0", &id_a);
@@ -330,7 +346,7 @@ fn key_grants_access_to_own_rows_only() {
     fixture.wait_for_binding("cr-lr0-p0", &id_a);
 
     // A node can change its own row, but not that of another node.
-    let key_b = world.node(node_b).own_certificate();
+    let key_b = world.node(node_b).tls_files();
     let setting = "other_config:test=1";
     fixture
         .sbctl_as(&key_b, &["set", "chassis", &id_b, setting])
@@ -375,15 +391,15 @@ fn rejoining_node_reuses_its_key() {
     let key = read_private_key(world.node(node));
 
     // There is no kubelet to stop the container when the node leaves.
-    controller.terminate(SOON);
+    controller.terminate(DEFAULT_TIMEOUT);
     world.label(node, &[(CHASSIS_LABEL, None)]);
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     // The controller can delete the row because it uses the listener without an RBAC role.
     assert!(world.central.chassis_names().is_empty());
 
     world.label(node, &[(CHASSIS_LABEL, Some("true"))]);
     world.wait_applied(node);
-    controller.start_again();
+    controller.respawn();
     fixture.wait_for_registration(&id);
     fixture.wait_for_certificate(node);
     assert_eq!(read_private_key(world.node(node)), key);
@@ -397,7 +413,7 @@ fn missing_issuer_is_reported() {
     let crd = "certificaterequests.cert-manager.io";
     fixture
         .world
-        .lane
+        .control_plane
         .kubectl(&["delete", "crd", crd, "--ignore-not-found"])
         .unwrap();
     fixture.wait_for_signing_error(node, "cert-manager is not installed");
@@ -414,8 +430,8 @@ fn missing_issuer_is_reported() {
     assert_eq!(requests.len(), 1, "{requests:?}");
     assert_eq!(requests[0]["metadata"]["uid"], first_uid);
 
-    until("the node to be up to date", SOON, || {
-        let record = fixture.world.record(node).unwrap_or_default();
+    poll_until("the node to be up to date", DEFAULT_TIMEOUT, || {
+        let record = fixture.world.node_status(node).unwrap_or_default();
         if record["reason"] == "UpToDate" {
             Ok(())
         } else {
@@ -470,16 +486,16 @@ fn renewed_certificate_is_used() {
     // Switch the issuer to a new CA, and backdate the key so that it is due for renewal.
     fixture.node_ca = CertificateAuthority::new("rotated nodes");
     fixture.apply_issuer();
-    let key_path = fixture.world.node(node).own_certificate().key;
+    let key_path = fixture.world.node(node).tls_files().key;
     let key_file = File::options().write(true).open(&key_path).unwrap();
     key_file
         .set_modified(SystemTime::now() - RENEWAL_THRESHOLD)
         .unwrap();
     let agent = fixture.world.node_mut(node).agent.as_mut().unwrap();
     agent.kill();
-    agent.start_again();
+    agent.respawn();
 
-    until("a new key", SOON, || {
+    poll_until("a new key", DEFAULT_TIMEOUT, || {
         if fs::read_to_string(&key_path).unwrap() == old_key {
             Err(fixture.certificate_condition(node))
         } else {
@@ -492,7 +508,7 @@ fn renewed_certificate_is_used() {
     fixture.trust_node_ca();
     let central = &fixture.world.central;
     central.sbctl(&["--if-exists", "chassis-del", &id]);
-    until("ovn-controller to register again", SOON, || {
+    poll_until("ovn-controller to register again", DEFAULT_TIMEOUT, || {
         let names = central.chassis_names();
         if names == [id.as_str()] {
             Ok(())
@@ -513,12 +529,12 @@ fn port_binds_after_hostname_change() {
     let id = node.system_id();
 
     let identity = fixture.node_ca.identity(&id, None);
-    let mut files = fixture.node_ca.write(&node.folder, "node", &identity);
+    let mut files = fixture.node_ca.write(&node.dir, "node", &identity);
     files
         .ca_certificate
         .clone_from(&world.central.client.ca_certificate);
     let _vswitchd = node.start_vswitchd();
-    let _controller = Program::new("ovn-controller", "ovn-controller", &node.folder)
+    let _controller = DaemonCommand::new("ovn-controller", "ovn-controller", &node.dir)
         .args(files.ovs_arguments())
         .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
         .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
@@ -528,7 +544,7 @@ fn port_binds_after_hostname_change() {
     let central = &world.central;
     central.nbctl(&["ls-add", "ls0", "--", "lsp-add", "ls0", "vm0"]);
     central.nbctl(&["lsp-set-options", "vm0", "requested-chassis=a.example.org"]);
-    until("br-int to exist", SOON, || {
+    poll_until("br-int to exist", DEFAULT_TIMEOUT, || {
         node.try_vsctl(&["add-port", "br-int", "vm0"])
     });
     node.vsctl(&["set", "interface", "vm0", "external_ids:iface-id=vm0"]);

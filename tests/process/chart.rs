@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
 use test_support::daemon::run;
 use test_support::kube_api::{CRD, DAEMON_SET, NAMESPACE, OVN_CHASSIS, POD};
 use test_support::proxy::ProxyMode;
-use test_support::scratch::Folder;
-use test_support::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
-use test_support::{binaries, until};
+use test_support::scratch::ScratchDir;
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
+use test_support::{binaries, poll_until};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart");
 const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests");
@@ -32,7 +32,7 @@ fn helm(plane: &ControlPlane, subcommand: &str, args: &[&str]) -> Result<String,
         .args([subcommand, "ovn-chassis", "--namespace", SYSTEM_NAMESPACE])
         .args(args)
         .env("KUBECONFIG", &plane.admin_kubeconfig)
-        .env("HOME", &plane.folder);
+        .env("HOME", &plane.dir);
     run(&mut command, RELEASE_TIMEOUT)
 }
 
@@ -73,7 +73,7 @@ fn fetch_short_names(plane: &ControlPlane) -> Value {
 }
 
 /// Writes a copy of the chart whose CRD has the short name `older`, and returns its path.
-fn write_older_chart(directory: &Folder) -> String {
+fn write_older_chart(directory: &ScratchDir) -> String {
     let chart = directory.join("chart").display().to_string();
     run(
         Command::new("cp").args(["-r", CHART, &chart]),
@@ -98,7 +98,7 @@ fn passes_helm_lint() {
 #[test]
 fn crds_are_upgraded_and_kept() {
     let plane = ControlPlane::start("cp-helm", &[]);
-    let directory = Folder::new("chart");
+    let directory = ScratchDir::new("chart");
     let older_chart = write_older_chart(&directory);
 
     helm(&plane, "install", &[&older_chart, "--create-namespace"]).unwrap();
@@ -304,7 +304,7 @@ fn assert_pull_settings(pod_spec: &Value) {
 fn pull_settings_reach_all_pods() {
     const NODE: &str = "private-a";
     const CONTROLLER_POD: &str = "controller-of-private";
-    let mut world = World::new("private", Shape::default().without_northd());
+    let mut world = World::new("private", Topology::default().without_northd());
     create_controller_pod(&world, CONTROLLER_POD);
     world.create_chassis(json!({"image": {"repository": "registry.example/ovn", "tag": "v1"}}));
     world.add_node(NODE, true, true);
@@ -317,7 +317,7 @@ fn pull_settings_reach_all_pods() {
 
     for suffix in ["ovs", "ovn-controller"] {
         let name = format!("{}-{suffix}", world.chassis);
-        let daemon_set = until("the DaemonSet", SOON, || {
+        let daemon_set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
             world
                 .kube
                 .get(DAEMON_SET, &world.namespace, &name)
@@ -329,7 +329,7 @@ fn pull_settings_reach_all_pods() {
     // A failed Job gets a pod that prints the cause.
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    world.central.northbound.set_lines(ProxyMode::Cut);
+    world.central.northbound.set_proxy_mode(ProxyMode::Cut);
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
     let job = world.wait_job("evacuate", NODE, "Failed");
 

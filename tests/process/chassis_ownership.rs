@@ -4,18 +4,18 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use crate::controller_crashes::end_lease;
-use test_support::central::Shape;
+use crate::controller_crashes::delete_lease;
+use test_support::central::Topology;
 use test_support::kube_api::{NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World, hash8};
-use test_support::{until, until_true};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, hash8};
+use test_support::{poll_until, poll_until_true};
 
 /// The node that two OVNChassis select.
 const SHARED_NODE: &str = "shared-a";
 
 /// Returns a world in which all `nodes` are gateways.
 fn world_with_gateways(test: &str, nodes: &[&str]) -> World {
-    World::ready(test, Shape::default().without_northd(), nodes, nodes)
+    World::ready(test, Topology::default().without_northd(), nodes, nodes)
 }
 
 fn patch_spec(world: &World, spec: Value) {
@@ -33,7 +33,7 @@ fn delete_chassis(world: &World) {
 
 #[track_caller]
 fn wait_for_chassis_deletion(world: &World) {
-    until_true("the OVNChassis to be deleted", SOON, || {
+    poll_until_true("the OVNChassis to be deleted", DEFAULT_TIMEOUT, || {
         world.chassis_object().is_null()
     });
 }
@@ -71,7 +71,7 @@ fn job_name_collision_is_harmless() {
     let job = world.wait_job("evacuate", &first, "Complete");
     assert_eq!(job_node(&job), first);
     world.wait_evacuated(&first);
-    let record = world.record(&second).unwrap();
+    let record = world.node_status(&second).unwrap();
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["gatewayEvacuated"].is_null(), "{record}");
     assert_eq!(world.central.gateway_rows(), [second_id.as_str(); 2]);
@@ -82,8 +82,8 @@ fn job_name_collision_is_harmless() {
     assert!(world.central.gateway_rows().is_empty());
     let job = world.job("evacuate", &first).unwrap();
     assert_eq!(job_node(&job), first);
-    until("the collision to be reported", SOON, || {
-        let record = world.record(&second).unwrap_or_default();
+    poll_until("the collision to be reported", DEFAULT_TIMEOUT, || {
+        let record = world.node_status(&second).unwrap_or_default();
         let message = record["message"].as_str().unwrap_or_default();
         if message.contains(&format!("node {first} has the same Job names")) {
             Ok(())
@@ -96,7 +96,7 @@ fn job_name_collision_is_harmless() {
         world.label(node, &[(CHASSIS_LABEL, None)]);
     }
     for node in [&first, &second] {
-        world.wait_forgotten(node);
+        world.wait_removed(node);
     }
 }
 
@@ -131,15 +131,19 @@ fn assert_takeover(world: &World, namespace: &str) {
     let second = json!({"metadata": {"name": "second"}, "spec": spec});
     kube.create(OVN_CHASSIS, namespace, second);
     let owner = format!("{}/{}", world.namespace, world.chassis);
-    let second = until("the second OVNChassis to report the owner", SOON, || {
-        let second = kube.get(OVN_CHASSIS, namespace, "second").unwrap();
-        let conditions = second["status"]["conditions"].to_string();
-        if conditions.contains(&owner) {
-            Ok(second)
-        } else {
-            Err(conditions)
-        }
-    });
+    let second = poll_until(
+        "the second OVNChassis to report the owner",
+        DEFAULT_TIMEOUT,
+        || {
+            let second = kube.get(OVN_CHASSIS, namespace, "second").unwrap();
+            let conditions = second["status"]["conditions"].to_string();
+            if conditions.contains(&owner) {
+                Ok(second)
+            } else {
+                Err(conditions)
+            }
+        },
+    );
 
     assert!(second["status"]["nodes"].is_null(), "{}", second["status"]);
     assert_eq!(world.owner_label(SHARED_NODE), Some(first_label));
@@ -151,15 +155,15 @@ fn assert_takeover(world: &World, namespace: &str) {
     }
 
     delete_chassis(world);
-    until(
+    poll_until(
         "the second OVNChassis to own the node",
-        SOON,
+        DEFAULT_TIMEOUT,
         || match world.owner_label(SHARED_NODE) {
             Some(label) if label.starts_with("second-") => Ok(()),
             other => Err(format!("{other:?}")),
         },
     );
-    until_true("the new OVNChassisNode", SOON, || {
+    poll_until_true("the new OVNChassisNode", DEFAULT_TIMEOUT, || {
         kube.get(OVN_CHASSIS_NODE, namespace, SHARED_NODE)
             .is_some_and(|node| node["spec"]["chassisName"] == "second")
     });
@@ -202,7 +206,7 @@ fn orphan_policy_keeps_rows() {
 #[test]
 fn drain_policy_removes_rows() {
     let nodes = ["policy-a", "policy-b"];
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let world = World::ready("drain-policy", shape, &nodes, &["policy-a"]);
     patch_spec(&world, json!({"deletionPolicy": "Drain"}));
     let ids = nodes.map(|node| world.recorded_system_id(node));
@@ -232,7 +236,7 @@ fn drain_policy_survives_cascade() {
     delete_chassis(&world);
     world.kube.delete(OVN_CHASSIS_NODE, &world.namespace, node);
     world.start_controller(&[], &[]);
-    end_lease(&world);
+    delete_lease(&world);
     wait_for_chassis_deletion(&world);
 
     assert!(world.central.chassis_names().is_empty());

@@ -6,20 +6,20 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::cordon::{get_well, wait_for_ports};
-use crate::gateways::bind;
+use crate::cordon::{make_healthy, wait_for_ports};
+use crate::gateways::bind_port;
 use crate::make_before_break::{priorities, wait_lowered};
 use test_support::binaries::{ovn_chassis, tool};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 /// Starts the binary. Backtraces are enabled to check that errors still take one line.
 fn spawn(world: &World, args: &str) -> Child {
     Command::new(ovn_chassis())
         .args(args.split(' '))
-        .env("KUBECONFIG", &world.lane.admin_kubeconfig)
+        .env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
         .env("RUST_BACKTRACE", "1")
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -79,11 +79,11 @@ fn make_ready(world: &mut World, node: &str) {
 
 /// Creates two gateways. The first hosts the port `lr0-p0`, and the second is its successor.
 fn gateway_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
-    let world = World::ready(test, Shape::default().without_northd(), &nodes, &nodes);
+    let world = World::ready(test, Topology::default().without_northd(), &nodes, &nodes);
     let ids = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&ids[0], &ids[1]]);
     world.seed_gateway_ports("lr0", 1, &[(&ids[0], 9), (&ids[1], 3)]);
-    bind(&world, "lr0-p0", &ids[0]);
+    bind_port(&world, "lr0-p0", &ids[0]);
     (world, ids)
 }
 
@@ -95,7 +95,7 @@ fn fetch_label(world: &World, node: &str, label: &str) -> Value {
 fn drain_and_undrain() {
     let mut world = World::ready(
         "by-command",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &["command-a"],
         &["command-a"],
     );
@@ -110,7 +110,7 @@ fn drain_and_undrain() {
         &["node/command-a evacuated: 2 Northbound rows removed"],
     );
     assert_eq!(
-        world.record("command-a").unwrap()["gatewayEvacuated"],
+        world.node_status("command-a").unwrap()["gatewayEvacuated"],
         json!(true)
     );
     assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
@@ -126,7 +126,7 @@ fn drain_and_undrain() {
         0,
         &["node/command-a drained", "conf.db and the bridges br-int"],
     );
-    assert!(world.record("command-a").is_none());
+    assert!(world.node_status("command-a").is_none());
     assert_eq!(world.central.chassis_names(), ["foreign"]);
 
     let expected = [
@@ -138,7 +138,7 @@ fn drain_and_undrain() {
 
     // Both roles are restored, because the drain removed both.
     let undrain = spawn_in_namespace(&world, "undrain command-a");
-    until_true("the gateway label", SOON, || {
+    poll_until_true("the gateway label", DEFAULT_TIMEOUT, || {
         fetch_label(&world, "command-a", GATEWAY_LABEL) == "true"
     });
     world.wait_gateway("command-a");
@@ -176,9 +176,9 @@ fn drain_and_undrain() {
     let mut command = Command::new("bash");
     command
         .args(["-c", &line])
-        .env("KUBECONFIG", &world.lane.admin_kubeconfig);
+        .env("KUBECONFIG", &world.control_plane.admin_kubeconfig);
     assert!(command.status().unwrap().success());
-    assert!(world.record("command-a").is_none());
+    assert!(world.node_status("command-a").is_none());
 }
 
 #[test]
@@ -186,8 +186,8 @@ fn drain_fails_if_label_is_restored() {
     let (world, _) = gateway_pair("canceled", ["canceled-a", "canceled-b"]);
     // The port never fails over, so the drain keeps waiting.
     let drain = spawn_in_namespace(&world, "drain canceled-a");
-    until("the drain to start", SOON, || {
-        let record = world.record("canceled-a").unwrap_or_default();
+    poll_until("the drain to start", DEFAULT_TIMEOUT, || {
+        let record = world.node_status("canceled-a").unwrap_or_default();
         if record["reason"] == "MovingTraffic" {
             Ok(())
         } else {
@@ -213,7 +213,7 @@ fn drain_fails_if_label_is_restored() {
 fn wrong_arguments_print_one_line() {
     let world = World::ready(
         "mistyped",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &["mistyped-a"],
         &[],
     );
@@ -313,7 +313,7 @@ fn wrong_arguments_print_one_line() {
 fn disruptive_drain_needs_force() {
     let mut world = World::ready(
         "disruptive",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &["cut-a"],
         &["cut-a"],
     );
@@ -338,7 +338,7 @@ fn disruptive_drain_needs_force() {
         "a rejected drain must not proceed later"
     );
 
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
     wait_for_ports(&world, "cut-a", json!([{"count": 1, "ports": ["lr0-p0"]}]));
     world.node_mut("cut-a").agent.as_mut().unwrap().kill();
     world.kube.merge_status(
@@ -388,7 +388,7 @@ fn drain_stops_at_last_gateway() {
 
     let drain = spawn_in_namespace(&world, &format!("drain -l {GATEWAY_LABEL}=true"));
     wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     let expected = [
         "node/several-a drained: 1 port moved to several-b",
         "several-b: 1 gateway port that no other",
@@ -429,7 +429,7 @@ fn park_survives_interruptions() {
         json!({"metadata": {"annotations": {annotation: null}}}),
     );
     let park = spawn_in_namespace(&world, "park parked-a");
-    until_true("the annotation", SOON, || {
+    poll_until_true("the annotation", DEFAULT_TIMEOUT, || {
         let node = world.kube.get(NODE, "", "parked-a").unwrap();
         node["metadata"]["annotations"][annotation] == "true"
     });
@@ -440,7 +440,7 @@ fn park_survives_interruptions() {
         &["interrupted", "To undo, run: ovn-chassis unpark parked-a"],
     );
 
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     assert_command(&world, "park parked-a", 0, &["node/parked-a parked"]);
     // Rebooting the second gateway now would disconnect the port.
     assert_command(
@@ -451,7 +451,7 @@ fn park_survives_interruptions() {
     );
 
     for node in ["parked-a", "parked-b"] {
-        get_well(&mut world, node);
+        make_healthy(&mut world, node);
     }
     assert_command(
         &world,
@@ -495,14 +495,14 @@ fn drain_survives_chassis_deletion() {
     world
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     assert_exit(drain, 0, &["node/leaves-a drained"]);
     assert!(!world.central.chassis_names().contains(&a));
 }
 
 /// Starts `kubectl ovn-chassis` with the world's directory on the `PATH`, and no kubeconfig.
 fn spawn_plugin(world: &World, args: &[&str]) -> Child {
-    let directory = world.folder.path();
+    let directory = world.dir.path();
     let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
     Command::new(tool("kubectl"))
         .arg("ovn-chassis")
@@ -520,12 +520,12 @@ fn spawn_plugin(world: &World, args: &[&str]) -> Child {
 fn works_as_kubectl_plugin() {
     let world = World::ready(
         "plugin",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &["plugin-a"],
         &[],
     );
-    std::os::unix::fs::symlink(ovn_chassis(), world.folder.join("kubectl-ovn_chassis")).unwrap();
-    let config = world.lane.admin_kubeconfig.display().to_string();
+    std::os::unix::fs::symlink(ovn_chassis(), world.dir.join("kubectl-ovn_chassis")).unwrap();
+    let config = world.control_plane.admin_kubeconfig.display().to_string();
 
     assert_exit(
         spawn_plugin(
@@ -543,8 +543,10 @@ fn works_as_kubectl_plugin() {
         1,
         &["other"],
     );
-    let other = world.folder.join("other.kubeconfig");
-    world.lane.kubeconfig_as(&other, "unprivileged", &[]);
+    let other = world.dir.join("other.kubeconfig");
+    world
+        .control_plane
+        .kubeconfig_as(&other, "unprivileged", &[]);
     assert_exit(
         spawn_plugin(
             &world,

@@ -2,18 +2,18 @@
 
 use serde_json::{Value, json};
 
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, Kind, OVN_CHASSIS, RESOURCE_QUOTA, ROLE_BINDING, SERVICE_ACCOUNT,
 };
-use test_support::world::{GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
-use test_support::{until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
+use test_support::{poll_until, poll_until_true};
 
 const NODE: &str = "node-a";
 
 #[test]
 fn runs_when_jobs_are_rejected() {
-    let mut world = World::new("no-jobs", Shape::default().without_northd());
+    let mut world = World::new("no-jobs", Topology::default().without_northd());
     let no_jobs = json!({"count/jobs.batch": "0"});
     for namespace in [SYSTEM_NAMESPACE, &world.namespace] {
         let quota = json!({"metadata": {"name": "no-jobs"}, "spec": {"hard": no_jobs}});
@@ -35,7 +35,7 @@ fn runs_when_jobs_are_rejected() {
 
     // A drain needs Jobs only in the namespace of the OVNChassis, and reports their rejection.
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    world.wait_said(
+    world.wait_condition_message(
         "MaintenanceReady",
         "False",
         "MaintenanceError",
@@ -62,7 +62,12 @@ fn fetch_content(world: &World, kind: Kind, name: &str) -> Option<Value> {
 
 #[test]
 fn owned_objects_are_restored() {
-    let world = World::ready("restored", Shape::default().without_northd(), &[NODE], &[]);
+    let world = World::ready(
+        "restored",
+        Topology::default().without_northd(),
+        &[NODE],
+        &[],
+    );
     let pod_edit = json!({"spec": {"template": {"spec": {"hostNetwork": false}}}});
     assert_restored(&world, ROLE_BINDING, "agent", json!({"subjects": []}));
     assert_restored(
@@ -94,7 +99,7 @@ fn owned_objects_are_restored() {
 /// Edits, unlabels, disowns and deletes an object, and waits for its restoration after each.
 fn assert_restored(world: &World, kind: Kind, suffix: &str, edit: Value) {
     let name = format!("{}-{suffix}", world.chassis);
-    let original = until(&name, SOON, || {
+    let original = poll_until(&name, DEFAULT_TIMEOUT, || {
         fetch_content(world, kind, &name).ok_or("missing")
     });
 
@@ -111,7 +116,7 @@ fn assert_restored(world: &World, kind: Kind, suffix: &str, edit: Value) {
             }
             None => world.kube.delete(kind, &world.namespace, &name),
         }
-        until_true(&what, SOON, || {
+        poll_until_true(&what, DEFAULT_TIMEOUT, || {
             fetch_content(world, kind, &name).as_ref() == Some(&original)
         });
     }

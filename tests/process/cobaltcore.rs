@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::docs_examples::{blocks, prepare_home, shell};
-use test_support::central::Shape;
+use crate::docs_examples::{prepare_home, read_code_blocks, run_script};
+use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, CRD, DAEMON_SET, JOB, KubeApi, OVN_CENTRAL, OVN_CHASSIS, Refused, condition,
+    CONFIG_MAP, CRD, DAEMON_SET, JOB, KubeApi, OVN_CENTRAL, OVN_CHASSIS, RequestError, condition,
 };
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 const NODE: &str = "node-a";
 const SYSTEM_ID: &str = "7d1f0c52-3b7e-4a55-9c0e-5a1d2e3f4b6c";
@@ -17,25 +17,27 @@ const CONFIRM_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
 
 /// Runs the page's shell block that contains `text`.
 fn run_documented(world: &World, text: &str) {
-    let blocks = blocks("docs/cobaltcore.md", "sh");
+    let blocks = read_code_blocks("docs/cobaltcore.md", "sh");
     let block = blocks.iter().find(|block| block.contains(text)).unwrap();
-    shell(world, block).unwrap();
+    run_script(world, block).unwrap();
 }
 
 /// Returns a world and a client with a token of the operator's ServiceAccount.
 fn world_with_operator() -> (World, KubeApi) {
-    let mut world = World::as_in_the_guide(Shape::default().without_northd());
-    world.lane.is_spent = true;
+    let mut world = World::with_guide_names(Topology::default().without_northd());
+    world.control_plane.discard_on_drop = true;
     prepare_home(&world);
 
     let script = "kubectl create namespace ovn-system
         kubectl create serviceaccount ovn-operator -n ovn-system
         kubectl create clusterrolebinding ovn-operator --clusterrole=cluster-admin \
             --serviceaccount=ovn-system:ovn-operator";
-    shell(&world, script).unwrap();
-    let token = shell(&world, "kubectl create token ovn-operator -n ovn-system").unwrap();
-    let path = world.folder.join("operator.kubeconfig");
-    let operator = world.lane.kubeconfig(&path, json!({"token": token.trim()}));
+    run_script(&world, script).unwrap();
+    let token = run_script(&world, "kubectl create token ovn-operator -n ovn-system").unwrap();
+    let path = world.dir.join("operator.kubeconfig");
+    let operator = world
+        .control_plane
+        .kubeconfig(&path, json!({"token": token.trim()}));
     (world, operator)
 }
 
@@ -103,7 +105,7 @@ fn wait_for_schema(world: &World, is_ours: bool) {
         "metadata": {"name": "probe"},
         "spec": World::chassis_spec(&json!({})),
     });
-    until_true("the schema to be served", SOON, || {
+    poll_until_true("the schema to be served", DEFAULT_TIMEOUT, || {
         let created = world
             .kube
             .request("POST", &path, "application/json", Some(&probe));
@@ -146,19 +148,19 @@ fn patch_chassis(world: &World, patch: Value) {
 }
 
 /// Returns whether the request was rejected by the chart's admission policy, the "fence".
-fn is_fenced(result: Result<Value, Refused>) -> bool {
+fn is_fenced(result: Result<Value, RequestError>) -> bool {
     result.is_err_and(|error| error.message.contains("is managed by ovn-chassis"))
 }
 
 #[track_caller]
-fn assert_fenced(result: Result<Value, Refused>) {
+fn assert_fenced(result: Result<Value, RequestError>) {
     let description = format!("{result:?}");
     assert!(is_fenced(result), "{description}");
 }
 
 fn wait_for_ovs_daemon_set(world: &World) -> Value {
     let name = format!("{}-ovs", world.chassis);
-    until("the DaemonSet", SOON, || {
+    poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
         world
             .kube
             .get(DAEMON_SET, &world.namespace, &name)
@@ -221,7 +223,7 @@ fn takes_over_behind_the_fence() {
     run_documented(&world, "helm upgrade --install");
     wait_for_schema(&world, true);
     let write = json!({"status": {"numberReady": 1}});
-    until_true("the fence", SOON, || {
+    poll_until_true("the fence", DEFAULT_TIMEOUT, || {
         is_fenced(operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write))
     });
     let disown = json!({"metadata": {"ownerReferences": null, "finalizers": null}});
@@ -247,7 +249,7 @@ fn takes_over_behind_the_fence() {
     );
 
     world.start_controller(&[], &[]);
-    world.wait_said(
+    world.wait_condition_message(
         "SpecAccepted",
         "True",
         "Accepted",
@@ -270,19 +272,19 @@ fn takes_over_behind_the_fence() {
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
     world.wait_job("evacuate", NODE, "Complete");
 
-    world.controllers[0].terminate(SOON);
+    world.controllers[0].terminate(DEFAULT_TIMEOUT);
     run_documented(&world, "kubectl delete");
-    until("the fence to be lifted", SOON, || {
+    poll_until("the fence to be lifted", DEFAULT_TIMEOUT, || {
         operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write)
     });
 
     // The operator's status writes drop unknown fields, so a second migration needs a confirmation.
     operator.merge_status(OVN_CHASSIS, namespace, name, json!({"schemaMarker": null}));
     run_documented(&world, "helm upgrade --install");
-    until_true("the fence", SOON, || {
+    poll_until_true("the fence", DEFAULT_TIMEOUT, || {
         is_fenced(operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write))
     });
-    world.controllers[0].start_again();
+    world.controllers[0].respawn();
     world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
     run_documented(&world, CONFIRM_ANNOTATION);
 }
@@ -294,7 +296,7 @@ fn unsupported_chassis_are_skipped() {
     let fence = "helm template chart -s templates/cobaltcore-fence.yaml \
         --set cobaltcore.fence.serviceAccount=ovn-system/ovn-operator \
         --set 'cobaltcore.fence.except={openstack/bgp}' | kubectl apply -f -";
-    shell(&world, fence).unwrap();
+    run_script(&world, fence).unwrap();
 
     let unsupported = [
         ("a-remote", json!({"targetClusterRef": {"name": "edge"}})),
@@ -308,7 +310,7 @@ fn unsupported_chassis_are_skipped() {
         world.kube.create(OVN_CHASSIS, namespace, object);
     }
     world.create_chassis(json!({}));
-    until_true("the fence", SOON, || {
+    poll_until_true("the fence", DEFAULT_TIMEOUT, || {
         is_fenced(operator.try_merge(OVN_CHASSIS, namespace, &world.chassis, "status", &json!({})))
     });
     for (name, _) in &unsupported {
@@ -325,7 +327,7 @@ fn unsupported_chassis_are_skipped() {
     world.create_node_object(NODE, true, false);
     world.start_controller(&[], &[]);
     for (name, fields) in &unsupported {
-        let chassis = until("the condition", SOON, || {
+        let chassis = poll_until("the condition", DEFAULT_TIMEOUT, || {
             match world.kube.get(OVN_CHASSIS, namespace, name) {
                 Some(chassis) if condition(&chassis, "SpecAccepted").is_some() => Ok(chassis),
                 _ => Err("missing"),
@@ -343,18 +345,18 @@ fn unsupported_chassis_are_skipped() {
     }
 
     // The older OVNChassis has the same selector, but for another cluster.
-    let node = until("the OVNChassisNode", SOON, || {
+    let node = poll_until("the OVNChassisNode", DEFAULT_TIMEOUT, || {
         world.chassis_node(NODE).ok_or("missing")
     });
     assert_eq!(node["spec"]["chassisName"], world.chassis);
 
     // The CLI is not confused by a node of the same name in that cluster.
-    until("the node's entry", SOON, || {
-        world.record(NODE).ok_or("missing")
+    poll_until("the node's entry", DEFAULT_TIMEOUT, || {
+        world.node_status(NODE).ok_or("missing")
     });
     let remote_nodes = json!({"nodes": [{"name": NODE}]});
     operator.merge_status(OVN_CHASSIS, namespace, "a-remote", remote_nodes);
-    shell(&world, &format!("ovn-chassis park {NODE}")).unwrap();
+    run_script(&world, &format!("ovn-chassis park {NODE}")).unwrap();
 }
 
 #[test]
@@ -374,14 +376,14 @@ fn pruned_spec_needs_confirmation() {
     let daemon_set_before = wait_for_ovs_daemon_set(&world);
 
     install_cobaltcore_crd(&world);
-    world.wait_said(
+    world.wait_condition_message(
         "SpecAccepted",
         "False",
         "CRDReplaced",
         &["spec.availabilityZones"],
     );
     world.wait_condition("Ready", "False", "NotAllReady");
-    let error = shell(&world, &format!("ovn-chassis drain {NODE}")).unwrap_err();
+    let error = run_script(&world, &format!("ovn-chassis drain {NODE}")).unwrap_err();
     assert!(error.contains("CRDReplaced"), "{error}");
 
     // Neither a premature confirmation, nor a restart, nor our CRD ends the suspension.
@@ -389,11 +391,11 @@ fn pruned_spec_needs_confirmation() {
         &world,
         json!({"metadata": {"annotations": {CONFIRM_ANNOTATION: "true"}}}),
     );
-    until_true("the annotation to be removed", SOON, || {
+    poll_until_true("the annotation to be removed", DEFAULT_TIMEOUT, || {
         world.chassis_object()["metadata"]["annotations"][CONFIRM_ANNOTATION].is_null()
     });
-    world.controllers[0].terminate(SOON);
-    world.controllers[0].start_again();
+    world.controllers[0].terminate(DEFAULT_TIMEOUT);
+    world.controllers[0].respawn();
     run_documented(&world, "--reset-then-reuse-values");
     wait_for_schema(&world, true);
     assert_eq!(world.chassis_object()["spec"]["ovs"], json!({}));
@@ -403,14 +405,14 @@ fn pruned_spec_needs_confirmation() {
         &world,
         json!({"metadata": {"annotations": {CONFIRM_ANNOTATION: "true"}}}),
     );
-    until_true("the rejection", SOON, || {
+    poll_until_true("the rejection", DEFAULT_TIMEOUT, || {
         !world.events("ConfirmationRejected").is_empty()
     });
     patch_chassis(&world, json!({"spec": spec}));
     run_documented(&world, CONFIRM_ANNOTATION);
 
     // The second time, no controller ever sees CobaltCore's CRD.
-    world.controllers[0].terminate(SOON);
+    world.controllers[0].terminate(DEFAULT_TIMEOUT);
     let ours = world.kube.get(CRD, "", CRD_NAME).unwrap();
     install_cobaltcore_crd(&world);
     patch_chassis(&world, json!({"spec": {"remoteProbeIntervalMs": 5000}}));
@@ -418,7 +420,7 @@ fn pruned_spec_needs_confirmation() {
         .kube
         .merge(CRD, "", CRD_NAME, json!({"spec": ours["spec"]}));
     wait_for_schema(&world, true);
-    world.controllers[0].start_again();
+    world.controllers[0].respawn();
     world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
     for (before, after) in [
         (node_before, world.chassis_node(NODE).unwrap()),

@@ -4,13 +4,13 @@
 use serde_json::{Value, json};
 
 use crate::history;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::control_plane::{ControlPlane, base64};
-use test_support::daemon::Program;
+use test_support::daemon::DaemonCommand;
 use test_support::kube_api::{CONFIG_MAP, JOB, NAMESPACE, OVN_CENTRAL, OVN_CHASSIS, SECRET};
-use test_support::scratch::{self, Folder};
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World};
-use test_support::{binaries, until};
+use test_support::scratch::{self, ScratchDir};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
+use test_support::{binaries, poll_until};
 
 const NODE: &str = "node-a";
 const CENTRAL: &str = "central";
@@ -18,7 +18,7 @@ const CLIENT_SECRET: &str = "central-client";
 
 /// Returns a world with one gateway whose agent is not running yet.
 fn world_without_agent(test: &str) -> World {
-    let mut world = World::new(test, Shape::default().without_northd());
+    let mut world = World::new(test, Topology::default().without_northd());
     world.add_node(NODE, true, true);
     world.start_controller(&[], &[]);
     world.create_chassis(json!({}));
@@ -26,7 +26,7 @@ fn world_without_agent(test: &str) -> World {
 }
 
 fn world_with_gateway(test: &str) -> World {
-    World::ready(test, Shape::default().without_northd(), &[NODE], &[NODE])
+    World::ready(test, Topology::default().without_northd(), &[NODE], &[NODE])
 }
 
 fn patch_central_status(world: &World, status: Value) {
@@ -45,7 +45,7 @@ fn patch_client_secret(world: &World, data: Value) {
 /// Waits until `CentralReady` is False with a message that contains all `fragments`.
 #[track_caller]
 fn wait_for_central_error(world: &World, fragments: &[&str]) {
-    world.wait_said("CentralReady", "False", "", fragments);
+    world.wait_condition_message("CentralReady", "False", "", fragments);
 }
 
 /// Checks that the node can be configured and drained.
@@ -58,7 +58,7 @@ fn assert_recovers(mut world: World) {
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(NODE);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -163,9 +163,9 @@ fn reports_foreign_job() {
     let before = world.kube.create(JOB, &world.namespace, job);
 
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    until("the status to name the Job", SOON, || {
+    poll_until("the status to name the Job", DEFAULT_TIMEOUT, || {
         let chassis = world.chassis_object();
-        let record = world.record(NODE).unwrap_or_default();
+        let record = world.node_status(NODE).unwrap_or_default();
         let status = format!("{} {record}", chassis["status"]["conditions"]);
         if status.contains(&name) {
             Ok(())
@@ -196,7 +196,7 @@ fn config_map_edits_are_reverted() {
         json!({NODE: "\u{0}not=a line"}),
     ] {
         kube.merge(CONFIG_MAP, &world.namespace, &name, json!({"data": data}));
-        until("the ConfigMap to be restored", SOON, || {
+        poll_until("the ConfigMap to be restored", DEFAULT_TIMEOUT, || {
             let current = kube.get(CONFIG_MAP, &world.namespace, &name).unwrap();
             if current["data"] == original["data"] {
                 Ok(())
@@ -207,7 +207,7 @@ fn config_map_edits_are_reverted() {
     }
 
     // The controller did not act on any of the edits.
-    let record = world.record(NODE).unwrap();
+    let record = world.node_status(NODE).unwrap();
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["leaving"].is_null(), "{record}");
     assert!(world.job("evacuate", NODE).is_none());
@@ -223,7 +223,7 @@ fn other_label_values_remove_roles() {
     world.wait_evacuated(NODE);
 
     world.label(NODE, &[(CHASSIS_LABEL, Some(""))]);
-    world.wait_forgotten(NODE);
+    world.wait_removed(NODE);
     assert!(world.central.chassis_names().is_empty());
 }
 
@@ -237,19 +237,20 @@ fn exits_without_job_managed_by() {
     let chassis = json!({"metadata": {"name": "drain"}, "spec": World::chassis_spec(&json!({}))});
     plane.admin.create(OVN_CHASSIS, "old", chassis);
 
-    let directory = Folder::new("old-api-server");
+    let directory = ScratchDir::new("old-api-server");
     let metrics_address = format!("127.0.0.1:{}", scratch::free_port());
-    let mut controller = Program::new("controller", binaries::ovn_chassis(), directory.path())
-        .arg("controller")
-        .args(["--lease-namespace", SYSTEM_NAMESPACE])
-        .args(["--identity", "old"])
-        .args(["--image", "registry.example/ovn-chassis:test"])
-        .args(["--metrics-addr", &metrics_address])
-        .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
-        .env("RUST_LOG", "info")
-        .start();
+    let mut controller =
+        DaemonCommand::new("controller", binaries::ovn_chassis(), directory.path())
+            .arg("controller")
+            .args(["--lease-namespace", SYSTEM_NAMESPACE])
+            .args(["--identity", "old"])
+            .args(["--image", "registry.example/ovn-chassis:test"])
+            .args(["--metrics-addr", &metrics_address])
+            .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
+            .env("RUST_LOG", "info")
+            .start();
 
-    let status = controller.wait(SOON);
+    let status = controller.wait(DEFAULT_TIMEOUT);
     let log = controller.log();
     assert!(!status.success(), "{log}");
     assert!(log.contains("drops spec.managedBy"), "{log}");

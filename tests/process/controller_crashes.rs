@@ -10,11 +10,13 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::history;
-use test_support::central::{Database, Shape};
+use test_support::central::{Database, Topology};
 use test_support::kube_api::{JOB, LEASE, SERVICE_ACCOUNT};
 use test_support::monitor::RowMonitor;
-use test_support::until;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, SYSTEM_NAMESPACE, World, job_has};
+use test_support::poll_until;
+use test_support::world::{
+    CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, job_has_condition,
+};
 
 const NODE: &str = "crash-a";
 
@@ -40,8 +42,7 @@ fn collect_fail_points(directory: &Path, names: &mut BTreeSet<String>) {
 }
 
 /// Deletes the Lease, so that the next replica need not wait for it to expire.
-#[deprecated(note = "delete_lease")]
-pub fn end_lease(world: &World) {
+pub fn delete_lease(world: &World) {
     for lease in world.kube.list(LEASE, SYSTEM_NAMESPACE, "") {
         let name = lease["metadata"]["name"].as_str().unwrap();
         world.kube.delete(LEASE, SYSTEM_NAMESPACE, name);
@@ -60,14 +61,18 @@ fn fail_over_on_crash(world: &mut World, is_done: impl Fn(&World) -> bool) {
         return;
     }
 
-    let exit_status = until("the first replica to crash or finish", SOON, || {
-        let exit_status = world.controllers[0].try_wait();
-        if exit_status.is_some() || is_done(world) {
-            Ok(exit_status)
-        } else {
-            Err("still working")
-        }
-    });
+    let exit_status = poll_until(
+        "the first replica to crash or finish",
+        DEFAULT_TIMEOUT,
+        || {
+            let exit_status = world.controllers[0].try_wait();
+            if exit_status.is_some() || is_done(world) {
+                Ok(exit_status)
+            } else {
+                Err("still working")
+            }
+        },
+    );
     let Some(status) = exit_status else {
         return;
     };
@@ -79,13 +84,13 @@ fn fail_over_on_crash(world: &mut World, is_done: impl Fn(&World) -> bool) {
     );
 
     world.start_controller(&[], &[]);
-    end_lease(world);
+    delete_lease(world);
 }
 
 fn is_job_complete(world: &World, kind: &str) -> bool {
     world
         .job(kind, NODE)
-        .is_some_and(|job| job_has(&job, "Complete"))
+        .is_some_and(|job| job_has_condition(&job, "Complete"))
 }
 
 fn monitor_table(database: &Database, table: &str, column: &str) -> RowMonitor {
@@ -105,7 +110,7 @@ fn join_node(world: &mut World) {
 
     world.start_agent(NODE);
     fail_over_on_crash(world, |world| {
-        let record = world.record(NODE).unwrap_or_default();
+        let record = world.node_status(NODE).unwrap_or_default();
         record["configHash"].is_string() && record["gateway"] == true
     });
     world.wait_applied(NODE);
@@ -121,13 +126,13 @@ fn drain_node(world: &mut World) {
     world.label(NODE, &[(CHASSIS_LABEL, None)]);
     fail_over_on_crash(world, |world| is_job_complete(world, "chassis-del"));
     world.wait_job("chassis-del", NODE, "Complete");
-    world.wait_forgotten(NODE);
+    world.wait_removed(NODE);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
 /// Waits for an event that names only the port without a gateway, whichever replica publishes it.
 fn wait_for_stranded_port_event(world: &World) {
-    until("the PortsWithoutGateway event", SOON, || {
+    poll_until("the PortsWithoutGateway event", DEFAULT_TIMEOUT, || {
         let events = world.events("PortsWithoutGateway");
         for event in &events {
             let text = format!("{}{}", event["note"], event["message"]);
@@ -140,7 +145,9 @@ fn wait_for_stranded_port_event(world: &World) {
 }
 
 fn assert_job_created_once(world: &World, kind: &str) {
-    let versions = world.recorder.of(JOB, &world.job_name(kind, NODE));
+    let versions = world
+        .recorder
+        .object_history(JOB, &world.job_name(kind, NODE));
     let uids: BTreeSet<&str> = versions
         .iter()
         .map(|version| version.object["metadata"]["uid"].as_str().unwrap())
@@ -151,7 +158,7 @@ fn assert_job_created_once(world: &World, kind: &str) {
 /// Adds and drains a node while the first replica is set to crash at `fail_point`. Returns whether
 /// the fail point was reached.
 fn run_node_lifecycle(fail_point: &str) -> bool {
-    let mut world = World::new("crash", Shape::default().without_northd());
+    let mut world = World::new("crash", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(NODE, true, true);
     world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", fail_point)]);
@@ -181,7 +188,7 @@ fn run_node_lifecycle(fail_point: &str) -> bool {
 
     assert_job_created_once(&world, "evacuate");
     assert_job_created_once(&world, "chassis-del");
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
     history::assert_confirmed_first(&world, &gateway_monitors.each_ref());
     has_failed_over(&world)
 }
@@ -207,7 +214,7 @@ fn recovers_from_every_fail_point() {
 
 #[test]
 fn standby_takes_over_expired_lease() {
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("expired-lease", shape, &[NODE], &[NODE]);
     world.start_controller(&[], &[]);
     let id = world.recorded_system_id(NODE);
@@ -217,12 +224,12 @@ fn standby_takes_over_expired_lease() {
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
 
     world.wait_evacuated(NODE);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
 fn stale_leader_writes_nothing() {
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("stale-leader", shape, &[NODE], &[NODE]);
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 2, &[(&id, 1)]);
@@ -238,10 +245,10 @@ fn stale_leader_writes_nothing() {
 
     // The old leader receives the outdated events of the drain. It exits on losing the Lease.
     world.controllers[0].resume();
-    world.controllers[0].wait(SOON);
+    world.controllers[0].wait(DEFAULT_TIMEOUT);
 
     let after = world.chassis_object();
     assert_eq!(before["status"]["nodes"], after["status"]["nodes"]);
     assert!(world.central.gateway_rows().is_empty());
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }

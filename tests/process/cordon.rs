@@ -6,15 +6,15 @@ use std::time::Duration;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use crate::controller_crashes::end_lease;
-use crate::gateways::bind;
+use crate::controller_crashes::delete_lease;
+use crate::gateways::bind_port;
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
-use crate::rollout_order::{set_ready, standby};
-use test_support::central::Shape;
+use crate::rollout_order::{add_surge_pods, set_ready};
+use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
 use test_support::proxy::ProxyMode;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
 const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
@@ -47,20 +47,24 @@ fn set_drain_spec(world: &World, drain: Value) {
 /// Waits until the node reports this phase and reason, and returns the message.
 #[track_caller]
 fn wait_for_reason(world: &World, node: &str, phase: &str, reason: &str) -> String {
-    until(&format!("{node} to be {phase} ({reason})"), SOON, || {
-        let record = world.record(node).unwrap_or_default();
-        if record["phase"] == phase && record["reason"] == reason {
-            Ok(record["message"].as_str().unwrap_or_default().to_owned())
-        } else {
-            Err(record.to_string())
-        }
-    })
+    poll_until(
+        &format!("{node} to be {phase} ({reason})"),
+        DEFAULT_TIMEOUT,
+        || {
+            let record = world.node_status(node).unwrap_or_default();
+            if record["phase"] == phase && record["reason"] == reason {
+                Ok(record["message"].as_str().unwrap_or_default().to_owned())
+            } else {
+                Err(record.to_string())
+            }
+        },
+    )
 }
 
 #[track_caller]
 fn wait_for_phase(world: &World, node: &str, phase: &str) {
-    until(&format!("{node} to be {phase}"), SOON, || {
-        let record = world.record(node).unwrap_or_default();
+    poll_until(&format!("{node} to be {phase}"), DEFAULT_TIMEOUT, || {
+        let record = world.node_status(node).unwrap_or_default();
         if record["phase"] == phase {
             Ok(())
         } else {
@@ -73,7 +77,7 @@ fn wait_for_phase(world: &World, node: &str, phase: &str) {
 #[track_caller]
 pub fn wait_for_ports(world: &World, node: &str, expected: Value) {
     // They are written at most twice a minute.
-    until(&format!("the ports of {node}"), SOON * 3, || {
+    poll_until(&format!("the ports of {node}"), DEFAULT_TIMEOUT * 3, || {
         let chassis_node = world.chassis_node(node).unwrap_or_default();
         let ports = &chassis_node["status"]["drain"]["gatewayPorts"];
         if *ports == expected {
@@ -86,10 +90,9 @@ pub fn wait_for_ports(world: &World, node: &str, expected: Value) {
 
 /// Gives the node a ready pod and a healthy agent report. A parked node needs both to get its
 /// traffic back.
-#[deprecated(note = "make_healthy")]
-pub fn get_well(world: &mut World, node: &str) {
+pub fn make_healthy(world: &mut World, node: &str) {
     let pod = world.add_daemon_pod(node, "ovs");
-    world.agent_is_well(node, &pod);
+    world.fake_healthy_agent(node, &pod);
 }
 
 fn timestamp_ago(age: SignedDuration) -> String {
@@ -109,13 +112,13 @@ fn fail_pod(world: &World, pod: &str) {
 /// Creates two gateways with this `spec.drain`, and returns their system-ids. The first hosts the
 /// port `lr0-p0` with priority 9, and the second is its successor with priority 3.
 fn gateway_pair(test: &str, nodes: [&str; 2], drain: Value) -> (World, [String; 2]) {
-    let world = World::ready(test, Shape::default().without_northd(), &nodes, &nodes);
+    let world = World::ready(test, Topology::default().without_northd(), &nodes, &nodes);
     set_drain_spec(&world, drain);
 
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 9), (&b, 3)]);
-    bind(&world, "lr0-p0", &a);
+    bind_port(&world, "lr0-p0", &a);
     (world, [a, b])
 }
 
@@ -126,7 +129,7 @@ fn cordon_moves_traffic_and_back() {
 
     set_cordoned(&world, "cordon-a", true);
     wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     wait_for_reason(&world, "cordon-a", "Parked", "Parked");
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
 
@@ -137,18 +140,22 @@ fn cordon_moves_traffic_and_back() {
     assert!(world.job("evacuate", "cordon-a").is_none());
 
     set_cordoned(&world, "cordon-a", false);
-    until("the controller to wait for a healthy node", SOON, || {
-        let record = world.record("cordon-a").unwrap_or_default();
-        let message = record["message"].as_str().unwrap_or_default();
-        if message.contains("once the node has been healthy") {
-            Ok(())
-        } else {
-            Err(record.to_string())
-        }
-    });
+    poll_until(
+        "the controller to wait for a healthy node",
+        DEFAULT_TIMEOUT,
+        || {
+            let record = world.node_status("cordon-a").unwrap_or_default();
+            let message = record["message"].as_str().unwrap_or_default();
+            if message.contains("once the node has been healthy") {
+                Ok(())
+            } else {
+                Err(record.to_string())
+            }
+        },
+    );
     assert_eq!(priorities(&world, &a), [0]);
 
-    get_well(&mut world, "cordon-a");
+    make_healthy(&mut world, "cordon-a");
     wait_restored(&world, &a, &[9]);
     wait_for_phase(&world, "cordon-a", "Active");
 }
@@ -163,7 +170,7 @@ fn cordoned_successor_gets_no_ports() {
     set_cordoned(&world, "both-a", true);
     let message = wait_for_reason(&world, "both-a", "Parked", "PortsNotMovable");
     assert!(message.contains("lr0-p0"), "{message}");
-    world.wait_said(
+    world.wait_condition_message(
         "MaintenanceReady",
         "True",
         "MaintenanceDeferred",
@@ -174,31 +181,33 @@ fn cordoned_successor_gets_no_ports() {
 
     // The port moves as soon as its successor is available.
     set_cordoned(&world, "both-b", false);
-    get_well(&mut world, "both-b");
+    make_healthy(&mut world, "both-b");
     wait_lowered(&world, &a);
 }
 
 #[test]
 fn unpark_respects_rollout_order() {
     let nodes = ["unpark-a", "unpark-b"];
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("unpark-rollout", shape, &nodes, &["unpark-a"]);
     annotate(&world, "unpark-a", PARK_ANNOTATION, Some("true"));
     wait_for_phase(&world, "unpark-a", "Parked");
 
     // The rollout stalls on the other node, which never becomes healthy.
-    let (old_pod, new_pod) = standby(&world, "unpark-b", "ovs");
-    until_true("the grant", SOON, || world.is_granted("unpark-b"));
+    let (old_pod, new_pod) = add_surge_pods(&world, "unpark-b", "ovs");
+    poll_until_true("the grant", DEFAULT_TIMEOUT, || {
+        world.is_granted("unpark-b")
+    });
     set_ready(&world, &new_pod, true);
-    world.end_pod(&old_pod);
+    world.force_delete_pod(&old_pod);
 
-    let (running_pod, _) = standby(&world, "unpark-a", "ovs");
-    world.agent_is_well("unpark-a", &running_pod);
+    let (running_pod, _) = add_surge_pods(&world, "unpark-a", "ovs");
+    world.fake_healthy_agent("unpark-a", &running_pod);
     annotate(&world, "unpark-a", PARK_ANNOTATION, None);
     wait_for_phase(&world, "unpark-a", "Active");
 
     // The gateway is active again, but never got a rollout slot.
-    let versions = world.recorder.of(OVN_CHASSIS_NODE, "unpark-a");
+    let versions = world.recorder.object_history(OVN_CHASSIS_NODE, "unpark-a");
     assert!(!versions.is_empty());
     for version in versions {
         assert_eq!(version.object["spec"]["handover"], Value::Null);
@@ -216,13 +225,13 @@ fn only_annotation_parks_by_default() {
     assert_eq!(priorities(&world, &a), [9]);
 
     annotate(&world, "park-b", PARK_ANNOTATION, None);
-    get_well(&mut world, "park-b");
+    make_healthy(&mut world, "park-b");
     wait_for_phase(&world, "park-b", "Active");
 
     set_cordoned(&world, "park-a", false);
     annotate(&world, "park-a", PARK_ANNOTATION, Some("true"));
     wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     wait_for_reason(&world, "park-a", "Parked", "Parked");
 }
 
@@ -235,7 +244,7 @@ fn parked_gateway_can_be_drained() {
 
     annotate(&world, "node-a", PARK_ANNOTATION, Some("true"));
     wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     wait_for_reason(&world, "node-a", "Parked", "Parked");
 
     world.label("node-a", &[(GATEWAY_LABEL, None)]);
@@ -250,7 +259,12 @@ fn parked_gateway_can_be_drained() {
 #[test]
 fn force_drain_applies_once() {
     let node = "force-a";
-    let world = World::ready("force", Shape::default().without_northd(), &[node], &[node]);
+    let world = World::ready(
+        "force",
+        Topology::default().without_northd(),
+        &[node],
+        &[node],
+    );
     set_drain_spec(&world, json!({"lastGateway": "Hold"}));
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
@@ -260,7 +274,7 @@ fn force_drain_applies_once() {
 
     annotate(&world, node, FORCE_DRAIN_ANNOTATION, Some("true"));
     world.wait_evacuated(node);
-    until_true("the annotation to be removed", SOON, || {
+    poll_until_true("the annotation to be removed", DEFAULT_TIMEOUT, || {
         let object = world.kube.get(NODE, "", node).unwrap();
         object["metadata"]["annotations"][FORCE_DRAIN_ANNOTATION].is_null()
     });
@@ -270,8 +284,8 @@ fn force_drain_applies_once() {
 fn ports_are_grouped_by_successor() {
     let (world, [a, _]) = gateway_pair("ports", ["ports-a", "ports-b"], json!({}));
     world.seed_gateway_ports("lr1", 2, &[(&a, 9)]);
-    bind(&world, "lr1-p0", &a);
-    bind(&world, "lr1-p1", &a);
+    bind_port(&world, "lr1-p0", &a);
+    bind_port(&world, "lr1-p1", &a);
 
     let expected = json!([
         {"count": 2, "ports": ["lr1-p0", "lr1-p1"]},
@@ -283,7 +297,7 @@ fn ports_are_grouped_by_successor() {
 #[test]
 fn warns_about_disconnected_vms() {
     let node = "vms-a";
-    let mut world = World::ready("vms", Shape::default().without_northd(), &[node], &[]);
+    let mut world = World::ready("vms", Topology::default().without_northd(), &[node], &[]);
     world.node_mut(node).agent.as_mut().unwrap().kill();
     let status = json!({"workloads": 3});
     world
@@ -291,8 +305,8 @@ fn warns_about_disconnected_vms() {
         .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
 
     world.label(node, &[(CHASSIS_LABEL, None)]);
-    world.wait_forgotten(node);
-    until("the WorkloadsDisconnected event", SOON, || {
+    world.wait_removed(node);
+    poll_until("the WorkloadsDisconnected event", DEFAULT_TIMEOUT, || {
         let events = json!(world.events("WorkloadsDisconnected")).to_string();
         if events.contains("3 virtual machines") {
             Ok(())
@@ -329,8 +343,8 @@ fn drain_holds_if_successor_fails() {
     wait_for_reason(&world, "late-a", "MovingTraffic", "MovingTraffic");
 
     // The successor recovers.
-    world.kubelet_says(&pod, "True", json!({"running": {}}));
-    bind(&world, "lr0-p0", &b);
+    world.set_pod_status(&pod, "True", json!({"running": {}}));
+    bind_port(&world, "lr0-p0", &b);
     world.wait_evacuated("late-a");
 }
 
@@ -342,7 +356,7 @@ fn last_gateway_is_held_indefinitely() {
         world.label(node, &[(GATEWAY_LABEL, None)]);
     }
     wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     world.wait_evacuated("held-a");
     wait_for_reason(&world, "held-b", "Active", "LastGateway");
 
@@ -351,11 +365,15 @@ fn last_gateway_is_held_indefinitely() {
     world
         .kube
         .delete(OVN_CHASSIS_NODE, &world.namespace, "held-b");
-    until_true("the OVNChassisNode to be recreated", SOON, || {
-        world
-            .chassis_node("held-b")
-            .is_some_and(|object| object["metadata"]["uid"] != deleted["metadata"]["uid"])
-    });
+    poll_until_true(
+        "the OVNChassisNode to be recreated",
+        DEFAULT_TIMEOUT,
+        || {
+            world
+                .chassis_node("held-b")
+                .is_some_and(|object| object["metadata"]["uid"] != deleted["metadata"]["uid"])
+        },
+    );
     wait_for_reason(&world, "held-b", "Active", "LastGateway");
 
     // Neither does the time since the first drain.
@@ -374,9 +392,9 @@ fn held_drain_keeps_node_parked() {
     let (mut world, [a, b]) = gateway_pair("held-parked", ["node-a", "node-b"], drain);
     world.seed_gateway_ports("lr1", 1, &[(&a, 7)]);
     annotate(&world, "node-a", PARK_ANNOTATION, Some("true"));
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     wait_for_phase(&world, "node-a", "Parked");
-    get_well(&mut world, "node-a");
+    make_healthy(&mut world, "node-a");
     let before = priorities(&world, &a);
 
     world.label("node-a", &[(GATEWAY_LABEL, None)]);
@@ -393,18 +411,18 @@ fn delete_during_outage(nodes: [&str; 2], flags: &[&str]) -> (World, String) {
     wait_lowered(&world, &a);
 
     world.controllers[0].kill();
-    world.central.northbound.set_lines(ProxyMode::Cut);
+    world.central.northbound.set_proxy_mode(ProxyMode::Cut);
     world
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
     world.start_controller(flags, &[]);
-    end_lease(&world);
+    delete_lease(&world);
     (world, a)
 }
 
 #[track_caller]
 fn wait_for_chassis_deletion(world: &World) {
-    until_true("the OVNChassis to be deleted", SOON, || {
+    poll_until_true("the OVNChassis to be deleted", DEFAULT_TIMEOUT, || {
         world.chassis_object().is_null()
     });
 }
@@ -412,14 +430,14 @@ fn wait_for_chassis_deletion(world: &World) {
 #[test]
 fn deletion_waits_to_restore_priority() {
     let (world, id) = delete_during_outage(["restored-a", "restored-b"], &[]);
-    world.wait_said(
+    world.wait_condition_message(
         "MaintenanceReady",
         "True",
         "MaintenanceDeferred",
         &["restored-a", "waiting for the Northbound"],
     );
 
-    world.central.northbound.set_lines(ProxyMode::Open);
+    world.central.northbound.set_proxy_mode(ProxyMode::Open);
     wait_for_chassis_deletion(&world);
     assert_eq!(priorities(&world, &id), [9]);
 }

@@ -2,10 +2,10 @@
 //!
 //! The databases are dumped and compared with OVN's own tools.
 use serde_json::{Value, json};
-use test_support::central::{Central, Shape};
-use test_support::scratch::Folder;
-use test_support::until;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::central::{Central, Topology};
+use test_support::poll_until;
+use test_support::scratch::ScratchDir;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 /// A column that holds the name of a chassis.
 struct NameColumn {
@@ -202,7 +202,7 @@ fn removal_deletes_only_own_rows() {
     let nodes = ["contents-a.example", "contents-b"];
     let leaving = nodes[0];
     // Without ovn-northd, only our controller and ovn-controller write to the databases.
-    let shape = Shape::raft().with_relay().without_northd();
+    let shape = Topology::raft().with_relay().without_northd();
     let mut world = World::ready("contents", shape, &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     let relay_port = world.central.relay.as_ref().unwrap().proxy.port;
@@ -217,7 +217,7 @@ fn removal_deletes_only_own_rows() {
     seed_foreign_chassis(&world.central, leaving);
     seed_northbound(&world.central, &a, &b);
     let pods = ["ovs", "ovn-controller"].map(|component| world.add_daemon_pod(leaving, component));
-    until("both chassis to register", SOON, || {
+    poll_until("both chassis to register", DEFAULT_TIMEOUT, || {
         let names = world.central.southbound_names("chassis_private");
         if names.contains(&a) && names.contains(&b) {
             Ok(())
@@ -234,14 +234,14 @@ fn removal_deletes_only_own_rows() {
     assert!(!world.central.gateway_rows().contains(&a));
 
     world.label(leaving, &[(CHASSIS_LABEL, None)]);
-    until("the owner label to be removed", SOON, || {
+    poll_until("the owner label to be removed", DEFAULT_TIMEOUT, || {
         world.owner_label(leaving).map_or(Ok(()), Err)
     });
     world.node_mut(leaving).stop_ovn_controller();
     for pod in &pods {
-        world.end_pod(pod);
+        world.force_delete_pod(pod);
     }
-    world.wait_forgotten(leaving);
+    world.wait_removed(leaving);
     assert_eq!(dump_southbound(&world.central), southbound);
     assert_eq!(dump_northbound(&world.central), northbound);
 }
@@ -249,8 +249,8 @@ fn removal_deletes_only_own_rows() {
 /// Validates [`without_chassis`] by removing a chassis with ovn-nbctl and ovn-sbctl.
 #[test]
 fn expected_dump_matches_ovn_tools() {
-    let directory = Folder::new("contents-tools");
-    let central = Central::start(Shape::default().without_northd(), directory.path());
+    let directory = ScratchDir::new("contents-tools");
+    let central = Central::start(Topology::default().without_northd(), directory.path());
     central.sbctl(&["chassis-add", "a", "geneve", "192.0.2.8"]);
     central.sbctl(&["create", "chassis_private", "name=a"]);
     seed_foreign_chassis(&central, "a");

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_support::central::Shape;
-use test_support::control_plane::foreign_crd;
+use test_support::central::Topology;
+use test_support::control_plane::schemaless_crd;
 use test_support::daemon::run;
 use test_support::kube_api::{CRD, DAEMON_SET, OVN_CHASSIS, POD};
 use test_support::world::World;
 use test_support::{binaries, repository_root, runtime};
 
-use crate::gateways::bind;
-use crate::scale::agents;
+use crate::gateways::bind_port;
+use crate::scale::simulate_agents;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
@@ -70,8 +70,7 @@ const REPLACEMENTS: [(&str, &str); 4] = [
 const SYSTEM_BINARIES: [&str; 5] = ["chmod", "cut", "ln", "ovn-sbctl", "sha256sum"];
 
 /// Returns the contents of the page's fenced code blocks in `language`.
-#[deprecated(note = "read_code_blocks")]
-pub fn blocks(page: &str, language: &str) -> Vec<String> {
+pub fn read_code_blocks(page: &str, language: &str) -> Vec<String> {
     let markdown = std::fs::read_to_string(repository_root().join(page)).unwrap();
     markdown
         .split(&format!("```{language}\n"))
@@ -84,7 +83,7 @@ pub fn blocks(page: &str, language: &str) -> Vec<String> {
 pub fn prepare_home(world: &World) {
     use std::os::unix::fs::symlink;
 
-    let bin = world.folder.join(".local/bin");
+    let bin = world.dir.join(".local/bin");
     std::fs::create_dir_all(&bin).unwrap();
     symlink(binaries::ovn_chassis(), bin.join("ovn-chassis")).unwrap();
     for name in ["kubectl", "helm"] {
@@ -96,20 +95,19 @@ pub fn prepare_home(world: &World) {
 
     let sources = ["chart", "manifests"].map(|directory| repository_root().join(directory));
     let mut copy = Command::new("cp");
-    copy.arg("-r").args(sources).arg(world.folder.path());
+    copy.arg("-r").args(sources).arg(world.dir.path());
     run(&mut copy, COPY_TIMEOUT).unwrap();
 }
 
 /// Runs `script` in the home directory from [`prepare_home`] and returns its output.
-#[deprecated(note = "run_script")]
-pub fn shell(world: &World, script: &str) -> Result<String, String> {
+pub fn run_script(world: &World, script: &str) -> Result<String, String> {
     let mut command = Command::new("/bin/bash");
     command
         .args(["-e", "-o", "pipefail", "-c", script])
-        .current_dir(world.folder.path())
-        .env("HOME", world.folder.path())
-        .env("PATH", world.folder.join(".local/bin"))
-        .env("KUBECONFIG", &world.lane.admin_kubeconfig)
+        .current_dir(world.dir.path())
+        .env("HOME", world.dir.path())
+        .env("PATH", world.dir.join(".local/bin"))
+        .env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
         .env("OVN_SB_DB", world.central.southbound.sockets());
     run(&mut command, SCRIPT_TIMEOUT)
 }
@@ -138,7 +136,7 @@ fn simulate_nodes(world: &World, nodes: &[&str], ports: &[&str], stop: &AtomicBo
         for (port, bound_to) in ports.iter().zip(&mut bindings) {
             let preferred = preferred_chassis(world, port);
             if !preferred.is_empty() && preferred != *bound_to {
-                bind(world, port, &preferred);
+                bind_port(world, port, &preferred);
                 *bound_to = preferred;
             }
         }
@@ -162,7 +160,7 @@ fn preferred_chassis(world: &World, port: &str) -> String {
 fn sync_pod(world: &World, node: &str, pod: Option<String>) -> Option<String> {
     if world.owner_label(node).is_none() {
         if let Some(pod) = pod {
-            world.end_pod(&pod);
+            world.force_delete_pod(&pod);
         }
         return None;
     }
@@ -216,8 +214,8 @@ fn run_pages(world: &World, placeholders: &[(&str, &str)]) -> String {
     let mut outputs = Vec::new();
     let mut errors = Vec::new();
     for page in PAGES {
-        for block in blocks(page, "sh") {
-            match shell(world, &adapt_block(&block, placeholders)) {
+        for block in read_code_blocks(page, "sh") {
+            match run_script(world, &adapt_block(&block, placeholders)) {
                 Ok(output) => outputs.push(output),
                 Err(error) => errors.push(format!("{page}: {error}")),
             }
@@ -230,28 +228,28 @@ fn run_pages(world: &World, placeholders: &[(&str, &str)]) -> String {
 #[track_caller]
 fn kubectl(world: &World, arguments: &str) -> String {
     let arguments: Vec<_> = arguments.split(' ').collect();
-    world.lane.kubectl(&arguments).unwrap()
+    world.control_plane.kubectl(&arguments).unwrap()
 }
 
 #[test]
 fn commands_run_in_order() {
-    let mut world = World::as_in_the_guide(Shape::default().without_northd());
+    let mut world = World::with_guide_names(Topology::default().without_northd());
     // Helm takes ownership of our objects, so no other test can reuse this API server.
-    world.lane.is_spent = true;
+    world.control_plane.discard_on_drop = true;
     prepare_home(&world);
-    let overlay = world.folder.join("overlay");
+    let overlay = world.dir.join("overlay");
     std::fs::create_dir(&overlay).unwrap();
-    let kustomization = &blocks("docs/install.md", "yaml")[0];
+    let kustomization = &read_code_blocks("docs/install.md", "yaml")[0];
     std::fs::write(overlay.join("kustomization.yaml"), kustomization).unwrap();
     for kind in ["PodMonitor", "PrometheusRule"] {
-        let crd = foreign_crd("monitoring.coreos.com", "v1", kind);
+        let crd = schemaless_crd("monitoring.coreos.com", "v1", kind);
         world.kube.create(CRD, "", crd);
     }
     world.create_node_object("node-a", false, false);
     world.create_node_object("node-b", true, false);
     world.central.seed_chassis(&["leftover"]);
     world.start_controller(&[], &[]);
-    let agent_task = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
+    let agent_task = runtime().spawn(simulate_agents(world.kube.clone(), world.namespace.clone()));
 
     let job = world.job_name("chassis-del", "node-a");
     let placeholders = [
@@ -302,7 +300,9 @@ fn commands_run_in_order() {
 
 #[test]
 fn exceptions_are_still_needed() {
-    let commands = PAGES.map(|page| blocks(page, "sh").concat()).concat();
+    let commands = PAGES
+        .map(|page| read_code_blocks(page, "sh").concat())
+        .concat();
     for prefix in SKIPPED_PREFIXES {
         assert!(
             commands.lines().any(|line| line.starts_with(prefix)),
@@ -331,7 +331,7 @@ fn every_page_is_tested() {
         }
 
         // The remaining pages are for developers and may only call make.
-        for block in blocks(&page, "sh") {
+        for block in read_code_blocks(&page, "sh") {
             assert!(
                 block.lines().all(|line| line.contains("make ")),
                 "no test runs the commands of {page}"
@@ -342,14 +342,14 @@ fn every_page_is_tested() {
 
 #[test]
 fn spec_snippets_are_valid() {
-    let world = World::as_in_the_guide(Shape::default().without_northd());
+    let world = World::with_guide_names(Topology::default().without_northd());
     world.create_chassis(json!({}));
     let path = OVN_CHASSIS.path(&world.namespace, &world.chassis);
     let url = format!("{path}?dryRun=All&fieldValidation=Strict");
 
     let snippets: Vec<_> = ["docs/settings.md", "docs/security.md"]
         .into_iter()
-        .flat_map(|page| blocks(page, "yaml"))
+        .flat_map(|page| read_code_blocks(page, "yaml"))
         .filter(|block| block.starts_with("spec:"))
         .collect();
     assert!(snippets.len() > 4, "{snippets:?}");

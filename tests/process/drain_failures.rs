@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{self, JOB, POD};
 use test_support::proxy::ProxyMode;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use crate::history;
 
@@ -24,7 +24,7 @@ fn start_gateways(
     deadline_seconds: &str,
     environment: &[(&str, &str)],
 ) -> World {
-    let mut world = World::new(test, Shape::default().without_northd());
+    let mut world = World::new(test, Topology::default().without_northd());
     // Some tests drain several nodes within an hour, each the last gateway of its ports.
     world.create_chassis(json!({"drain": {"lastGateway": "Proceed"}}));
     for node in nodes {
@@ -55,7 +55,7 @@ fn wait_for_log_pod(world: &World, job: &Value) -> Value {
         .collect();
     let selector = requirements.join(",");
 
-    until("the pod that logs the failure", SOON, || {
+    poll_until("the pod that logs the failure", DEFAULT_TIMEOUT, || {
         let pods = world.kube.list(POD, &world.namespace, &selector);
         pods.into_iter().next().ok_or("no pod matches the selector")
     })
@@ -90,11 +90,11 @@ fn assert_failure_reported(world: &World, node: &str, job: &Value) {
     );
     assert!(message.contains(node), "{message}");
     world.wait_condition("Ready", "False", "");
-    until_true("the warning event", SOON, || {
+    poll_until_true("the warning event", DEFAULT_TIMEOUT, || {
         !world.events("ChassisMaintenanceJobFailed").is_empty()
     });
 
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["gatewayEvacuated"].is_null(), "{record}");
     assert_eq!(record["reason"], "JobFailed", "{record}");
@@ -113,15 +113,15 @@ fn drain_during_northbound_outage(outage: ProxyMode) {
     world.seed_gateway_ports("lr0", 3, &[(&id, 1)]);
     let connections = world.connections("OVN_Northbound");
 
-    world.central.northbound.set_lines(outage);
+    world.central.northbound.set_proxy_mode(outage);
     world.label(node, &[(GATEWAY_LABEL, None)]);
     let failed_job = world.wait_job("evacuate", node, "Failed");
     assert_failure_reported(&world, node, &failed_job);
 
     // Cut the connections first, so that a transaction buffered in a stalled one is discarded.
-    world.central.northbound.set_lines(ProxyMode::Cut);
+    world.central.northbound.set_proxy_mode(ProxyMode::Cut);
     std::thread::sleep(PROXY_CLOSE_DELAY);
-    world.central.northbound.set_lines(ProxyMode::Open);
+    world.central.northbound.set_proxy_mode(ProxyMode::Open);
     world.wait_connected("OVN_Northbound", connections);
 
     // The drain is not retried until the user deletes the Job.
@@ -139,7 +139,7 @@ fn drain_during_northbound_outage(outage: ProxyMode) {
     world.wait_evacuated(node);
     assert!(world.central.gateway_rows().is_empty());
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -160,13 +160,13 @@ fn next_leader_finishes_overdue_job() {
     let id = world.recorded_system_id(node);
     world.seed_gateway_ports("lr0", 3, &[(&id, 1)]);
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    until_true("the leader to crash", SOON, || {
+    poll_until_true("the leader to crash", DEFAULT_TIMEOUT, || {
         !world.controllers[0].is_running()
     });
 
     let start_time = world.job("evacuate", node).unwrap()["status"]["startTime"].take();
     let started: Timestamp = start_time.as_str().unwrap().parse().unwrap();
-    until_true("the Job's deadline to pass", SOON, || {
+    poll_until_true("the Job's deadline to pass", DEFAULT_TIMEOUT, || {
         Timestamp::now().duration_since(started).as_secs() > 4
     });
 
@@ -178,7 +178,7 @@ fn next_leader_finishes_overdue_job() {
     );
     world.wait_evacuated(node);
     assert!(world.central.gateway_rows().is_empty());
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn unreachable_southbound_fails_job() {
     world.wait_evacuated(node);
     let connections = world.connections("OVN_Southbound");
 
-    world.central.southbound.set_lines(ProxyMode::Cut);
+    world.central.southbound.set_proxy_mode(ProxyMode::Cut);
     world.label(node, &[(CHASSIS_LABEL, None)]);
     world.wait_job("chassis-del", node, "Failed");
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
@@ -199,12 +199,12 @@ fn unreachable_southbound_fails_job() {
     assert!(message.contains("chassis-del"), "{message}");
     assert_eq!(world.recorded_system_id(node), id);
 
-    world.central.southbound.set_lines(ProxyMode::Open);
+    world.central.southbound.set_proxy_mode(ProxyMode::Open);
     world.wait_connected("OVN_Southbound", connections);
     delete_job(&world, "chassis-del", node);
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     assert!(world.central.chassis_names().is_empty());
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn job_deleted_mid_reconcile_is_retried() {
     let world = start_gateways("retry", &[node], "1", &[]);
     let id = world.recorded_system_id(node);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    world.central.northbound.set_lines(ProxyMode::Cut);
+    world.central.northbound.set_proxy_mode(ProxyMode::Cut);
     world.label(node, &[(GATEWAY_LABEL, None)]);
 
     let world = &world;
@@ -233,14 +233,14 @@ fn job_deleted_mid_reconcile_is_retried() {
         for _ in 0..5 {
             let failed = world.wait_job("evacuate", node, "Failed");
             delete_job(world, "evacuate", node);
-            until_true("a new Job", SOON, || {
+            poll_until_true("a new Job", DEFAULT_TIMEOUT, || {
                 world
                     .job("evacuate", node)
                     .is_some_and(|job| job["metadata"]["uid"] != failed["metadata"]["uid"])
             });
         }
     });
-    history::assert_holds(world);
+    history::assert_invariants(world);
 }
 
 fn drain(world: &World, node: &str) {
@@ -250,7 +250,7 @@ fn drain(world: &World, node: &str) {
 
 #[track_caller]
 fn assert_not_evacuated(world: &World, node: &str) {
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert!(record["gatewayEvacuated"].is_null(), "{record}");
 }
 
@@ -282,7 +282,7 @@ fn failed_job_blocks_no_other_drain() {
     world.node_mut(stuck).agent.as_ref().unwrap().resume();
     delete_job(&world, "apply", stuck);
     world.wait_evacuated(stuck);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn down_node_blocks_no_other_drain() {
     world.node_mut(down).agent.as_mut().unwrap().kill();
     world.node_mut(down).database.kill();
     world.label(down, &[(GATEWAY_LABEL, None)]);
-    until_true("the first drain to start", SOON, || {
+    poll_until_true("the first drain to start", DEFAULT_TIMEOUT, || {
         world.job("apply", down).is_some()
     });
 

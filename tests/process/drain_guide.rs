@@ -3,10 +3,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::daemon::run;
-use test_support::world::{SOON, World, hash8};
-use test_support::{binaries, until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, World, hash8};
+use test_support::{binaries, poll_until, poll_until_true};
 
 use crate::gateways::has_gateway_flag;
 
@@ -85,8 +85,8 @@ fn run_step(world: &World, script: &str) -> String {
     command
         .args(["-e", "-o", "pipefail", "-c", script])
         .env("PATH", path)
-        .env("HOME", world.folder.path())
-        .env("KUBECONFIG", &world.lane.admin_kubeconfig)
+        .env("HOME", world.dir.path())
+        .env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
         .env("NODE", NODE)
         .env("HASH", hash8(NODE));
     run(&mut command, SCRIPT_TIMEOUT).unwrap_or_else(|error| panic!("{error}"))
@@ -100,7 +100,7 @@ fn assert_last_line(world: &World, script: &str, expected: &str) {
 
 /// Starts a world with the guide's names and one gateway. Returns it with the node's system ID.
 fn guide_world(controller_arguments: &[&str]) -> (World, String) {
-    let mut world = World::as_in_the_guide(Shape::default());
+    let mut world = World::with_guide_names(Topology::default());
     world.create_chassis(json!({}));
     world.add_node(NODE, true, true);
     world.start_controller(controller_arguments, &[]);
@@ -119,7 +119,7 @@ fn follow_guide(other_gateways: &[(&str, u32)]) {
     world.seed_ha_group("lr0", "group0", &gateways);
     let node = world.nodes.get_mut(NODE).unwrap();
     node.start_ovn_controller(&world.central);
-    until_true("the chassis to register", SOON, || {
+    poll_until_true("the chassis to register", DEFAULT_TIMEOUT, || {
         world.central.chassis_names() == [id.as_str()]
     });
     let pods = ["ovs", "ovn-controller"].map(|component| world.add_daemon_pod(NODE, component));
@@ -135,14 +135,18 @@ fn follow_guide(other_gateways: &[(&str, u32)]) {
     assert!(!has_gateway_flag(&world, NODE));
 
     run_step(&world, REMOVE_CHASSIS_LABEL);
-    let entry = until("the ConfigMap to mark the node as leaving", SOON, || {
-        let entry = run_step(&world, SHOW_CONFIG_MAP_ENTRY);
-        if entry.trim_end().ends_with("LEAVING=true]") {
-            Ok(entry)
-        } else {
-            Err(entry)
-        }
-    });
+    let entry = poll_until(
+        "the ConfigMap to mark the node as leaving",
+        DEFAULT_TIMEOUT,
+        || {
+            let entry = run_step(&world, SHOW_CONFIG_MAP_ENTRY);
+            if entry.trim_end().ends_with("LEAVING=true]") {
+                Ok(entry)
+            } else {
+                Err(entry)
+            }
+        },
+    );
     assert!(entry.contains(&format!("SYSTEM_ID={id}")), "{entry}");
     assert_eq!(
         world.central.chassis_names(),
@@ -151,12 +155,12 @@ fn follow_guide(other_gateways: &[(&str, u32)]) {
     );
 
     // Act as the kubelet: without the owner label, the daemons stop and the pods terminate.
-    until("the owner label to be removed", SOON, || {
+    poll_until("the owner label to be removed", DEFAULT_TIMEOUT, || {
         world.owner_label(NODE).map_or(Ok(()), Err)
     });
     world.node_mut(NODE).stop_ovn_controller();
     for pod in &pods {
-        world.end_pod(pod);
+        world.force_delete_pod(pod);
     }
 
     assert_last_line(&world, WAIT_FOR_DEREGISTRATION, "[ 0]");
@@ -185,7 +189,7 @@ fn retries_a_failed_job() {
 
     world.central.northbound.members[0].daemon.pause();
     run_step(&world, WAIT_FOR_FAILURE);
-    until("an event that names the Job", SOON, || {
+    poll_until("an event that names the Job", DEFAULT_TIMEOUT, || {
         let events = run_step(&world, SHOW_EVENTS);
         if events.contains(&job) {
             Ok(())

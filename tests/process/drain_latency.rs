@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::OVN_CHASSIS;
 use test_support::repository_root;
-use test_support::world::{GATEWAY_LABEL, World, record_in};
+use test_support::world::{GATEWAY_LABEL, World, find_node_status};
 
 const NAME: &str = "label-to-evacuated";
 const NODE: &str = "bench-a";
@@ -23,7 +23,7 @@ fn label_to_evacuated() {
         Ok(value) => value.parse().unwrap_or(DEFAULT_DRAINS),
         Err(_) => DEFAULT_DRAINS,
     };
-    let world = World::ready("bench", Shape::raft().without_northd(), &[NODE], &[NODE]);
+    let world = World::ready("bench", Topology::raft().without_northd(), &[NODE], &[NODE]);
     let id = world.recorded_system_id(NODE);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", PORTS, &[(&id, 2), ("foreign", 1)]);
@@ -57,7 +57,7 @@ fn measure_drain(world: &World) -> Duration {
 }
 
 fn is_evacuated(chassis: &Value) -> bool {
-    record_in(chassis, NODE).is_some_and(|record| record["gatewayEvacuated"] == true)
+    find_node_status(chassis, NODE).is_some_and(|record| record["gatewayEvacuated"] == true)
 }
 
 /// Makes the node a gateway of all ports again.

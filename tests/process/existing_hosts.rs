@@ -1,9 +1,9 @@
 //! Nodes that already had OVS settings when they were labeled, and the choice of tunnel address.
 use serde_json::{Value, json};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{self, NODE, OVN_CHASSIS_NODE};
-use test_support::until;
-use test_support::world::{SOON, World};
+use test_support::poll_until;
+use test_support::world::{DEFAULT_TIMEOUT, World};
 
 use crate::gateways::patch_spec;
 
@@ -11,7 +11,7 @@ const OVERWRITE_ANNOTATION: &str = "ovn.openstack.c5c3.io/overwrite-settings";
 
 /// Starts a world with one node whose Open_vSwitch table already has `external_ids`.
 fn world_with_existing_host(test: &str, node: &str, external_ids: &[&str], spec: Value) -> World {
-    let mut world = World::new(test, Shape::default().without_northd());
+    let mut world = World::new(test, Topology::default().without_northd());
     world.create_chassis(spec);
     world.add_node(node, true, false);
     for pair in external_ids {
@@ -28,14 +28,14 @@ fn world_with_existing_host(test: &str, node: &str, external_ids: &[&str], spec:
 /// Returns the node's `Applied` condition as `type=status/reason: message`.
 fn applied_condition(world: &World, node: &str) -> String {
     let chassis_node = world.chassis_node(node).unwrap_or_default();
-    kube_api::show_condition(&chassis_node, "Applied")
+    kube_api::format_condition(&chassis_node, "Applied")
 }
 
 #[track_caller]
 fn wait_for_applied_condition(world: &World, node: &str, fragments: &[&str]) {
-    until(
+    poll_until(
         &format!("an Applied condition with {fragments:?}"),
-        SOON,
+        DEFAULT_TIMEOUT,
         || {
             let condition = applied_condition(world, node);
             if fragments
@@ -53,14 +53,18 @@ fn wait_for_applied_condition(world: &World, node: &str, fragments: &[&str]) {
 /// Waits until `external_ids:{key}` in the node's Open_vSwitch table is `expected`.
 #[track_caller]
 pub fn wait_external_id(world: &World, node: &str, key: &str, expected: &str) {
-    until(&format!("{key} of {node} to be {expected:?}"), SOON, || {
-        let actual = world.node(node).external_id(key);
-        if actual == expected {
-            Ok(())
-        } else {
-            Err(actual)
-        }
-    });
+    poll_until(
+        &format!("{key} of {node} to be {expected:?}"),
+        DEFAULT_TIMEOUT,
+        || {
+            let actual = world.node(node).external_id(key);
+            if actual == expected {
+                Ok(())
+            } else {
+                Err(actual)
+            }
+        },
+    );
 }
 
 fn annotate_overwrite(world: &World, node: &str, value: Option<&str>) {
@@ -101,7 +105,7 @@ fn overwriting_needs_annotation() {
     // The administrator copies the bridge mapping into the spec.
     let mapping = json!({"physicalNetwork": "physnet9", "bridge": "br-nine"});
     patch_spec(&world, json!({"bridgeMappings": [mapping]}));
-    until("only the tunnel address to differ", SOON, || {
+    poll_until("only the tunnel address to differ", DEFAULT_TIMEOUT, || {
         let condition = applied_condition(&world, node);
         if condition.contains("10.20.0.12") && !condition.contains("br-nine") {
             Ok(())
@@ -179,7 +183,12 @@ fn condition(type_: &str, reason: &str, message: &str) -> Value {
 #[test]
 fn oversized_status_is_rejected() {
     let node = "oversized-a";
-    let world = World::ready("oversized", Shape::default().without_northd(), &[node], &[]);
+    let world = World::ready(
+        "oversized",
+        Topology::default().without_northd(),
+        &[node],
+        &[],
+    );
     let long = "x".repeat(400_000);
     let many: Vec<_> = (0..5000)
         .map(|index| condition(&format!("T{index}"), "R", ""))

@@ -1,9 +1,9 @@
 //! A DaemonSet of another operator that has one of our names is reported and left untouched.
 use serde_json::{Value, json};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::DAEMON_SET;
-use test_support::world::{SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::{poll_until, poll_until_true};
 
 /// Returns the DaemonSet, or null if it does not exist.
 fn fetch_daemon_set(world: &World, name: &str) -> Value {
@@ -41,7 +41,7 @@ fn create_foreign_daemon_set(world: &World, name: &str, chassis: &Value) -> Valu
 #[test]
 fn is_reported_until_deleted() {
     let node = "name-taken-a";
-    let mut world = World::new("name-taken", Shape::default().without_northd());
+    let mut world = World::new("name-taken", Topology::default().without_northd());
     let chassis = world.create_chassis(json!({}));
     let name = format!("{}-ovs", world.chassis);
     let foreign = create_foreign_daemon_set(&world, &name, &chassis);
@@ -56,7 +56,7 @@ fn is_reported_until_deleted() {
     // Everything else is still reconciled.
     world.start_agent(node);
     world.wait_applied(node);
-    until_true("the ovn-controller DaemonSet", SOON, || {
+    poll_until_true("the ovn-controller DaemonSet", DEFAULT_TIMEOUT, || {
         let daemon_set = fetch_daemon_set(&world, &format!("{}-ovn-controller", world.chassis));
         daemon_set["spec"]["updateStrategy"]["rollingUpdate"].is_object()
     });
@@ -67,7 +67,7 @@ fn is_reported_until_deleted() {
 
     world.kube.delete(DAEMON_SET, &world.namespace, &name);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
-    until("our own DaemonSet", SOON, || {
+    poll_until("our own DaemonSet", DEFAULT_TIMEOUT, || {
         let selector = fetch_daemon_set(&world, &name)["spec"]["selector"].take();
         if selector["matchLabels"]["app.kubernetes.io/name"] == "ovn-chassis" {
             Ok(())

@@ -3,10 +3,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{self, EVENT, OVN_CHASSIS};
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use crate::history;
 
@@ -16,7 +16,7 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 /// Starts a world whose only node is a gateway. Returns it with the node's system ID.
 pub fn single_gateway(test: &str, node: &str) -> (World, String) {
-    let world = World::ready(test, Shape::default().without_northd(), &[node], &[node]);
+    let world = World::ready(test, Topology::default().without_northd(), &[node], &[node]);
     let id = world.recorded_system_id(node);
     (world, id)
 }
@@ -38,35 +38,44 @@ pub fn has_gateway_flag(world: &World, node: &str) -> bool {
 /// Waits for an event or a drain status of `node` that contains all `fragments`, and returns it.
 #[track_caller]
 pub fn wait_for_message(world: &World, node: &str, fragments: &[&str]) -> String {
-    until(&format!("a message with {fragments:?}"), SOON, || {
-        let events = world.kube.list(EVENT, &world.namespace, "");
-        let mut messages: Vec<String> = events
-            .iter()
-            .filter_map(|event| event["message"].as_str())
-            .map(str::to_owned)
-            .collect();
-        messages.push(world.record(node).unwrap_or_default()["message"].to_string());
-        messages.push(world.chassis_node(node).unwrap_or_default()["status"]["drain"].to_string());
+    poll_until(
+        &format!("a message with {fragments:?}"),
+        DEFAULT_TIMEOUT,
+        || {
+            let events = world.kube.list(EVENT, &world.namespace, "");
+            let mut messages: Vec<String> = events
+                .iter()
+                .filter_map(|event| event["message"].as_str())
+                .map(str::to_owned)
+                .collect();
+            messages.push(world.node_status(node).unwrap_or_default()["message"].to_string());
+            messages
+                .push(world.chassis_node(node).unwrap_or_default()["status"]["drain"].to_string());
 
-        messages
-            .iter()
-            .find(|message| fragments.iter().all(|fragment| message.contains(fragment)))
-            .cloned()
-            .ok_or_else(|| messages.join(" | "))
-    })
+            messages
+                .iter()
+                .find(|message| fragments.iter().all(|fragment| message.contains(fragment)))
+                .cloned()
+                .ok_or_else(|| messages.join(" | "))
+        },
+    )
 }
 
 /// Waits until the drain status of `node` reports `count` remaining bindings.
 #[track_caller]
 pub fn wait_for_bindings(world: &World, node: &str, count: i64) {
-    until(&format!("{count} remaining bindings"), SOON, || {
-        let record = world.record(node).unwrap_or_default();
-        if record["remainingBindings"] == count {
-            Ok(())
-        } else {
-            Err(record)
-        }
-    });
+    poll_until(
+        &format!("{count} remaining bindings"),
+        DEFAULT_TIMEOUT,
+        || {
+            let record = world.node_status(node).unwrap_or_default();
+            if record["remainingBindings"] == count {
+                Ok(())
+            } else {
+                Err(record)
+            }
+        },
+    );
 }
 
 /// Returns the UUID of the Southbound row that matches `condition`, if there is one.
@@ -85,8 +94,7 @@ pub fn find_southbound_row(world: &World, table: &str, condition: &str) -> Optio
 /// Binds the `chassisredirect` port of `port` to `chassis`, as ovn-controller would.
 ///
 /// Creates the Port_Binding row if necessary, as ovn-northd would.
-#[deprecated(note = "bind_port")]
-pub fn bind(world: &World, port: &str, chassis: &str) {
+pub fn bind_port(world: &World, port: &str, chassis: &str) {
     let chassis_uuid = find_southbound_row(world, "chassis", &format!("name={chassis}"));
     let chassis_column = format!("chassis={}", chassis_uuid.unwrap_or_default());
     let port_column = format!("logical_port=cr-{port}");
@@ -160,7 +168,7 @@ fn last_gateway_names_its_ports() {
         !message.contains("lr1-p0"),
         "lr1-p0 has another gateway: {message}"
     );
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -175,7 +183,7 @@ fn hold_waits_for_another_gateway() {
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
     wait_for_message(&world, node, &["lr0-p0"]);
 
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert_eq!(record["reason"], "LastGateway", "{record}");
     assert_eq!(record["gateway"], true, "{record}");
     assert_eq!(world.central.gateway_rows().len(), 2);
@@ -193,7 +201,7 @@ fn hold_waits_for_another_gateway() {
     }
     world.wait_evacuated(node);
     assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -210,7 +218,7 @@ fn relabeling_cancels_hold() {
     world.wait_gateway(node);
 
     assert_eq!(world.central.gateway_rows(), [id]);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -219,30 +227,30 @@ fn drain_waits_for_binding_to_move() {
     let (world, id) = single_gateway("binding", node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("foreign", 1)]);
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    until_true("the drain to start", SOON, || {
+    poll_until_true("the drain to start", DEFAULT_TIMEOUT, || {
         world.job("evacuate", node).is_some()
     });
     wait_for_bindings(&world, node, 1);
     std::thread::sleep(OBSERVATION_PERIOD);
 
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["gatewayEvacuated"].is_null(), "{record}");
     assert_eq!(record["remainingBindings"], 1, "{record}");
 
-    bind(&world, "lr0-p0", "foreign");
+    bind_port(&world, "lr0-p0", "foreign");
     world.wait_evacuated(node);
     assert_eq!(world.central.gateway_rows(), ["foreign"]);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
 fn failed_job_names_stuck_binding() {
     let node = "stuck-a";
-    let mut world = World::new("stuck", Shape::default().without_northd());
+    let mut world = World::new("stuck", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, true);
     world.start_controller(&["--job-deadline-seconds", "3"], &[]);
@@ -251,7 +259,7 @@ fn failed_job_names_stuck_binding() {
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("foreign", 1)]);
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     let job = world.wait_job("evacuate", node, "Failed");
@@ -269,7 +277,7 @@ fn failed_job_names_stuck_binding() {
 #[test]
 fn gateway_without_physnet_does_not_count() {
     let node = "physnet-a";
-    let mut world = World::new("physnet", Shape::default().without_northd());
+    let mut world = World::new("physnet", Topology::default().without_northd());
     world.create_chassis(json!({
         "bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}],
         "drain": {"lastGateway": "Hold"},
@@ -293,12 +301,12 @@ fn gateway_without_physnet_does_not_count() {
     patch_spec(&world, json!({"drain": {"lastGateway": "Proceed"}}));
     world.wait_evacuated(node);
     assert_eq!(world.central.gateway_rows(), ["unmapped"]);
-    let message = world.record(node).unwrap()["message"].to_string();
+    let message = world.node_status(node).unwrap()["message"].to_string();
     assert!(
         message.contains("1 port without a working gateway now: lr0-p0"),
         "{message}"
     );
-    until("the drain status to list the port", SOON, || {
+    poll_until("the drain status to list the port", DEFAULT_TIMEOUT, || {
         let drain = world.chassis_node(node).unwrap_or_default()["status"]["drain"].take();
         if drain["reason"] == "NorthboundConfirmed" && drain["ports"] == json!(["lr0-p0"]) {
             Ok(())
@@ -314,14 +322,14 @@ fn status_counts_remaining_bindings() {
     let (world, id) = single_gateway("count", node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2), ("foreign", 1)]);
-    bind(&world, "lr0-p0", &id);
-    bind(&world, "lr0-p1", &id);
+    bind_port(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p1", &id);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_for_bindings(&world, node, 2);
-    bind(&world, "lr0-p0", "foreign");
+    bind_port(&world, "lr0-p0", "foreign");
     wait_for_bindings(&world, node, 1);
-    bind(&world, "lr0-p1", "foreign");
+    bind_port(&world, "lr0-p1", "foreign");
     wait_for_bindings(&world, node, 0);
     world.wait_evacuated(node);
 }
@@ -347,7 +355,7 @@ fn recreated_rows_are_removed() {
             &id,
             "3",
         ]);
-        until("the rows to be removed again", SOON, || {
+        poll_until("the rows to be removed again", DEFAULT_TIMEOUT, || {
             let rows = world.central.gateway_rows();
             if rows.contains(&id) {
                 Err(format!("{rows:?}"))
@@ -357,7 +365,7 @@ fn recreated_rows_are_removed() {
         });
     }
     assert_eq!(world.central.gateway_rows(), ["foreign"; 3]);
-    assert_eq!(world.record(node).unwrap()["gatewayEvacuated"], true);
+    assert_eq!(world.node_status(node).unwrap()["gatewayEvacuated"], true);
 
     // Once the node is a gateway again, its rows are kept.
     world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
@@ -367,7 +375,7 @@ fn recreated_rows_are_removed() {
         .nbctl(&["lrp-set-gateway-chassis", "lr0-p1", &id, "2"]);
     std::thread::sleep(OBSERVATION_PERIOD);
     assert!(world.central.gateway_rows().contains(&id));
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -389,5 +397,5 @@ fn repeated_drains_get_new_jobs() {
         world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
         world.wait_gateway(node);
     }
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }

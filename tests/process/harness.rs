@@ -3,15 +3,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-use test_support::central::{Central, Shape};
+use test_support::central::{Central, Topology};
 use test_support::control_plane::ControlPlane;
 use test_support::daemon::run;
 use test_support::kube_api::NODE;
 use test_support::node::SimNode;
 use test_support::proxy::ProxyMode;
-use test_support::scratch::Folder;
-use test_support::world::SOON;
-use test_support::{until, until_true};
+use test_support::scratch::ScratchDir;
+use test_support::world::DEFAULT_TIMEOUT;
+use test_support::{poll_until, poll_until_true};
 
 const NBCTL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -27,8 +27,8 @@ fn api_server_serves_kubectl() {
 
 #[test]
 fn raft_survives_leader_crash() {
-    let directory = Folder::new("smoke-raft");
-    let mut central = Central::start(Shape::raft().with_relay(), directory.path());
+    let directory = ScratchDir::new("smoke-raft");
+    let mut central = Central::start(Topology::raft().with_relay(), directory.path());
     let mut node = SimNode::start("n1", directory.join("n1"));
     let relay_port = central.relay.as_ref().unwrap().proxy.port;
     node.vsctl(&[
@@ -42,20 +42,24 @@ fn raft_survives_leader_crash() {
         &format!("external_ids:ovn-remote=ssl:127.0.0.1:{relay_port}"),
     ]);
     node.start_ovn_controller(&central);
-    until("the chassis to register through the relay", SOON, || {
-        let names = central.chassis_names();
-        if names == ["one"] {
-            Ok(())
-        } else {
-            Err(format!("{names:?}"))
-        }
-    });
+    poll_until(
+        "the chassis to register through the relay",
+        DEFAULT_TIMEOUT,
+        || {
+            let names = central.chassis_names();
+            if names == ["one"] {
+                Ok(())
+            } else {
+                Err(format!("{names:?}"))
+            }
+        },
+    );
 
     let old_leader = central.southbound.leader();
     central.southbound.members[old_leader].daemon.kill();
     assert_ne!(central.southbound.leader(), old_leader);
 
-    central.southbound.members[old_leader].daemon.start_again();
+    central.southbound.members[old_leader].daemon.respawn();
     assert_eq!(central.chassis_names(), ["one"]);
     node.stop_ovn_controller();
 }
@@ -72,17 +76,19 @@ fn is_northbound_reachable(central: &Central) -> bool {
 
 #[test]
 fn proxy_interrupts_and_recovers() {
-    let directory = Folder::new("smoke-proxy");
-    let central = Central::start(Shape::default().without_northd(), directory.path());
+    let directory = ScratchDir::new("smoke-proxy");
+    let central = Central::start(Topology::default().without_northd(), directory.path());
     assert!(is_northbound_reachable(&central));
 
     for mode in [ProxyMode::Cut, ProxyMode::Stalled] {
-        central.northbound.set_lines(mode);
+        central.northbound.set_proxy_mode(mode);
         assert!(!is_northbound_reachable(&central), "{mode:?}");
 
-        central.northbound.set_lines(ProxyMode::Open);
-        until_true("the database to be reachable again", SOON, || {
-            is_northbound_reachable(&central)
-        });
+        central.northbound.set_proxy_mode(ProxyMode::Open);
+        poll_until_true(
+            "the database to be reachable again",
+            DEFAULT_TIMEOUT,
+            || is_northbound_reachable(&central),
+        );
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use test_support::kube_api::{self, JOB, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::monitor::RowMonitor;
 use test_support::recorder::Version;
-use test_support::world::{World, job_has, record_in};
+use test_support::world::{World, find_node_status, job_has_condition};
 
 const NODE_ANNOTATION: &str = "ovn.openstack.c5c3.io/node";
 const DRAIN_PHASES: [&str; 4] = ["MovingTraffic", "ClearingFlag", "RemovingRows", "Evacuated"];
@@ -28,7 +28,7 @@ fn records(chassis: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns the entry of `node` in `status.nodes`, or null.
 fn record_or_null<'a>(chassis: &'a Value, node: &str) -> &'a Value {
-    record_in(chassis, node).unwrap_or(&Value::Null)
+    find_node_status(chassis, node).unwrap_or(&Value::Null)
 }
 
 fn is_gateway(record: &Value) -> bool {
@@ -154,7 +154,9 @@ impl Checker {
 
     fn has_completed_evacuate_job(&self, node: &str) -> bool {
         self.jobs.values().any(|job| {
-            job_node(job) == node && self.job_kind(job) == "evacuate" && job_has(job, "Complete")
+            job_node(job) == node
+                && self.job_kind(job) == "evacuate"
+                && job_has_condition(job, "Complete")
         })
     }
 
@@ -164,7 +166,7 @@ impl Checker {
         let node = job_node(job);
         self.jobs.remove(job_uid(job));
 
-        let is_finished = job_has(job, "Complete") || job_has(job, "Failed");
+        let is_finished = job_has_condition(job, "Complete") || job_has_condition(job, "Failed");
         if is_finished || self.job_kind(job) != "apply" {
             return;
         }
@@ -194,7 +196,7 @@ impl Checker {
             self.report(version, message);
         }
 
-        if job_has(job, "Complete") && !job_has(&old, "Complete") {
+        if job_has_condition(job, "Complete") && !job_has_condition(&old, "Complete") {
             self.check_completed_job(version, created_at);
         }
     }
@@ -245,8 +247,7 @@ impl Checker {
 ///
 /// Panics with a list of all violations, if there are any.
 #[track_caller]
-#[deprecated(note = "assert_invariants")]
-pub fn assert_holds(world: &World) {
+pub fn assert_invariants(world: &World) {
     let chassis = world.chassis_object();
     if let Some(version) = chassis["metadata"]["resourceVersion"].as_str() {
         world
@@ -315,7 +316,7 @@ pub fn assert_confirmed_first(world: &World, monitors: &[&RowMonitor]) -> usize 
     let mut previous = Value::Null;
     let mut evacuations = 0;
 
-    for version in world.recorder.of(OVN_CHASSIS, &world.chassis) {
+    for version in world.recorder.object_history(OVN_CHASSIS, &world.chassis) {
         for record in records(&version.object) {
             let node = record["name"].as_str().unwrap_or_default();
             if !is_evacuated(record) || is_evacuated(record_or_null(&previous, node)) {
@@ -358,7 +359,7 @@ fn was_cleared(monitor: &RowMonitor, system_id: &Value, start: Instant, end: Ins
 ///
 /// That drain may already have been canceled: the status can lag behind the label.
 fn drain_start(world: &World, node: &str, instant: Instant) -> Instant {
-    let versions = world.recorder.of(OVN_CHASSIS_NODE, node);
+    let versions = world.recorder.object_history(OVN_CHASSIS_NODE, node);
     let first_of_drain = versions
         .iter()
         .rev()

@@ -1,9 +1,9 @@
 //! Hostnames, CMS options, pod options, and the example manifests.
 use serde_json::{Value, json};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, NODE, OVN_CHASSIS};
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{repository_root, until};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, repository_root};
 
 use crate::existing_hosts::wait_external_id;
 use crate::gateways::patch_spec;
@@ -21,7 +21,7 @@ pub fn annotate_hostname(world: &World, node: &str, hostname: Option<&str>) {
 
 fn pod_template(world: &World, component: &str) -> Value {
     let name = format!("{}-{component}", world.chassis);
-    let mut daemon_set = until("the DaemonSet", SOON, || {
+    let mut daemon_set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
         world
             .kube
             .get(DAEMON_SET, &world.namespace, &name)
@@ -33,7 +33,7 @@ fn pod_template(world: &World, component: &str) -> Value {
 #[test]
 fn hostname_follows_configuration() {
     let node = "hostname-a.internal";
-    let mut world = World::new("hostname", Shape::default().without_northd());
+    let mut world = World::new("hostname", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, false);
     world.central.seed_chassis(&["old-id"]);
@@ -77,7 +77,7 @@ fn hostname_follows_configuration() {
 fn cms_options_are_added_and_removed() {
     const KEY: &str = "ovn-cms-options";
     let node = "cms-a";
-    let world = World::ready("cms", Shape::default().without_northd(), &[node], &[]);
+    let world = World::ready("cms", Topology::default().without_northd(), &[node], &[]);
     world.node(node).vsctl(&[
         "set",
         "open_vswitch",
@@ -107,7 +107,7 @@ fn cms_options_are_added_and_removed() {
 
 #[test]
 fn pod_options_reach_their_daemon_set() {
-    let mut world = World::new("pod-options", Shape::default().without_northd());
+    let mut world = World::new("pod-options", Topology::default().without_northd());
     world.create_chassis(json!({
         "seLinuxType": "spc_t",
         "ovs": {"podAnnotations": {"example.org/note": "a b"}, "logLevel": "warn"},
@@ -129,7 +129,7 @@ fn pod_options_reach_their_daemon_set() {
     }
 
     patch_spec(&world, json!({"controller": {"podLabels": null}}));
-    until("the label to be removed", SOON, || {
+    poll_until("the label to be removed", DEFAULT_TIMEOUT, || {
         let labels = pod_template(&world, "ovn-controller")["metadata"]["labels"].take();
         if labels["application"].is_null() {
             Ok(())
@@ -185,7 +185,7 @@ fn invalid_options() -> Vec<(Value, &'static str)> {
 
 #[test]
 fn invalid_options_are_rejected() {
-    let world = World::new("invalid-options", Shape::default().without_northd());
+    let world = World::new("invalid-options", Topology::default().without_northd());
     for (changes, message) in invalid_options() {
         let chassis = json!({"metadata": {"name": "bad"}, "spec": World::chassis_spec(&changes)});
         let result = world
@@ -198,7 +198,7 @@ fn invalid_options_are_rejected() {
 
 #[test]
 fn examples_pass_strict_validation() {
-    let world = World::new("examples", Shape::default().without_northd());
+    let world = World::new("examples", Topology::default().without_northd());
     let collection = OVN_CHASSIS.path(&world.namespace, "");
     let url = format!("{collection}?dryRun=All&fieldValidation=Strict");
     let directory = repository_root().join("manifests/examples");

@@ -2,7 +2,7 @@
 //! final labels.
 use std::time::Duration;
 
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::NODE;
 use test_support::monitor::RowMonitor;
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, World};
@@ -77,7 +77,7 @@ fn change_node(world: &World, rng: &mut Rng, node: &str) -> String {
 /// and nothing would delete the row.
 fn seed_if_gateway(world: &World, node: &str, step: u64) {
     let object = world.kube.get(NODE, "", node).unwrap_or_default();
-    let record = world.record(node).unwrap_or_default();
+    let record = world.node_status(node).unwrap_or_default();
     let is_leaving =
         object["metadata"]["labels"][CHASSIS_LABEL] != "true" || record["leaving"] == true;
     if is_leaving || record["gateway"] != true {
@@ -104,7 +104,7 @@ fn assert_unlabeled_nodes_are_removed(world: &World) {
         }
     }
     for node in NODES {
-        world.wait_forgotten(node);
+        world.wait_removed(node);
     }
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 
@@ -128,7 +128,7 @@ fn assert_labeled_nodes_are_gateways(world: &World) {
 
     for node in NODES {
         world.wait_gateway(node);
-        let record = world.record(node).unwrap();
+        let record = world.node_status(node).unwrap();
         assert_eq!(record["gateway"], true, "{record}");
         assert!(record["gatewayEvacuated"].is_null(), "{record}");
         assert!(record["leaving"].is_null(), "{record}");
@@ -144,7 +144,7 @@ fn random_label_changes_converge() {
     println!("to repeat this run, set OVN_CHASSIS_FLIP_SEED={seed}");
     let mut rng = Rng(seed);
 
-    let world = World::ready("flip", Shape::default().without_northd(), &NODES, &NODES);
+    let world = World::ready("flip", Topology::default().without_northd(), &NODES, &NODES);
     let socket = &world.central.northbound.members[0].socket;
     let monitors = ["Gateway_Chassis", "HA_Chassis"]
         .map(|table| RowMonitor::start(socket, "OVN_Northbound", table, "chassis_name"));
@@ -163,7 +163,7 @@ fn random_label_changes_converge() {
 
     assert_unlabeled_nodes_are_removed(&world);
     assert_labeled_nodes_are_gateways(&world);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
     let evacuations = history::assert_confirmed_first(&world, &monitors.each_ref());
     assert!(
         evacuations >= MIN_EVACUATIONS,

@@ -1,12 +1,12 @@
 //! Runs the commands of docs/maintenance.md in order, as an administrator would.
 use serde_json::json;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::NODE;
 use test_support::runtime;
 use test_support::world::World;
 
-use crate::docs_examples::{blocks, prepare_home, shell, with_simulated_nodes};
-use crate::scale::agents;
+use crate::docs_examples::{prepare_home, read_code_blocks, run_script, with_simulated_nodes};
+use crate::scale::simulate_agents;
 
 const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
 const PORTS: [&str; 2] = ["lr0-p0", "lr1-p0"];
@@ -14,26 +14,26 @@ const PORTS: [&str; 2] = ["lr0-p0", "lr1-p0"];
 /// Runs the page's shell blocks and returns their output.
 fn run_page(world: &World) -> String {
     let mut outputs = Vec::new();
-    for block in blocks("docs/maintenance.md", "sh") {
+    for block in read_code_blocks("docs/maintenance.md", "sh") {
         if block.contains("undrain node-a") {
             // The replacement machine joins the cluster.
             world.create_node_object("node-a", false, false);
         }
-        outputs.push(shell(world, &block).unwrap_or_else(|error| panic!("{error}")));
+        outputs.push(run_script(world, &block).unwrap_or_else(|error| panic!("{error}")));
     }
     outputs.join("\n")
 }
 
 #[test]
 fn commands_work_as_documented() {
-    let mut world = World::as_in_the_guide(Shape::default().without_northd());
+    let mut world = World::with_guide_names(Topology::default().without_northd());
     prepare_home(&world);
     world.create_chassis(json!({}));
     for node in NODES {
         world.create_node_object(node, true, true);
     }
     world.start_controller(&[], &[]);
-    let agent_task = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
+    let agent_task = runtime().spawn(simulate_agents(world.kube.clone(), world.namespace.clone()));
     for node in NODES {
         world.wait_applied(node);
     }

@@ -9,15 +9,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS_NODE};
 use test_support::proxy::ProxyMode;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
-use crate::controller_crashes::end_lease;
+use crate::controller_crashes::delete_lease;
 use crate::gateways::{
-    bind, connect_to_physnet1, find_southbound_row, has_gateway_flag, patch_spec,
+    bind_port, connect_to_physnet1, find_southbound_row, has_gateway_flag, patch_spec,
     register_with_network, single_gateway, wait_for_bindings, wait_for_message,
 };
 use crate::history;
@@ -81,7 +81,7 @@ fn has_saved_priorities(world: &World) -> bool {
 /// Waits until all rows of `chassis` have priority 0.
 #[track_caller]
 pub fn wait_lowered(world: &World, chassis: &str) {
-    until("the priorities to be lowered", SOON, || {
+    poll_until("the priorities to be lowered", DEFAULT_TIMEOUT, || {
         let actual = priorities(world, chassis);
         if actual.iter().all(|priority| *priority == 0) {
             Ok(())
@@ -94,7 +94,7 @@ pub fn wait_lowered(world: &World, chassis: &str) {
 /// Waits until `chassis` has the `expected` priorities and no saved priority is left.
 #[track_caller]
 pub fn wait_restored(world: &World, chassis: &str, expected: &[i64]) {
-    until("the priorities to be restored", SOON, || {
+    poll_until("the priorities to be restored", DEFAULT_TIMEOUT, || {
         let actual = priorities(world, chassis);
         if actual == expected && !has_saved_priorities(world) {
             Ok(())
@@ -121,25 +121,25 @@ fn gateway_with_ports(test: &str, node: &str) -> (World, String) {
 /// Binds the ports of [`gateway_with_ports`] to `chassis`.
 fn bind_all(world: &World, chassis: &str) {
     for port in ["lr0-p0", "lr1-p0", "group-port"] {
-        bind(world, port, chassis);
+        bind_port(world, port, chassis);
     }
 }
 
 /// Starts two gateways that each host one port and are each other's successor.
 fn gateway_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
-    let world = World::ready(test, Shape::default().without_northd(), &nodes, &nodes);
+    let world = World::ready(test, Topology::default().without_northd(), &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 9), (&b, 3)]);
     world.seed_gateway_ports("lr1", 1, &[(&a, 4), (&b, 8)]);
-    bind(&world, "lr0-p0", &a);
-    bind(&world, "lr1-p0", &b);
+    bind_port(&world, "lr0-p0", &a);
+    bind_port(&world, "lr1-p0", &b);
     (world, [a, b])
 }
 
 /// Starts a gateway under a controller that crashes at `fail_point`, and registers it and `other`.
 fn gateway_with_fail_point(test: &str, node: &str, fail_point: &str) -> (World, String) {
-    let mut world = World::new(test, Shape::default().without_northd());
+    let mut world = World::new(test, Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, true);
     world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", fail_point)]);
@@ -153,7 +153,7 @@ fn gateway_with_fail_point(test: &str, node: &str, fail_point: &str) -> (World, 
 /// Kills the leader and starts a new one, which crashes at `fail_point` if that is set.
 fn replace_leader(world: &mut World, fail_point: Option<&str>) {
     world.controllers.last_mut().unwrap().kill();
-    end_lease(world);
+    delete_lease(world);
     world.start_controller(
         &[],
         &[("OVN_CHASSIS_STOP_AT", fail_point.unwrap_or_default())],
@@ -161,7 +161,7 @@ fn replace_leader(world: &mut World, fail_point: Option<&str>) {
 }
 
 fn wait_for_crash(world: &mut World) {
-    until_true("the leader to crash", SOON, || {
+    poll_until_true("the leader to crash", DEFAULT_TIMEOUT, || {
         !world.controllers.last_mut().unwrap().is_running()
     });
 }
@@ -176,12 +176,12 @@ fn waits_for_bound_port_without_row() {
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
-    bind(&world, "lr1-p0", "other");
-    bind(&world, "group-port", "other");
+    bind_port(&world, "lr1-p0", "other");
+    bind_port(&world, "group-port", "other");
     std::thread::sleep(2 * OBSERVATION_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 has not moved yet");
 
-    bind(&world, "lr0-p0", "other");
+    bind_port(&world, "lr0-p0", "other");
     world.wait_evacuated(node);
 }
 
@@ -201,16 +201,16 @@ fn traffic_moves_before_flag_and_rows() {
         "only the row at priority 0 is raised"
     );
     for kind in ["apply", "evacuate"] {
-        until_true(&format!("the {kind} Job"), SOON, || {
+        poll_until_true(&format!("the {kind} Job"), DEFAULT_TIMEOUT, || {
             world.job(kind, node).is_some()
         });
     }
 
     wait_for_bindings(&world, node, 3);
-    bind(&world, "lr0-p0", "other");
-    bind(&world, "lr1-p0", "other");
+    bind_port(&world, "lr0-p0", "other");
+    bind_port(&world, "lr1-p0", "other");
     wait_for_bindings(&world, node, 1);
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert_eq!(record["phase"], "MovingTraffic", "{record}");
     assert_eq!(record["reason"], "MovingTraffic", "{record}");
     assert!(
@@ -219,10 +219,10 @@ fn traffic_moves_before_flag_and_rows() {
     );
     assert!(has_gateway_flag(&world, node));
 
-    bind(&world, "group-port", "other");
+    bind_port(&world, "group-port", "other");
     world.wait_evacuated(node);
     world.wait_job("evacuate", node, "Complete");
-    let versions = world.recorder.of(OVN_CHASSIS_NODE, node);
+    let versions = world.recorder.object_history(OVN_CHASSIS_NODE, node);
     assert!(
         versions
             .iter()
@@ -233,7 +233,7 @@ fn traffic_moves_before_flag_and_rows() {
     // The raised priority stays, so that no port moves twice.
     assert_eq!(priorities(&world, "other"), [1, 3, 2]);
     assert!(!has_saved_priorities(&world));
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -244,10 +244,10 @@ fn flapping_binding_keeps_flag() {
     wait_lowered(&world, &id);
 
     bind_all(&world, "other");
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
     std::thread::sleep(OBSERVATION_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 has moved back");
-    assert_eq!(world.record(node).unwrap()["gateway"], true);
+    assert_eq!(world.node_status(node).unwrap()["gateway"], true);
 
     let binding = find_southbound_row(&world, "port_binding", "logical_port=cr-lr0-p0").unwrap();
     world
@@ -272,7 +272,7 @@ fn canceled_drain_restores_priorities() {
     world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
     wait_restored(&world, &id, &original);
     assert_eq!(priorities(&world, "other"), original_other);
-    until_true("the Job to be deleted", SOON, || {
+    poll_until_true("the Job to be deleted", DEFAULT_TIMEOUT, || {
         world.job("evacuate", node).is_none()
     });
     assert!(has_gateway_flag(&world, node));
@@ -281,13 +281,13 @@ fn canceled_drain_restores_priorities() {
     // A priority that another client sets during the drain is kept.
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
-    bind(&world, "lr0-p0", "other");
+    bind_port(&world, "lr0-p0", "other");
     world
         .central
         .nbctl(&["ha-chassis-group-add-chassis", "group", &id, "5"]);
     world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
     wait_restored(&world, &id, &[4, 9, 5]);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn mutual_successors_both_drain() {
     }
 
     let mut bindings = [("lr0-p0", &a), ("lr1-p0", &b)];
-    until("both nodes to be evacuated", SOON, || {
+    poll_until("both nodes to be evacuated", DEFAULT_TIMEOUT, || {
         // Like OVN, bind each port to the chassis with the highest priority.
         for (port, bound_to) in &mut bindings {
             let candidates = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
@@ -309,25 +309,25 @@ fn mutual_successors_both_drain() {
             };
             let preferred = if first.contains(&a) { &a } else { &b };
             if preferred != *bound_to {
-                bind(&world, port, preferred);
+                bind_port(&world, port, preferred);
                 *bound_to = preferred;
             }
         }
 
-        let records = nodes.map(|node| world.record(node).unwrap_or_default());
+        let records = nodes.map(|node| world.node_status(node).unwrap_or_default());
         if records
             .iter()
             .all(|record| record["gatewayEvacuated"] == true)
         {
             Ok(())
         } else {
-            Err(nodes.map(|node| world.show_record(node)).join("; "))
+            Err(nodes.map(|node| world.describe_node(node)).join("; "))
         }
     });
 
     assert_eq!(world.central.gateway_rows(), Vec::<String>::new());
     assert!(!has_saved_priorities(&world));
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -338,21 +338,25 @@ fn draining_successor_is_reported() {
 
     world.label("blocked-a", &[(GATEWAY_LABEL, None)]);
     let cause = format!("the drain or rollout of chassis {b} must");
-    until("the status to name the port and the chassis", SOON, || {
-        let message = world.record("blocked-a").unwrap_or_default()["message"].to_string();
-        if message.contains("lr0-p0") && message.contains(&cause) {
-            Ok(())
-        } else {
-            Err(message)
-        }
-    });
+    poll_until(
+        "the status to name the port and the chassis",
+        DEFAULT_TIMEOUT,
+        || {
+            let message = world.node_status("blocked-a").unwrap_or_default()["message"].to_string();
+            if message.contains("lr0-p0") && message.contains(&cause) {
+                Ok(())
+            } else {
+                Err(message)
+            }
+        },
+    );
 
     // Canceling the successor's drain unblocks this one.
     world.label("blocked-b", &[(GATEWAY_LABEL, Some("true"))]);
     wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     world.wait_evacuated("blocked-a");
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -364,7 +368,7 @@ fn successor_must_reach_physnet() {
     register_with_network(&world, "mapped", "physnet1");
     world.seed_gateway_ports("lr0", 1, &[(&id, 3), ("unmapped", 2), ("mapped", 1)]);
     connect_to_physnet1(&world);
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
@@ -379,17 +383,17 @@ fn successor_must_reach_physnet() {
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
-    bind(&world, "lr0-p0", "mapped");
+    bind_port(&world, "lr0-p0", "mapped");
     world.wait_evacuated(node);
     // The raised priority stays, so that the port does not move twice.
     assert_eq!(priorities(&world, "mapped"), [3]);
     assert!(!has_saved_priorities(&world));
     assert_eq!(
-        world.record(node).unwrap()["message"],
+        world.node_status(node).unwrap()["message"],
         Value::Null,
         "no port is left without a gateway"
     );
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -398,7 +402,7 @@ fn next_leader_resumes_move() {
         let node = format!("resume-{fail_point}");
         let (mut world, id) = gateway_with_fail_point("resume", &node, fail_point);
         world.seed_gateway_ports("lr0", 2, &[(&id, 9), ("other", 0)]);
-        bind(&world, "lr0-p0", &id);
+        bind_port(&world, "lr0-p0", &id);
         world.label(&node, &[(GATEWAY_LABEL, None)]);
         wait_for_crash(&mut world);
         let start_time = world.job("evacuate", &node).unwrap()["status"]["startTime"].take();
@@ -406,7 +410,7 @@ fn next_leader_resumes_move() {
         world.start_controller(&[], &[]);
         wait_lowered(&world, &id);
         assert!(has_gateway_flag(&world, &node));
-        bind(&world, "lr0-p0", "other");
+        bind_port(&world, "lr0-p0", "other");
         world.wait_evacuated(&node);
 
         let job = world.wait_job("evacuate", &node, "Complete");
@@ -416,7 +420,7 @@ fn next_leader_resumes_move() {
         );
         assert_eq!(world.central.gateway_rows(), ["other"; 2]);
         assert!(!has_saved_priorities(&world));
-        history::assert_holds(&world);
+        history::assert_invariants(&world);
     }
 }
 
@@ -425,13 +429,13 @@ fn next_leader_waits_for_southbound() {
     let node = "recheck-a";
     let (mut world, id) = gateway_with_fail_point("recheck", node, "evacuated");
     world.seed_gateway_ports("lr0", 1, &[(&id, 3), ("other", 9)]);
-    bind(&world, "lr0-p0", "other");
+    bind_port(&world, "lr0-p0", "other");
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_for_crash(&mut world);
     assert_eq!(world.central.gateway_rows(), ["other"]);
 
-    bind(&world, "lr0-p0", &id);
-    world.central.southbound.set_lines(ProxyMode::Cut);
+    bind_port(&world, "lr0-p0", &id);
+    world.central.southbound.set_proxy_mode(ProxyMode::Cut);
     replace_leader(&mut world, None);
     wait_for_message(
         &world,
@@ -439,13 +443,16 @@ fn next_leader_waits_for_southbound() {
         &["waiting for the Southbound", "Southbound database"],
     );
 
-    world.central.southbound.set_lines(ProxyMode::Open);
+    world.central.southbound.set_proxy_mode(ProxyMode::Open);
     wait_for_message(&world, node, &["waiting for the Southbound", "lr0-p0"]);
-    assert_eq!(world.record(node).unwrap()["gatewayEvacuated"], Value::Null);
+    assert_eq!(
+        world.node_status(node).unwrap()["gatewayEvacuated"],
+        Value::Null
+    );
 
-    bind(&world, "lr0-p0", "other");
+    bind_port(&world, "lr0-p0", "other");
     world.wait_evacuated(node);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -454,7 +461,7 @@ fn unregistered_successor_is_ignored() {
     let (world, id) = single_gateway("no-successor", node);
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("dead", 3)]);
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
@@ -464,7 +471,7 @@ fn unregistered_successor_is_ignored() {
 #[test]
 fn pinned_resources_are_reported() {
     let node = "pins-a";
-    let world = World::ready("pins", Shape::default(), &[node], &[node]);
+    let world = World::ready("pins", Topology::default(), &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "elsewhere"]);
 
@@ -480,14 +487,21 @@ fn pinned_resources_are_reported() {
     world
         .central
         .nbctl(&["set", "logical_switch_port", "vm", &port_pin]);
-    until_true("ovn-northd to resolve requested-chassis", SOON, || {
-        let columns = "--columns=requested_additional_chassis";
-        let chassis =
-            world
-                .central
-                .sbctl(&["--bare", columns, "find", "port_binding", "logical_port=vm"]);
-        !chassis.trim().is_empty()
-    });
+    poll_until_true(
+        "ovn-northd to resolve requested-chassis",
+        DEFAULT_TIMEOUT,
+        || {
+            let columns = "--columns=requested_additional_chassis";
+            let chassis = world.central.sbctl(&[
+                "--bare",
+                columns,
+                "find",
+                "port_binding",
+                "logical_port=vm",
+            ]);
+            !chassis.trim().is_empty()
+        },
+    );
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_for_message(
@@ -497,7 +511,7 @@ fn pinned_resources_are_reported() {
     );
     world.wait_evacuated(node);
 
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert!(
         record["message"].as_str().unwrap().contains("vm"),
         "the pin must still be reported after the drain: {record}"
@@ -507,11 +521,16 @@ fn pinned_resources_are_reported() {
 #[test]
 fn cordoned_successor_is_avoided() {
     let nodes = ["avoid-a", "avoid-b", "avoid-c"];
-    let world = World::ready("avoid", Shape::default().without_northd(), &nodes, &nodes);
+    let world = World::ready(
+        "avoid",
+        Topology::default().without_northd(),
+        &nodes,
+        &nodes,
+    );
     let [a, b, c] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b, &c]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 3), (&b, 2), (&c, 1)]);
-    bind(&world, "lr0-p0", &a);
+    bind_port(&world, "lr0-p0", &a);
     let cordon = json!({"spec": {"unschedulable": true}});
     world.kube.merge(NODE, "", "avoid-b", cordon);
 
@@ -522,7 +541,7 @@ fn cordoned_successor_is_avoided() {
         "the port would move again when the cordoned node reboots"
     );
 
-    bind(&world, "lr0-p0", &c);
+    bind_port(&world, "lr0-p0", &c);
     world.wait_evacuated("avoid-a");
 }
 
@@ -558,10 +577,10 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 #[test]
 fn clock_step_does_not_delay_drain() {
     let node = "clock-a";
-    let mut world = World::new("clock", Shape::default().without_northd());
+    let mut world = World::new("clock", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, true);
-    let library = build_clock_shim(&world.node(node).folder);
+    let library = build_clock_shim(&world.node(node).dir);
     let trigger = library.with_file_name("stepped-back");
     let environment = [
         ("LD_PRELOAD", library.to_str().unwrap()),
@@ -573,11 +592,11 @@ fn clock_step_does_not_delay_drain() {
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &id);
-    bind(&world, "lr0-p0", "other");
+    bind_port(&world, "lr0-p0", "other");
     std::fs::write(&trigger, "").unwrap();
 
     world.wait_evacuated(node);

@@ -3,14 +3,14 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::json;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
 use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, EVENT, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
 };
 use test_support::proxy::ProxyMode;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use crate::gateways::{patch_spec, single_gateway};
 
@@ -21,20 +21,24 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
 #[track_caller]
 fn wait_for_chassis_count(world: &World, count: usize) {
-    until(&format!("{count} registered chassis"), SOON, || {
-        let names = world.central.chassis_names();
-        if names.len() == count {
-            Ok(())
-        } else {
-            Err(format!("{names:?}"))
-        }
-    });
+    poll_until(
+        &format!("{count} registered chassis"),
+        DEFAULT_TIMEOUT,
+        || {
+            let names = world.central.chassis_names();
+            if names.len() == count {
+                Ok(())
+            } else {
+                Err(format!("{names:?}"))
+            }
+        },
+    );
 }
 
 /// Starts a world with registered `nodes`. Their system IDs come from annotations, because there
 /// are too many to run an agent for each.
 fn world_without_agents(test: &str, nodes: &[String]) -> World {
-    let mut world = World::new(test, Shape::default().without_northd());
+    let mut world = World::new(test, Topology::default().without_northd());
     world.create_chassis(json!({}));
     for node in nodes {
         world.create_node_object(node, true, false);
@@ -45,8 +49,8 @@ fn world_without_agents(test: &str, nodes: &[String]) -> World {
 
     world.start_controller(&["--dead-agent-wait-seconds", "1"], &[]);
     for node in nodes {
-        until_true(&format!("the system ID of {node}"), SOON, || {
-            world.record(node).unwrap_or_default()["systemID"].is_string()
+        poll_until_true(&format!("the system ID of {node}"), DEFAULT_TIMEOUT, || {
+            world.node_status(node).unwrap_or_default()["systemID"].is_string()
         });
     }
     for node in nodes {
@@ -57,7 +61,7 @@ fn world_without_agents(test: &str, nodes: &[String]) -> World {
 
 /// Waits for `count` entries in `status.departed` and moves them two days into the past.
 fn backdate_departures(world: &World, count: usize) {
-    let mut departed = until("the departures to be recorded", SOON, || {
+    let mut departed = poll_until("the departures to be recorded", DEFAULT_TIMEOUT, || {
         let departed = world.chassis_object()["status"]["departed"].take();
         match departed.as_array() {
             Some(entries) if entries.len() == count => Ok(entries.clone()),
@@ -82,7 +86,7 @@ fn selector_typo_removes_only_a_quarter() {
 
     // Nine nodes are held back, and the message lists eight of them.
     patch_spec(&world, json!({"nodeSelector": {CHASSIS_LABEL: "ture"}}));
-    world.wait_said(
+    world.wait_condition_message(
         "MaintenanceReady",
         "True",
         "MaintenanceDeferred",
@@ -126,12 +130,12 @@ fn set_updated_pods(world: &World, daemon_set: &str, updated: i32) {
 fn rejected_pods_are_reported() {
     let world = World::ready(
         "quota",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &["quota-a"],
         &[],
     );
     let name = format!("{}-ovs", world.chassis);
-    let daemon_set = until("the DaemonSet", SOON, || {
+    let daemon_set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
         world
             .kube
             .get(DAEMON_SET, &world.namespace, &name)
@@ -171,7 +175,7 @@ fn rejected_pods_are_reported() {
 
 /// Returns whether the API server prunes `spec.park` from an OVNChassisNode.
 fn is_park_pruned(world: &World, node: &str) -> bool {
-    let output = world.lane.kubectl(&[
+    let output = world.control_plane.kubectl(&[
         "patch",
         "ovnchassisnode",
         node,
@@ -192,7 +196,7 @@ fn outdated_crds_are_reported() {
     let node = "old-crds-a";
     let world = World::ready(
         "old-crds",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &[node],
         &[node],
     );
@@ -201,28 +205,28 @@ fn outdated_crds_are_reported() {
     let crds = ControlPlane::crds();
     let (before, rest) = crds.split_once("              park:\n").unwrap();
     let (_, after) = rest.split_once("                type: boolean\n").unwrap();
-    world.lane.apply_crds(&format!("{before}{after}"));
-    until_true("the API server to prune the field", SOON, || {
+    world.control_plane.apply_crds(&format!("{before}{after}"));
+    poll_until_true("the API server to prune the field", DEFAULT_TIMEOUT, || {
         is_park_pruned(&world, node)
     });
 
     let park = json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/park": "true"}}});
     world.kube.merge(NODE, "", node, park);
-    world.wait_said(
+    world.wait_condition_message(
         "NodesReady",
         "False",
         "NodesError",
         &["OVNChassisNode", "apply the CRDs of this version"],
     );
 
-    world.lane.apply_crds(&crds);
+    world.control_plane.apply_crds(&crds);
     world.wait_condition("NodesReady", "True", "NodesRendered");
 }
 
 #[test]
 fn foreign_config_map_is_untouched() {
     let node = "map-taken-a";
-    let mut world = World::new("map-taken", Shape::default().without_northd());
+    let mut world = World::new("map-taken", Topology::default().without_northd());
     world.create_chassis(json!({}));
     let name = format!("{}-nodes", world.chassis);
     let manifest = json!({"metadata": {"name": name}, "data": {"inventory": "keep me"}});
@@ -232,7 +236,7 @@ fn foreign_config_map_is_untouched() {
     world.start_agent(node);
     world.wait_applied(node);
 
-    world.wait_said(
+    world.wait_condition_message(
         "NodesReady",
         "False",
         "NodesError",
@@ -253,7 +257,7 @@ fn gateways_stay_without_central() {
     let nodes = ["no-central-a", "no-central-b"];
     let mut world = World::ready(
         "no-central",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &nodes,
         &nodes,
     );
@@ -267,7 +271,7 @@ fn gateways_stay_without_central() {
         world.label(node, &[(GATEWAY_LABEL, None)]);
     }
     world.start_controller(&[], &[]);
-    world.wait_said(
+    world.wait_condition_message(
         "MaintenanceReady",
         "True",
         "MaintenanceDeferred",
@@ -279,7 +283,7 @@ fn gateways_stay_without_central() {
 
     // One gateway is drained once the controller can see that the other one remains.
     world.write_central_status(true);
-    until("one gateway to be left", SOON, || {
+    poll_until("one gateway to be left", DEFAULT_TIMEOUT, || {
         let rows = world.central.gateway_rows();
         if rows.len() == 1 {
             Ok(())
@@ -292,7 +296,12 @@ fn gateways_stay_without_central() {
 #[test]
 fn deleting_both_objects_deregisters() {
     let node = "both-gone-a";
-    let mut world = World::ready("both-gone", Shape::default().without_northd(), &[node], &[]);
+    let mut world = World::ready(
+        "both-gone",
+        Topology::default().without_northd(),
+        &[node],
+        &[],
+    );
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
 
@@ -319,7 +328,7 @@ fn unreachable_address_is_reported() {
     let node = "unreachable-a";
     let world = World::ready(
         "unreachable",
-        Shape::default().without_northd(),
+        Topology::default().without_northd(),
         &[node],
         &[],
     );
@@ -364,8 +373,8 @@ fn broken_certificate_is_not_used() {
     assert!(message.contains("tls.crt"), "{message}");
 
     // The last valid certificate stays in use, for new connections too.
-    world.central.northbound.set_lines(ProxyMode::Cut);
-    world.central.northbound.set_lines(ProxyMode::Open);
+    world.central.northbound.set_proxy_mode(ProxyMode::Cut);
+    world.central.northbound.set_proxy_mode(ProxyMode::Open);
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
     assert!(world.central.gateway_rows().is_empty());

@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use test_support::daemon::run;
-use test_support::until;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
+use test_support::poll_until;
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 use crate::gateways::single_gateway;
 
@@ -40,7 +40,7 @@ fn metrics_reflect_a_drain() {
         &format!(r#"database_connected{{{labels},database="OVN_Northbound"}}"#),
         &format!(r#"database_connected{{{labels},database="OVN_Southbound"}}"#),
     ];
-    let samples = until("the metrics to show the drain", SOON, || {
+    let samples = poll_until("the metrics to show the drain", DEFAULT_TIMEOUT, || {
         let samples = scrape(&world);
         for series in expected {
             if samples.get(series) != Some(&1.0) {

@@ -4,11 +4,11 @@
 
 use serde_json::{Map, Value, json};
 
-use test_support::control_plane::Lane;
-use test_support::kube_api::{KubeApi, NODE, Refused};
-use test_support::scratch::Folder;
-use test_support::until;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON};
+use test_support::control_plane::PooledControlPlane;
+use test_support::kube_api::{KubeApi, NODE, RequestError};
+use test_support::poll_until;
+use test_support::scratch::ScratchDir;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL};
 
 const POLICY: &str = "ovn-chassis-node-account";
 const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
@@ -40,19 +40,19 @@ const METADATA_FIELDS: [&str; 2] = ["labels", "annotations"];
 /// The path suffixes through which a Node's metadata can be written.
 const SUBRESOURCES: [&str; 2] = ["", "/status"];
 
-type Response = Result<Value, Refused>;
+type Response = Result<Value, RequestError>;
 
 /// An API server that enforces the policy.
 struct Fixture {
-    lane: Lane,
-    directory: Folder,
+    lane: PooledControlPlane,
+    directory: ScratchDir,
 }
 
 impl Fixture {
     fn new(test: &str) -> Self {
         let fixture = Self {
-            lane: Lane::take(),
-            directory: Folder::new(test),
+            lane: PooledControlPlane::acquire(),
+            directory: ScratchDir::new(test),
         };
         fixture.wait_for_policy(&format!("{test}-probe"));
         fixture
@@ -64,12 +64,14 @@ impl Fixture {
         let kubelet = self.kubelet(node);
         let patch = json!({"metadata": {"labels": {CHASSIS_LABEL: "true"}}});
 
-        until("the policy to be enforced", SOON, || {
-            match kubelet.merge("?dryRun=All", &patch) {
+        poll_until(
+            "the policy to be enforced",
+            DEFAULT_TIMEOUT,
+            || match kubelet.merge("?dryRun=All", &patch) {
                 Err(error) if error.message.contains(POLICY) => Ok(()),
                 other => Err(format!("{other:?}")),
-            }
-        });
+            },
+        );
     }
 
     fn kubelet(&self, node: &str) -> Kubelet {

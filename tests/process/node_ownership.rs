@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use crate::history;
 use crate::node_removal::{monitor_chassis, remove_role_labels};
 use crate::system_id::set_system_id;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{CONFIG_MAP, NODE, OVN_CHASSIS};
-use test_support::until;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::poll_until;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
 const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
@@ -56,7 +56,7 @@ fn seed_external_chassis(world: &World) {
 /// Waits until the node's status reports that its system-id belongs to the external chassis.
 #[track_caller]
 fn wait_for_rejection(world: &World, node: &str) {
-    let message = until("the system-id to be rejected", SOON, || {
+    let message = poll_until("the system-id to be rejected", DEFAULT_TIMEOUT, || {
         let drain = world.chassis_node(node).unwrap_or_default()["status"]["drain"].clone();
         if drain["reason"] == "ForeignSystemID" {
             Ok(drain["message"].to_string())
@@ -71,7 +71,7 @@ fn wait_for_rejection(world: &World, node: &str) {
 
 #[test]
 fn external_id_is_rejected() {
-    let mut world = World::new("external-id", Shape::default().without_northd());
+    let mut world = World::new("external-id", Topology::default().without_northd());
     world.create_chassis(json!({}));
     seed_external_chassis(&world);
 
@@ -112,7 +112,7 @@ fn external_id_is_rejected() {
     // Removing the nodes leaves the rows of the external chassis in place.
     for node in nodes {
         remove_role_labels(&world, node);
-        world.wait_forgotten(node);
+        world.wait_removed(node);
     }
     assert_eq!(world.central.gateway_rows(), [EXTERNAL_ID; 3]);
     for table in ["chassis", "chassis_private", "encap"] {
@@ -124,7 +124,7 @@ fn external_id_is_rejected() {
 #[test]
 fn annotation_adopts_external_id() {
     let node = "adopt-id-a";
-    let mut world = World::new("adopt-id", Shape::default().without_northd());
+    let mut world = World::new("adopt-id", Topology::default().without_northd());
     world.create_chassis(json!({}));
     seed_external_chassis(&world);
     world.add_node(node, true, false);
@@ -143,10 +143,10 @@ fn annotation_adopts_external_id() {
 #[test]
 fn remote_chassis_is_not_deleted() {
     let node = "remote-a";
-    let world = World::ready("remote", Shape::default().without_northd(), &[node], &[]);
+    let world = World::ready("remote", Topology::default().without_northd(), &[node], &[]);
     let id = world.recorded_system_id(node);
     world.label(node, &[(CHASSIS_LABEL, None)]);
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     let monitor = monitor_chassis(&world);
 
     world.central.seed_chassis(&[&id]);
@@ -162,7 +162,12 @@ fn remote_chassis_is_not_deleted() {
 #[test]
 fn node_changes_owner_without_warning() {
     let node = "new-owner-a";
-    let world = World::ready("new-owner", Shape::default().without_northd(), &[node], &[]);
+    let world = World::ready(
+        "new-owner",
+        Topology::default().without_northd(),
+        &[node],
+        &[],
+    );
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
     let spec = World::chassis_spec(&json!({"nodeSelector": {"rack": "2"}, "gateway": null}));
@@ -170,15 +175,19 @@ fn node_changes_owner_without_warning() {
     world.kube.create(OVN_CHASSIS, &world.namespace, second);
 
     world.label(node, &[(CHASSIS_LABEL, None), ("rack", Some("2"))]);
-    until("the second OVNChassis to own the node", SOON, || {
-        let object = world.chassis_node(node).unwrap_or_default();
-        let owner = &object["metadata"]["ownerReferences"][0]["name"];
-        if owner == "second" && object["spec"]["systemID"] == id {
-            Ok(())
-        } else {
-            Err(object)
-        }
-    });
+    poll_until(
+        "the second OVNChassis to own the node",
+        DEFAULT_TIMEOUT,
+        || {
+            let object = world.chassis_node(node).unwrap_or_default();
+            let owner = &object["metadata"]["ownerReferences"][0]["name"];
+            if owner == "second" && object["spec"]["systemID"] == id {
+                Ok(())
+            } else {
+                Err(object)
+            }
+        },
+    );
 
     // The node's ovn-controller registers again.
     world.central.seed_chassis(&[&id]);
@@ -192,10 +201,15 @@ fn renamed_machine_keeps_its_chassis() {
     const SYSTEM_UUID: &str = "4c4c4544-0042";
     let old = "renamed-old";
     let new = "renamed-new";
-    let mut world = World::ready("renamed", Shape::default().without_northd(), &[old], &[old]);
+    let mut world = World::ready(
+        "renamed",
+        Topology::default().without_northd(),
+        &[old],
+        &[old],
+    );
     set_system_uuid(&world, old, SYSTEM_UUID);
     let id = world.recorded_system_id(old);
-    until("the system UUID to be recorded", SOON, || {
+    poll_until("the system UUID to be recorded", DEFAULT_TIMEOUT, || {
         let spec = world.chassis_node(old).unwrap_or_default()["spec"].clone();
         if spec["machine"] == SYSTEM_UUID {
             Ok(())
@@ -220,10 +234,10 @@ fn renamed_machine_keeps_its_chassis() {
     world.kube.delete(NODE, "", old);
     world.wait_applied(new);
     assert_eq!(world.recorded_system_id(new), id);
-    world.wait_forgotten(old);
+    world.wait_removed(old);
     assert_eq!(monitor.deletions(&id), 0, "the Chassis row must stay");
     assert_eq!(world.central.gateway_rows(), [id.as_str(); 2]);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -231,7 +245,7 @@ fn duplicate_encap_ip_is_reported() {
     const ENCAP_IP: &str = "192.0.2.77";
     let first = "same-ip-a";
     let second = "same-ip-b";
-    let mut world = World::new("same-ip", Shape::default().without_northd());
+    let mut world = World::new("same-ip", Topology::default().without_northd());
     world.create_chassis(json!({}));
     for node in [first, second] {
         world.add_node(node, true, false);
@@ -261,7 +275,7 @@ fn duplicate_encap_ip_is_reported() {
 #[test]
 fn evacuated_node_reports_ip_conflict() {
     let node = "former-a";
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let world = World::ready("former-gateway", shape, &[node], &[node]);
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
@@ -271,7 +285,7 @@ fn evacuated_node_reports_ip_conflict() {
         .central
         .sbctl(&["chassis-add", "leftover", "geneve", encap_ip]);
     let fragments = [node, "chassis-del leftover"];
-    world.wait_said("NodesReady", "False", "TunnelAddressTaken", &fragments);
+    world.wait_condition_message("NodesReady", "False", "TunnelAddressTaken", &fragments);
 
     world.central.sbctl(&["chassis-del", "leftover"]);
     world.wait_condition("NodesReady", "True", "");

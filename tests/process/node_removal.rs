@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::gateways::bind;
+use crate::gateways::bind_port;
 use crate::history;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS_NODE};
 use test_support::monitor::RowMonitor;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 /// The Southbound tables in which ovn-controller registers a chassis.
 const CHASSIS_TABLES: [&str; 3] = ["Chassis", "Chassis_Private", "Encap"];
@@ -35,8 +35,8 @@ pub fn monitor_chassis(world: &World) -> RowMonitor {
 /// Waits until the node is an active gateway that is not leaving.
 #[track_caller]
 pub fn wait_for_active_gateway(world: &World, node: &str) {
-    until("the node to be an active gateway", SOON, || {
-        let record = world.record(node).unwrap_or_default();
+    poll_until("the node to be an active gateway", DEFAULT_TIMEOUT, || {
+        let record = world.node_status(node).unwrap_or_default();
         if record["leaving"].is_null() && record["gateway"] == true && record["phase"] == "Active" {
             Ok(())
         } else {
@@ -47,7 +47,7 @@ pub fn wait_for_active_gateway(world: &World, node: &str) {
 
 /// Starts one gateway that shares five ports with the chassis `foreign`. Returns its system-id.
 fn start_gateway(test: &str, node: &str) -> (World, String) {
-    let world = World::ready(test, Shape::default().without_northd(), &[node], &[node]);
+    let world = World::ready(test, Topology::default().without_northd(), &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id, "foreign"]);
     world.seed_gateway_ports("lr0", 4, &[(&id, 2), ("foreign", 1)]);
@@ -58,7 +58,7 @@ fn start_gateway(test: &str, node: &str) -> (World, String) {
 /// Waits until the node of [`start_gateway`] is removed, and asserts that only `foreign` remains.
 #[track_caller]
 fn assert_removed(world: &World, node: &str) {
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 
     assert_eq!(world.central.gateway_rows(), ["foreign"; 5]);
@@ -70,7 +70,7 @@ fn assert_removed(world: &World, node: &str) {
     let status = &world.chassis_object()["status"];
     assert!(status["nodes"].is_null(), "{status}");
     assert_eq!(status["desiredNumberScheduled"], 0);
-    history::assert_holds(world);
+    history::assert_invariants(world);
 }
 
 fn power_off(world: &mut World, node: &str) {
@@ -82,26 +82,32 @@ fn power_off(world: &mut World, node: &str) {
 /// Waits until the owner label is removed, which makes the DaemonSets delete the node's pods.
 #[track_caller]
 fn wait_for_owner_label_removal(world: &World, node: &str) {
-    until("the owner label to be removed", SOON, || {
-        match world.owner_label(node) {
+    poll_until(
+        "the owner label to be removed",
+        DEFAULT_TIMEOUT,
+        || match world.owner_label(node) {
             Some(owner) => Err(owner),
             None => Ok(()),
-        }
-    });
+        },
+    );
 }
 
 /// Waits for an Event with this reason whose message contains `fragment`. Returns the message.
 #[track_caller]
 fn wait_for_event(world: &World, reason: &str, fragment: &str) -> String {
-    until(&format!("a {reason} event about {fragment}"), SOON, || {
-        let events = world.events(reason);
-        events
-            .iter()
-            .filter_map(|event| event["message"].as_str())
-            .find(|message| message.contains(fragment))
-            .map(str::to_owned)
-            .ok_or_else(|| json!(events))
-    })
+    poll_until(
+        &format!("a {reason} event about {fragment}"),
+        DEFAULT_TIMEOUT,
+        || {
+            let events = world.events(reason);
+            events
+                .iter()
+                .filter_map(|event| event["message"].as_str())
+                .find(|message| message.contains(fragment))
+                .map(str::to_owned)
+                .ok_or_else(|| json!(events))
+        },
+    )
 }
 
 /// Returns, for each Southbound transaction that deleted from [`CHASSIS_TABLES`], those tables.
@@ -159,14 +165,18 @@ fn gateway_label_removed_first() {
     let (world, _) = start_gateway("gateway-first", node);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    until("the agent to clear the gateway flag", SOON, || {
-        let phase = world.chassis_node(node).unwrap()["status"]["drain"]["phase"].clone();
-        if phase == "RemovingRows" || phase == "Evacuated" {
-            Ok(())
-        } else {
-            Err(phase)
-        }
-    });
+    poll_until(
+        "the agent to clear the gateway flag",
+        DEFAULT_TIMEOUT,
+        || {
+            let phase = world.chassis_node(node).unwrap()["status"]["drain"]["phase"].clone();
+            if phase == "RemovingRows" || phase == "Evacuated" {
+                Ok(())
+            } else {
+                Err(phase)
+            }
+        },
+    );
     world.label(node, &[(CHASSIS_LABEL, None)]);
 
     assert_removed(&world, node);
@@ -205,8 +215,8 @@ fn deregistration_waits_for_pods() {
     for pod in &pods {
         std::thread::sleep(POD_OBSERVATION_PERIOD);
         assert_eq!(monitor.deletions(&id), 0, "pod {pod} still exists");
-        assert_eq!(world.record(node).unwrap()["leaving"], true);
-        world.end_pod(pod);
+        assert_eq!(world.node_status(node).unwrap()["leaving"], true);
+        world.force_delete_pod(pod);
     }
 
     assert_removed(&world, node);
@@ -286,7 +296,7 @@ fn deregistration_is_one_transaction() {
 #[test]
 fn dead_node_leaves_all_ha_groups() {
     let node = "dead-node-a";
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("dead-node", shape, &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
@@ -302,25 +312,25 @@ fn dead_node_leaves_all_ha_groups() {
     power_off(&mut world, node);
     world.kube.delete(NODE, "", node);
 
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     assert_eq!(world.central.gateway_rows(), ["foreign"; 90]);
     assert!(world.central.chassis_names().is_empty());
     let message = wait_for_event(&world, "PortsWithoutGateway", "group0-port");
     assert!(message.contains(" 10 ports will be left"), "{message}");
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
 fn dead_gateway_pair_is_removed() {
     let nodes = ["dead-pair-a", "dead-pair-b"];
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("dead-pair", shape, &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 2), (&b, 1)]);
     world.seed_gateway_ports("lr1", 1, &[(&a, 1), (&b, 2)]);
-    bind(&world, "lr0-p0", &a);
-    bind(&world, "lr1-p0", &b);
+    bind_port(&world, "lr0-p0", &a);
+    bind_port(&world, "lr1-p0", &b);
 
     // Each is the other's only successor, so the ports never move.
     for node in nodes {
@@ -331,14 +341,14 @@ fn dead_gateway_pair_is_removed() {
     }
 
     for node in nodes {
-        world.wait_forgotten(node);
+        world.wait_removed(node);
     }
     assert!(world.central.gateway_rows().is_empty());
     assert!(world.central.chassis_names().is_empty());
     for port in ["lr0-p0", "lr1-p0"] {
         wait_for_event(&world, "PortsWithoutGateway", port);
     }
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -358,8 +368,8 @@ fn relabeling_cancels_removal() {
     let (world, id) = start_gateway("relabel", node);
     let pods = ["ovs", "ovn-controller"].map(|suffix| world.add_daemon_pod(node, suffix));
     remove_role_labels(&world, node);
-    until_true("the node to be leaving", SOON, || {
-        world.record(node).unwrap_or_default()["leaving"] == true
+    poll_until_true("the node to be leaving", DEFAULT_TIMEOUT, || {
+        world.node_status(node).unwrap_or_default()["leaving"] == true
     });
 
     let roles = [(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))];
@@ -370,9 +380,9 @@ fn relabeling_cancels_removal() {
     assert_eq!(world.recorded_system_id(node), id);
     assert!(world.owner_label(node).is_some());
     for pod in &pods {
-        world.end_pod(pod);
+        world.force_delete_pod(pod);
     }
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]

@@ -6,14 +6,14 @@ use serde_json::{Map, Value, json};
 
 use ovn_chassis::api::OVNChassis;
 use ovn_chassis::controller::resources::rbac;
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{
     self, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SERVICE_ACCOUNT,
 };
 use test_support::monitor::RowMonitor;
 use test_support::proxy::ProxyMode;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 const CMS_OPTIONS: &str = "ovn-cms-options";
 const GATEWAY_OPTION: &str = "enable-chassis-as-gw";
@@ -32,11 +32,11 @@ const FOREIGN_SETTINGS: [&str; 5] = [
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(1);
 
 fn start_chassis(test: &str, node: &str) -> World {
-    World::ready(test, Shape::default().without_northd(), &[node], &[])
+    World::ready(test, Topology::default().without_northd(), &[node], &[])
 }
 
 fn start_gateway(test: &str, node: &str) -> World {
-    World::ready(test, Shape::default().without_northd(), &[node], &[node])
+    World::ready(test, Topology::default().without_northd(), &[node], &[node])
 }
 
 fn start_ovn_controller(world: &mut World, node: &str) {
@@ -75,21 +75,23 @@ fn has_gateway_option(world: &World, node: &str) -> bool {
 
 #[track_caller]
 fn wait_for_gateway_option(world: &World, node: &str, is_set: bool) {
-    until_true(&format!("{GATEWAY_OPTION} to be {is_set}"), SOON, || {
-        has_gateway_option(world, node) == is_set
-    });
+    poll_until_true(
+        &format!("{GATEWAY_OPTION} to be {is_set}"),
+        DEFAULT_TIMEOUT,
+        || has_gateway_option(world, node) == is_set,
+    );
 }
 
 /// Waits until a condition of the OVNChassisNode, formatted as `type=status/reason: message`,
 /// contains all `fragments`.
 #[track_caller]
 fn wait_for_node_condition(world: &World, node: &str, kind: &str, fragments: &[&str]) {
-    until(
+    poll_until(
         &format!("condition {kind} with {fragments:?}"),
-        SOON,
+        DEFAULT_TIMEOUT,
         || {
             let object = world.chassis_node(node).unwrap_or_default();
-            let text = kube_api::show_condition(&object, kind);
+            let text = kube_api::format_condition(&object, kind);
             if fragments.iter().all(|fragment| text.contains(fragment)) {
                 Ok(())
             } else {
@@ -102,15 +104,19 @@ fn wait_for_node_condition(world: &World, node: &str, kind: &str, fragments: &[&
 /// Waits until `other_config` of the Southbound Chassis row contains all `entries`.
 #[track_caller]
 fn wait_for_chassis_config(world: &World, id: &str, entries: &[&str]) {
-    until(&format!("other_config with {entries:?}"), SOON, || {
-        let arguments = ["--columns=other_config", "list", "chassis", id];
-        let config = world.central.try_sbctl(&arguments)?;
-        if entries.iter().all(|entry| config.contains(entry)) {
-            Ok(())
-        } else {
-            Err(config)
-        }
-    });
+    poll_until(
+        &format!("other_config with {entries:?}"),
+        DEFAULT_TIMEOUT,
+        || {
+            let arguments = ["--columns=other_config", "list", "chassis", id];
+            let config = world.central.try_sbctl(&arguments)?;
+            if entries.iter().all(|entry| config.contains(entry)) {
+                Ok(())
+            } else {
+                Err(config)
+            }
+        },
+    );
 }
 
 fn monitor_external_ids(world: &World, node: &str) -> RowMonitor {
@@ -134,7 +140,7 @@ fn is_agent_running(world: &mut World, node: &str) -> bool {
 #[test]
 fn foreign_settings_are_preserved() {
     let node = "preserved-a";
-    let mut world = World::new("preserved", Shape::default().without_northd());
+    let mut world = World::new("preserved", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, false);
     let arguments = [&["set", "open_vswitch", "."], &FOREIGN_SETTINGS[..]].concat();
@@ -230,7 +236,7 @@ fn writes_only_to_repair_drift() {
     let fragments = ["DriftRepaired", "ovn-encap-type"];
     wait_for_node_condition(&world, name, "Applied", &fragments);
 
-    until_true("the monitor to report both writes", SOON, || {
+    poll_until_true("the monitor to report both writes", DEFAULT_TIMEOUT, || {
         count_writes(&monitor) >= 2
     });
     std::thread::sleep(OBSERVATION_PERIOD);
@@ -244,7 +250,7 @@ fn agent_survives_ovsdb_restart() {
 
     let database = &mut world.node_mut(node).database;
     database.kill();
-    database.start_again();
+    database.respawn();
     world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
 
     world.wait_gateway(node);
@@ -255,17 +261,17 @@ fn agent_survives_ovsdb_restart() {
 #[test]
 fn southbound_outage_is_only_reported() {
     let name = "sb-outage-a";
-    let mut world = World::ready("sb-outage", Shape::default(), &[name], &[name]);
+    let mut world = World::ready("sb-outage", Topology::default(), &[name], &[name]);
     start_ovn_controller(&mut world, name);
     let id = world.recorded_system_id(name);
-    until_true("the chassis to register", SOON, || {
+    poll_until_true("the chassis to register", DEFAULT_TIMEOUT, || {
         world.central.chassis_names() == [id.as_str()]
     });
     let settings = world.node(name).vsctl(&["list", "open_vswitch"]);
 
-    world.central.southbound.set_lines(ProxyMode::Cut);
+    world.central.southbound.set_proxy_mode(ProxyMode::Cut);
     wait_for_node_condition(&world, name, "ControllerReady", &["ControllerReady=False"]);
-    world.central.southbound.set_lines(ProxyMode::Open);
+    world.central.southbound.set_proxy_mode(ProxyMode::Open);
 
     assert!(is_agent_running(&mut world, name));
     let node = world.node_mut(name);
@@ -281,7 +287,7 @@ fn restarted_agent_writes_nothing() {
 
     let agent = world.node_mut(node).agent.as_mut().unwrap();
     agent.kill();
-    agent.start_again();
+    agent.respawn();
 
     // Applying a change proves that the new agent has reconciled.
     world.label(node, &[(GATEWAY_LABEL, None)]);
@@ -293,7 +299,7 @@ fn restarted_agent_writes_nothing() {
 fn agent_works_without_controller() {
     const CONFIG_HASH: &str = "0123456789abcdef";
     let node = "alone-a";
-    let mut world = World::new("agent-alone", Shape::default().without_northd());
+    let mut world = World::new("agent-alone", Topology::default().without_northd());
 
     // Create the objects that the controller would.
     let chassis: OVNChassis = serde_json::from_value(world.create_chassis(json!({}))).unwrap();
@@ -323,7 +329,7 @@ fn agent_works_without_controller() {
 
     world.start_agent(node);
 
-    until("the agent to report its status", SOON, || {
+    poll_until("the agent to report its status", DEFAULT_TIMEOUT, || {
         let object = world.chassis_node(node).unwrap();
         let status = &object["status"];
         let is_current = status["observedGeneration"] == object["metadata"]["generation"];
@@ -343,7 +349,7 @@ fn agent_works_without_controller() {
 #[test]
 fn custom_settings_are_set_and_unset() {
     let node = "custom-a";
-    let mut world = World::ready("custom", Shape::default(), &[node], &[]);
+    let mut world = World::ready("custom", Topology::default(), &[node], &[]);
     let id = world.recorded_system_id(node);
     start_ovn_controller(&mut world, node);
 

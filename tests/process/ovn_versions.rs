@@ -6,19 +6,23 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::gateways::bind;
-use crate::rollout_order::standby;
-use test_support::central::Shape;
-use test_support::daemon::{Program, run};
+use crate::gateways::bind_port;
+use crate::rollout_order::add_surge_pods;
+use test_support::central::Topology;
+use test_support::daemon::{DaemonCommand, run};
 use test_support::kube_api::OVN_CHASSIS;
-use test_support::until;
-use test_support::world::{SOON, World};
+use test_support::poll_until;
+use test_support::world::{DEFAULT_TIMEOUT, World};
 
 const CONDITION: &str = "VersionsCompatible";
 const NODE: &str = "versions-a";
 
 fn installed_version() -> String {
-    let output = run(Command::new("ovn-controller").arg("--version"), SOON).unwrap();
+    let output = run(
+        Command::new("ovn-controller").arg("--version"),
+        DEFAULT_TIMEOUT,
+    )
+    .unwrap();
     output.split_whitespace().nth(1).unwrap().to_owned()
 }
 
@@ -29,20 +33,20 @@ fn start_ovn_controller(world: &mut World) {
 
 /// Restarts the agent as if its image had this OVN version.
 fn set_image_version(world: &mut World, version: &str) {
-    let stub = world.folder.join("ovn-controller");
+    let stub = world.dir.join("ovn-controller");
     let script = format!("#!/bin/sh\necho ovn-controller {version}\n");
     std::fs::write(&stub, script).unwrap();
     std::fs::set_permissions(stub, Permissions::from_mode(0o755)).unwrap();
     let path = format!(
         "{}:{}",
-        world.folder.path().display(),
+        world.dir.path().display(),
         std::env::var("PATH").unwrap()
     );
 
     let agent = world.node_mut(NODE).agent.as_mut().unwrap();
     agent.kill();
-    agent.program.environment.push(("PATH".into(), path));
-    agent.start_again();
+    agent.command.environment.push(("PATH".into(), path));
+    agent.respawn();
 }
 
 /// Stops northd and writes the version of one that is newer than any node.
@@ -65,38 +69,43 @@ fn set_version_pin(world: &World) {
 
 #[test]
 fn newer_northd_is_reported_but_ready() {
-    let mut world = World::ready("skew", Shape::default(), &[NODE], &[]);
+    let mut world = World::ready("skew", Topology::default(), &[NODE], &[]);
     let _vswitchd = world.node(NODE).start_vswitchd();
     start_ovn_controller(&mut world);
     world.wait_condition(CONDITION, "True", "Compatible");
 
     upgrade_northd(&mut world);
     let details = [&installed_version(), "99.03.1", NODE];
-    world.wait_said(CONDITION, "False", "OlderThanNorthd", &details);
+    world.wait_condition_message(CONDITION, "False", "OlderThanNorthd", &details);
     world.wait_condition("Ready", "True", "AllReady");
 
     set_version_pin(&world);
-    world.wait_said(CONDITION, "False", "PausedByVersionPin", &details);
+    world.wait_condition_message(CONDITION, "False", "PausedByVersionPin", &details);
 }
 
 #[test]
 fn paused_gateway_is_not_parked() {
     let nodes = ["paused-a", "paused-b"];
-    let mut world = World::ready("paused", Shape::default().without_northd(), &nodes, &nodes);
+    let mut world = World::ready(
+        "paused",
+        Topology::default().without_northd(),
+        &nodes,
+        &nodes,
+    );
     let ids = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&ids[0], &ids[1]]);
     world.seed_gateway_ports("lr0", 1, &[(&ids[0], 2), (&ids[1], 1)]);
-    bind(&world, "lr0-p0", &ids[0]);
+    bind_port(&world, "lr0-p0", &ids[0]);
     for node in nodes {
         world.add_daemon_pod(node, "ovn-controller");
     }
     set_version_pin(&world);
     upgrade_northd(&mut world);
-    world.wait_said(CONDITION, "False", "PausedByVersionPin", &nodes);
+    world.wait_condition_message(CONDITION, "False", "PausedByVersionPin", &nodes);
 
     // A paused ovn-controller claims no ports, so the binding never moves.
-    standby(&world, nodes[0], "ovs");
-    let spec = until("the grant", SOON, || {
+    add_surge_pods(&world, nodes[0], "ovs");
+    let spec = poll_until("the grant", DEFAULT_TIMEOUT, || {
         let spec = world.chassis_node(nodes[0]).unwrap()["spec"].take();
         if spec["handover"]["grants"].is_array() {
             Ok(spec)
@@ -110,9 +119,9 @@ fn paused_gateway_is_not_parked() {
 /// The agent runs in the `ovs` pod, which may be upgraded long after the `ovn-controller` pod.
 #[test]
 fn partial_upgrade_is_no_downgrade() {
-    let mut world = World::ready("controller-first", Shape::default(), &[NODE], &[]);
+    let mut world = World::ready("controller-first", Topology::default(), &[NODE], &[]);
     set_image_version(&mut world, "21.06.0");
-    world.wait_said(CONDITION, "False", "OlderThanNorthd", &["21.06.0"]);
+    world.wait_condition_message(CONDITION, "False", "OlderThanNorthd", &["21.06.0"]);
 
     let _vswitchd = world.node(NODE).start_vswitchd();
     start_ovn_controller(&mut world);
@@ -121,13 +130,13 @@ fn partial_upgrade_is_no_downgrade() {
 
 #[test]
 fn pending_downgrade_is_reported() {
-    let mut world = World::new("downgrade", Shape::default());
+    let mut world = World::new("downgrade", Topology::default());
     world.create_chassis(json!({}));
     world.add_node(NODE, true, false);
     world.node_mut(NODE).database.kill();
     let node = world.node(NODE);
-    let _previous_database = Program::new("previous", "ovsdb-server", &node.folder)
-        .arg(node.folder.join("conf.db").display().to_string())
+    let _previous_database = DaemonCommand::new("previous", "ovsdb-server", &node.dir)
+        .arg(node.dir.join("conf.db").display().to_string())
         .args(["--remote=punix:db.sock", "--pidfile"])
         .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
         .start();
@@ -135,7 +144,7 @@ fn pending_downgrade_is_reported() {
     world.start_agent(NODE);
     set_image_version(&mut world, "21.06.0");
     let installed = installed_version();
-    world.wait_said(
+    world.wait_condition_message(
         CONDITION,
         "False",
         "OlderThanNorthd",
@@ -145,5 +154,5 @@ fn pending_downgrade_is_reported() {
     // The previous installation's ovn-controller answers on its control socket.
     start_ovn_controller(&mut world);
     let change = format!("from {installed} to 21.06.0");
-    world.wait_said(CONDITION, "False", "DowngradePending", &[&change, NODE]);
+    world.wait_condition_message(CONDITION, "False", "DowngradePending", &[&change, NODE]);
 }

@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{self, EVENT, OVN_CHASSIS_NODE, POD};
-use test_support::until;
-use test_support::world::{SOON, World};
+use test_support::poll_until;
+use test_support::world::{DEFAULT_TIMEOUT, World};
 
 fn set_ready_condition(world: &World, pod: &str, status: &str, since: &str) {
     let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
@@ -16,45 +16,49 @@ fn set_ready_condition(world: &World, pod: &str, status: &str, since: &str) {
 /// Waits until the `OVSReady` condition of the OVNChassis satisfies `predicate`.
 #[track_caller]
 fn wait_for_ovs_ready(world: &World, predicate: impl Fn(&str) -> bool) {
-    until("the OVSReady condition to change", SOON, || {
-        let text = kube_api::show_condition(&world.chassis_object(), "OVSReady");
+    poll_until("the OVSReady condition to change", DEFAULT_TIMEOUT, || {
+        let text = kube_api::format_condition(&world.chassis_object(), "OVSReady");
         if predicate(&text) { Ok(()) } else { Err(text) }
     });
 }
 
 #[track_caller]
 fn wait_for_node_message(world: &World, node: &str, expected: &str) {
-    until(&format!("{node} to report {expected:?}"), SOON, || {
-        let chassis_node = world.chassis_node(node).unwrap_or_default();
-        let message = chassis_node["status"]["drain"]["message"].to_string();
-        if message.contains(expected) {
-            Ok(())
-        } else {
-            Err(message)
-        }
-    });
+    poll_until(
+        &format!("{node} to report {expected:?}"),
+        DEFAULT_TIMEOUT,
+        || {
+            let chassis_node = world.chassis_node(node).unwrap_or_default();
+            let message = chassis_node["status"]["drain"]["message"].to_string();
+            if message.contains(expected) {
+                Ok(())
+            } else {
+                Err(message)
+            }
+        },
+    );
 }
 
 #[test]
 fn image_pull_failure_is_reported() {
     let node = "pull-a";
-    let world = World::ready("pull", Shape::default().without_northd(), &[node], &[]);
+    let world = World::ready("pull", Topology::default().without_northd(), &[node], &[]);
     world.add_daemon_pod(node, "ovs");
     let standby = world.add_standby_pod(node, "ovs");
 
     let state = json!({"waiting": {"reason": "ImagePullBackOff"}});
-    world.kubelet_says(&standby, "False", state);
+    world.set_pod_status(&standby, "False", state);
     let fragments = ["pull-a: ", &standby, "none.example/pod", "spec.image"];
-    world.wait_said("MaintenanceReady", "False", "MaintenanceError", &fragments);
+    world.wait_condition_message("MaintenanceReady", "False", "MaintenanceError", &fragments);
 
-    world.end_pod(&standby);
+    world.force_delete_pod(&standby);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
 #[test]
 fn unready_pod_overrides_stale_status() {
     let node = "silent-a";
-    let mut world = World::ready("silent", Shape::default().without_northd(), &[node], &[]);
+    let mut world = World::ready("silent", Topology::default().without_northd(), &[node], &[]);
     let pod = world.add_daemon_pod(node, "ovs");
 
     // The agent's last report is that the node is healthy.
@@ -83,7 +87,7 @@ fn unready_pod_overrides_stale_status() {
 #[test]
 fn start_failures_are_reported() {
     let node = "mount-a";
-    let mut world = World::new("mount", Shape::default().without_northd());
+    let mut world = World::new("mount", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.create_node_object(node, true, false);
     world.start_controller(&[], &[]);
@@ -107,10 +111,10 @@ fn start_failures_are_reported() {
     world.kube.create(EVENT, &world.namespace, event);
     let cause = "FailedMount: read-only file system";
     wait_for_node_message(&world, node, cause);
-    world.wait_said("OVSReady", "False", "DaemonSetError", &[node, &name, cause]);
+    world.wait_condition_message("OVSReady", "False", "DaemonSetError", &[node, &name, cause]);
 
     // The Event outlives the failure.
-    world.kubelet_says(&name, "True", json!({"running": {}}));
+    world.set_pod_status(&name, "True", json!({"running": {}}));
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 
     // An unschedulable pod has no nodeName, so only its affinity identifies the node.

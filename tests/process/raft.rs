@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use crate::history;
-use test_support::central::{Database, Shape};
+use test_support::central::{Database, Topology};
 use test_support::monitor::RowMonitor;
+use test_support::poll_until_true;
 use test_support::proxy::ProxyMode;
-use test_support::until_true;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World, job_has};
+use test_support::world::{
+    CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, job_has_condition,
+};
 
 const PORTS: usize = 200;
 
@@ -19,7 +21,7 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
 /// Starts one gateway that shares its ports with the chassis `foreign`. Returns its system-id.
 fn start_gateway(test: &str, node: &str) -> (World, String) {
-    let shape = Shape::raft().with_relay().without_northd();
+    let shape = Topology::raft().with_relay().without_northd();
     let world = World::ready(test, shape, &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
@@ -46,7 +48,7 @@ fn job_database<'a>(world: &'a mut World, kind: &str) -> &'a mut Database {
 fn remove_node(world: &World, node: &str) {
     world.label(node, &[(CHASSIS_LABEL, None)]);
     world.wait_job("chassis-del", node, "Complete");
-    world.wait_forgotten(node);
+    world.wait_removed(node);
 }
 
 #[track_caller]
@@ -56,7 +58,7 @@ fn assert_removed(world: &World, id: &str) {
         let names = world.central.southbound_names(table);
         assert!(!names.iter().any(|name| name == id), "{table}: {names:?}");
     }
-    history::assert_holds(world);
+    history::assert_invariants(world);
 }
 
 #[test]
@@ -67,15 +69,11 @@ fn leader_dies_before_transaction() {
     let killed = kill_leader(&mut world.central.northbound);
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_job("evacuate", node, "Complete");
-    world.central.northbound.members[killed]
-        .daemon
-        .start_again();
+    world.central.northbound.members[killed].daemon.respawn();
 
     let killed = kill_leader(&mut world.central.southbound);
     remove_node(&world, node);
-    world.central.southbound.members[killed]
-        .daemon
-        .start_again();
+    world.central.southbound.members[killed].daemon.respawn();
 
     assert_removed(&world, &id);
 }
@@ -93,9 +91,9 @@ fn leader_dies_during_transaction() {
         database.members[leader].proxy.set_mode(ProxyMode::Stalled);
 
         world.label(node, &[(label, None)]);
-        until_true("the Job to start", SOON, || {
+        poll_until_true("the Job to start", DEFAULT_TIMEOUT, || {
             let job = world.job(kind, node).unwrap_or_default();
-            job["status"]["startTime"].is_string() || job_has(&job, "Complete")
+            job["status"]["startTime"].is_string() || job_has_condition(&job, "Complete")
         });
         std::thread::sleep(REQUEST_DELAY);
 
@@ -105,10 +103,10 @@ fn leader_dies_during_transaction() {
         world.wait_job(kind, node, "Complete");
 
         let member = &mut job_database(&mut world, kind).members[leader];
-        member.daemon.start_again();
+        member.daemon.respawn();
     }
 
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     assert_removed(&world, &id);
 }
 
@@ -126,9 +124,11 @@ fn leader_dies_after_transaction() {
     );
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    until_true("the Gateway_Chassis rows to be deleted", SOON, || {
-        monitor.deletions(&id) == PORTS
-    });
+    poll_until_true(
+        "the Gateway_Chassis rows to be deleted",
+        DEFAULT_TIMEOUT,
+        || monitor.deletions(&id) == PORTS,
+    );
     kill_leader(&mut world.central.northbound);
     world.wait_job("evacuate", node, "Complete");
 
@@ -186,7 +186,7 @@ fn stale_follower_is_not_trusted() {
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     std::thread::sleep(OBSERVATION_PERIOD);
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["gatewayEvacuated"].is_null(), "{record}");
 
@@ -197,5 +197,5 @@ fn stale_follower_is_not_trusted() {
     world.wait_evacuated(node);
     let rows = world.central.gateway_rows();
     assert!(rows.iter().all(|name| name == "foreign"), "{rows:?}");
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{
     CONFIG_MAP, CRD, DAEMON_SET, Kind, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
     SERVICE_ACCOUNT,
@@ -29,7 +29,7 @@ const RETAINED_KINDS: [Kind; 9] = [
 
 #[track_caller]
 fn kubectl(world: &World, arguments: &[&str]) {
-    if let Err(error) = world.lane.kubectl(arguments) {
+    if let Err(error) = world.control_plane.kubectl(arguments) {
         panic!("kubectl {arguments:?}: {error}");
     }
 }
@@ -66,7 +66,7 @@ fn list_retained(world: &World) -> Vec<Value> {
 #[test]
 fn chassis_survive_reinstall() {
     let name = "reinstall-a";
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("reinstall", shape, &[name], &[name]);
     install(&world);
     // A user's object in the controller's namespace, such as an image pull secret.
@@ -82,8 +82,8 @@ fn chassis_survive_reinstall() {
     let remote = node.external_id("ovn-remote");
     assert_ne!(remote, "");
     node.agent.as_mut().unwrap().kill();
-    node.lose_database();
-    node.agent.as_mut().unwrap().start_again();
+    node.wipe_database();
+    node.agent.as_mut().unwrap().respawn();
     node.wait_external_id("ovn-remote", &remote);
 
     install(&world);

@@ -11,7 +11,7 @@ use ovn_chassis::controller::resources::{
 };
 use ovn_chassis::model::ids::NodeName;
 use ovn_chassis::model::names::JobKind;
-use test_support::control_plane::Lane;
+use test_support::control_plane::PooledControlPlane;
 use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NAMESPACE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
     ROLE_BINDING, SERVICE_ACCOUNT,
@@ -130,7 +130,7 @@ fn assert_no_token_automount(pod: &Value) {
 
 #[test]
 fn apply_is_idempotent() {
-    let lane = Lane::take();
+    let lane = PooledControlPlane::acquire();
     let api = &lane.admin;
     let node = NodeName::new(format!("{}.example", "n".repeat(200)));
     let variants = [
@@ -166,7 +166,7 @@ fn apply_is_idempotent() {
 
 #[test]
 fn daemon_pods_are_accepted() {
-    let lane = Lane::take();
+    let lane = PooledControlPlane::acquire();
     let api = &lane.admin;
     let namespace = "pods-privileged";
     create_namespace(api, namespace, "privileged");
@@ -190,7 +190,7 @@ fn daemon_pods_are_accepted() {
 /// The pod that prints why a Job failed runs in the user's namespace.
 #[test]
 fn failure_log_pod_is_restricted() {
-    let lane = Lane::take();
+    let lane = PooledControlPlane::acquire();
     let api = &lane.admin;
     let namespace = "log-pod-restricted";
     create_namespace(api, namespace, "restricted");
@@ -219,7 +219,7 @@ fn failure_log_pod_is_restricted() {
 
 #[test]
 fn controller_pod_is_restricted() {
-    let lane = Lane::take();
+    let lane = PooledControlPlane::acquire();
     let namespace = "controller-restricted";
     create_namespace(&lane.admin, namespace, "restricted");
     let yaml = lane
@@ -242,7 +242,7 @@ fn controller_pod_is_restricted() {
 
 #[test]
 fn manifests_apply_twice() {
-    let lane = Lane::take();
+    let lane = PooledControlPlane::acquire();
 
     for directory in ["crds", "base", "crds", "base"] {
         let path = format!("{MANIFESTS}/{directory}");

@@ -5,25 +5,24 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::gateways::bind;
-use test_support::central::Shape;
+use crate::gateways::bind_port;
+use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
 use test_support::proxy::ProxyMode;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sets the Ready condition of a running pod, as the kubelet would.
 pub fn set_ready(world: &World, pod: &str, ready: bool) {
     let status = if ready { "True" } else { "False" };
-    world.kubelet_says(pod, status, json!({"running": {}}));
+    world.set_pod_status(pod, status, json!({"running": {}}));
 }
 
 /// Adds two pods of the DaemonSet `suffix` to a node, of which the newer one is a standby that is
 /// not ready. Returns the names of the old and the new pod.
-#[deprecated(note = "add_surge_pods")]
-pub fn standby(world: &World, node: &str, suffix: &str) -> (String, String) {
+pub fn add_surge_pods(world: &World, node: &str, suffix: &str) -> (String, String) {
     let mut pods = [
         world.add_daemon_pod(node, suffix),
         world.add_daemon_pod(node, suffix),
@@ -49,14 +48,14 @@ fn grants(chassis_node: &Value) -> &Value {
 
 #[track_caller]
 fn wait_for_grant(world: &World, node: &str) {
-    until_true(&format!("a grant for {node}"), SOON, || {
+    poll_until_true(&format!("a grant for {node}"), DEFAULT_TIMEOUT, || {
         world.is_granted(node)
     });
 }
 
 #[track_caller]
 fn assert_never_granted(world: &World, node: &str) {
-    for version in world.recorder.of(OVN_CHASSIS_NODE, node) {
+    for version in world.recorder.object_history(OVN_CHASSIS_NODE, node) {
         let object = &version.object;
         assert!(grants(object).is_null(), "{node} got a grant: {object}");
     }
@@ -65,15 +64,19 @@ fn assert_never_granted(world: &World, node: &str) {
 /// Waits until `chassis` has the highest priority among the port's gateways.
 #[track_caller]
 fn wait_for_top_priority(world: &World, port: &str, chassis: &str) {
-    until(&format!("{port} to prefer {chassis}"), SOON, || {
-        let gateways = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
-        let highest = gateways.lines().next().unwrap_or_default();
-        if highest.contains(chassis) {
-            Ok(())
-        } else {
-            Err(gateways)
-        }
-    });
+    poll_until(
+        &format!("{port} to prefer {chassis}"),
+        DEFAULT_TIMEOUT,
+        || {
+            let gateways = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
+            let highest = gateways.lines().next().unwrap_or_default();
+            if highest.contains(chassis) {
+                Ok(())
+            } else {
+                Err(gateways)
+            }
+        },
+    );
 }
 
 fn condition(kind: &str, status: &str, reason: &str) -> Value {
@@ -105,14 +108,14 @@ fn report_ovs_ready(world: &mut World, node: &str, pod: &str, status: &str, reas
 fn slot_survives_leader_change() {
     let unhealthy = "slot-a";
     let waiting = "slot-b";
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("slot", shape, &[unhealthy, waiting], &[]);
-    let (old, new) = standby(&world, unhealthy, "ovs");
+    let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
     wait_for_grant(&world, unhealthy);
     // The agent in the new pod never reports, so the node stays unhealthy.
     set_ready(&world, &new, true);
-    world.end_pod(&old);
-    standby(&world, waiting, "ovs");
+    world.force_delete_pod(&old);
+    add_surge_pods(&world, waiting, "ovs");
 
     world.controllers[0].kill();
     world.start_controller(&[], &[]);
@@ -123,7 +126,7 @@ fn slot_survives_leader_change() {
 
     assert!(world.is_granted(unhealthy));
     assert_never_granted(&world, waiting);
-    let versions = world.recorder.of(OVN_CHASSIS_NODE, unhealthy);
+    let versions = world.recorder.object_history(OVN_CHASSIS_NODE, unhealthy);
     let first_granted = versions
         .iter()
         .position(|version| grants(&version.object).is_array())
@@ -138,7 +141,7 @@ fn slot_survives_leader_change() {
 fn failed_drain_blocks_no_other_node() {
     let gateway = "stuck-gateway";
     let compute = "stuck-compute";
-    let mut world = World::new("stuck", Shape::default().without_northd());
+    let mut world = World::new("stuck", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(gateway, true, true);
     world.add_node(compute, true, false);
@@ -150,25 +153,30 @@ fn failed_drain_blocks_no_other_node() {
     let id = world.recorded_system_id(gateway);
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
-    bind(&world, "lr0-p0", &id);
+    bind_port(&world, "lr0-p0", &id);
 
     // The drain fails because no other chassis claims the port.
     world.label(gateway, &[(GATEWAY_LABEL, None)]);
     world.wait_job("evacuate", gateway, "Failed");
     world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
 
-    standby(&world, gateway, "ovs");
+    add_surge_pods(&world, gateway, "ovs");
     let name = format!("{}-ovs", world.chassis);
-    until("maxSurge to allow a second standby", SOON, || {
-        let daemon_set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
-        let max_surge = daemon_set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"].clone();
-        if max_surge == 2 {
-            Ok(())
-        } else {
-            Err(max_surge)
-        }
-    });
-    standby(&world, compute, "ovs");
+    poll_until(
+        "maxSurge to allow a second standby",
+        DEFAULT_TIMEOUT,
+        || {
+            let daemon_set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
+            let max_surge =
+                daemon_set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"].clone();
+            if max_surge == 2 {
+                Ok(())
+            } else {
+                Err(max_surge)
+            }
+        },
+    );
+    add_surge_pods(&world, compute, "ovs");
 
     wait_for_grant(&world, compute);
     assert_never_granted(&world, gateway);
@@ -179,25 +187,29 @@ fn failed_drain_blocks_no_other_node() {
 fn missing_flows_allow_second_grant() {
     let unhealthy = "flows-a";
     let waiting = "flows-b";
-    let shape = Shape::default().without_northd();
+    let shape = Topology::default().without_northd();
     let mut world = World::ready("flows", shape, &[unhealthy, waiting], &[]);
-    let (old, new) = standby(&world, unhealthy, "ovs");
+    let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
     wait_for_grant(&world, unhealthy);
     set_ready(&world, &new, true);
-    world.end_pod(&old);
+    world.force_delete_pod(&old);
     report_ovs_ready(&mut world, unhealthy, &new, "False", "FlowRestoreOverdue");
 
-    standby(&world, waiting, "ovs");
-    let (_, ovn_controller) = standby(&world, unhealthy, "ovn-controller");
+    add_surge_pods(&world, waiting, "ovs");
+    let (_, ovn_controller) = add_surge_pods(&world, unhealthy, "ovn-controller");
 
     let uid = json!(pod_metadata(&world, &ovn_controller, "uid"));
-    until("a grant for the new ovn-controller pod", SOON, || {
-        let granted = grants(&world.chassis_node(unhealthy).unwrap()).clone();
-        match granted.as_array() {
-            Some(uids) if uids.contains(&uid) => Ok(()),
-            _ => Err(granted),
-        }
-    });
+    poll_until(
+        "a grant for the new ovn-controller pod",
+        DEFAULT_TIMEOUT,
+        || {
+            let granted = grants(&world.chassis_node(unhealthy).unwrap()).clone();
+            match granted.as_array() {
+                Some(uids) if uids.contains(&uid) => Ok(()),
+                _ => Err(granted),
+            }
+        },
+    );
     assert_never_granted(&world, waiting);
 }
 
@@ -215,10 +227,10 @@ fn waits_for_stalled_southbound() {
 /// Without the Southbound database, a new ovn-controller would start without its flows.
 fn assert_waits_for_southbound(test: &str, outage: ProxyMode) {
     let node = "deferred-a";
-    let world = World::ready(test, Shape::default().without_northd(), &[node], &[]);
+    let world = World::ready(test, Topology::default().without_northd(), &[node], &[]);
 
-    world.central.southbound.set_lines(outage);
-    standby(&world, node, "ovn-controller");
+    world.central.southbound.set_proxy_mode(outage);
+    add_surge_pods(&world, node, "ovn-controller");
     let condition = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
     let message = condition["message"].to_string();
     for fragment in ["Southbound", node] {
@@ -226,7 +238,7 @@ fn assert_waits_for_southbound(test: &str, outage: ProxyMode) {
     }
     assert_never_granted(&world, node);
 
-    world.central.southbound.set_lines(ProxyMode::Open);
+    world.central.southbound.set_proxy_mode(ProxyMode::Open);
     wait_for_grant(&world, node);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
@@ -234,7 +246,7 @@ fn assert_waits_for_southbound(test: &str, outage: ProxyMode) {
 #[test]
 fn held_gateway_is_updated() {
     let node = "held-a";
-    let mut world = World::new("held", Shape::default().without_northd());
+    let mut world = World::new("held", Topology::default().without_northd());
     world.create_chassis(json!({"drain": {"lastGateway": "Hold"}}));
     world.add_node(node, true, true);
     world.start_controller(&[], &[]);
@@ -244,28 +256,28 @@ fn held_gateway_is_updated() {
     world.central.seed_chassis(&[&id, "other"]);
     world.seed_gateway_ports("movable", 1, &[(&id, 9), ("other", 3)]);
     world.seed_gateway_ports("sole", 1, &[(&id, 4)]);
-    bind(&world, "movable-p0", &id);
-    bind(&world, "sole-p0", &id);
+    bind_port(&world, "movable-p0", &id);
+    bind_port(&world, "sole-p0", &id);
 
     // The drain is held because the node is the last gateway of one port.
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
 
     // The rollout parks the node before the handover.
-    let (old, new) = standby(&world, node, "ovs");
+    let (old, new) = add_surge_pods(&world, node, "ovs");
     wait_for_top_priority(&world, "movable-p0", "other");
-    bind(&world, "movable-p0", "other");
+    bind_port(&world, "movable-p0", "other");
     wait_for_grant(&world, node);
     set_ready(&world, &new, true);
-    world.end_pod(&old);
+    world.force_delete_pod(&old);
     report_ovs_ready(&mut world, node, &new, "True", "Running");
 
     // Afterwards the node is unparked, and its drain is still held.
     wait_for_top_priority(&world, "movable-p0", &id);
-    until_true("the rollout slot to be released", SOON, || {
+    poll_until_true("the rollout slot to be released", DEFAULT_TIMEOUT, || {
         grants(&world.chassis_node(node).unwrap()).is_null()
     });
-    let record = world.record(node).unwrap();
+    let record = world.node_status(node).unwrap();
     assert_eq!(record["reason"], "LastGateway", "{record}");
     assert_eq!(record["gateway"], true, "{record}");
 }
@@ -275,7 +287,12 @@ fn held_gateway_is_updated() {
 #[test]
 fn mutual_drains_do_not_deadlock() {
     let nodes = ["mutual-a", "mutual-b"];
-    let mut world = World::ready("mutual", Shape::default().without_northd(), &nodes, &nodes);
+    let mut world = World::ready(
+        "mutual",
+        Topology::default().without_northd(),
+        &nodes,
+        &nodes,
+    );
     let patch = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
     world
         .kube
@@ -284,8 +301,8 @@ fn mutual_drains_do_not_deadlock() {
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("of-a", 1, &[(&a, 2), (&b, 1)]);
     world.seed_gateway_ports("of-b", 1, &[(&b, 2), (&a, 1)]);
-    bind(&world, "of-a-p0", &a);
-    bind(&world, "of-b-p0", &b);
+    bind_port(&world, "of-a-p0", &a);
+    bind_port(&world, "of-b-p0", &b);
 
     world.controllers[0].terminate(SHUTDOWN_TIMEOUT);
     for node in nodes {
@@ -305,7 +322,7 @@ fn mutual_drains_do_not_deadlock() {
     let port = if a < b { "of-a-p0" } else { "of-b-p0" };
     let successor = a.max(b);
     wait_for_top_priority(&world, port, &successor);
-    bind(&world, port, &successor);
+    bind_port(&world, port, &successor);
     for node in nodes {
         world.wait_evacuated(node);
     }

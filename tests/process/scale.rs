@@ -12,10 +12,12 @@ use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::{Value, json};
 
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::runtime;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, record_in};
+use test_support::world::{
+    CHASSIS_LABEL, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, find_node_status,
+};
 
 const DEFAULT_NODE_COUNTS: &str = "100 1000 3000";
 const GATEWAYS: usize = 20;
@@ -69,8 +71,7 @@ fn read_rss_kb(pid: u32) -> u64 {
 }
 
 /// Acts as the agent of every node: reports each OVNChassisNode spec as applied. Never returns.
-#[deprecated(note = "simulate_agents")]
-pub async fn agents(kube: KubeApi, namespace: String) {
+pub async fn simulate_agents(kube: KubeApi, namespace: String) {
     let path = OVN_CHASSIS_NODE.path(&namespace, "");
     let mut version = "0".to_owned();
 
@@ -162,7 +163,7 @@ fn poll_with_interval(
 }
 
 fn is_evacuated(chassis: &Value, node: &str) -> bool {
-    record_in(chassis, node).is_some_and(|record| record["gatewayEvacuated"] == true)
+    find_node_status(chassis, node).is_some_and(|record| record["gatewayEvacuated"] == true)
 }
 
 fn annotate_chassis(world: &World, key: &str, value: usize) {
@@ -315,7 +316,7 @@ fn measure_takeover(world: &mut World) -> Duration {
     let node = node_name(0);
     world.label(&node, &[(GATEWAY_LABEL, Some("true"))]);
     poll_with_interval("the gateway role", GATEWAY_TIMEOUT, POLL_INTERVAL, || {
-        world.record(&node).unwrap_or_default()["gateway"] == true
+        world.node_status(&node).unwrap_or_default()["gateway"] == true
     });
 
     let started = Instant::now();
@@ -339,10 +340,10 @@ fn seconds(duration: Duration) -> f64 {
 
 /// Runs all measurements in a cluster of this size. Returns one entry of `scale.json`.
 fn measure(nodes: usize) -> Value {
-    let mut world = World::new("scale", Shape::default().without_northd());
+    let mut world = World::new("scale", Topology::default().without_northd());
     world.create_chassis(json!({"drain": {"lastGateway": "Proceed"}}));
     create_nodes(&world.kube, nodes);
-    let agent_task = runtime().spawn(agents(world.kube.clone(), world.namespace.clone()));
+    let agent_task = runtime().spawn(simulate_agents(world.kube.clone(), world.namespace.clone()));
     world.start_controller(&[], &CONTROLLER_ENV);
     let pid = world.controllers[0].pid().unwrap();
 

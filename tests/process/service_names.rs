@@ -4,11 +4,11 @@ use std::net::Ipv4Addr;
 
 use serde_json::json;
 
-use test_support::central::Shape;
-use test_support::daemon::{Daemon, Program};
+use test_support::central::Topology;
+use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::OVN_CHASSIS;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{binaries, scratch, until};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{binaries, poll_until, scratch};
 
 /// Starts CoreDNS with shuffled answers, and writes a resolv.conf as kubelet would for a pod.
 fn start_dns(world: &World) -> Daemon {
@@ -19,9 +19,9 @@ fn start_dns(world: &World) -> Daemon {
         "nameserver {address}\noptions ndots:5\n\
          search ovn-chassis-system.svc.cluster.local svc.cluster.local cluster.local\n"
     );
-    std::fs::write(world.folder.join("resolv.conf"), resolv_conf).unwrap();
+    std::fs::write(world.dir.join("resolv.conf"), resolv_conf).unwrap();
 
-    let corefile = world.folder.join("Corefile");
+    let corefile = world.dir.join("Corefile");
     let config = format!(
         ". {{
             bind {address}
@@ -30,10 +30,10 @@ fn start_dns(world: &World) -> Daemon {
                 reload 100ms
             }}
         }}",
-        world.folder.join("hosts").display()
+        world.dir.join("hosts").display()
     );
     std::fs::write(&corefile, config).unwrap();
-    Program::new("coredns", binaries::tool("coredns"), world.folder.path())
+    DaemonCommand::new("coredns", binaries::tool("coredns"), world.dir.path())
         .args(["-conf", corefile.to_str().unwrap()])
         .start()
 }
@@ -45,15 +45,15 @@ fn write_records(world: &World, southbound: &[&str]) {
     for address in southbound {
         hosts += &format!("{address} central-sb.{domain}\n");
     }
-    let temporary = world.folder.join("hosts.new");
+    let temporary = world.dir.join("hosts.new");
     std::fs::write(&temporary, hosts).unwrap();
-    std::fs::rename(temporary, world.folder.join("hosts")).unwrap();
+    std::fs::rename(temporary, world.dir.join("hosts")).unwrap();
 }
 
 /// Starts the controller in a mount namespace, so that only it sees the cluster DNS.
 fn start_controller(world: &mut World) {
-    let mut program = world.controller_program(&[], &[]);
-    let resolv_conf = world.folder.join("resolv.conf");
+    let mut program = world.controller_command(&[], &[]);
+    let resolv_conf = world.dir.join("resolv.conf");
     let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
     let wrapper = [
         "--mount",
@@ -94,7 +94,7 @@ fn wait_for_remote(world: &World, node: &str, hosts: &[&str]) {
 
 #[test]
 fn dns_changes_and_outage() {
-    let mut world = World::new("dns", Shape::default().without_northd());
+    let mut world = World::new("dns", Topology::default().without_northd());
     write_records(&world, &["127.0.0.1"]);
     let mut dns = start_dns(&world);
     let short_name = format!("central-sb.{}.svc", world.namespace);
@@ -126,9 +126,9 @@ fn dns_changes_and_outage() {
 
     // Neither an unknown name nor one that the certificate lacks reaches the node.
     set_southbound(&world, &["missing"]);
-    world.wait_said("CentralReady", "False", "AddressNotResolved", &["missing"]);
+    world.wait_condition_message("CentralReady", "False", "AddressNotResolved", &["missing"]);
     set_southbound(&world, &["other"]);
-    world.wait_said(
+    world.wait_condition_message(
         "CentralReady",
         "False",
         "DatabaseNotReachable",
@@ -140,12 +140,12 @@ fn dns_changes_and_outage() {
     write_records(&world, &["127.0.0.1"]);
     set_southbound(&world, &["missing", &full_name]);
     wait_for_remote(&world, "dns-a", &["127.0.0.1"]);
-    world.wait_said("CentralReady", "True", "CentralResolved", &["missing"]);
+    world.wait_condition_message("CentralReady", "True", "CentralResolved", &["missing"]);
 
     // Without DNS, a new leader still adds one node and drains another.
     dns.kill();
     world.restart_controller();
-    world.wait_said(
+    world.wait_condition_message(
         "CentralReady",
         "True",
         "CentralResolved",
@@ -159,7 +159,7 @@ fn dns_changes_and_outage() {
         .get_mut("dns-b")
         .unwrap()
         .start_ovn_controller(&world.central);
-    until("ovn-controller to register", SOON, || {
+    poll_until("ovn-controller to register", DEFAULT_TIMEOUT, || {
         world.central.chassis_names().pop().ok_or("no chassis")
     });
 

@@ -4,10 +4,10 @@ use serde_json::json;
 
 use crate::history;
 use crate::node_removal::{remove_role_labels, wait_for_active_gateway};
-use test_support::central::Shape;
+use test_support::central::Topology;
 use test_support::kube_api::{CONFIG_MAP, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::until;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, SOON, World};
+use test_support::poll_until;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 /// Writes a system-id to the node's Open vSwitch database.
 pub fn set_system_id(world: &World, node: &str, id: &str) {
@@ -19,7 +19,7 @@ pub fn set_system_id(world: &World, node: &str, id: &str) {
 
 /// Starts one gateway. Returns its system-id.
 fn start_gateway(test: &str, node: &str) -> (World, String) {
-    let world = World::ready(test, Shape::default().without_northd(), &[node], &[node]);
+    let world = World::ready(test, Topology::default().without_northd(), &[node], &[node]);
     let id = world.recorded_system_id(node);
     assert_eq!(world.node(node).system_id(), id);
     (world, id)
@@ -27,7 +27,7 @@ fn start_gateway(test: &str, node: &str) -> (World, String) {
 
 /// Starts one chassis whose database already has a system-id.
 fn start_with_existing_id(test: &str, node: &str, id: &str) -> World {
-    let mut world = World::new(test, Shape::default().without_northd());
+    let mut world = World::new(test, Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, false);
     set_system_id(&world, node, id);
@@ -59,11 +59,11 @@ fn survives_database_loss() {
     let name = "lost-db-a";
     let (mut world, id) = start_gateway("lost-db", name);
 
-    world.node_mut(name).lose_database();
+    world.node_mut(name).wipe_database();
 
     let node = world.node(name);
     node.wait_external_id("system-id", &id);
-    until("the other settings to be restored", SOON, || {
+    poll_until("the other settings to be restored", DEFAULT_TIMEOUT, || {
         let options = node.external_id("ovn-cms-options");
         if options.contains("enable-chassis-as-gw") && !node.external_id("ovn-remote").is_empty() {
             Ok(())
@@ -81,8 +81,8 @@ fn survives_database_and_agent_loss() {
 
     let node = world.node_mut(name);
     node.agent.as_mut().unwrap().kill();
-    node.lose_database();
-    node.agent.as_mut().unwrap().start_again();
+    node.wipe_database();
+    node.agent.as_mut().unwrap().respawn();
 
     node.wait_external_id("system-id", &id);
     assert_eq!(world.recorded_system_id(name), id);
@@ -95,7 +95,7 @@ fn survives_config_map_or_status_loss() {
 
     let name = config_map_name(&world);
     world.kube.delete(CONFIG_MAP, &world.namespace, &name);
-    until("the ConfigMap to be recreated", SOON, || {
+    poll_until("the ConfigMap to be recreated", DEFAULT_TIMEOUT, || {
         let config_map = world.kube.get(CONFIG_MAP, &world.namespace, &name);
         let entry = config_map.unwrap_or_default()["data"][node].to_string();
         if entry.contains(&format!("SYSTEM_ID={id}")) {
@@ -106,8 +106,8 @@ fn survives_config_map_or_status_loss() {
     });
 
     clear_status_nodes(&world);
-    until("status.nodes to be restored", SOON, || {
-        let record = world.record(node).unwrap_or_default();
+    poll_until("status.nodes to be restored", DEFAULT_TIMEOUT, || {
+        let record = world.node_status(node).unwrap_or_default();
         if record["systemID"] == id && record["gateway"] == true {
             Ok(())
         } else {
@@ -142,7 +142,7 @@ fn recreated_node_has_no_stale_rows() {
     world.seed_gateway_ports("lr0", 2, &[(&id, 2)]);
 
     world.kube.delete(NODE, "", node);
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     assert!(world.central.chassis_names().is_empty());
     assert!(world.central.gateway_rows().is_empty());
 
@@ -151,7 +151,7 @@ fn recreated_node_has_no_stale_rows() {
     assert_eq!(world.recorded_system_id(node), world.node(node).system_id());
     let nodes = &world.chassis_object()["status"]["nodes"];
     assert_eq!(nodes.as_array().map(Vec::len), Some(1), "{nodes}");
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -189,26 +189,30 @@ fn invalid_id_is_not_adopted() {
     let id = "a,b c";
     let world = start_with_existing_id("invalid-id", node, id);
 
-    until("the system-id to be reported or replaced", SOON, || {
-        let record = world.record(node).unwrap_or_default();
-        let conditions = &world.chassis_object()["status"]["conditions"];
-        let status = format!("{record} {conditions}");
-        let spec = &world.chassis_node(node).unwrap_or_default()["spec"];
-        assert_ne!(spec["systemID"], id, "the invalid system-id was adopted");
+    poll_until(
+        "the system-id to be reported or replaced",
+        DEFAULT_TIMEOUT,
+        || {
+            let record = world.node_status(node).unwrap_or_default();
+            let conditions = &world.chassis_object()["status"]["conditions"];
+            let status = format!("{record} {conditions}");
+            let spec = &world.chassis_node(node).unwrap_or_default()["spec"];
+            assert_ne!(spec["systemID"], id, "the invalid system-id was adopted");
 
-        if status.contains(id) || spec["systemID"].is_string() {
-            Ok(())
-        } else {
-            Err(status)
-        }
-    });
+            if status.contains(id) || spec["systemID"].is_string() {
+                Ok(())
+            } else {
+                Err(status)
+            }
+        },
+    );
 }
 
 #[test]
 fn duplicate_id_is_rejected() {
     let first = "twin-a";
     let second = "twin-b";
-    let mut world = World::new("duplicate-id", Shape::default().without_northd());
+    let mut world = World::new("duplicate-id", Topology::default().without_northd());
     world.create_chassis(json!({}));
     for node in [first, second] {
         world.add_node(node, true, false);
@@ -219,10 +223,10 @@ fn duplicate_id_is_rejected() {
     world.wait_applied(first);
 
     world.start_agent(second);
-    until("a message that names both nodes", SOON, || {
+    poll_until("a message that names both nodes", DEFAULT_TIMEOUT, || {
         let reports = [
             world.chassis_object()["status"]["conditions"].to_string(),
-            world.record(second).unwrap_or_default().to_string(),
+            world.node_status(second).unwrap_or_default().to_string(),
         ];
         let names_both = reports
             .iter()
@@ -258,7 +262,7 @@ fn same_hostname_chassis_is_kept() {
 
     remove_role_labels(&world, node);
 
-    world.wait_forgotten(node);
+    world.wait_removed(node);
     assert_eq!(world.central.chassis_names(), ["bare-metal", node]);
     assert_eq!(
         world.central.gateway_rows(),
@@ -277,7 +281,12 @@ fn long_and_dotted_node_names_drain() {
     ]
     .join(".");
     let nodes = ["node.with.dots", longest.as_str()];
-    let world = World::ready("names", Shape::default().without_northd(), &nodes, &nodes);
+    let world = World::ready(
+        "names",
+        Topology::default().without_northd(),
+        &nodes,
+        &nodes,
+    );
     let patch = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
     world
         .kube
@@ -294,8 +303,8 @@ fn long_and_dotted_node_names_drain() {
 
         world.label(node, &[(CHASSIS_LABEL, None)]);
         world.wait_job("chassis-del", node, "Complete");
-        world.wait_forgotten(node);
+        world.wait_removed(node);
     }
     assert!(world.central.chassis_names().is_empty());
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }

@@ -2,13 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
-use test_support::central::Shape;
-use test_support::kube_api::{OVN_CHASSIS, Refused};
+use test_support::central::Topology;
+use test_support::kube_api::{OVN_CHASSIS, RequestError};
 use test_support::world::World;
 
 const SAMPLE: &str = include_str!("../../manifests/sample/ovnchassis.yaml");
 
-type Response = Result<Value, Refused>;
+type Response = Result<Value, RequestError>;
 
 /// Creates an OVNChassis with `changes` merged into the default spec. A null removes a field.
 fn create(world: &World, name: &str, changes: &Value) -> Response {
@@ -514,7 +514,7 @@ fn valid_specs() -> Vec<(&'static str, Value)> {
 
 #[test]
 fn specs_are_validated() {
-    let world = World::new("validation", Shape::default().without_northd());
+    let world = World::new("validation", Topology::default().without_northd());
 
     create(&world, "valid", &json!({})).expect("the default spec is valid");
     for (index, (case, changes)) in valid_specs().into_iter().enumerate() {
@@ -530,7 +530,7 @@ fn specs_are_validated() {
 
 #[test]
 fn name_length_is_limited() {
-    let world = World::new("name-length", Shape::default().without_northd());
+    let world = World::new("name-length", Topology::default().without_northd());
 
     create(&world, &"n".repeat(42), &json!({})).expect("42 characters are valid");
 
@@ -541,7 +541,7 @@ fn name_length_is_limited() {
 #[test]
 fn immutable_fields_are_enforced() {
     const IMMUTABLE_CENTRAL: &str = "spec.centralRef cannot be changed";
-    let world = World::new("immutable", Shape::default().without_northd());
+    let world = World::new("immutable", Topology::default().without_northd());
     let to_addresses = json!({"centralRef": null, "central": tcp_endpoints()});
     let to_reference = json!({"centralRef": {"name": "other"}, "central": null});
 
@@ -571,7 +571,7 @@ fn immutable_fields_are_enforced() {
 
 #[test]
 fn sample_is_accepted_and_defaulted() {
-    let world = World::new("sample", Shape::default().without_northd());
+    let world = World::new("sample", Topology::default().without_northd());
     let mut sample: Value = serde_saphyr::from_str(SAMPLE).unwrap();
     sample["metadata"]["namespace"] = json!(world.namespace);
 

@@ -2,16 +2,16 @@
 use std::time::Duration;
 
 use serde_json::json;
-use test_support::central::Shape;
-use test_support::world::{GATEWAY_LABEL, SOON, World};
-use test_support::{until, until_true};
+use test_support::central::Topology;
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use super::{
     bind_all, gateway_with_ports, priorities, replace_leader, wait_for_crash, wait_lowered,
     wait_restored,
 };
-use crate::cordon::get_well;
-use crate::gateways::{bind, has_gateway_flag, wait_for_message};
+use crate::cordon::make_healthy;
+use crate::gateways::{bind_port, has_gateway_flag, wait_for_message};
 use crate::history;
 
 /// The delay between creating a pod and its standby. The younger pod is the standby, and
@@ -28,20 +28,20 @@ fn add_standby(world: &World, node: &str) -> String {
 fn successor_in_handover_is_avoided() {
     let nodes = ["busy-a", "busy-b"];
     let [draining, updating] = nodes;
-    let mut world = World::ready("busy", Shape::default().without_northd(), &nodes, &nodes);
+    let mut world = World::ready("busy", Topology::default().without_northd(), &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b, "other"]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 9), (&b, 3)]);
     world.seed_gateway_ports("lr1", 1, &[(&a, 8), (&b, 3), ("other", 1)]);
-    bind(&world, "lr0-p0", &a);
-    bind(&world, "lr1-p0", &a);
+    bind_port(&world, "lr0-p0", &a);
+    bind_port(&world, "lr1-p0", &a);
     let old_pod = world.add_daemon_pod(updating, "ovs");
     let new_pod = add_standby(&world, updating);
-    until_true("the grant", SOON, || world.is_granted(updating));
+    poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted(updating));
 
     // lr1-p0 moves to the third chassis. lr0-p0 has no third chassis, so it stays.
     world.label(draining, &[(GATEWAY_LABEL, None)]);
-    until("the third chassis to be raised", SOON, || {
+    poll_until("the third chassis to be raised", DEFAULT_TIMEOUT, || {
         let actual = [&a, &b, "other"].map(|chassis| priorities(&world, chassis));
         if actual == [vec![0, 9], vec![3, 3], vec![4]] {
             Ok(())
@@ -49,17 +49,17 @@ fn successor_in_handover_is_avoided() {
             Err(format!("{actual:?}"))
         }
     });
-    bind(&world, "lr1-p0", "other");
+    bind_port(&world, "lr1-p0", "other");
     let cause = format!("the drain or rollout of chassis {b} must");
     wait_for_message(&world, draining, &["lr0-p0", &cause]);
 
-    world.kubelet_says(&new_pod, "True", json!({"running": {}}));
-    world.end_pod(&old_pod);
-    world.agent_is_well(updating, &new_pod);
+    world.set_pod_status(&new_pod, "True", json!({"running": {}}));
+    world.force_delete_pod(&old_pod);
+    world.fake_healthy_agent(updating, &new_pod);
     wait_lowered(&world, &a);
-    bind(&world, "lr0-p0", &b);
+    bind_port(&world, "lr0-p0", &b);
     world.wait_evacuated(draining);
-    history::assert_holds(&world);
+    history::assert_invariants(&world);
 }
 
 #[test]
@@ -73,12 +73,12 @@ fn traffic_moves_away_and_back() {
     wait_lowered(&world, &id);
     assert!(!world.is_granted(node), "the ports have not moved yet");
     bind_all(&world, "other");
-    until_true("the grant", SOON, || world.is_granted(node));
+    poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted(node));
     assert!(has_gateway_flag(&world, node));
-    assert_eq!(world.record(node).unwrap()["gateway"], true);
+    assert_eq!(world.node_status(node).unwrap()["gateway"], true);
 
-    world.kubelet_says(&new_pod, "True", json!({"running": {}}));
-    world.end_pod(&old_pod);
+    world.set_pod_status(&new_pod, "True", json!({"running": {}}));
+    world.force_delete_pod(&old_pod);
     assert!(
         priorities(&world, &id)
             .iter()
@@ -86,9 +86,11 @@ fn traffic_moves_away_and_back() {
         "the agent has not reported the node healthy yet"
     );
 
-    world.agent_is_well(node, &new_pod);
+    world.fake_healthy_agent(node, &new_pod);
     wait_restored(&world, &id, &original);
-    until_true("the grant to be removed", SOON, || !world.is_granted(node));
+    poll_until_true("the grant to be removed", DEFAULT_TIMEOUT, || {
+        !world.is_granted(node)
+    });
 }
 
 #[test]
@@ -106,17 +108,19 @@ fn priorities_survive_leader_crashes() {
 
     replace_leader(&mut world, None);
     bind_all(&world, "other");
-    until_true("the grant", SOON, || world.is_granted(node));
+    poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted(node));
     world.controllers.last_mut().unwrap().kill();
-    world.kubelet_says(&new_pod, "True", json!({"running": {}}));
-    world.end_pod(&old_pod);
-    world.agent_is_well(node, &new_pod);
+    world.set_pod_status(&new_pod, "True", json!({"running": {}}));
+    world.force_delete_pod(&old_pod);
+    world.fake_healthy_agent(node, &new_pod);
 
     replace_leader(&mut world, Some("priority-restored"));
     wait_for_crash(&mut world);
 
     replace_leader(&mut world, None);
-    until_true("the grant to be removed", SOON, || !world.is_granted(node));
+    poll_until_true("the grant to be removed", DEFAULT_TIMEOUT, || {
+        !world.is_granted(node)
+    });
     wait_restored(&world, &id, &original);
     assert_eq!(priorities(&world, "other"), original_other);
     assert!(has_gateway_flag(&world, node));
@@ -128,24 +132,26 @@ fn rollback_restores_priorities() {
     let (mut world, id) = gateway_with_ports("rollback", node);
     let original = priorities(&world, &id);
     let original_other = priorities(&world, "other");
-    get_well(&mut world, node);
+    make_healthy(&mut world, node);
 
     for after_grant in [false, true] {
         let new_pod = add_standby(&world, node);
         wait_lowered(&world, &id);
         if after_grant {
             bind_all(&world, "other");
-            until_true("the grant", SOON, || world.is_granted(node));
+            poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted(node));
         }
 
-        world.end_pod(&new_pod);
+        world.force_delete_pod(&new_pod);
         wait_restored(&world, &id, &original);
         assert_eq!(
             priorities(&world, "other"),
             original_other,
             "after_grant: {after_grant}"
         );
-        until_true("the grant to be removed", SOON, || !world.is_granted(node));
+        poll_until_true("the grant to be removed", DEFAULT_TIMEOUT, || {
+            !world.is_granted(node)
+        });
     }
 }
 
@@ -166,6 +172,6 @@ fn failed_image_pull_moves_no_traffic() {
     world.wait_applied("pull-b");
     assert_eq!(priorities(&world, &id), original);
 
-    world.kubelet_says(&new_pod, "False", json!({"running": {}}));
+    world.set_pod_status(&new_pod, "False", json!({"running": {}}));
     wait_lowered(&world, &id);
 }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::daemon::{Daemon, LOG_TO_CONSOLE, Program, run};
+use crate::daemon::{Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
 use crate::pki::{CertificateAuthority, TlsFiles};
 use crate::proxy::{Proxy, ProxyMode};
-use crate::{scratch, until};
+use crate::{poll_until, scratch};
 
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,7 +60,7 @@ impl Member {
         let control = directory.join(format!("{name}.ctl"));
         let port = scratch::free_port();
 
-        let daemon = Program::new(name, "ovsdb-server", directory)
+        let daemon = DaemonCommand::new(name, "ovsdb-server", directory)
             .arg(database)
             .arg(format!("--remote=punix:{}", socket.display()))
             .arg(format!("--remote=pssl:{port}:127.0.0.1"))
@@ -90,7 +90,7 @@ impl Member {
     }
 
     fn is_leader(&self, schema: Schema) -> bool {
-        self.daemon.answers()
+        self.daemon.is_active()
             && self
                 .cluster_status(schema)
                 .is_ok_and(|status| status.contains("Role: leader"))
@@ -136,7 +136,7 @@ impl Database {
             clustered,
         };
         for member in &database.members {
-            until("the database to be ready", STARTUP_TIMEOUT, || {
+            poll_until("the database to be ready", STARTUP_TIMEOUT, || {
                 database.check_ready(member)
             });
         }
@@ -170,15 +170,14 @@ impl Database {
     pub fn sockets(&self) -> String {
         self.members
             .iter()
-            .filter(|member| member.daemon.answers())
+            .filter(|member| member.daemon.is_active())
             .map(Member::unix_remote)
             .collect::<Vec<_>>()
             .join(",")
     }
 
     /// Sets the mode of every member's proxy.
-    #[deprecated(note = "set_proxy_mode")]
-    pub fn set_lines(&self, mode: ProxyMode) {
+    pub fn set_proxy_mode(&self, mode: ProxyMode) {
         for member in &self.members {
             member.proxy.set_mode(mode);
         }
@@ -189,7 +188,7 @@ impl Database {
         if !self.clustered {
             return 0;
         }
-        until("a Raft leader", ELECTION_TIMEOUT, || {
+        poll_until("a Raft leader", ELECTION_TIMEOUT, || {
             self.members
                 .iter()
                 .position(|member| member.is_leader(self.schema))
@@ -249,8 +248,7 @@ impl Database {
 
 /// Selects the processes that [`Central`] runs.
 #[derive(Clone, Copy, Debug)]
-#[deprecated(note = "Topology")]
-pub struct Shape {
+pub struct Topology {
     /// The number of servers per database. More than one form a Raft cluster.
     pub members: usize,
     /// Whether to run a Southbound relay.
@@ -259,7 +257,7 @@ pub struct Shape {
     pub northd: bool,
 }
 
-impl Default for Shape {
+impl Default for Topology {
     fn default() -> Self {
         Self {
             members: 1,
@@ -269,7 +267,7 @@ impl Default for Shape {
     }
 }
 
-impl Shape {
+impl Topology {
     /// Runs each database as a Raft cluster of three members.
     pub fn raft() -> Self {
         Self {
@@ -316,12 +314,12 @@ pub struct Central {
 
 impl Central {
     /// Starts the databases of the OVNCentral `openstack/central`.
-    pub fn start(topology: Shape, directory: &Path) -> Self {
+    pub fn start(topology: Topology, directory: &Path) -> Self {
         Self::start_named(topology, directory, "central", "openstack")
     }
 
     /// Starts the databases with the certificates that CobaltCore issues for this OVNCentral.
-    pub fn start_named(topology: Shape, directory: &Path, name: &str, namespace: &str) -> Self {
+    pub fn start_named(topology: Topology, directory: &Path, name: &str, namespace: &str) -> Self {
         let authority = CertificateAuthority::new("ovn-central");
         let [nb_tls, sb_tls, relay_tls] =
             write_server_certificates(&authority, directory, name, namespace);
@@ -338,7 +336,7 @@ impl Central {
 
         let northd = topology.northd.then(|| {
             let control = directory.join("northd.ctl");
-            Program::new("northd", "ovn-northd", directory)
+            DaemonCommand::new("northd", "ovn-northd", directory)
                 .arg(format!("--ovnnb-db={}", northbound.sockets()))
                 .arg(format!("--ovnsb-db={}", southbound.sockets()))
                 .arg(format!("--unixctl={}", control.display()))

@@ -55,8 +55,7 @@ fn pid_of(child: &Child) -> Pid {
 
 /// Describes how to start a [`Daemon`]. Unlike [`Command`], it can be cloned and edited.
 #[derive(Clone, Debug)]
-#[deprecated(note = "DaemonCommand")]
-pub struct Program {
+pub struct DaemonCommand {
     /// The name used in messages and for the log file.
     pub name: String,
     pub path: PathBuf,
@@ -66,7 +65,7 @@ pub struct Program {
     pub log: PathBuf,
 }
 
-impl Program {
+impl DaemonCommand {
     /// Creates a command that logs to `<log_dir>/<name>.log`.
     pub fn new(name: &str, path: impl Into<PathBuf>, log_dir: &Path) -> Self {
         Self {
@@ -126,33 +125,31 @@ impl Program {
 
 /// A child process. Its process group is killed on drop.
 pub struct Daemon {
-    #[deprecated(note = "command")]
-    pub program: Program,
+    pub command: DaemonCommand,
     child: Option<Child>,
     exit_status: Option<ExitStatus>,
     paused: AtomicBool,
 }
 
 impl Daemon {
-    pub fn start(daemon_command: Program) -> Self {
+    pub fn start(daemon_command: DaemonCommand) -> Self {
         let mut daemon = Self {
-            program: daemon_command,
+            command: daemon_command,
             child: None,
             exit_status: None,
             paused: AtomicBool::new(false),
         };
-        daemon.start_again();
+        daemon.respawn();
         daemon
     }
 
     /// Starts the process after it has exited. Output is appended to the same log file.
-    #[deprecated(note = "respawn")]
-    pub fn start_again(&mut self) {
-        let name = &self.program.name;
+    pub fn respawn(&mut self) {
+        let name = &self.command.name;
         assert!(self.child.is_none(), "{name} is already running");
 
         let child = self
-            .program
+            .command
             .to_command()
             .and_then(spawn_from_static_thread)
             .unwrap_or_else(|error| panic!("failed to start {name}: {error}"));
@@ -167,15 +164,14 @@ impl Daemon {
     }
 
     /// Returns `true` if the test has neither killed nor paused the process.
-    #[deprecated(note = "is_active")]
-    pub fn answers(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.pid().is_some() && !self.paused.load(Ordering::Relaxed)
     }
 
     fn running_pid(&self) -> Pid {
         match &self.child {
             Some(child) => pid_of(child),
-            None => panic!("{} is not running", self.program.name),
+            None => panic!("{} is not running", self.command.name),
         }
     }
 
@@ -217,7 +213,7 @@ impl Daemon {
             assert!(
                 start.elapsed() < timeout,
                 "{} did not exit within {timeout:?}; last log lines:\n{}",
-                self.program.name,
+                self.command.name,
                 self.log_tail(40)
             );
             thread::sleep(EXIT_POLL_INTERVAL);
@@ -245,21 +241,20 @@ impl Daemon {
         if let Some(status) = self.try_wait() {
             panic!(
                 "{} exited unexpectedly ({status}); last log lines:\n{}",
-                self.program.name,
+                self.command.name,
                 self.log_tail(30)
             );
         }
     }
 
     /// Returns the signal that terminated a process, if any.
-    #[deprecated(note = "termination_signal")]
-    pub fn was_killed_by(status: ExitStatus) -> Option<i32> {
+    pub fn termination_signal(status: ExitStatus) -> Option<i32> {
         status.signal()
     }
 
     /// Returns everything that the process has written to stdout and stderr.
     pub fn log(&self) -> String {
-        let bytes = fs::read(&self.program.log).unwrap_or_default();
+        let bytes = fs::read(&self.command.log).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 

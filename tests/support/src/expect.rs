@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::kube_api::{self, CONFIG_MAP, EVENT, JOB, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use crate::until;
-use crate::world::{SOON, World, hash8, job_has, record_in};
+use crate::poll_until;
+use crate::world::{DEFAULT_TIMEOUT, World, find_node_status, hash8, job_has_condition};
 
 const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
 
@@ -23,9 +23,8 @@ impl World {
 
     /// Returns the node's entry in `status.nodes`, merged with the drain status of its
     /// OVNChassisNode.
-    #[deprecated(note = "node_status")]
-    pub fn record(&self, node: &str) -> Option<Value> {
-        let mut status = record_in(&self.chassis_object(), node)?.clone();
+    pub fn node_status(&self, node: &str) -> Option<Value> {
+        let mut status = find_node_status(&self.chassis_object(), node)?.clone();
         let chassis_node = self.chassis_node(node).unwrap_or_default();
         for field in ["phase", "reason", "message", "remainingBindings"] {
             status[field] = chassis_node["status"]["drain"][field].clone();
@@ -34,16 +33,15 @@ impl World {
     }
 
     /// Formats the node's status and the `MaintenanceReady` condition for a failure message.
-    #[deprecated(note = "describe_node")]
-    pub fn show_record(&self, node: &str) -> String {
-        let condition = kube_api::show_condition(&self.chassis_object(), "MaintenanceReady");
-        let status = self.record(node).unwrap_or_default();
+    pub fn describe_node(&self, node: &str) -> String {
+        let condition = kube_api::format_condition(&self.chassis_object(), "MaintenanceReady");
+        let status = self.node_status(node).unwrap_or_default();
         format!("node status {status}; {condition}")
     }
 
     /// Returns the node's system-id from `status.nodes`. Panics if there is none.
     pub fn recorded_system_id(&self, node: &str) -> String {
-        match self.record(node).unwrap_or_default()["systemID"].as_str() {
+        match self.node_status(node).unwrap_or_default()["systemID"].as_str() {
             Some(system_id) => system_id.to_owned(),
             None => panic!("no system-id recorded for {node}"),
         }
@@ -65,14 +63,16 @@ impl World {
 
     /// Waits until the agent has applied the node's current settings.
     pub fn wait_applied(&self, node: &str) {
-        until(&format!("{node} to apply its settings"), SOON, || {
-            self.check_applied(node)
-        });
+        poll_until(
+            &format!("{node} to apply its settings"),
+            DEFAULT_TIMEOUT,
+            || self.check_applied(node),
+        );
     }
 
     fn check_applied(&self, node: &str) -> Result<(), String> {
         let object = self.chassis_node(node).ok_or("no OVNChassisNode")?;
-        let entry = self.record(node).ok_or("no entry in status.nodes")?;
+        let entry = self.node_status(node).ok_or("no entry in status.nodes")?;
         let spec = &object["spec"];
         let status = &object["status"];
         let hash = &spec["configHash"];
@@ -110,26 +110,30 @@ impl World {
 
     #[track_caller]
     fn wait_for_node_status(&self, node: &str, goal: &str, predicate: impl Fn(&Value) -> bool) {
-        until(&format!("{node} to {goal}"), SOON, || {
-            match self.record(node) {
+        poll_until(
+            &format!("{node} to {goal}"),
+            DEFAULT_TIMEOUT,
+            || match self.node_status(node) {
                 Some(status) if predicate(&status) => Ok(()),
-                _ => Err(self.show_record(node)),
-            }
-        });
+                _ => Err(self.describe_node(node)),
+            },
+        );
     }
 
     /// Waits until the node's status entry, OVNChassisNode and ConfigMap key are all gone.
     #[track_caller]
-    #[deprecated(note = "wait_removed")]
-    pub fn wait_forgotten(&self, node: &str) {
+    pub fn wait_removed(&self, node: &str) {
         let name = format!("{}-nodes", self.chassis);
-        until(&format!("{node} to be removed"), SOON, || {
+        poll_until(&format!("{node} to be removed"), DEFAULT_TIMEOUT, || {
             let config_map = self.kube.get(CONFIG_MAP, &self.namespace, &name);
             let entry = &config_map.unwrap_or_default()["data"][node];
-            if self.record(node).is_none() && self.chassis_node(node).is_none() && entry.is_null() {
+            if self.node_status(node).is_none()
+                && self.chassis_node(node).is_none()
+                && entry.is_null()
+            {
                 Ok(())
             } else {
-                Err(format!("{}; ConfigMap: {entry}", self.show_record(node)))
+                Err(format!("{}; ConfigMap: {entry}", self.describe_node(node)))
             }
         });
     }
@@ -147,9 +151,11 @@ impl World {
     #[track_caller]
     pub fn wait_connected(&self, database: &str, previous: usize) {
         let description = format!("the controller to reconnect to {database}");
-        until(&description, SOON, || match self.connections(database) {
-            count if count > previous => Ok(()),
-            count => Err(format!("{count} connections")),
+        poll_until(&description, DEFAULT_TIMEOUT, || {
+            match self.connections(database) {
+                count if count > previous => Ok(()),
+                count => Err(format!("{count} connections")),
+            }
         });
     }
 
@@ -167,24 +173,25 @@ impl World {
     #[track_caller]
     pub fn wait_job(&self, kind: &str, node: &str, condition: &str) -> Value {
         let description = format!("the {kind} Job of {node} to be {condition}");
-        until(&description, SOON, || match self.job(kind, node) {
-            Some(job) if job_has(&job, condition) => Ok(job),
-            Some(job) => Err(format!("{}; {}", job["status"], self.show_record(node))),
-            None => Err(format!("no such Job; {}", self.show_record(node))),
+        poll_until(&description, DEFAULT_TIMEOUT, || {
+            match self.job(kind, node) {
+                Some(job) if job_has_condition(&job, condition) => Ok(job),
+                Some(job) => Err(format!("{}; {}", job["status"], self.describe_node(node))),
+                None => Err(format!("no such Job; {}", self.describe_node(node))),
+            }
         })
     }
 
     /// Waits for a condition of the OVNChassis and returns it. An empty `reason` matches any.
     #[track_caller]
     pub fn wait_condition(&self, condition_type: &str, status: &str, reason: &str) -> Value {
-        self.wait_said(condition_type, status, reason, &[])
+        self.wait_condition_message(condition_type, status, reason, &[])
     }
 
     /// Like [`Self::wait_condition`], but also waits until the message contains all `fragments`.
     /// A message that lists nodes may gain them one at a time.
     #[track_caller]
-    #[deprecated(note = "wait_condition_message")]
-    pub fn wait_said(
+    pub fn wait_condition_message(
         &self,
         condition_type: &str,
         status: &str,
@@ -192,7 +199,7 @@ impl World {
         fragments: &[&str],
     ) -> Value {
         let description = format!("condition {condition_type}={status}/{reason} {fragments:?}");
-        until(&description, SOON, || {
+        poll_until(&description, DEFAULT_TIMEOUT, || {
             let chassis = self.chassis_object();
             if let Some(condition) = kube_api::condition(&chassis, condition_type)
                 && condition["status"] == status
@@ -201,7 +208,7 @@ impl World {
             {
                 return Ok(condition.clone());
             }
-            Err(kube_api::show_condition(&chassis, condition_type))
+            Err(kube_api::format_condition(&chassis, condition_type))
         })
     }
 

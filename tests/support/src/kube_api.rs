@@ -99,14 +99,13 @@ impl Kind {
 
 /// A failed request.
 #[derive(Clone, Debug)]
-#[deprecated(note = "RequestError")]
-pub struct Refused {
+pub struct RequestError {
     /// The HTTP status code, or 0 if there was no response.
     pub code: u16,
     pub message: String,
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.code, self.message)
     }
@@ -139,7 +138,7 @@ impl KubeApi {
         path: &str,
         content_type: &str,
         body: Option<&Value>,
-    ) -> Result<Value, Refused> {
+    ) -> Result<Value, RequestError> {
         runtime().block_on(self.send(method, path, content_type, body))
     }
 
@@ -150,7 +149,7 @@ impl KubeApi {
         path: &str,
         content_type: &str,
         body: Option<&Value>,
-    ) -> Result<Value, Refused> {
+    ) -> Result<Value, RequestError> {
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = Request::builder()
             .method(method)
@@ -161,22 +160,22 @@ impl KubeApi {
 
         match tokio::time::timeout(REQUEST_TIMEOUT, self.client.request(request)).await {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(kube::Error::Api(status))) => Err(Refused {
+            Ok(Err(kube::Error::Api(status))) => Err(RequestError {
                 code: status.code,
                 message: status.message.clone(),
             }),
-            Ok(Err(error)) => Err(Refused {
+            Ok(Err(error)) => Err(RequestError {
                 code: 0,
                 message: format!("{method} {path}: {error}"),
             }),
-            Err(_) => Err(Refused {
+            Err(_) => Err(RequestError {
                 code: 0,
                 message: format!("{method} {path}: timed out after {REQUEST_TIMEOUT:?}"),
             }),
         }
     }
 
-    pub fn try_get(&self, kind: Kind, namespace: &str, name: &str) -> Result<Value, Refused> {
+    pub fn try_get(&self, kind: Kind, namespace: &str, name: &str) -> Result<Value, RequestError> {
         self.request("GET", &kind.path(namespace, name), JSON, None)
     }
 
@@ -214,7 +213,7 @@ impl KubeApi {
         kind: Kind,
         namespace: &str,
         mut object: Value,
-    ) -> Result<Value, Refused> {
+    ) -> Result<Value, RequestError> {
         object["apiVersion"] = json!(kind.api_version);
         object["kind"] = json!(kind.kind);
         self.request("POST", &kind.path(namespace, ""), JSON, Some(&object))
@@ -234,7 +233,7 @@ impl KubeApi {
         name: &str,
         subresource: &str,
         patch: &Value,
-    ) -> Result<Value, Refused> {
+    ) -> Result<Value, RequestError> {
         let mut path = kind.path(namespace, name);
         if !subresource.is_empty() {
             path = format!("{path}/{subresource}");
@@ -263,7 +262,12 @@ impl KubeApi {
         }
     }
 
-    pub fn try_delete(&self, kind: Kind, namespace: &str, name: &str) -> Result<Value, Refused> {
+    pub fn try_delete(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Value, RequestError> {
         let options = json!({"propagationPolicy": "Background"});
         self.request("DELETE", &kind.path(namespace, name), JSON, Some(&options))
     }
@@ -295,8 +299,7 @@ pub fn condition<'a>(object: &'a Value, condition_type: &str) -> Option<&'a Valu
 }
 
 /// Formats a condition as `type=status/reason: message`.
-#[deprecated(note = "format_condition")]
-pub fn show_condition(object: &Value, condition_type: &str) -> String {
+pub fn format_condition(object: &Value, condition_type: &str) -> String {
     let Some(condition) = condition(object, condition_type) else {
         return format!("no condition {condition_type}");
     };

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::kube_api::{DAEMON_SET, JSON, Kind, POD, SERVICE_ACCOUNT};
-use crate::until;
-use crate::world::{SOON, World};
+use crate::poll_until;
+use crate::world::{DEFAULT_TIMEOUT, World};
 
 const POD_IMAGE: &str = "none.example/pod";
 
@@ -48,13 +48,12 @@ impl World {
         let name = pod["metadata"]["name"]
             .as_str()
             .expect("the pod has no name");
-        self.kubelet_says(name, ready, state);
+        self.set_pod_status(name, ready, state);
         name.to_owned()
     }
 
     /// Sets a pod's `Ready` condition (`True` or `False`) and the state of its container.
-    #[deprecated(note = "set_pod_status")]
-    pub fn kubelet_says(&self, pod: &str, ready: &str, state: Value) {
+    pub fn set_pod_status(&self, pod: &str, ready: &str, state: Value) {
         let is_running = !state["running"].is_null();
         let status = json!({
             "phase": if is_running { "Running" } else { "Pending" },
@@ -72,8 +71,7 @@ impl World {
     }
 
     /// Removes a pod, as the kubelet does once its containers have exited.
-    #[deprecated(note = "force_delete_pod")]
-    pub fn end_pod(&self, name: &str) {
+    pub fn force_delete_pod(&self, name: &str) {
         let path = POD.path(&self.namespace, name);
         let options = json!({"gracePeriodSeconds": 0});
         self.kube
@@ -125,7 +123,7 @@ impl World {
     }
 
     fn wait_for_object(&self, kind: Kind, name: &str) -> Value {
-        until(&format!("{} {name}", kind.kind), SOON, || {
+        poll_until(&format!("{} {name}", kind.kind), DEFAULT_TIMEOUT, || {
             self.kube
                 .get(kind, &self.namespace, name)
                 .ok_or("the controller has not created it")

@@ -67,8 +67,7 @@ pub fn runtime() -> &'static Runtime {
 ///
 /// Panics with `description` and the last error once `timeout` has elapsed.
 #[track_caller]
-#[deprecated(note = "poll_until")]
-pub fn until<T, E: Display>(
+pub fn poll_until<T, E: Display>(
     description: &str,
     timeout: Duration,
     mut check: impl FnMut() -> Result<T, E>,
@@ -88,9 +87,8 @@ pub fn until<T, E: Display>(
 
 /// Like [`poll_until`], for a boolean condition.
 #[track_caller]
-#[deprecated(note = "poll_until_true")]
-pub fn until_true(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
-    until(description, timeout, || {
+pub fn poll_until_true(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
+    poll_until(description, timeout, || {
         condition().then_some(()).ok_or("the condition is false")
     });
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::central::Central;
-use crate::daemon::{Daemon, LOG_TO_CONSOLE, Program, run};
+use crate::daemon::{Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
 use crate::pki::TlsFiles;
-use crate::world::SOON;
-use crate::{binaries, until};
+use crate::world::DEFAULT_TIMEOUT;
+use crate::{binaries, poll_until};
 
 const SCHEMA_PATH: &str = "/usr/share/openvswitch/vswitch.ovsschema";
 
@@ -23,8 +23,7 @@ const OVSDB_TOOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The directories and processes of one node.
 pub struct SimNode {
     pub name: String,
-    #[deprecated(note = "dir")]
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The tunnel address, which the Southbound schema requires to be unique.
     pub encap_ip: String,
     /// Stands in for `/run/openvswitch`, and holds `db.sock`.
@@ -53,7 +52,7 @@ impl SimNode {
 
         // The agent only writes to a database that was started by our entrypoint.
         let pod_uid = "pod-1".to_owned();
-        let database = Program::new("ovsdb-server", binaries::ovn_chassis(), &directory)
+        let database = DaemonCommand::new("ovsdb-server", binaries::ovn_chassis(), &directory)
             .args(["hook", "start", "ovsdb-server"])
             .env("POD_UID", &pod_uid)
             .path_env("OVS_RUNDIR", &ovs_rundir)
@@ -64,7 +63,7 @@ impl SimNode {
 
         let node = Self {
             name: name.into(),
-            folder: directory,
+            dir: directory,
             encap_ip: next_encap_ip(),
             ovs_rundir,
             ovn_rundir,
@@ -83,22 +82,21 @@ impl SimNode {
     }
 
     fn wait_for_database(&self) {
-        until("the node's database", STARTUP_TIMEOUT, || {
+        poll_until("the node's database", STARTUP_TIMEOUT, || {
             self.try_vsctl(&["init"])
         });
     }
 
     fn respawn_database(&mut self) {
-        self.database.start_again();
+        self.database.respawn();
         self.wait_for_database();
     }
 
     /// Restarts `ovsdb-server` as part of another pod.
-    #[deprecated(note = "restart_database_in_pod")]
-    pub fn move_database(&mut self, pod_uid: &str) {
+    pub fn restart_database_in_pod(&mut self, pod_uid: &str) {
         self.database.kill();
         self.pod_uid = pod_uid.to_owned();
-        for (key, value) in &mut self.database.program.environment {
+        for (key, value) in &mut self.database.command.environment {
             if key == "POD_UID" {
                 *value = pod_uid.to_owned();
             }
@@ -107,31 +105,29 @@ impl SimNode {
     }
 
     /// Replaces the database with an empty one, as after the loss of a disk.
-    #[deprecated(note = "wipe_database")]
-    pub fn lose_database(&mut self) {
+    pub fn wipe_database(&mut self) {
         self.database.kill();
-        let path = self.folder.join("conf.db");
+        let path = self.dir.join("conf.db");
         let _ = fs::remove_file(&path);
-        let _ = fs::remove_file(self.folder.join(".conf.db.~lock~"));
+        let _ = fs::remove_file(self.dir.join(".conf.db.~lock~"));
         create_database(&path);
         self.respawn_database();
     }
 
     /// Converts the database to another schema version, as a different image would.
-    #[deprecated(note = "set_schema_version")]
-    pub fn give_schema_version(&mut self, version: &str) {
+    pub fn set_schema_version(&mut self, version: &str) {
         self.database.kill();
 
         let schema = fs::read_to_string(SCHEMA_PATH).expect("failed to read the schema");
         let mut schema: Value = serde_json::from_str(&schema).expect("invalid schema");
         schema["version"] = version.into();
-        let schema_path = self.folder.join("other.ovsschema");
+        let schema_path = self.dir.join("other.ovsschema");
         fs::write(&schema_path, schema.to_string()).expect("failed to write the schema");
 
         let mut command = Command::new("ovsdb-tool");
         command
             .arg("convert")
-            .arg(self.folder.join("conf.db"))
+            .arg(self.dir.join("conf.db"))
             .arg(schema_path);
         run(&mut command, OVSDB_TOOL_TIMEOUT).expect("failed to convert the database");
 
@@ -164,7 +160,7 @@ impl SimNode {
 
     #[track_caller]
     pub fn wait_external_id(&self, key: &str, expected: &str) {
-        until(&format!("{key}={expected}"), SOON, || {
+        poll_until(&format!("{key}={expected}"), DEFAULT_TIMEOUT, || {
             let value = self.external_id(key);
             if value == expected {
                 Ok(())
@@ -179,8 +175,7 @@ impl SimNode {
     }
 
     /// Returns the paths at which the agent stores the per-node certificate.
-    #[deprecated(note = "tls_files")]
-    pub fn own_certificate(&self) -> TlsFiles {
+    pub fn tls_files(&self) -> TlsFiles {
         let directory = self.run_dir.join("tls");
         TlsFiles {
             certificate: directory.join("tls.crt"),
@@ -193,7 +188,7 @@ impl SimNode {
     pub fn start_vswitchd(&self) -> Daemon {
         let pidfile = self.ovs_rundir.join("ovs-vswitchd.pid");
         let control = self.ovs_rundir.join("ovs-vswitchd.ctl");
-        Program::new("ovs-vswitchd", "ovs-vswitchd", &self.folder)
+        DaemonCommand::new("ovs-vswitchd", "ovs-vswitchd", &self.dir)
             .arg(self.database_remote())
             .arg(format!("--pidfile={}", pidfile.display()))
             .arg(format!("--unixctl={}", control.display()))
@@ -207,7 +202,7 @@ impl SimNode {
     /// settings, even without `ovs-vswitchd`.
     pub fn start_ovn_controller(&mut self, central: &Central) {
         let pidfile = self.ovn_rundir.join("ovn-controller.pid");
-        let daemon = Program::new("ovn-controller", "ovn-controller", &self.folder)
+        let daemon = DaemonCommand::new("ovn-controller", "ovn-controller", &self.dir)
             .arg(self.database_remote())
             .arg(format!("--pidfile={}", pidfile.display()))
             .args(central.client.ovs_arguments())

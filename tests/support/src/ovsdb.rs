@@ -14,7 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::pki::{CertificateAuthority, Identity};
-use crate::until;
+use crate::poll_until;
 
 const CLIENT_PORT: u16 = 6641;
 const RAFT_PORT: u16 = 6643;
@@ -201,10 +201,10 @@ impl Server {
         };
         self.process = Some(command.spawn().expect("failed to start ovsdb-server"));
 
-        until("the Unix socket", STARTUP_TIMEOUT, || {
+        poll_until("the Unix socket", STARTUP_TIMEOUT, || {
             UnixStream::connect(&socket)
         });
-        until("the TCP port", STARTUP_TIMEOUT, || {
+        poll_until("the TCP port", STARTUP_TIMEOUT, || {
             TcpStream::connect(self.address())
         });
     }
@@ -318,7 +318,7 @@ impl Cluster {
         }
 
         for member in &members {
-            until("cluster membership", ELECTION_TIMEOUT, || {
+            poll_until("cluster membership", ELECTION_TIMEOUT, || {
                 let status = member.cluster_status();
                 if status.contains("Status: cluster member") {
                     Ok(())
@@ -341,7 +341,7 @@ impl Cluster {
 
     /// Waits for a leader and returns its index in [`Self::members`].
     pub fn leader(&self) -> usize {
-        until("a leader", ELECTION_TIMEOUT, || {
+        poll_until("a leader", ELECTION_TIMEOUT, || {
             self.members
                 .iter()
                 .position(Server::is_leader)

@@ -10,8 +10,8 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use crate::kube_api::{Kind, KubeApi};
-use crate::world::SOON;
-use crate::{runtime, until};
+use crate::world::DEFAULT_TIMEOUT;
+use crate::{poll_until, runtime};
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -90,8 +90,7 @@ impl Recorder {
     }
 
     /// Returns the history of one object.
-    #[deprecated(note = "object_history")]
-    pub fn of(&self, kind: Kind, name: &str) -> Vec<Version> {
+    pub fn object_history(&self, kind: Kind, name: &str) -> Vec<Version> {
         let mut versions = self.history();
         versions.retain(|version| version.kind == kind && version.name() == name);
         versions
@@ -107,7 +106,7 @@ impl Recorder {
         after: u64,
         predicate: impl Fn(&Value) -> bool,
     ) -> Version {
-        until(description, SOON, || {
+        poll_until(description, DEFAULT_TIMEOUT, || {
             // Search backwards: the history is long, and the match is near its end.
             let versions = self.recording.versions.lock().unwrap();
             versions
@@ -126,8 +125,8 @@ impl Recorder {
     /// earlier may lack the latest writes.
     pub fn catch_up(&self, kind: Kind, name: &str, resource_version: &str) {
         let target: u64 = resource_version.parse().unwrap_or(0);
-        until("the recorder to catch up", CATCH_UP_TIMEOUT, || {
-            let history = self.of(kind, name);
+        poll_until("the recorder to catch up", CATCH_UP_TIMEOUT, || {
+            let history = self.object_history(kind, name);
             let latest = history.last().map_or(0, Version::resource_version);
             if latest >= target {
                 Ok(())

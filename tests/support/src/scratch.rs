@@ -46,10 +46,9 @@ fn remove_stale_roots(temp_dir: &Path) {
 }
 
 /// The directory of one test. It is removed on drop, unless the test has failed.
-#[deprecated(note = "ScratchDir")]
-pub struct Folder(PathBuf);
+pub struct ScratchDir(PathBuf);
 
-impl Folder {
+impl ScratchDir {
     /// Creates the directory `name` below [`root`].
     pub fn new(name: &str) -> Self {
         let path = root().join(name);
@@ -66,7 +65,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("files of the failed test are kept in {}", self.0.display());

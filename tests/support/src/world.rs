@@ -9,16 +9,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::central::{Central, Shape};
-use crate::control_plane::{Lane, base64};
-use crate::daemon::{Daemon, Program};
+use crate::central::{Central, Topology};
+use crate::control_plane::{PooledControlPlane, base64};
+use crate::daemon::{Daemon, DaemonCommand};
 use crate::kube_api::{
     self, JOB, KubeApi, LEASE, NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
     SECRET, SERVICE_ACCOUNT,
 };
 use crate::node::SimNode;
 use crate::recorder::Recorder;
-use crate::scratch::Folder;
+use crate::scratch::ScratchDir;
 use crate::{binaries, scratch};
 
 pub const CHASSIS_LABEL: &str = "openstack.c5c3.io/chassis";
@@ -26,8 +26,7 @@ pub const GATEWAY_LABEL: &str = "openstack.c5c3.io/gateway";
 /// The namespace of the controller's ServiceAccount and Lease, as in the manifests.
 pub const SYSTEM_NAMESPACE: &str = "ovn-chassis-system";
 /// The timeout for steps that normally take less than a second. It allows for a loaded machine.
-#[deprecated(note = "DEFAULT_TIMEOUT")]
-pub const SOON: Duration = Duration::from_secs(60);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CONTROLLER_SERVICE_ACCOUNT: &str = "ovn-chassis-controller";
 const CLIENT_SECRET: &str = "central-client";
@@ -48,25 +47,22 @@ pub struct World {
     pub chassis: String,
     /// The name of the OVNCentral.
     pub central_name: String,
-    #[deprecated(note = "dir")]
-    pub folder: Folder,
-    #[deprecated(note = "control_plane")]
-    pub lane: Lane,
+    pub dir: ScratchDir,
+    pub control_plane: PooledControlPlane,
     /// The metrics port of each controller replica.
     pub metrics_ports: Vec<u16>,
 }
 
 impl World {
     /// Creates a world with databases and an OVNCentral, but no nodes, OVNChassis or controller.
-    pub fn new(test: &str, topology: Shape) -> Self {
+    pub fn new(test: &str, topology: Topology) -> Self {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         Self::with_names(id, topology, &format!("{test}-{id}"), "drain", "central")
     }
 
     /// Like [`Self::new`], with the namespace and object names that the drain guide uses.
-    #[deprecated(note = "with_guide_names")]
-    pub fn as_in_the_guide(topology: Shape) -> Self {
+    pub fn with_guide_names(topology: Topology) -> Self {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(1000);
         Self::with_names(
             NEXT_ID.fetch_add(1, Ordering::Relaxed),
@@ -79,13 +75,13 @@ impl World {
 
     fn with_names(
         id: usize,
-        topology: Shape,
+        topology: Topology,
         namespace: &str,
         chassis: &str,
         central_name: &str,
     ) -> Self {
-        let pooled = Lane::take();
-        let directory = Folder::new(&format!("w{id}"));
+        let pooled = PooledControlPlane::acquire();
+        let directory = ScratchDir::new(&format!("w{id}"));
         let kube = pooled.admin.clone();
         delete_leader_leases(&kube);
         prepare_namespace(&kube, namespace);
@@ -101,8 +97,8 @@ impl World {
             namespace: namespace.to_owned(),
             chassis: chassis.to_owned(),
             central_name: central_name.to_owned(),
-            folder: directory,
-            lane: pooled,
+            dir: directory,
+            control_plane: pooled,
             metrics_ports: Vec::new(),
         };
 
@@ -115,7 +111,7 @@ impl World {
 
     /// Creates a world with an OVNChassis, a controller and an agent on each of `nodes`, and waits
     /// until all settings are applied. `gateways` is a subset of `nodes`.
-    pub fn ready(test: &str, topology: Shape, nodes: &[&str], gateways: &[&str]) -> Self {
+    pub fn ready(test: &str, topology: Topology, nodes: &[&str], gateways: &[&str]) -> Self {
         let mut world = Self::new(test, topology);
         world.create_chassis(json!({}));
         for name in nodes {
@@ -202,7 +198,7 @@ impl World {
     pub fn add_node(&mut self, name: &str, chassis: bool, gateway: bool) {
         self.create_node_object(name, chassis, gateway);
         if !self.nodes.contains_key(name) {
-            let directory = self.folder.join(format!("n{}", self.nodes.len()));
+            let directory = self.dir.join(format!("n{}", self.nodes.len()));
             let node = SimNode::start(name, directory);
             self.nodes.insert(name.into(), node);
         }
@@ -242,35 +238,35 @@ impl World {
 
     /// Starts another controller replica and returns its index. The first one becomes the leader.
     pub fn start_controller(&mut self, arguments: &[&str], environment: &[(&str, &str)]) -> usize {
-        let command = self.controller_program(arguments, environment);
+        let command = self.controller_command(arguments, environment);
         self.controllers.push(command.start());
         self.controllers.len() - 1
     }
 
     /// Returns the command for the next controller replica, which runs with the RBAC permissions of
     /// the controller's ServiceAccount.
-    #[deprecated(note = "controller_command")]
-    pub fn controller_program(
+    pub fn controller_command(
         &mut self,
         arguments: &[&str],
         environment: &[(&str, &str)],
-    ) -> Program {
+    ) -> DaemonCommand {
         let index = self.controllers.len();
         let name = format!("controller{index}");
 
-        let kubeconfig = self.folder.join(format!("{name}.kubeconfig"));
+        let kubeconfig = self.dir.join(format!("{name}.kubeconfig"));
         let user = format!("system:serviceaccount:{SYSTEM_NAMESPACE}:{CONTROLLER_SERVICE_ACCOUNT}");
         let groups = [
             "system:serviceaccounts",
             &format!("system:serviceaccounts:{SYSTEM_NAMESPACE}"),
             "system:authenticated",
         ];
-        self.lane.kubeconfig_as(&kubeconfig, &user, &groups);
+        self.control_plane
+            .kubeconfig_as(&kubeconfig, &user, &groups);
 
         let metrics_port = scratch::free_port();
         self.metrics_ports.push(metrics_port);
 
-        let mut command = Program::new(&name, binaries::ovn_chassis(), self.folder.path())
+        let mut command = DaemonCommand::new(&name, binaries::ovn_chassis(), self.dir.path())
             .arg("controller")
             .args(["--lease-namespace", SYSTEM_NAMESPACE])
             .args(["--identity", &format!("replica-{index}")])
@@ -289,8 +285,8 @@ impl World {
 
     /// Shuts the first controller replica down gracefully and starts it again.
     pub fn restart_controller(&mut self) {
-        self.controllers[0].terminate(SOON);
-        self.controllers[0].start_again();
+        self.controllers[0].terminate(DEFAULT_TIMEOUT);
+        self.controllers[0].respawn();
     }
 
     /// Starts the node's agent with a token that is bound to a pod on that node.
@@ -301,11 +297,12 @@ impl World {
         let token = self.request_token(&service_account, &pod);
 
         let node = self.node(name);
-        let kubeconfig = node.folder.join("agent.kubeconfig");
-        self.lane.kubeconfig(&kubeconfig, json!({"token": token}));
+        let kubeconfig = node.dir.join("agent.kubeconfig");
+        self.control_plane
+            .kubeconfig(&kubeconfig, json!({"token": token}));
 
         let metrics_address = format!("127.0.0.1:{}", scratch::free_port());
-        let agent = Program::new("agent", binaries::ovn_chassis(), &node.folder)
+        let agent = DaemonCommand::new("agent", binaries::ovn_chassis(), &node.dir)
             .arg("agent")
             .args(["--node-name", name])
             .args(["--namespace", &self.namespace])
@@ -328,8 +325,7 @@ impl World {
     /// Reports the node as healthy on behalf of the agent in `pod`.
     ///
     /// The real agent is killed first. It finds no datapath here and would overwrite the status.
-    #[deprecated(note = "fake_healthy_agent")]
-    pub fn agent_is_well(&mut self, node: &str, pod: &str) {
+    pub fn fake_healthy_agent(&mut self, node: &str, pod: &str) {
         let agent = self.node_mut(node).agent.as_mut();
         agent.expect("the node has no agent").kill();
 
@@ -365,7 +361,7 @@ impl World {
         }
 
         for controller in &self.controllers {
-            let name = &controller.program.name;
+            let name = &controller.command.name;
             eprintln!("--- log of {name}:\n{}", controller.log_tail(60));
         }
         for (name, node) in &self.nodes {
@@ -424,8 +420,7 @@ pub fn hash8(name: &str) -> String {
 }
 
 /// Finds the node's entry in `status.nodes` of an OVNChassis.
-#[deprecated(note = "find_node_status")]
-pub fn record_in<'a>(chassis: &'a Value, node: &str) -> Option<&'a Value> {
+pub fn find_node_status<'a>(chassis: &'a Value, node: &str) -> Option<&'a Value> {
     chassis["status"]["nodes"]
         .as_array()?
         .iter()
@@ -433,7 +428,6 @@ pub fn record_in<'a>(chassis: &'a Value, node: &str) -> Option<&'a Value> {
 }
 
 /// Returns `true` if the Job has a condition of this type with status `True`.
-#[deprecated(note = "job_has_condition")]
-pub fn job_has(job: &Value, condition_type: &str) -> bool {
+pub fn job_has_condition(job: &Value, condition_type: &str) -> bool {
     kube_api::condition(job, condition_type).is_some_and(|condition| condition["status"] == "True")
 }

@@ -11,11 +11,11 @@ use axum::http::Request;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
-pub use self::pool::Lane;
-use crate::daemon::{Daemon, Program, run};
+pub use self::pool::PooledControlPlane;
+use crate::daemon::{Daemon, DaemonCommand, run};
 use crate::kube_api::{CRD, KubeApi, NAMESPACE};
 use crate::pki::{self, CertificateAuthority};
-use crate::{binaries, repository_root, runtime, scratch, until};
+use crate::{binaries, poll_until, repository_root, runtime, scratch};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 const READINESS_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,8 +23,7 @@ const KUBECTL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running etcd and kube-apiserver, with an administrator's credentials.
 pub struct ControlPlane {
-    #[deprecated(note = "dir")]
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub url: String,
     pub admin: KubeApi,
     pub admin_kubeconfig: PathBuf,
@@ -53,7 +52,7 @@ impl ControlPlane {
         write_kubeconfig(&admin_kubeconfig, &url, &authority, admin_user(&authority));
 
         let mut control_plane = Self {
-            folder: directory,
+            dir: directory,
             url,
             admin: KubeApi::from_kubeconfig(&admin_kubeconfig),
             admin_kubeconfig,
@@ -67,7 +66,7 @@ impl ControlPlane {
 
     /// Waits until `/readyz` succeeds. Panics at once if etcd or kube-apiserver exits.
     pub fn wait_until_ready(&mut self) {
-        until("kube-apiserver to be ready", STARTUP_TIMEOUT, || {
+        poll_until("kube-apiserver to be ready", STARTUP_TIMEOUT, || {
             self.etcd.assert_running();
             self.api_server.assert_running();
             runtime().block_on(self.probe_readiness())
@@ -102,7 +101,7 @@ impl ControlPlane {
         command
             .args(arguments)
             .env("KUBECONFIG", &self.admin_kubeconfig)
-            .env("HOME", &self.folder);
+            .env("HOME", &self.dir);
         run(&mut command, KUBECTL_TIMEOUT)
     }
 
@@ -119,7 +118,7 @@ impl ControlPlane {
 
     /// Applies CRDs that are given as YAML.
     pub fn apply_crds(&self, crds: &str) {
-        let path = self.folder.join("crds.yaml");
+        let path = self.dir.join("crds.yaml");
         fs::write(&path, crds).expect("failed to write the CRDs");
         self.apply_file(&path);
     }
@@ -127,7 +126,7 @@ impl ControlPlane {
     /// Installs our CRDs, roles and admission policies, and a schemaless OVNCentral CRD.
     pub fn install_product(&self) {
         self.apply_crds(&Self::crds());
-        let central = foreign_crd("ovn.openstack.c5c3.io", "v1alpha1", "OVNCentral");
+        let central = schemaless_crd("ovn.openstack.c5c3.io", "v1alpha1", "OVNCentral");
         self.admin.create(CRD, "", central);
         self.kubectl(&[
             "wait",
@@ -151,9 +150,9 @@ impl ControlPlane {
     }
 }
 
-fn etcd_command(directory: &Path, client_url: &str) -> Program {
+fn etcd_command(directory: &Path, client_url: &str) -> DaemonCommand {
     let peer_url = format!("http://127.0.0.1:{}", scratch::free_port());
-    Program::new("etcd", binaries::tool("etcd"), directory)
+    DaemonCommand::new("etcd", binaries::tool("etcd"), directory)
         .path_arg("--data-dir", &directory.join("etcd"))
         .args(["--listen-client-urls", client_url])
         .args(["--advertise-client-urls", client_url])
@@ -170,7 +169,7 @@ fn api_server_command(
     authority: &CertificateAuthority,
     etcd_url: &str,
     port: u16,
-) -> Program {
+) -> DaemonCommand {
     let identity = authority.identity("kube-apiserver", None);
     let tls = authority.write(directory, "apiserver", &identity);
 
@@ -181,7 +180,7 @@ fn api_server_command(
     fs::write(&public_key_file, public_key).expect("failed to write the public key");
 
     let binary = binaries::tool("kube-apiserver");
-    Program::new("kube-apiserver", binary, directory)
+    DaemonCommand::new("kube-apiserver", binary, directory)
         .args(["--etcd-servers", etcd_url])
         .args(["--secure-port", &port.to_string()])
         .args(["--bind-address", "127.0.0.1"])
@@ -228,8 +227,7 @@ fn write_kubeconfig(path: &Path, url: &str, authority: &CertificateAuthority, us
 }
 
 /// Returns a CRD that accepts any spec and status, as a stand-in for another operator's.
-#[deprecated(note = "schemaless_crd")]
-pub fn foreign_crd(group: &str, version: &str, kind: &str) -> Value {
+pub fn schemaless_crd(group: &str, version: &str, kind: &str) -> Value {
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let singular = kind.to_lowercase();
     let plural = format!("{singular}s");

@@ -53,19 +53,16 @@ fn pool_size() -> usize {
 }
 
 /// Exclusive use of a control plane, which returns to the pool on drop.
-#[deprecated(note = "PooledControlPlane")]
-pub struct Lane {
+pub struct PooledControlPlane {
     /// `None` only while the control plane is starting.
     control_plane: Option<ControlPlane>,
     /// Set this to stop the control plane on drop, after changing something that other tests need.
-    #[deprecated(note = "discard_on_drop")]
-    pub is_spent: bool,
+    pub discard_on_drop: bool,
 }
 
-impl Lane {
+impl PooledControlPlane {
     /// Takes an idle control plane, starts one if the pool has room, or waits for one.
-    #[deprecated(note = "acquire")]
-    pub fn take() -> Self {
+    pub fn acquire() -> Self {
         let mut pool = LEASE_RELEASED
             .wait_while(lock_pool(), |pool| {
                 pool.idle.is_empty() && pool.leased >= pool_size()
@@ -76,7 +73,7 @@ impl Lane {
         pool.leased += 1;
         let mut lease = Self {
             control_plane: pool.idle.pop(),
-            is_spent: false,
+            discard_on_drop: false,
         };
         if lease.control_plane.is_some() {
             return lease;
@@ -93,7 +90,7 @@ impl Lane {
     }
 }
 
-impl Deref for Lane {
+impl Deref for PooledControlPlane {
     type Target = ControlPlane;
 
     fn deref(&self) -> &ControlPlane {
@@ -101,16 +98,16 @@ impl Deref for Lane {
     }
 }
 
-impl DerefMut for Lane {
+impl DerefMut for PooledControlPlane {
     fn deref_mut(&mut self) -> &mut ControlPlane {
         self.control_plane.as_mut().expect("set by `acquire`")
     }
 }
 
-impl Drop for Lane {
+impl Drop for PooledControlPlane {
     fn drop(&mut self) {
         // A failed test leaves the API server in an unknown state.
-        let reusable = !std::thread::panicking() && !self.is_spent;
+        let reusable = !std::thread::panicking() && !self.discard_on_drop;
         if reusable && let Some(control_plane) = &self.control_plane {
             delete_test_objects(&control_plane.admin);
         }
