@@ -1,5 +1,6 @@
 ---
-# Nothing but probes and metrics comes in. What goes out is not limited: the databases' addresses are the users'.
+# Allows ingress only for probes and metrics. Egress is unrestricted, because users choose the
+# database addresses.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -14,7 +15,7 @@ spec:
   - ports:
     - {port: http, protocol: TCP}
 ---
-# A drain of a control plane node leaves one replica to take over.
+# Keeps one replica available while a control plane node is drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -33,7 +34,7 @@ metadata:
   namespace: ovn-chassis-system
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
 spec:
-  # One leads, the other takes over.
+  # One leader and one standby.
   replicas: 2
   selector:
     matchLabels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
@@ -74,7 +75,8 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: controller
-        # The controller reads image, pull policy and pull secrets from its own Pod and gives them to all pods that it creates.
+        # The controller copies the image, pull policy and pull Secrets from its own Pod to all pods
+        # that it creates.
         image: ovn-chassis:0.1.0
         imagePullPolicy: IfNotPresent
         command: [ovn-chassis]

@@ -13,37 +13,37 @@ metadata:
   name: ovn-chassis-controller
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
 rules:
-# The users' objects: read, finalizer and status.
+# Read user-managed resources, and update their finalizers and status.
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassis]
   verbs: [get, list, watch, patch, update]
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassis/status]
   verbs: [get, patch, update]
-# To be named as owner of what it creates, where the API server checks that.
+# Required to set owner references if OwnerReferencesPermissionEnforcement is enabled.
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassis/finalizers]
   verbs: [update]
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovncentrals]
   verbs: [get, list, watch]
-# To detect that another chart has replaced the CRD.
+# Detect that another chart has replaced the CRD.
 - apiGroups: [apiextensions.k8s.io]
   resources: [customresourcedefinitions]
   resourceNames: [ovnchassis.ovn.openstack.c5c3.io]
   verbs: [list, watch]
-# The channel to the agents.
+# Exchange spec and status with the agents.
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassisnodes]
   verbs: [get, list, watch, create, patch, update, delete]
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassisnodes/status]
   verbs: [get, patch, update]
-# Labels decide the roles; ours and two annotations are written.
+# Read the role labels, and write the owner label and two annotations.
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list, watch, patch]
-# What it renders.
+# Manage the resources generated for each OVNChassis.
 - apiGroups: [apps]
   resources: [daemonsets]
   verbs: [get, list, watch, create, patch, update, delete]
@@ -53,16 +53,17 @@ rules:
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [rolebindings]
   verbs: [get, list, watch, create, patch, update, delete]
-# The nodes' own certificates (spec.nodeCertificates), which cert-manager signs.
+# Request per-node certificates (spec.nodeCertificates) from cert-manager.
 - apiGroups: [cert-manager.io]
   resources: [certificaterequests]
   verbs: [get, list, watch, create, delete]
-# The one role that those bindings may grant.
+# The only role that the controller's RoleBindings may grant.
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [clusterroles]
   resourceNames: [ovn-chassis-agent]
   verbs: [bind]
-# Jobs as handles; their status by the Job API's rules, and the finalizer permission to own the pod that prints a cause.
+# Manage the maintenance Jobs and their status. The finalizers permission lets a Job own the pod
+# that logs the cause of its failure.
 - apiGroups: [batch]
   resources: [jobs]
   verbs: [get, list, watch, create, patch, update, delete]
@@ -72,20 +73,20 @@ rules:
 - apiGroups: [batch]
   resources: [jobs/finalizers]
   verbs: [update]
-# Standbys, pods that are still ending, and the pod that prints why a Job failed.
+# Track standby and terminating pods, and create the pod that logs why a Job failed.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create]
 - apiGroups: [events.k8s.io, ""]
   resources: [events]
   verbs: [create, patch]
-# Only Events say why a pod cannot be created or cannot mount its volumes.
+# Only Events report why a pod cannot be created or cannot mount its volumes.
 - apiGroups: [""]
   resources: [events]
   verbs: [list]
 ---
-# The client certificates of the databases. Names are the users', so RBAC cannot list them; a role of its own, so that it
-# can be bound in single namespaces instead (docs/security.md).
+# Read the databases' client certificates. Users choose the Secret names, so resourceNames cannot be
+# used. This is a separate role so that it can be bound per namespace (see docs/security.md).
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -96,7 +97,7 @@ rules:
   resources: [secrets]
   verbs: [get]
 ---
-# Reading joins the roles that clusters hand out to people: `view`, and with it `edit` and `admin`.
+# Read access is aggregated into the default `view` role, and through it into `edit` and `admin`.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -109,8 +110,9 @@ rules:
   resources: [ovnchassis, ovnchassisnodes]
   verbs: [get, list, watch]
 ---
-# Writing joins none of them. Whoever may write an OVNChassis, in whatever namespace, can run any image as root on any node
-# (`spec.image`, `spec.nodeSelector`). A cluster administrator binds this role to those who may.
+# Write access is not aggregated. Anyone who can write an OVNChassis in any namespace can run any
+# image as root on any node (`spec.image`, `spec.nodeSelector`), so a cluster administrator must
+# bind this role explicitly.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -139,7 +141,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ovn-chas
 subjects:
 - {kind: ServiceAccount, name: ovn-chassis-controller, namespace: ovn-chassis-system}
 ---
-# Who leads.
+# Leader election.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
