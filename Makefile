@@ -40,7 +40,7 @@ bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run
 
-scale: packages tools ## Measure the controller with 100, 1000 and 3000 nodes (or N='100 500')
+scale: packages tools ## Measure the controller (N='100 1000 3000' nodes, PORTS=500 gateway ports)
 	N="$(N)" $(CARGO_TEST) --profile lab --test process scale:: -- --ignored --nocapture
 
 lint: tools ## Check formatting, Rust, shell scripts, workflows, generated files and dependencies

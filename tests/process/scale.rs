@@ -21,7 +21,7 @@ use test_support::world::{
 
 const DEFAULT_NODE_COUNTS: &str = "100 1000 3000";
 const GATEWAYS: usize = 20;
-const PORTS_PER_GATEWAY: usize = 25;
+const DEFAULT_GATEWAY_PORTS: usize = 500;
 const WRITE_SAMPLES: usize = 9;
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 
@@ -200,8 +200,9 @@ fn create_nodes(kube: &KubeApi, count: usize) {
     });
 }
 
-/// Registers the gateways and gives each a router, with the next gateway as its backup.
-fn seed_routers(world: &World) {
+/// Registers the gateways and gives each a router with its share of the `ports`. The next gateway
+/// is its backup.
+fn seed_routers(world: &World, ports: usize) {
     let ids: Vec<String> = (0..GATEWAYS)
         .map(|index| world.recorded_system_id(&node_name(index)))
         .collect();
@@ -211,7 +212,7 @@ fn seed_routers(world: &World) {
     for (index, id) in ids.iter().enumerate() {
         let backup = ids[(index + 1) % GATEWAYS];
         let router = format!("lr{index}");
-        world.seed_gateway_ports(&router, PORTS_PER_GATEWAY, &[(id, 2), (backup, 1)]);
+        world.seed_gateway_ports(&router, ports / GATEWAYS, &[(id, 2), (backup, 1)]);
     }
 }
 
@@ -339,7 +340,7 @@ fn seconds(duration: Duration) -> f64 {
 }
 
 /// Runs all measurements in a cluster of this size. Returns one entry of `scale.json`.
-fn measure(nodes: usize) -> Value {
+fn measure(nodes: usize, ports: usize) -> Value {
     let mut world = World::new("scale", Topology::default().without_northd());
     world.create_chassis(json!({"drain": {"lastGateway": "Proceed"}}));
     create_nodes(&world.kube, nodes);
@@ -353,7 +354,7 @@ fn measure(nodes: usize) -> Value {
     let idle_cpu = measure_idle_cpu(pid);
     let write = measure_write(&world);
 
-    seed_routers(&world);
+    seed_routers(&world, ports);
     std::thread::sleep(DRAIN_SETTLE_DELAY);
     let cpu_before = read_cpu_seconds(pid);
     let mut drains: Vec<_> = (0..GATEWAYS)
@@ -370,6 +371,7 @@ fn measure(nodes: usize) -> Value {
 
     json!({
         "n": nodes,
+        "ports": ports,
         "lease_lost": lease_lost,
         "register_s": seconds(registration),
         "evacuated_p50_s": seconds(drains[GATEWAYS / 2 - 1]),
@@ -391,12 +393,16 @@ fn controller_benchmark() {
         Ok(counts) if !counts.is_empty() => counts,
         _ => DEFAULT_NODE_COUNTS.to_owned(),
     };
+    let ports = match std::env::var("PORTS") {
+        Ok(ports) => ports.parse().expect("PORTS is a number"),
+        Err(_) => DEFAULT_GATEWAY_PORTS,
+    };
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/scale.json");
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
 
     let mut results = Vec::new();
     for count in counts.split([' ', ',']).filter(|count| !count.is_empty()) {
-        let result = measure(count.parse().expect("N is a list of numbers"));
+        let result = measure(count.parse().expect("N is a list of numbers"), ports);
         println!("{result}");
         results.push(result);
 
