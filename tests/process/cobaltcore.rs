@@ -1,5 +1,7 @@
 //! Running beside CobaltCore's operator, with the commands of `docs/cobaltcore.md`.
 
+use axum::http::Request;
+use futures::StreamExt;
 use serde_json::{Value, json};
 
 use crate::docs_examples::{prepare_home, read_code_blocks, run_script};
@@ -8,7 +10,7 @@ use test_support::kube_api::{
     CONFIG_MAP, CRD, DAEMON_SET, JOB, KubeApi, OVN_CENTRAL, OVN_CHASSIS, RequestError, condition,
 };
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
+use test_support::{poll_until, poll_until_true, runtime};
 
 const NODE: &str = "node-a";
 const SYSTEM_ID: &str = "7d1f0c52-3b7e-4a55-9c0e-5a1d2e3f4b6c";
@@ -94,6 +96,21 @@ fn install_cobaltcore_crd(world: &World) {
         .request("PUT", &path, "application/json", Some(&crd))
         .unwrap();
     wait_for_schema(world, false);
+}
+
+/// Reinstalls our CRD as documented, and waits until the API server has closed the watches that
+/// were opened before. Until then, they deliver objects that are pruned by the previous schema.
+fn restore_our_crd(world: &World) {
+    let uri = format!("{}?watch=1", OVN_CHASSIS.path(&world.namespace, ""));
+    let request = Request::get(uri).body(Vec::new()).unwrap();
+    let watch = world.kube.client.request_events::<Value>(request);
+    let events = runtime().block_on(watch).unwrap();
+
+    run_documented(world, "--reset-then-reuse-values");
+    wait_for_schema(world, true);
+    runtime()
+        .block_on(async { tokio::time::timeout(DEFAULT_TIMEOUT, events.count()).await })
+        .expect("the API server closes the old watches");
 }
 
 /// The API server takes a moment to serve a changed schema. Only ours defaults `datapathType`.
@@ -396,8 +413,7 @@ fn pruned_spec_needs_confirmation() {
     });
     world.controllers[0].terminate(DEFAULT_TIMEOUT);
     world.controllers[0].respawn();
-    run_documented(&world, "--reset-then-reuse-values");
-    wait_for_schema(&world, true);
+    restore_our_crd(&world);
     assert_eq!(world.chassis_object()["spec"]["ovs"], json!({}));
 
     // A confirmation must not move the database.
