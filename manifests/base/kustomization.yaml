@@ -1,6 +1,6 @@
-# The controller and its rights, as the Helm chart renders them with its defaults (`make golden`). Deleting it takes nothing
-# from the chassis that are at work: what they need is applied by ../crds.
-# Another image: in an overlay, `images: [{name: ovn-chassis, newName: …, newTag: …}]`.
+# The controller and its RBAC, rendered from the Helm chart's defaults by `make golden`. Deleting
+# them does not affect running chassis: the objects that those depend on are in ../crds.
+# To use another image, set `images: [{name: ovn-chassis, newName: …, newTag: …}]` in an overlay.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
