@@ -1,4 +1,4 @@
-# A minimal OVNCentral CRD for tests. On a real cluster, the operator that owns the kind installs it.
+# A minimal OVNCentral CRD for tests. On a real cluster, CobaltCore's operator installs it.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
