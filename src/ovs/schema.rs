@@ -330,6 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs ovsdb-tool: run `make test-integration`"]
     async fn creates_and_converts_idempotently() {
         let fixture = Fixture::new();
         let db = fixture.db.as_path();
@@ -361,6 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs ovsdb-tool: run `make test-integration`"]
     async fn keeps_newer_schema() {
         let fixture = Fixture::new();
         prepare_database(&fixture.db, Some(&fixture.new))
@@ -374,6 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs ovsdb-tool: run `make test-integration`"]
     async fn failed_conversion_keeps_database() {
         let fixture = Fixture::new();
         prepare_database(&fixture.db, Some(&fixture.old))
