@@ -3,6 +3,8 @@
 mod central;
 mod certificate_request;
 mod chassis;
+mod chassis_daemons;
+mod chassis_databases;
 mod chassis_node;
 mod chassis_status;
 mod schema;
@@ -11,6 +13,8 @@ mod validation;
 pub use central::*;
 pub use certificate_request::*;
 pub use chassis::*;
+pub use chassis_daemons::*;
+pub use chassis_databases::*;
 pub use chassis_node::*;
 pub use chassis_status::*;
 pub use schema::pruned_fields;

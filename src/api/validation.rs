@@ -1,4 +1,31 @@
-//! CEL rules that are long or shared by several fields.
+//! CEL rules and schemas that are long or shared by several fields.
+
+/// A pattern for one OVSDB address: a DNS name, IPv4 address or bracketed IPv6 address, and a port
+/// from 1 to 65535.
+macro_rules! address {
+    () => {
+        concat!(
+            r"(ssl|tcp):([A-Za-z0-9.-]+|\\[[0-9A-Fa-f:.]+\\]):",
+            "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}",
+            "|655[0-2][0-9]|6553[0-5])",
+        )
+    };
+}
+/// A comma-separated list of addresses. This is a single pattern because the API server estimates
+/// the cost of `split()` from the longest possible list.
+pub const ADDRESS_LIST: &str = concat!("self.matches('^", address!(), "(,", address!(), ")*$')");
+/// An object name, which must be a DNS subdomain.
+pub const OBJECT_NAME: &str =
+    "self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$') && size(self) <= 253";
+/// The keys and values of a selector are valid for labels. Others would silently match no node.
+pub const LABELS: &str = concat!(
+    "self.all(k, k.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?",
+    "[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$')",
+    " && self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))",
+);
+
+/// The keys of a map can be passed to ovs-vsctl without quoting.
+pub const SETTING_KEYS: &str = "self.all(k, k.matches('^[A-Za-z0-9_.-]{1,128}$'))";
 
 /// Each item is one token of the comma-separated `ovn-cms-options`.
 pub const CMS_OPTION_SYNTAX: &str =
@@ -54,3 +81,13 @@ pub const DATABASE_DIRECTORY_UNCHANGED: &str = concat!(
     " || has(oldSelf.status) && has(oldSelf.status.conditions)",
     " && oldSelf.status.conditions.exists(c, c.reason in ['CRDReplaced', 'ConfirmationRequired'])",
 );
+
+/// The schema of a string map. The API server estimates the cost of CEL rules from these bounds;
+/// the limits that users see are in the rules.
+pub fn string_map<const MAX_LENGTH: usize>(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({
+        "type": "object",
+        "maxProperties": 64,
+        "additionalProperties": { "type": "string", "maxLength": MAX_LENGTH },
+    })
+}
