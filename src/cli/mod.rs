@@ -73,7 +73,7 @@ pub enum Command {
     Crd,
     /// Print a message and exit. A failed Job uses this to show the cause in `kubectl logs`.
     #[command(hide = true)]
-    Say {
+    Echo {
         /// The message. Put `--` before one that starts with a dash.
         #[arg(required = true, value_name = "TEXT")]
         text: Vec<String>,
@@ -95,7 +95,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Status(args) => block_on(status::run(args))?,
         Command::Completion { shell } => write_stdout(&completion_script(shell))?,
         Command::Crd => write_stdout(crd_yaml()?.as_bytes())?,
-        Command::Say { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,
+        Command::Echo { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn say_accepts_a_leading_dash() {
         let message = "--evil $(x)\nsecond line";
-        let cli = Cli::try_parse_from(["ovn-chassis", "say", "--", message]).unwrap();
-        assert!(matches!(cli.command, Command::Say { text } if text == [message]));
+        let cli = Cli::try_parse_from(["ovn-chassis", "echo", "--", message]).unwrap();
+        assert!(matches!(cli.command, Command::Echo { text } if text == [message]));
     }
 }

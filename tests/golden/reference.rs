@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{assert_golden, ovn_chassis, read, strings};
 
 /// The subcommands that the top-level `--help` does not list.
-const HIDDEN_SUBCOMMANDS: [&str; 6] = ["agent", "controller", "hook", "install", "crd", "say"];
+const HIDDEN_SUBCOMMANDS: [&str; 6] = ["agent", "controller", "hook", "install", "crd", "echo"];
 
 /// Fields with Kubernetes types, whose subfields the Kubernetes API reference documents.
 const KUBERNETES_FIELDS: [&str; 3] = ["resources", "tolerations", "conditions"];

@@ -107,7 +107,7 @@ fn print_pod_spec(image: &ControllerImage, text: &str) -> Value {
             "name": "cause",
             "image": image.reference,
             "imagePullPolicy": image.pull_policy,
-            "command": ["ovn-chassis", "say", "--", text],
+            "command": ["ovn-chassis", "echo", "--", text],
             // Quotas and common admission policies reject containers without requests and limits.
             "resources": {
                 "requests": { "cpu": "10m", "memory": "16Mi" },
@@ -146,7 +146,7 @@ mod tests {
         let command = &pod["spec"]["containers"][0]["command"];
         assert_eq!(
             *command,
-            json!(["ovn-chassis", "say", "--", "price $$(HOME) $$x"])
+            json!(["ovn-chassis", "echo", "--", "price $$(HOME) $$x"])
         );
         assert_eq!(
             pod["metadata"]["name"],
