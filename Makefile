@@ -7,6 +7,9 @@ ARGS ?= get nodes
 TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
 # Every target enables the same features, so that the crate is compiled only once.
 CARGO_TEST := cargo test --locked --features integration
+# Benchmarks run the binary of the lab's image, so that they need no build of their own.
+LAB_BINARY = $(shell source tests/lab/settings.bash && lab_binary)
+RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
 
 .PHONY: help demo test test-unit test-integration test-e2e test-neutron bench bench-packet-loss \
@@ -34,14 +37,16 @@ test-neutron: ## Test with Neutron writing to the Northbound database (not part 
 	@tests/run neutron
 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
-	cargo bench --locked --bench database
-	$(CARGO_TEST) --release --test process drain_latency:: -- --ignored --nocapture
+	tests/lab/cargo bench --bench database
+	tests/lab/build-binary
+	$(RUN_BENCHMARK) drain_latency::
 
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run
 
 scale: packages tools ## Measure the controller (N='100 1000 3000' nodes, PORTS=500 gateway ports)
-	N="$(N)" $(CARGO_TEST) --profile lab --test process scale:: -- --ignored --nocapture
+	tests/lab/build-binary
+	N="$(N)" $(RUN_BENCHMARK) scale::
 
 lint: tools ## Check formatting, Rust, shell scripts, workflows, generated files and dependencies
 	cargo fmt --all --check

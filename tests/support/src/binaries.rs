@@ -53,7 +53,9 @@ pub fn cert_manager() -> PathBuf {
     path
 }
 
-/// Returns the path of the `ovn-chassis` binary that Cargo built for this test run.
+/// Returns the path of the `ovn-chassis` binary that Cargo built for this test run. Benchmarks
+/// select an optimized one with `OVN_CHASSIS_TEST_BINARY`.
 pub fn ovn_chassis() -> PathBuf {
-    assert_cmd::cargo::cargo_bin("ovn-chassis")
+    path_from_env("OVN_CHASSIS_TEST_BINARY")
+        .unwrap_or_else(|| assert_cmd::cargo::cargo_bin("ovn-chassis"))
 }
