@@ -13,7 +13,7 @@ use serde_with::skip_serializing_none;
 
 use super::chassis_daemons::{ControllerSettings, ImageRef, OvsSettings};
 use super::chassis_databases::{CentralEndpoints, CentralRef, NodeCertificates};
-use super::chassis_status::{NodeRecord, OVNChassisStatus, Role};
+use super::chassis_status::{NodeRecord, OVNChassisStatus, Role, is_false};
 use super::validation::{
     CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, DATABASE_DIRECTORY_UNCHANGED,
     HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, string_map,
@@ -133,7 +133,21 @@ pub struct OVNChassisSpec {
     #[x_kube(validation = Rule::new("self.all(m, self.exists_one(n, n.bridge == m.bridge))")
         .message("spec.bridgeMappings names a bridge twice: give each physical network a bridge of \
             its own"))]
+    #[x_kube(validation = Rule::new("self.all(m, !has(m.interface) || self.exists_one(n, \
+        n.bridge == m.interface || (has(n.interface) && n.interface == m.interface)))")
+        .message("spec.bridgeMappings names an interface twice, or as a bridge: give each physical \
+            network its own NIC, bond or VLAN device"))]
     pub bridge_mappings: Vec<BridgeMapping>,
+
+    /// Whether to give each node a MAC address on each physical network
+    /// (`external_ids:ovn-chassis-mac-mappings`), which distributed routing between VLAN tenant
+    /// networks requires. The addresses are locally administered, and derived from the system-id.
+    #[serde(
+        rename = "generateChassisMACs",
+        default,
+        skip_serializing_if = "is_false"
+    )]
+    pub generate_chassis_macs: bool,
 
     /// Tunnel protocol (`external_ids:ovn-encap-type`): `geneve` or `vxlan`. Defaults to `geneve`.
     #[serde(default)]
@@ -294,6 +308,14 @@ impl OVNChassis {
             .is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways)
     }
 
+    /// Whether losing an uplink moves a gateway's traffic away.
+    pub fn parks_on_uplink_failure(&self) -> bool {
+        self.spec
+            .drain
+            .as_ref()
+            .is_none_or(|drain| drain.on_uplink_failure == OnUplinkFailure::MoveGateways)
+    }
+
     /// The value of `spec.drain.lastGateway`.
     pub fn last_gateway(&self) -> Option<LastGateway> {
         self.spec.drain.as_ref()?.last_gateway
@@ -375,6 +397,17 @@ pub struct BridgeMapping {
         .message("spec.bridgeMappings[].bridge must be 1 to 15 letters, digits, '_', '.' and '-', \
             not start with '.' or '-', and not be br-int, which is reserved for OVN"))]
     pub bridge: String,
+    /// Name of the host interface that connects the bridge to the physical network: a NIC, a kernel
+    /// bond or a VLAN device. The node adds it to the bridge and sets it up, unless it has a host
+    /// address or belongs to another bridge or bond. The Node annotation
+    /// `ovn.openstack.c5c3.io/uplinks` takes precedence. If unset, add the uplink yourself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && \
+        !(self in ['br-int', 'lo', 'ovs-system'])")
+        .message("spec.bridgeMappings[].interface must be the name of a NIC, bond or VLAN device: \
+            1 to 15 letters, digits, '_', '.' and '-', and not br-int, lo or ovs-system"))]
+    pub interface: Option<String>,
 }
 
 /// Tunnel protocol between chassis.
@@ -461,6 +494,19 @@ pub struct DrainPolicy {
     /// gateway rows and registration. `Ignore` does nothing. Defaults to `Ignore`.
     #[serde(default)]
     pub on_cordon: OnCordon,
+    /// What to do when a gateway loses an uplink. `MoveGateways` immediately moves its traffic to
+    /// healthy gateways, and moves it back after a hold-down time. `Ignore` only reports the
+    /// failure. Defaults to `MoveGateways`.
+    #[serde(default)]
+    pub on_uplink_failure: OnUplinkFailure,
+}
+
+/// What happens to the traffic of a gateway that has lost an uplink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum OnUplinkFailure {
+    Ignore,
+    #[default]
+    MoveGateways,
 }
 
 /// What happens to the gateway traffic of a cordoned node.

@@ -11,7 +11,7 @@ use serde_with::skip_serializing_none;
 
 use super::chassis::{BridgeMapping, DatapathType, EncapType};
 use super::chassis_status::{NodePhase, Role, is_false};
-use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
+use crate::model::conditions::node::{CONTROLLER_READY, HEALTH, OVS_READY};
 use crate::model::lists::{format_count, truncate_text};
 use crate::model::{names::ObjectKey, reason::Reason};
 
@@ -56,6 +56,16 @@ use crate::model::{names::ObjectKey, reason::Reason};
         name = "Controller",
         type_ = "string",
         json_path = ".status.conditions[?(@.type==\"ControllerReady\")].status"
+    ),
+    printcolumn(
+        name = "Uplinks",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"UplinksReady\")].status"
+    ),
+    printcolumn(
+        name = "Tunnels",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"TunnelsReady\")].status"
     ),
     printcolumn(
         name = "Checks",
@@ -104,6 +114,16 @@ pub struct OVNChassisNodeSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub bridge_mappings: Vec<BridgeMapping>,
+    /// The Node's annotation `ovn.openstack.c5c3.io/uplinks`, which overrides the interfaces in
+    /// `bridgeMappings`. The agent validates it.
+    pub uplink_overrides: Option<String>,
+    /// Whether to derive `ovn-chassis-mac-mappings` from the system-id.
+    #[serde(
+        rename = "generateChassisMACs",
+        default,
+        skip_serializing_if = "is_false"
+    )]
+    pub generate_chassis_macs: bool,
     /// Tunnel protocol.
     #[serde(default)]
     pub encap_type: EncapType,
@@ -222,11 +242,31 @@ impl OVNChassisNode {
             .is_some_and(|status| status.applied_hash.as_ref() == Some(&self.spec.config_hash))
     }
 
-    /// Whether the agent reports that the daemons run with the current settings.
+    /// Whether the agent reports the node as healthy with the current settings.
     pub fn is_ready(&self) -> bool {
-        self.has_current_settings()
-            && self.is_condition_true(OVS_READY)
+        self.has_current_settings() && self.is_healthy()
+    }
+
+    /// Whether the daemons run, and the agent reports no failed uplinks or tunnels.
+    pub fn is_healthy(&self) -> bool {
+        self.is_condition_true(OVS_READY)
             && self.is_condition_true(CONTROLLER_READY)
+            && self.health_failures().next().is_none()
+    }
+
+    /// The health conditions that are not true, starting with the most fundamental one.
+    pub fn health_failures(&self) -> impl Iterator<Item = &Condition> {
+        HEALTH
+            .iter()
+            .filter_map(|type_| self.condition(type_))
+            .filter(|condition| condition.status != "True")
+    }
+
+    /// `status.failedNetworks`.
+    pub fn failed_networks(&self) -> &[String] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.failed_networks)
     }
 
     fn is_condition_true(&self, type_: &str) -> bool {
@@ -271,12 +311,16 @@ pub struct OVNChassisNodeStatus {
     pub observed: Option<ObservedSettings>,
     /// PEM-encoded PKCS #10 request for the certificate that the agent is waiting for, if any.
     pub certificate_request: Option<String>,
-    /// The agent's latest observations: `Applied`, `OVSReady`, `ControllerReady` and, with a
-    /// per-node certificate, `CertificateReady`. `ChecksPassed` reports common misconfigurations;
-    /// like `VersionsCompatible`, it is informational only.
+    /// The agent's latest observations: `Applied`, `OVSReady`, `ControllerReady`, `UplinksReady`,
+    /// `TunnelsReady` and, with a per-node certificate, `CertificateReady`. `ChecksPassed` reports
+    /// common misconfigurations; like `VersionsCompatible`, it is informational only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
+    /// The physical networks that the node needs but cannot reach, because their uplinks are down
+    /// or missing. A gateway needs all of its mapped networks. See the condition `UplinksReady`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_networks: Vec<String>,
     /// Versions of the daemons.
     pub versions: Option<NodeVersions>,
     /// Number of virtual machines on the node. They lose connectivity if the node stops being a

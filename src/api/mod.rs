@@ -8,6 +8,7 @@ mod chassis_databases;
 mod chassis_node;
 mod chassis_status;
 mod schema;
+mod uplinks;
 mod validation;
 
 pub use central::*;
@@ -18,6 +19,7 @@ pub use chassis_databases::*;
 pub use chassis_node::*;
 pub use chassis_status::*;
 pub use schema::pruned_fields;
+pub use uplinks::InvalidUplinks;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,

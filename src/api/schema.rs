@@ -66,14 +66,14 @@ mod tests {
     #[case::nested_field(
         "drain",
         json!({"properties": {"onCordon": {}}}),
-        &["spec.drain.lastGateway"]
+        &["spec.drain.lastGateway", "spec.drain.onUplinkFailure"]
     )]
     #[case::map_values("nodeSelector", json!({}), &["spec.nodeSelector[]"])]
     #[case::preserved("ovs", json!({"x-kubernetes-preserve-unknown-fields": true}), &[])]
     #[case::list_item(
         "bridgeMappings",
         json!({"items": {"properties": {"bridge": {}}}}),
-        &["spec.bridgeMappings[].physicalNetwork"]
+        &["spec.bridgeMappings[].interface", "spec.bridgeMappings[].physicalNetwork"]
     )]
     fn finds_pruned_fields(#[case] field: &str, #[case] schema: Value, #[case] expected: &[&str]) {
         let mut crd = json!(OVNChassis::crd());

@@ -23,6 +23,13 @@ pub mod node {
     pub const APPLIED: &str = "Applied";
     pub const OVS_READY: &str = "OVSReady";
     pub const CONTROLLER_READY: &str = "ControllerReady";
+    /// Whether the declared uplinks are valid, and the node reaches the physical networks that it
+    /// needs.
+    pub const UPLINKS_READY: &str = "UplinksReady";
+    /// Whether the node's tunnels work, as far as BFD shows.
+    pub const TUNNELS_READY: &str = "TunnelsReady";
+    /// The conditions that make up the health of a node, starting with the most fundamental one.
+    pub const HEALTH: [&str; 4] = [OVS_READY, CONTROLLER_READY, UPLINKS_READY, TUNNELS_READY];
     /// Whether ovn-controller has a per-node certificate. The message gives its expiry.
     pub const CERTIFICATE_READY: &str = "CertificateReady";
     /// Reports common misconfigurations. Informational only.

@@ -19,6 +19,8 @@ pub const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
 pub const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
 /// Node annotation by which an administrator overrides `spec.hostnameTemplate`.
 pub const HOSTNAME_ANNOTATION: &str = "ovn.openstack.c5c3.io/hostname";
+/// Node annotation by which an administrator overrides `spec.bridgeMappings[].interface`.
+pub const UPLINKS_ANNOTATION: &str = "ovn.openstack.c5c3.io/uplinks";
 /// OVNChassis annotation by which an administrator sets how many nodes may leave per hour.
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 /// OVNChassis annotation by which an administrator confirms the spec after a CRD replacement.

@@ -123,6 +123,7 @@ mod tests {
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
             bridge_mappings: vec![BridgeMapping {
+                interface: None,
                 physical_network: "ext".into(),
                 bridge: "br-ex".into(),
             }],

@@ -350,6 +350,7 @@ mod tests {
         OVNChassisNodeSpec {
             ovn_remote: Some("ssl:192.0.2.1:6642,ssl:192.0.2.2:6642".into()),
             bridge_mappings: vec![BridgeMapping {
+                interface: None,
                 physical_network: "ext".into(),
                 bridge: "br-ex".into(),
             }],

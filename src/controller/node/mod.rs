@@ -39,7 +39,7 @@ use crate::controller::resources::node::with_settings;
 use crate::k8s::events::{reference, warning};
 use crate::k8s::nodes::{internal_ip, is_annotated};
 use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
-use crate::model::names::OVERWRITE_ANNOTATION;
+use crate::model::names::{OVERWRITE_ANNOTATION, UPLINKS_ANNOTATION};
 use crate::ops::{fail_point, format_error_chain};
 use crate::ovn::OvnError;
 
@@ -275,6 +275,7 @@ impl Iteration<'_> {
             if let Some(node) = &observed.node {
                 spec.node_ip = internal_ip(node).or(spec.node_ip);
                 spec.hostname = hostname::configured(&observed.chassis, node);
+                spec.uplink_overrides = node.annotations().get(UPLINKS_ANNOTATION).cloned();
                 spec.overwrite_settings = is_annotated(node, OVERWRITE_ANNOTATION);
             }
         }

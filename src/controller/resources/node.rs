@@ -33,6 +33,7 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
 
     let mut spec = OVNChassisNodeSpec {
         bridge_mappings: settings.bridge_mappings,
+        generate_chassis_macs: settings.generate_chassis_macs,
         encap_type: settings.encap_type,
         encap_cidrs: settings.encap_cidrs,
         availability_zones: settings.availability_zones,
