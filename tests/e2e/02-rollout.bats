@@ -22,6 +22,14 @@ tunnel_devices() {
   done
 }
 
+# Prints the OpenFlow rules on each node's br-ex that have the cookie 0xb69.
+foreign_flows() {
+  local node
+  for node in node-a node-b node-c; do
+    guest-exec -n $node 'ovs-ofctl --no-stats dump-flows br-ex cookie=0xb69/-1' || return
+  done
+}
+
 scale_controller() {
   kubectl -n ovn-chassis-system scale deployment/ovn-chassis-controller --replicas="$1"
 }
@@ -54,7 +62,7 @@ live_pod_holds_claim() {
     'any(.items[]; .metadata.uid == $uid and .metadata.deletionTimestamp == null)'
 }
 
-@test "rollout keeps chassis and tunnels" {
+@test "rollout keeps chassis, tunnels and flows" {
   set_roles 'node-a node-b node-c' 'node-a node-b'
   # A tainted node must keep its daemons too.
   defer kubectl taint node node-c maintenance-
@@ -63,6 +71,14 @@ live_pod_holds_claim() {
   old_uids=$(pod_uids)
   tunnels=$(tunnel_devices)
   assert_output 'each node has a tunnel device' 3 grep -c genev_sys <<<"$tunnels"
+  # Another program, such as ovn-bgp-agent, has a rule on the provider bridge.
+  for node in node-a node-b node-c; do
+    defer guest-exec -n $node 'ovs-ofctl del-flows br-ex cookie=0xb69/-1'
+    guest-exec -n $node \
+      'ovs-ofctl add-flow br-ex cookie=0xb69,priority=900,ip,nw_dst=198.51.100.7,actions=drop'
+  done
+  flows=$(foreign_flows)
+  assert_output 'each node has a foreign rule' 3 grep -c 198.51.100.7 <<<"$flows"
 
   for component in ovs ovn-controller; do
     k rollout restart "ds/$CHASSIS-$component"
@@ -74,6 +90,7 @@ live_pod_holds_claim() {
   eventually 120 'all nodes are ready' nodes_ready 3
   eventually 60 'all pods are replaced' all_pods_replaced "$old_uids"
   assert_output 'the Chassis rows are unchanged' "$rows" chassis_rows
+  assert_output 'the foreign rules are unchanged' "$flows" foreign_flows
   # OVS 3.1.0 recreates the device whenever it starts.
   if [ "$LAB_SUITE" != bookworm ]; then
     assert_output 'the tunnel devices are unchanged' "$tunnels" tunnel_devices

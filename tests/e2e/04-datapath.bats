@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# What the kernel datapath and the provider network see when a daemon or a gateway goes away.
+# What the kernel datapath does when the daemons go away.
 
 source "$BATS_TEST_DIRNAME/helpers.bash"
 
@@ -45,18 +45,4 @@ ovs_pod_ready() {
   kill -CONT "$manager"
   eventually 180 'the successor is ready' ovs_pod_ready node-a
   assert_output 'no preStop hook failed' '' failed_prestop_events "$pod"
-}
-
-@test "drained gateway ignores ARP" {
-  create_topology
-  defer nbctl --if-exists lr-del bench -- --if-exists ls-del bench -- --if-exists ls-del outside \
-    -- remove NB_Global . options bfd-mult
-  set_roles 'node-a node-b node-c' 'node-a node-b'
-  GATEWAY_SETTLE_S=0 ensure_gateways node-a:30 node-b:20
-
-  evacuate_gateway node-a
-
-  arp=$(probe_arp)
-  assert_output "each request gets one reply, from node-b: $arp" '20 20 node-b' \
-    jq -r '"\(.requests) \(.replies) \(.from)"' <<<"$arp"
 }

@@ -7,6 +7,9 @@ source "$BATS_TEST_DIRNAME/../lab/common.bash"
 source "$REPO/benches/packet-loss/lib/all.bash"
 source "$REPO/benches/packet-loss/strategies/ovn-chassis.bash"
 
+# No test measures the traffic right after it has set up the gateways.
+export GATEWAY_SETTLE_S=0
+
 setup() {
   set -uo pipefail
   DEFERRED=()
@@ -67,6 +70,20 @@ set_roles() {
   done
   eventually 120 "status.nodes has $count entries" output_is $count count_status_nodes
   eventually 180 "$count nodes are ready" nodes_ready $count
+  # A gateway announces itself only once its uplink is up.
+  for node in $2; do
+    eventually 60 "$node has enable-chassis-as-gw" has_gateway_option "$node"
+  done
+}
+
+# node_condition NODE TYPE: prints a condition of an OVNChassisNode as "STATUS REASON: MESSAGE".
+node_condition() {
+  k get ocn "$1" \
+    -o jsonpath="{range .status.conditions[?(@.type=='$2')]}{.status} {.reason}: {.message}{end}"
+}
+
+node_address() {
+  kubectl get node "$1" -o jsonpath='{.status.addresses[?(@.type=="InternalIP")].address}'
 }
 
 # pod_on NODE COMPONENT: prints the names of the matching pods, oldest first.
@@ -84,21 +101,21 @@ failed_prestop_events() {
 # lab_curl ARGUMENT...: runs curl in the lab's network, trusting the API server's CA.
 lab_curl() { ip netns exec "$LAB_NETNS" curl -sS -m 20 --cacert "$LAB/pki/ca.crt" "$@"; }
 
+# create_host_port NODE SWITCH MAC ADDRESS: connects the node itself to a logical switch.
+create_host_port() {
+  nbctl lsp-add "$2" "$2-$1" -- lsp-set-addresses "$2-$1" "$3 $4"
+  guest-exec -n "$1" "
+    ovs-vsctl add-port br-int host -- set Interface host type=internal external_ids:iface-id=$2-$1
+    ip link set host address $3
+    ip addr add $4/24 dev host
+    ip link set host up"
+}
+
 # Connects node-a (192.168.30.1) and node-b (192.168.30.2) to a logical switch.
 create_host_ports() {
-  local node number=0
   nbctl ls-add two-hosts
-  for node in node-a node-b; do
-    number=$((number + 1))
-    nbctl lsp-add two-hosts "host$number" \
-      -- lsp-set-addresses "host$number" "02:00:00:00:30:0$number 192.168.30.$number"
-    guest-exec -n $node "
-      ovs-vsctl add-port br-int host \
-        -- set Interface host type=internal external_ids:iface-id=host$number
-      ip link set host address 02:00:00:00:30:0$number
-      ip addr add 192.168.30.$number/24 dev host
-      ip link set host up"
-  done
+  create_host_port node-a two-hosts 02:00:00:00:30:01 192.168.30.1
+  create_host_port node-b two-hosts 02:00:00:00:30:02 192.168.30.2
 }
 
 delete_host_ports() {

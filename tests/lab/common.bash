@@ -10,6 +10,8 @@ export NAMESPACE=openstack
 export CHASSIS=controlplane-chassis
 export CHASSIS_LABEL=openstack.c5c3.io/chassis
 export GATEWAY_LABEL=openstack.c5c3.io/gateway
+export PARK_ANNOTATION=ovn.openstack.c5c3.io/park
+export UPLINKS_ANNOTATION=ovn.openstack.c5c3.io/uplinks
 
 # kubectl in the namespace of the OVNChassis.
 k() { kubectl -n "$NAMESPACE" "$@"; }

@@ -110,12 +110,11 @@ ensure_gateways() {
 # {requests, replies, from}. More replies than requests mean that two gateways are active. `from` is
 # the node that replied last.
 probe_arp() {
-  local counts fdb node number=0 from=none
+  local counts fdb node from=none
   counts=$(guest-exec 'nsenter --net=/run/netns/outside /run/traffic arp 172.31.70.1 20') || return
   fdb=$(guest-exec 'bridge fdb show br provider') || return
   for node in $LAB_NODES; do
-    number=$((number + 1))
-    if grep -q "^0a:00:00:00:71:01 dev up$number " <<<"$fdb"; then
+    if grep -q "^0a:00:00:00:71:01 dev $(switch_port "$node") " <<<"$fdb"; then
       from=$node
     fi
   done

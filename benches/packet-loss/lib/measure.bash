@@ -71,7 +71,7 @@ measure() {
   ensure_gateways $GATEWAYS
   start_traffic
   print_state >"$RUN_DIR/before"
-  if [[ $EVENT = gateway-* ]]; then
+  if [[ $EVENT = gateway-* || $EVENT = uplink-down ]]; then
     prioritize_containers
   fi
 

@@ -14,12 +14,19 @@ all_nodes_ready() {
 }
 
 install_daemons() {
+  local node
   kubectl label --overwrite nodes --all "$CHASSIS_LABEL=true"
   sed "s|image: IMAGE|image: $LAB_IMAGE|" "$BENCH/baseline-daemonsets.yaml" |
     kubectl create --dry-run=client -o json -f - | jq -c "$MANIFEST_FILTER" | k apply -f -
+  eventually 480 'the daemons are running' all_nodes_ready
+  for node in $LAB_NODES; do
+    set_uplink "$node" "$UPLINK"
+  done
 }
 
 uninstall_daemons() { k delete ds/baseline-ovn-controller ds/baseline-ovs --timeout=120s; }
+
+set_uplink() { plug_uplink_by_hand "$@"; }
 
 add_gateway_role() {
   guest-exec -n "$1" \

@@ -9,10 +9,20 @@ all_nodes_ready() {
 
 install_daemons() {
   kubectl label --overwrite nodes --all "$CHASSIS_LABEL=true"
-  kubectl apply -k "$REPO/manifests/sample"
+  kubectl apply -k "$REPO/tests/lab/chassis"
 }
 
 uninstall_daemons() { k delete ovnchassis "$CHASSIS" --timeout=120s; }
+
+# set_uplink NODE INTERFACE: an empty INTERFACE leaves the node without an uplink.
+set_uplink() {
+  if [ "$2" = "$UPLINK" ]; then
+    kubectl annotate node "$1" "$UPLINKS_ANNOTATION-"
+  else
+    kubectl annotate --overwrite node "$1" "$UPLINKS_ANNOTATION=physnet1=$2"
+  fi
+  eventually 60 "the uplink of $1 is [$2]" output_is "$2" uplink_ports "$1"
+}
 
 add_gateway_role() { kubectl label --overwrite node "$1" "$GATEWAY_LABEL=true"; }
 remove_gateway_role() { kubectl label node "$1" "$GATEWAY_LABEL-"; }

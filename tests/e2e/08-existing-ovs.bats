@@ -6,11 +6,7 @@ source "$BATS_TEST_DIRNAME/helpers.bash"
 
 on_node_c() { guest-exec -n node-c "$*"; }
 
-# condition TYPE: prints a condition of node-c as "STATUS REASON: MESSAGE".
-condition() {
-  k get ocn node-c \
-    -o jsonpath="{range .status.conditions[?(@.type=='$1')]}{.status} {.reason}: {.message}{end}"
-}
+condition() { node_condition node-c "$1"; }
 
 ovs_settings() { on_node_c 'ovs-vsctl --timeout=10 list open_vswitch .'; }
 encap_ip() { on_node_c 'ovs-vsctl --timeout=10 get open_vswitch . external_ids:ovn-encap-ip'; }
@@ -106,8 +102,7 @@ assert_seccomp_enabled() {
   # The annotation allows overwriting them.
   kubectl annotate node node-c ovn.openstack.c5c3.io/overwrite-settings=true
   eventually 180 'all nodes are ready' nodes_ready 3
-  address=$(kubectl get node node-c \
-    -o jsonpath='{.status.addresses[?(@.type=="InternalIP")].address}')
+  address=$(node_address node-c)
   assert_output 'the encap IP is overwritten' "\"$address\"" encap_ip
   assert_output_matches 'group 42424 can use the database' '^br-cni$' \
     on_node_c 'setpriv --reuid=42424 --regid=42424 --clear-groups ovs-vsctl --timeout=10 list-br'

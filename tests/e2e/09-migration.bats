@@ -34,11 +34,31 @@ preserved_rows() {
   done
 }
 
+declare_uplink() { kubectl apply -k "$REPO/tests/lab/chassis"; }
+
+undeclare_uplink() {
+  patch_chassis '{"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}'
+}
+
+no_uplink_is_declared() {
+  k get ocn -o json | jq -e '.items | all(
+    .spec.bridgeMappings[0].interface == null and .status.appliedHash == .spec.configHash)'
+}
+
 count_restarts() {
   get_pods -o json | jq '[.items[].status.containerStatuses[].restartCount] | add'
 }
 
 @test "rollback and migration" {
+  # The predecessor's uplinks are plugged in by hand. A gateway would be parked during the change.
+  set_roles 'node-a node-b node-c' ''
+  defer declare_uplink
+  undeclare_uplink
+  eventually 60 'no node has a declared uplink' no_uplink_is_declared
+  for node in $LAB_NODES; do
+    plug_uplink_by_hand "$node" "$UPLINK"
+  done
+
   set_roles 'node-a node-b node-c' 'node-a node-b'
   create_topology
   defer nbctl lr-del bench -- ls-del bench -- ls-del outside

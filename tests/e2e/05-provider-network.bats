@@ -1,0 +1,173 @@
+#!/usr/bin/env bats
+# North-south traffic when uplinks, tunnels or gateways fail. The tests share one topology, in which
+# node-a is the active gateway and node-b the standby.
+
+source "$BATS_TEST_DIRNAME/helpers.bash"
+
+setup_file() {
+  set_roles 'node-a node-b node-c' 'node-a node-b'
+  # BFD detects a failure after 10 s.
+  BFD_MULT=10 create_topology
+}
+
+teardown_file() {
+  nbctl --if-exists lr-del bench -- --if-exists ls-del bench -- --if-exists ls-del outside \
+    -- remove NB_Global . options bfd-mult
+}
+
+wait_for_north_south() { eventually 60 'vm3 reaches the provider network' can_reach vm3 outside; }
+
+start_with_two_gateways() {
+  ensure_gateways node-a:30 node-b:20
+  wait_for_north_south
+}
+
+# agent_metrics NODE: connects to the node's address from outside the guest.
+agent_metrics() { lab_curl --fail "http://$(node_address "$1"):9478/metrics"; }
+
+# Prints the output of `ovn-chassis status`, and succeeds only if that reports a problem.
+failing_status() { ! ovn-chassis status 2>&1; }
+
+# block_tunnels NODE: drops Geneve packets in both directions.
+block_tunnels() {
+  # shellcheck disable=SC2016 # expanded on the node
+  guest-exec -n "$1" '
+    set -e
+    modprobe --all sch_ingress cls_u32 act_gact
+    tc qdisc add dev eth0 clsact
+    for direction in ingress egress; do
+      tc filter add dev eth0 $direction protocol ip u32 \
+        match ip protocol 17 0xff match ip dport 6081 0xffff action drop
+    done'
+}
+
+unblock_tunnels() { guest-exec -n "$1" 'tc qdisc del dev eth0 clsact 2>/dev/null || true'; }
+
+# chassis_mac NODE: prints the node's address on physnet1, as the other chassis see it.
+chassis_mac() {
+  sbctl get Chassis "$(chassis_uuid "$1")" other_config:ovn-chassis-mac-mappings |
+    grep -oE '(:[0-9a-f]{2}){6}' | cut -c2-
+}
+
+# create_vlan_network TAG NODE: connects NODE (192.168.TAG.2) to the router `vlans` through a VLAN.
+create_vlan_network() {
+  local switch=vlan$1
+  nbctl ls-add "$switch" \
+    -- lsp-add "$switch" "$switch-localnet" -- lsp-set-type "$switch-localnet" localnet \
+    -- lsp-set-addresses "$switch-localnet" unknown \
+    -- lsp-set-options "$switch-localnet" network_name=physnet1 \
+    -- set Logical_Switch_Port "$switch-localnet" "tag_request=$1" \
+    -- lrp-add vlans "$switch-gateway" "02:00:00:00:$1:01" "192.168.$1.1/24" \
+    -- lsp-add "$switch" "$switch-router" -- lsp-set-type "$switch-router" router \
+    -- lsp-set-addresses "$switch-router" router \
+    -- lsp-set-options "$switch-router" "router-port=$switch-gateway"
+  create_host_port "$2" "$switch" "02:00:00:00:$1:02" "192.168.$1.2"
+  guest-exec -n "$2" "ip route add 192.168.40.0/22 via 192.168.$1.1"
+}
+
+@test "agent exports datapath metrics" {
+  start_with_two_gateways
+
+  for metric in 'datapath.*hit' 'datapath.*miss' datapath_flows openflow; do
+    eventually 60 "the metric $metric is not zero" \
+      output_matches "^ovn_chassis_[a-z_]*${metric}[^ ]* [1-9]" agent_metrics node-a
+  done
+}
+
+@test "host interface is refused as uplink" {
+  start_with_two_gateways
+
+  defer kubectl annotate node node-a "$UPLINKS_ANNOTATION-"
+  kubectl annotate node node-a "$UPLINKS_ANNOTATION=physnet1=eth0"
+
+  eventually 60 'the interface is refused' \
+    output_matches '^False UplinkRefused: .*eth0' node_condition node-a UplinksReady
+  assert_output 'the previous uplink stays' "$UPLINK" uplink_ports node-a
+  assert_output_matches 'node-a is reachable' '^ovn_chassis_' agent_metrics node-a
+  wait_for_north_south
+
+  kubectl annotate node node-a "$UPLINKS_ANNOTATION-"
+  eventually 60 'UplinksReady recovers' output_matches '^True' node_condition node-a UplinksReady
+}
+
+@test "VLAN tenant networks are routed" {
+  defer patch_chassis '{"generateChassisMACs": null}'
+  patch_chassis '{"generateChassisMACs": true}'
+  for node in node-a node-b; do
+    eventually 60 "$node has a chassis MAC" output_matches . chassis_mac $node
+  done
+  defer delete_host_ports
+  defer nbctl --if-exists lr-del vlans -- --if-exists ls-del vlan41 -- --if-exists ls-del vlan42
+  nbctl lr-add vlans
+  create_vlan_network 41 node-a
+  create_vlan_network 42 node-b
+
+  eventually 60 'node-a reaches node-b' guest-exec -n node-a 'busybox ping -c 1 -W 1 192.168.42.2'
+
+  for node in node-a node-b; do
+    mac=$(chassis_mac $node)
+    assert_output_matches "the switch has learned the chassis MAC of $node" \
+      "^$mac dev $(switch_port $node) " guest-exec 'bridge fdb show br provider'
+  done
+}
+
+@test "gateway without tunnels is no successor" {
+  start_with_two_gateways
+  eventually 60 'node-b is the successor' \
+    output_matches "^$GATEWAY_PORT +node-a +node-b" ovn-chassis ports
+
+  defer unblock_tunnels node-b
+  block_tunnels node-b
+
+  eventually 90 'node-b reports its tunnels' \
+    output_matches '^False BFDSessionsDown' node_condition node-b TunnelsReady
+  eventually 60 'the port has no successor' \
+    output_matches "^$GATEWAY_PORT +node-a +<none>" ovn-chassis ports
+  for node in node-a node-c; do
+    assert_output_matches "$node is not blamed" '^True' node_condition $node TunnelsReady
+  done
+  wait_for_north_south
+
+  unblock_tunnels node-b
+  eventually 90 'all nodes are ready' nodes_ready 3
+}
+
+@test "uplink failure moves the gateway port" {
+  start_with_two_gateways
+  standby=$(chassis_uuid node-b)
+
+  defer set_carrier node-a up
+  set_carrier node-a down
+
+  eventually 60 'node-b hosts the port' output_is "$standby" active_chassis
+  wait_for_north_south
+  eventually 30 'node-a reports its uplink' \
+    output_matches "^False UplinkDown: .*$UPLINK" node_condition node-a UplinksReady
+  eventually 30 'the status names the node and the cause' \
+    output_matches "node-a.*(UplinkDown|$UPLINK)" failing_status
+  has_gateway_option node-a
+
+  # node-a is now a standby without an uplink, so parking node-b must not move the port.
+  defer kubectl annotate node node-b "$PARK_ANNOTATION-"
+  if output=$(ovn-chassis park node-b --timeout=30s 2>&1); then
+    fail "park succeeded without a successor: $output"
+  fi
+  assert_matches "park names the node: $output" node/node-b "$output"
+  assert_output 'node-b still hosts the port' "$standby" active_chassis
+  wait_for_north_south
+  kubectl annotate node node-b "$PARK_ANNOTATION-"
+
+  set_carrier node-a up
+  wait_for_recovery
+  wait_for_north_south
+}
+
+@test "drained gateway ignores ARP" {
+  ensure_gateways node-a:30 node-b:20
+
+  evacuate_gateway node-a
+
+  arp=$(probe_arp)
+  assert_output "each request gets one reply, from node-b: $arp" '20 20 node-b' \
+    jq -r '"\(.requests) \(.replies) \(.from)"' <<<"$arp"
+}
