@@ -1,6 +1,6 @@
 //! Monitors the local Open vSwitch database.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,8 +36,6 @@ pub struct LocalDatabase {
     pub bridges: BTreeMap<String, String>,
     /// `ovs-vswitchd` has no datapath for at least one bridge.
     pub lacks_datapath: bool,
-    /// Bridges without a port in [`Self::ports`].
-    pub bridges_without_ports: BTreeSet<String>,
     /// The name of the bridge that `ovn-controller` creates and programs.
     pub integration_bridge: String,
     /// Ports added by the user, with the details needed to recreate them. Excludes ports on the
@@ -46,8 +44,7 @@ pub struct LocalDatabase {
     /// OVN created a localnet patch port: a local workload is on a physical network or routed to
     /// one.
     pub has_physical_network: bool,
-    /// Interfaces that `ovs-vswitchd` failed to set up and that a tunnel or physical network
-    /// depends on. Excludes workload interfaces.
+    /// Tunnels and bridge devices that `ovs-vswitchd` failed to set up.
     pub broken_interfaces: Vec<BrokenInterface>,
 }
 
@@ -90,10 +87,7 @@ impl LocalDatabase {
 
     /// Returns the `(physical network, bridge)` pairs of `ovn-bridge-mappings`.
     pub fn bridge_mappings(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.external_id("ovn-bridge-mappings")
-            .unwrap_or_default()
-            .split(',')
-            .filter_map(|mapping| mapping.trim().split_once(':'))
+        parse_bridge_mappings(self.external_id("ovn-bridge-mappings").unwrap_or_default())
     }
 
     fn parse_root(&mut self, row: &Row) -> Result<(), ValueError> {
@@ -117,7 +111,6 @@ impl LocalDatabase {
         self.bridges
             .insert(bridge.to_owned(), datapath_type.to_owned());
         self.lacks_datapath |= row.text("datapath_version")?.is_empty();
-        self.bridges_without_ports.insert(bridge.to_owned());
 
         for id in row.uuids("ports")? {
             if let Some(port) = replica.row("Port", id) {
@@ -146,7 +139,6 @@ impl LocalDatabase {
             .any(|(key, _)| *key == "ovn-localnet-port");
         let is_managed_by_ovn = external_ids.iter().any(|(key, _)| key.starts_with("ovn-"));
         if name != bridge && bridge != self.integration_bridge && !is_managed_by_ovn {
-            self.bridges_without_ports.remove(bridge);
             let description = format_port(bridge, port, &interfaces)?;
             self.ports.insert(name.to_owned(), description);
         }
@@ -166,9 +158,8 @@ impl LocalDatabase {
             return Ok(());
         }
 
-        let is_on_mapped_bridge = self.bridge_mappings().any(|(_, mapped)| mapped == bridge);
         let is_tunnel = matches!(kind, "geneve" | "vxlan" | "stt");
-        if is_on_mapped_bridge || is_tunnel || name == bridge {
+        if is_tunnel || name == bridge {
             self.broken_interfaces.push(BrokenInterface {
                 name: name.to_owned(),
                 kind: kind.to_owned(),
@@ -178,6 +169,12 @@ impl LocalDatabase {
         }
         Ok(())
     }
+}
+
+/// Splits a value of `ovn-bridge-mappings` into `(physical network, bridge)` pairs.
+pub fn parse_bridge_mappings(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split(',')
+        .filter_map(|mapping| mapping.trim().split_once(':'))
 }
 
 fn parse_map(row: &Row, column: &str) -> Result<BTreeMap<String, String>, ValueError> {
@@ -251,6 +248,7 @@ fn monitor_requests() -> BTreeMap<String, MonitorRequest> {
         "trunks",
         "bond_mode",
         "lacp",
+        "other_config",
     ]);
 
     // Skip healthy workload interfaces. They have `external_ids`, and there may be thousands.

@@ -15,6 +15,7 @@ mod certificate;
 mod database;
 mod decide;
 mod host;
+mod links;
 pub mod metrics;
 mod probe;
 mod reconcile;

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -20,6 +21,7 @@ use super::decide::checks::find_problems;
 use super::decide::record::Record;
 use super::decide::{DatabaseError, Decision, Inputs, Report, decide};
 use super::host::{read_addresses, read_hostname};
+use super::links::{LinkMonitor, Links};
 use super::metrics::{AgentMetrics, count_outcome};
 use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::report::sync_status;
@@ -32,6 +34,7 @@ use crate::k8s::watch::{OnMissingKind, watch_into_cache};
 use crate::k8s::{Cache, ObjectKey, call};
 use crate::ops::Health;
 use crate::ops::one_thread::sleep_until;
+use crate::ovs::run::RunError;
 use crate::ovs::vsctl::{DatabaseChange, apply_change};
 use crate::ovsdb::View;
 
@@ -59,6 +62,7 @@ pub async fn run(
     metrics: &AgentMetrics,
 ) -> anyhow::Result<Infallible> {
     let (database, view) = monitor_database(&node.dirs).await?;
+    let links = LinkMonitor::start(&database).await?;
     let api: Api<OVNChassisNode> = Api::namespaced(client, &args.namespace);
     let key = ObjectKey::new(&args.namespace, &args.node_name);
     let (object_changes, object_changed) = watch::channel(());
@@ -80,6 +84,7 @@ pub async fn run(
         cache: &cache,
         object_changed: object_changed.clone(),
         view: view.clone(),
+        links,
         probes: publish_probes.subscribe(),
         restarts: restarts.clone(),
         publish_report,
@@ -133,6 +138,7 @@ struct Reconciler<'a> {
     cache: &'a Cache<OVNChassisNode>,
     object_changed: watch::Receiver<()>,
     view: View,
+    links: LinkMonitor,
     probes: watch::Receiver<Probes>,
     restarts: watch::Receiver<()>,
     publish_report: watch::Sender<Option<Report>>,
@@ -168,6 +174,7 @@ impl Reconciler<'_> {
                         bail!("the client of the local database terminated");
                     }
                 }
+                () = self.links.changed() => {}
                 _ = self.object_changed.changed() => {}
                 _ = self.probes.changed() => {}
                 _ = self.restarts.changed() => {}
@@ -200,9 +207,11 @@ impl Reconciler<'_> {
         }
         self.dismiss_lost_if_record_deleted();
         self.observe_node(&object);
+        let health_due_at = self.inputs.update_health(now);
         let problems_due_at = self.update_problems(now);
 
         let mut decision = decide(&self.inputs);
+        self.publish_new_failure(&decision.report);
         if holds_claim {
             // Save the record before the change. Without it, our settings would look like those
             // of an earlier installation.
@@ -211,6 +220,7 @@ impl Reconciler<'_> {
 
         let has_certificate = self.inputs.certificate.is_some();
         let requeue_times = [
+            health_due_at,
             problems_due_at,
             has_certificate.then(|| now + certificate::CHECK_INTERVAL),
             self.needs_record_check()
@@ -223,7 +233,8 @@ impl Reconciler<'_> {
     /// Updates the database snapshot. During an outage, the last snapshot is kept.
     fn observe_database(&mut self, now: Instant) {
         match self.read_database() {
-            Ok(database) => {
+            Ok((database, links)) => {
+                self.inputs.links = links;
                 self.health.set_ready("database");
                 self.inputs.last_database = Some(database);
                 self.inputs.database_error = None;
@@ -231,17 +242,20 @@ impl Reconciler<'_> {
             }
             Err(error) => {
                 self.health.set_not_ready("database", &error.to_string());
+                self.inputs.links = None;
                 self.inputs.database_error = Some(error);
                 self.unreachable_since.get_or_insert(now);
             }
         }
     }
 
-    fn read_database(&self) -> Result<LocalDatabase, DatabaseError> {
+    fn read_database(&self) -> Result<(LocalDatabase, Option<Links>), DatabaseError> {
         let Some(replica) = self.view.current() else {
             return Err(DatabaseError::NotConnected(self.node.dirs.db_socket()));
         };
-        Ok(LocalDatabase::parse(&replica)?)
+        let database = LocalDatabase::parse(&replica)?;
+        let links = self.links.read(&replica, &database.integration_bridge)?;
+        Ok((database, links))
     }
 
     /// Copies the grants to the run directory, where the readiness probes of standby pods read
@@ -294,7 +308,8 @@ impl Reconciler<'_> {
     /// Runs the configuration checks. Returns when a new problem is due to be reported.
     fn update_problems(&mut self, now: Instant) -> Option<Instant> {
         let inputs = &mut self.inputs;
-        let found = find_problems(inputs.database()?, &inputs.probes);
+        let mut found = find_problems(inputs.database()?, &inputs.probes);
+        found.extend(inputs.health.find_unused_missing_uplinks());
         inputs
             .problems
             .update(found, inputs.object.conditions(), now)
@@ -356,7 +371,7 @@ impl Reconciler<'_> {
     /// Writes the change with `ovs-vsctl`. Returns when to requeue.
     async fn write_change(&mut self, decision: Decision, started_at: Instant) -> Instant {
         let change = &decision.change;
-        let result = apply_change(&self.node.dirs, change).await;
+        let result = self.apply_while_watching_links(change).await;
         let finished_at = Instant::now();
 
         count_outcome(&self.metrics.writes, result.is_ok());
@@ -387,6 +402,27 @@ impl Reconciler<'_> {
         deadline
     }
 
+    /// Runs `ovs-vsctl`, which may take seconds, without delaying the report of a failed uplink.
+    async fn apply_while_watching_links(
+        &mut self,
+        change: &DatabaseChange,
+    ) -> Result<(), RunError> {
+        let node = self.node;
+        let mut write = pin!(apply_change(&node.dirs, change));
+        // The reconcile loop must see these changes too, so they are consumed from a copy.
+        let mut links = self.links.clone();
+        loop {
+            tokio::select! {
+                result = &mut write => return result,
+                () = links.changed() => {}
+            }
+            let now = Instant::now();
+            self.observe_database(now);
+            self.inputs.update_health(now);
+            self.publish_new_failure(&decide(&self.inputs).report);
+        }
+    }
+
     /// Returns the earliest time to write this change, or `None` if it may be written now.
     fn throttle(&mut self, decision: &Decision, now: Instant) -> Option<Instant> {
         if let Some(pending) = &self.pending_write
@@ -410,10 +446,24 @@ impl Reconciler<'_> {
         Some(retry_at)
     }
 
+    /// Publishes a report with a newly failed network without waiting for a pending write, because
+    /// the failover depends on it.
+    fn publish_new_failure(&self, report: &Report) {
+        let is_new = self.publish_report.borrow().as_ref().is_some_and(|last| {
+            let mut failed = report.status.failed_networks.iter();
+            failed.any(|network| !last.status.failed_networks.contains(network))
+        });
+        if is_new {
+            self.publish(report.clone());
+        }
+    }
+
     fn publish(&self, report: Report) {
         self.metrics.set_conditions(&report);
         self.publish_report.send_if_modified(|current| {
-            let is_modified = current.as_ref() != Some(&report);
+            let is_modified = !current
+                .as_ref()
+                .is_some_and(|last| last.has_same_status(&report));
             *current = Some(report);
             is_modified
         });

@@ -165,6 +165,7 @@ mod tests {
             },
             conditions,
             generation: 3,
+            datapath: Default::default(),
         }
     }
 

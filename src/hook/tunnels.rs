@@ -63,7 +63,9 @@ impl Node {
 
     /// Returns the tunnels that forwarded before a recent restart and whose sessions are not up.
     ///
-    /// This includes tunnels unknown to `ovs-vswitchd`, which may not have created them yet.
+    /// This includes tunnels unknown to `ovs-vswitchd`, which may not have created them yet. Once
+    /// all sessions have been up, the list is cleared, so that a peer that fails later does not
+    /// count.
     pub async fn fetch_pending_tunnels(&self) -> Vec<String> {
         let mut names = self
             .read_tunnel_list(PENDING_FILE, PENDING_TIMEOUT)
@@ -72,6 +74,11 @@ impl Node {
             && let Ok(current) = self.fetch_bfd_sessions().await
         {
             names.retain(|name| !is_session_up(current.get(name)));
+            if names.is_empty()
+                && let Err(error) = self.write_tunnel_list(PENDING_FILE, &[])
+            {
+                tracing::warn!("cannot clear the list of pending tunnels: {error}");
+            }
         }
         names
     }

@@ -10,6 +10,7 @@
 mod checks;
 mod failures;
 mod fixture;
+mod health;
 mod idle;
 mod packets;
 mod restarts;

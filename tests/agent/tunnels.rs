@@ -1,5 +1,7 @@
 //! After a restart of `ovs-vswitchd`, the node is ready once its BFD sessions are up again.
 
+use std::time::Duration;
+
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
 use test_support::poll_until;
@@ -42,11 +44,14 @@ fn waits_for_bfd_sessions() {
     fixture.stop_vswitchd(&pod, vswitchd);
     node.vsctl(&["--no-wait", "set", "interface", "far", "bfd:enable=false"]);
     let _vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
-    let output = fixture.wait_condition("OVSReady", "False/BFDSessionsPending");
-    assert!(
-        output.ends_with("no BFD session yet: far, near"),
-        "{output}"
-    );
+    fixture.wait_condition("OVSReady", "False/BFDSessionsPending");
     node.vsctl(&["--no-wait", "set", "interface", "far", "bfd:enable=true"]);
     fixture.wait_condition("OVSReady", "True/Running");
+
+    // A peer that fails afterwards has nothing to do with the restart. The new bridge triggers a
+    // probe of the daemons.
+    fixture.vsctl("set interface far bfd:enable=false");
+    fixture.vsctl("wait-until interface near bfd_status:state=down");
+    fixture.vsctl("add-br br-new");
+    fixture.assert_no_updates(Duration::from_secs(2));
 }

@@ -4,9 +4,9 @@ use super::change::{find_overrides, find_wrong_datapaths, plan_change};
 use super::desired::{
     DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, without_equivalent_remote,
 };
+use super::health::database_unreachable;
 use super::hostname;
 use super::inputs::Inputs;
-use super::readiness::database_unreachable;
 use super::record::{Record, find_differences};
 use super::setting::Setting;
 use super::verdict::Verdict;

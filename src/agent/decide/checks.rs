@@ -52,7 +52,6 @@ impl Problems {
 /// Runs all checks and returns one message per problem.
 pub fn find_problems(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
     let mut problems = find_missing_modules(database, probes);
-    problems.extend(find_bridges_without_port(database, probes));
     problems.extend(find_small_mtu(database, probes));
     if let Some(errors) = &probes.southbound {
         problems.push(format!(
@@ -91,25 +90,6 @@ fn uses_kernel_datapath(database: &LocalDatabase, bridge: &str) -> bool {
         .bridges
         .get(bridge)
         .is_some_and(|datapath| datapath != "netdev")
-}
-
-/// Finds mapped bridges without a port. A bridge with an IP address needs none, because the host
-/// routes for it.
-fn find_bridges_without_port(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
-    let mut problems = Vec::new();
-    for (network, bridge) in database.bridge_mappings() {
-        let is_routed = probes
-            .addresses
-            .iter()
-            .any(|address| address.device == bridge);
-        if database.bridges_without_ports.contains(bridge) && !is_routed {
-            problems.push(format!(
-                "bridge {bridge} has no physical port, so the physical network {network} is \
-                 unreachable: ovs-vsctl add-port {bridge} DEVICE"
-            ));
-        }
-    }
-    problems
 }
 
 /// Checks that the packets of the workloads fit through the tunnels.
@@ -176,7 +156,6 @@ mod tests {
         let database = LocalDatabase {
             external_ids: pairs(&ids),
             bridges: pairs(&[("br-ex", ""), ("br-int", "")]),
-            bridges_without_ports: ["br-int".to_owned()].into(),
             ..LocalDatabase::default()
         };
         let probes = Probes {
@@ -226,11 +205,6 @@ mod tests {
     #[test]
     fn accepts_valid_setups() {
         assert_finds(&[], |_, _| {});
-        // The bridge's own device has an address: the host routes for it.
-        assert_finds(&[], |database, probes| {
-            database.bridges_without_ports.insert("br-ex".into());
-            probes.addresses[0].device = "br-ex".into();
-        });
         // The workload may be on the physical network.
         assert_finds(&[], |database, probes| {
             database.has_physical_network = true;
@@ -260,16 +234,6 @@ mod tests {
 
     #[test]
     fn reports_problems_with_fix() {
-        assert_finds(
-            &[
-                "br-ex has no physical port",
-                "network ext",
-                "ovs-vsctl add-port br-ex",
-            ],
-            |database, _| {
-                database.bridges_without_ports.insert("br-ex".into());
-            },
-        );
         assert_finds(&["eth1", "10.20.0.11", "1558", "1499"], |_, probes| {
             probes.addresses[1].mtu = Some(1557)
         });

@@ -1,11 +1,14 @@
 //! Everything that the agent has observed about the node.
 
 use std::path::PathBuf;
+use std::time::Instant;
 
 use super::certificate::CertificateStatus;
 use super::checks::Problems;
+use super::health::HealthHistory;
 use super::record::Record;
 use crate::agent::database::LocalDatabase;
+use crate::agent::links::Links;
 use crate::agent::probe::Probes;
 use crate::api::{OVNChassisNode, OVNChassisNodeStatus};
 use crate::hook::warm_restart::Phase;
@@ -27,6 +30,9 @@ pub struct Inputs {
     /// The latest snapshot of the local database. It is stale while `database_error` is set.
     pub last_database: Option<LocalDatabase>,
     pub database_error: Option<DatabaseError>,
+    /// `None` while the database is unreachable.
+    pub links: Option<Links>,
+    pub health: HealthHistory,
     /// The ID in `system-id.conf`, used if the database has none.
     pub system_id_file: Option<String>,
     /// The pod's `status.hostIP` at startup.
@@ -59,6 +65,14 @@ impl Inputs {
             None => self.last_database.as_ref(),
             Some(_) => None,
         }
+    }
+
+    /// Records the current observations in [`Self::health`]. Returns when to do so again.
+    pub fn update_health(&mut self, now: Instant) -> Option<Instant> {
+        let mut history = std::mem::take(&mut self.health);
+        let due_at = history.update(self, now);
+        self.health = history;
+        due_at
     }
 
     /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.

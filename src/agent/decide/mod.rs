@@ -6,9 +6,9 @@ pub mod certificate;
 pub mod change;
 pub mod checks;
 pub mod desired;
+pub mod health;
 pub mod hostname;
 mod inputs;
-mod readiness;
 pub mod record;
 pub mod setting;
 mod verdict;
@@ -21,6 +21,7 @@ use crate::model::conditions::{ConditionSpec, node};
 use crate::ovs::vsctl::DatabaseChange;
 use applied::plan_settings;
 use checks::Problems;
+use health::DatapathSummary;
 pub use inputs::{DatabaseError, Inputs};
 use record::Record;
 use setting::{CMS_OPTIONS, Setting};
@@ -35,6 +36,17 @@ pub struct Report {
     pub conditions: Vec<ConditionSpec>,
     /// The `observedGeneration` of the conditions.
     pub generation: i64,
+    /// Not part of the status.
+    pub datapath: DatapathSummary,
+}
+
+impl Report {
+    /// Whether both reports result in the same status.
+    pub fn has_same_status(&self, other: &Self) -> bool {
+        self.status == other.status
+            && self.conditions == other.conditions
+            && self.generation == other.generation
+    }
 }
 
 /// The result of [`decide`].
@@ -87,11 +99,11 @@ pub fn decide(inputs: &Inputs) -> Decision {
     }
 
     let record = plan.record.as_ref().or(inputs.record.as_ref());
-    let mut conditions = vec![
-        plan.applied.into_condition(node::APPLIED),
-        readiness::ovs_ready(inputs, record).into_condition(node::OVS_READY),
-        readiness::controller_ready(inputs).into_condition(node::CONTROLLER_READY),
-    ];
+    let health = health::assess(inputs, record);
+    status.failed_networks = health.failed_networks;
+
+    let mut conditions = vec![plan.applied.into_condition(node::APPLIED)];
+    conditions.extend(health.conditions);
     if inputs.last_database.is_some() {
         conditions.push(checks_passed(&inputs.problems).into_condition(node::CHECKS_PASSED));
     }
@@ -110,6 +122,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
             status,
             conditions,
             generation,
+            datapath: health.datapath,
         },
     }
 }

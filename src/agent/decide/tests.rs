@@ -199,7 +199,7 @@ fn each_failure_sets_one_condition() {
     assert_reports(
         "OVSReady",
         "False/BFDSessionsPending",
-        "no BFD session yet: ovn-b-0, ovn-c-0",
+        "no BFD session yet",
         |case| {
             case.probes.pending_tunnels = vec!["ovn-b-0".into(), "ovn-c-0".into()];
         },

@@ -1,14 +1,14 @@
 //! Computes the `OVSReady` and `ControllerReady` conditions.
 
-use super::inputs::Inputs;
-use super::record::Record;
-use super::verdict::Verdict;
+use crate::agent::decide::inputs::Inputs;
+use crate::agent::decide::record::Record;
+use crate::agent::decide::verdict::Verdict;
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::node;
 use crate::model::lists::format_name_list;
 
 /// Explains why the local database is unreachable.
-pub(super) fn database_unreachable(inputs: &Inputs) -> Verdict {
+pub(in crate::agent::decide) fn database_unreachable(inputs: &Inputs) -> Verdict {
     if let Some(foreign) = &inputs.probes.foreign {
         let message = format!(
             "{foreign} runs on this host and was left untouched; to migrate this node, stop that \
@@ -54,10 +54,10 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
         return Verdict::new(false, node::FLOW_RESTORE_WAIT, message);
     }
     if !probes.pending_tunnels.is_empty() {
-        let tunnels = format_name_list(&probes.pending_tunnels);
+        // Naming the tunnels would update the status for every session that comes up.
         let message = format!(
-            "{running}; tunnels that forwarded before its restart and have no BFD session yet: \
-             {tunnels}"
+            "{running}; some tunnels that forwarded before its restart have no BFD session yet: \
+             see ovs-appctl bfd/show"
         );
         return Verdict::new(false, "BFDSessionsPending", message);
     }

@@ -1,0 +1,214 @@
+//! Tracks the uplink of each physical network, and computes the `UplinksReady` condition.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::UplinkSummary;
+use super::uplink::{UplinkQuery, UplinkState};
+use crate::agent::database::{LocalDatabase, parse_bridge_mappings};
+use crate::agent::decide::inputs::Inputs;
+use crate::agent::decide::setting::Setting;
+use crate::agent::decide::verdict::Verdict;
+use crate::agent::links::Links;
+use crate::api::{OVNChassisNode, Role};
+use crate::model::conditions::node;
+use crate::model::lists::format_name_list;
+
+/// A failure is reported immediately, and any other change once it has lasted this long. This
+/// limits the status updates that a flapping link causes.
+pub(super) const STABLE_PERIOD: Duration = Duration::from_secs(5);
+
+const UPLINKS_UP: &str = "UplinksUp";
+const UPLINK_DOWN: &str = "UplinkDown";
+const UPLINK_MISSING: &str = "UplinkMissing";
+
+/// The networks in the node's `ovn-bridge-mappings`, by name.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Networks(BTreeMap<String, Network>);
+
+#[derive(Debug, Clone, Default)]
+struct Network {
+    bridge: String,
+    /// The reported state. It is unknown only until the first observation.
+    state: UplinkState,
+    /// A different state that is not reported yet, and when it was first observed.
+    pending: Option<(UplinkState, Instant)>,
+    interfaces: Vec<String>,
+    had_port: bool,
+    has_localnet_port: bool,
+    is_needed: bool,
+}
+
+impl Network {
+    /// Records an observation. Returns when it is due to be reported, if not yet.
+    fn observe(&mut self, state: UplinkState, now: Instant) -> Option<Instant> {
+        let pending = self.pending.take();
+        if state == UplinkState::Unknown || state == self.state {
+            return None;
+        }
+
+        let since = match pending {
+            Some((pending, since)) if pending == state => since,
+            _ => now,
+        };
+        let due_at = since + STABLE_PERIOD;
+        let is_new_failure = state.is_failed() && !self.state.is_failed();
+        let is_reported = self.is_needed && self.state != UplinkState::Unknown;
+        if is_reported && !is_new_failure && now < due_at {
+            self.pending = Some((state, since));
+            return Some(due_at);
+        }
+        self.state = state;
+        None
+    }
+}
+
+impl Networks {
+    /// Continues with the verdict in the status.
+    pub(super) fn restore(object: &OVNChassisNode) -> Self {
+        let reason = object
+            .condition(node::UPLINKS_READY)
+            .map(|condition| condition.reason.as_str());
+        let mappings = object
+            .observed()
+            .and_then(|observed| observed.bridge_mappings.as_deref());
+
+        let mut networks = BTreeMap::new();
+        for (name, bridge) in parse_bridge_mappings(mappings.unwrap_or_default()) {
+            let has_failed = object.failed_networks().iter().any(|failed| failed == name);
+            let description = "the uplink had failed before the agent restarted".to_owned();
+            let state = match reason {
+                Some(UPLINK_MISSING) if has_failed => UplinkState::Missing(description),
+                _ if has_failed => UplinkState::Down(description),
+                _ => UplinkState::Up,
+            };
+            let network = Network {
+                bridge: bridge.to_owned(),
+                state,
+                is_needed: has_failed || reason == Some(UPLINKS_UP),
+                ..Network::default()
+            };
+            networks.insert(name.to_owned(), network);
+        }
+        Self(networks)
+    }
+
+    /// Records the state of the uplinks. Returns when the next change is due to be reported.
+    pub(super) fn update(
+        &mut self,
+        inputs: &Inputs,
+        database: &LocalDatabase,
+        links: &Links,
+        is_negotiating: bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        let spec = &inputs.object.spec;
+        let declared = spec.declared_uplinks().unwrap_or_default();
+        let is_gateway = spec.role == Role::Gateway || Setting::Gateway.find(database).is_some();
+
+        let mut previous = std::mem::take(&mut self.0);
+        let mut due_times = Vec::new();
+        for (name, bridge) in database.bridge_mappings() {
+            let mut network = previous.remove(name).unwrap_or_default();
+            if network.bridge != bridge {
+                bridge.clone_into(&mut network.bridge);
+                network.had_port = false;
+            }
+
+            let query = UplinkQuery {
+                links,
+                addresses: &inputs.probes.addresses,
+                bridge,
+                declared: declared.get(name).copied(),
+                had_port: network.had_port,
+                is_negotiating,
+            };
+            let uplink = query.run();
+            // An internal port looks like any other until its interface is known.
+            network.had_port |= uplink.has_port && uplink.state != UplinkState::Unknown;
+            network.interfaces = uplink.interfaces;
+            due_times.extend(network.observe(uplink.state, now));
+
+            network.has_localnet_port = links
+                .bridges
+                .get(bridge)
+                .is_some_and(|bridge| bridge.has_localnet_port);
+            network.is_needed = is_gateway || network.has_localnet_port;
+            self.0.entry(name.to_owned()).or_insert(network);
+        }
+        due_times.into_iter().min()
+    }
+
+    fn needed(&self) -> impl Iterator<Item = (&String, &Network)> {
+        self.0.iter().filter(|(_, network)| network.is_needed)
+    }
+
+    pub(super) fn failed(&self) -> Vec<String> {
+        self.needed()
+            .filter(|(_, network)| network.state.is_failed())
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    pub(super) fn find_unused_missing(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (name, network) in &self.0 {
+            if let UplinkState::Missing(fault) = &network.state
+                && !network.is_needed
+            {
+                problems.push(format!(
+                    "workloads could not reach the physical network {name}: {fault}"
+                ));
+            }
+        }
+        problems
+    }
+
+    pub(super) fn summarize(&self) -> Vec<UplinkSummary> {
+        self.0
+            .iter()
+            .filter(|(_, network)| network.state != UplinkState::Unknown)
+            .map(|(name, network)| UplinkSummary {
+                network: name.clone(),
+                interfaces: network.interfaces.clone(),
+                is_up: !network.state.is_failed(),
+                is_needed: network.is_needed,
+                has_localnet_port: network.has_localnet_port,
+            })
+            .collect()
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        let mut reason = None;
+        let mut failures = Vec::new();
+        let mut working = Vec::new();
+        for (name, network) in self.needed() {
+            let (failure, fault) = match &network.state {
+                UplinkState::Up => {
+                    working.push(name.clone());
+                    continue;
+                }
+                UplinkState::Degraded(fault) => {
+                    working.push(format!("{name} (degraded: {fault})"));
+                    continue;
+                }
+                // Not a failed network, but a new gateway must not be announced yet.
+                UplinkState::Unknown => (UPLINK_DOWN, "waiting for the state of the uplink"),
+                UplinkState::Down(fault) => (UPLINK_DOWN, fault.as_str()),
+                UplinkState::Missing(fault) => (UPLINK_MISSING, fault.as_str()),
+            };
+            reason.get_or_insert(failure);
+            failures.push(format!("physical network {name}: {fault}"));
+        }
+
+        if let Some(reason) = reason {
+            return Verdict::new(false, reason, failures.join("; "));
+        }
+        if working.is_empty() {
+            let message = "the node uses no physical network";
+            return Verdict::new(true, "NoUplinksNeeded", message);
+        }
+        let message = format!("uplinks are up: {}", format_name_list(&working));
+        Verdict::new(true, UPLINKS_UP, message)
+    }
+}

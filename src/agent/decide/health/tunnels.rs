@@ -1,0 +1,81 @@
+//! Computes the `TunnelsReady` condition from the node's BFD sessions.
+//!
+//! A session that is down does not show which end has failed. A node therefore blames itself only
+//! if it has several sessions and none of them is up.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::agent::decide::verdict::Verdict;
+use crate::agent::links::UNKNOWN_BFD_STATE;
+use crate::api::OVNChassisNode;
+use crate::model::conditions::node;
+use crate::model::hash::sha256_hex;
+
+const MIN_SESSIONS: usize = 2;
+/// How long all sessions may be down. New sessions start in that state.
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// Spreads the status updates when all gateways fail, which every other node sees at once.
+pub(super) const MAX_JITTER: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Tunnels {
+    has_failed: bool,
+    down_since: Option<Instant>,
+}
+
+impl Tunnels {
+    /// Continues with the verdict in the status.
+    pub(super) fn restore(object: &OVNChassisNode) -> Self {
+        let condition = object.condition(node::TUNNELS_READY);
+        Self {
+            has_failed: condition.is_some_and(|condition| condition.status == "False"),
+            down_since: None,
+        }
+    }
+
+    pub(super) fn restart_grace_period(&mut self) {
+        self.down_since = None;
+    }
+
+    /// Records the number of sessions by state. Returns when a failure is due to be reported.
+    pub(super) fn update(
+        &mut self,
+        sessions: &BTreeMap<String, usize>,
+        node_name: &str,
+        now: Instant,
+    ) -> Option<Instant> {
+        let total: usize = sessions.values().sum();
+        if total < MIN_SESSIONS || sessions.contains_key("up") {
+            *self = Self::default();
+            return None;
+        }
+
+        let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
+        if total - unknown < MIN_SESSIONS {
+            self.down_since = None;
+            return None;
+        }
+
+        let due_at = *self.down_since.get_or_insert(now) + GRACE_PERIOD + jitter(node_name);
+        self.has_failed |= now >= due_at;
+        (!self.has_failed).then_some(due_at)
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        if self.has_failed {
+            let message = "all BFD sessions are down, so the node reaches none of their peers \
+                through its tunnels: check the tunnel network and its firewalls, and whether the \
+                gateways are running";
+            return Verdict::new(false, "BFDSessionsDown", message);
+        }
+        let message = "BFD shows no failure of this node's tunnels";
+        Verdict::new(true, "TunnelsUp", message)
+    }
+}
+
+/// A delay of up to [`MAX_JITTER`] that is always the same for one node.
+fn jitter(node_name: &str) -> Duration {
+    let share = u16::from_str_radix(&sha256_hex(node_name, 4), 16).unwrap_or_default();
+    MAX_JITTER * u32::from(share) / u32::from(u16::MAX)
+}

@@ -1,0 +1,103 @@
+//! The health conditions follow the links, bonds and BFD sessions of a real `ovs-vswitchd`.
+
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::fixture::{Fixture, NODE};
+use test_support::daemon::run;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
+
+fn map_network(fixture: &Fixture, role: &str) {
+    let mappings = json!([{"physicalNetwork": "ext", "bridge": "br-ex"}]);
+    fixture.patch_spec(json!({"role": role, "bridgeMappings": mappings}));
+    fixture.wait_applied();
+}
+
+fn set_link(fixture: &Fixture, interface: &str, state: &str) {
+    let control = fixture.world.node(NODE).ovs_rundir.join("ovs-vswitchd.ctl");
+    let mut appctl = Command::new("ovs-appctl");
+    appctl
+        .arg("-t")
+        .arg(control)
+        .args(["netdev-dummy/set-admin-state", interface, state]);
+    run(&mut appctl, DEFAULT_TIMEOUT).unwrap();
+}
+
+fn failed_networks(fixture: &Fixture) -> Value {
+    fixture.object()["status"]["failedNetworks"].take()
+}
+
+#[test]
+fn reports_uplink_of_used_network() {
+    let mut fixture = Fixture::applied("agent-uplink");
+    map_network(&fixture, "Chassis");
+    fixture.wait_condition("UplinksReady", "True/NotObserved");
+
+    fixture.vsctl("add-port br-ex eth1 -- set interface eth1 type=dummy external_ids:rack=7");
+    fixture.vsctl(
+        "add-port br-ex span -- set interface span type=dummy -- --id=@p get port span -- \
+         --id=@m create mirror name=m select-all=true output-port=@p -- set bridge br-ex mirrors=@m",
+    );
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    fixture.wait_condition("UplinksReady", "True/NoUplinksNeeded");
+
+    fixture.vsctl(
+        "add-port br-ex to-int external_ids:ovn-localnet-port=provnet -- set interface to-int \
+         type=patch options:peer=to-ex",
+    );
+    fixture.wait_condition("UplinksReady", "True/UplinksUp");
+
+    // The link state is lost with ovsdb-server, and must be monitored again afterwards.
+    let database = &mut fixture.world.node_mut(NODE).database;
+    database.kill();
+    database.respawn();
+    fixture.assert_no_updates(Duration::from_secs(3));
+
+    set_link(&fixture, "eth1", "down");
+    let condition = fixture.wait_condition("UplinksReady", "False/UplinkDown");
+    assert!(condition.contains("ext: eth1 is"), "{condition}");
+    assert_eq!(failed_networks(&fixture), json!(["ext"]));
+
+    set_link(&fixture, "eth1", "up");
+    fixture.wait_condition("UplinksReady", "True/UplinksUp");
+    assert_eq!(failed_networks(&fixture), Value::Null);
+
+    fixture.vsctl("del-port eth1");
+    fixture.wait_condition("UplinksReady", "False/UplinkMissing");
+    fixture.wait_condition("OVSReady", "True");
+}
+
+#[test]
+fn reports_lost_lacp_partner_and_bfd_peers() {
+    let fixture = Fixture::applied("agent-lacp-bfd");
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    map_network(&fixture, "Gateway");
+
+    // Nothing is connected to these interfaces.
+    fixture.vsctl(
+        "add-bond br-ex bond0 eth1 eth2 lacp=passive -- set interface eth1 type=dummy -- \
+         set interface eth2 type=dummy",
+    );
+    fixture.vsctl("--may-exist add-br br-int");
+    for tunnel in ["ovn-b-0", "ovn-c-0"] {
+        fixture.vsctl(&format!(
+            "add-port br-int {tunnel} -- set interface {tunnel} type=dummy bfd:enable=true"
+        ));
+    }
+    fixture.wait_condition("TunnelsReady", "False/BFDSessionsDown");
+    poll_until("the bond to be reported", DEFAULT_TIMEOUT, || {
+        let condition = fixture.condition("UplinksReady");
+        if condition.contains("eth1 has no LACP partner, eth2 has no LACP partner") {
+            Ok(())
+        } else {
+            Err(condition)
+        }
+    });
+
+    fixture.vsctl("del-port ovn-c-0 -- set port bond0 other_config:lacp-fallback-ab=true");
+    fixture.wait_condition("TunnelsReady", "True/TunnelsUp");
+    fixture.wait_condition("UplinksReady", "True/UplinksUp");
+}
