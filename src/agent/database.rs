@@ -41,6 +41,8 @@ pub struct LocalDatabase {
     /// Ports added by the user, with the details needed to recreate them. Excludes ports on the
     /// integration bridge and ports managed by OVN.
     pub ports: BTreeMap<String, String>,
+    /// The bridge of each port that runs LACP, by port name.
+    pub lacp_ports: BTreeMap<String, String>,
     /// OVN created a localnet patch port: a local workload is on a physical network or routed to
     /// one.
     pub has_physical_network: bool,
@@ -141,6 +143,10 @@ impl LocalDatabase {
         if name != bridge && bridge != self.integration_bridge && !is_managed_by_ovn {
             let description = format_port(bridge, port, &interfaces)?;
             self.ports.insert(name.to_owned(), description);
+        }
+
+        if matches!(port.optional_text("lacp")?, Some("active" | "passive")) {
+            self.lacp_ports.insert(name.to_owned(), bridge.to_owned());
         }
 
         for interface in interfaces {

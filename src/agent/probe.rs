@@ -75,6 +75,8 @@ pub struct Probes {
     pub ovsdb_blocker: Option<String>,
     /// Why the entrypoint of `ovn-controller` is waiting.
     pub controller_blocker: Option<String>,
+    /// Why the last restart of `ovs-vswitchd` lost OpenFlow rules of other programs.
+    pub openflow_error: Option<String>,
     /// The result of [`read_addresses`].
     pub addresses: Vec<Address>,
     /// Open vSwitch kernel modules that are not loaded. Not all of them are needed.
@@ -97,6 +99,7 @@ impl Default for Probes {
             foreign: None,
             ovsdb_blocker: None,
             controller_blocker: None,
+            openflow_error: None,
             addresses: Vec::new(),
             missing_modules: Vec::new(),
             southbound: None,
@@ -214,6 +217,7 @@ async fn query_daemons(node: &Node, probes: &mut Probes) {
 async fn read_host_state(node: &Node, probes: &mut Probes) {
     probes.ovsdb_blocker = node.state_dir.read_blocker(Daemon::OvsdbServer);
     probes.controller_blocker = node.state_dir.read_blocker(Daemon::OvnController);
+    probes.openflow_error = node.read_openflow_error();
     if probes.image_ovn_version.is_none() {
         probes.image_ovn_version = read_image_ovn_version().await;
     }

@@ -101,6 +101,7 @@ async fn poll(
         flow_restore_wait: snapshot.as_ref().map(|snapshot| snapshot.flow_restore_wait),
         vswitchd: restarts.vswitchd.filter(has_started),
         controller: restarts.controller.filter(has_started),
+        openflow_restore_pending: node.is_openflow_restore_pending(),
         ..Observation::default()
     };
     if !observed.needs_polling() || !claim.is_held().unwrap_or(false) {

@@ -10,6 +10,9 @@
 //! | `warm-restart.lock` | | held for each step of a warm restart |
 //! | `tunnels` | tunnels that forwarded when `ovs-vswitchd` stopped | |
 //! | `tunnels.awaited` | tunnels whose BFD sessions are pending | |
+//! | `openflow` | the rules of other bridges when `ovs-vswitchd` stopped | |
+//! | `openflow.pending` | the same rules, until they are restored | |
+//! | `openflow.error` | why rules were lost in the last restart | |
 //! | `DAEMON.blocker` | why the entrypoint cannot start the daemon yet | |
 //! | `active-database` | the database that the datapath was configured from | |
 //! | `export-request` | the pod that exports the database when it stops | |

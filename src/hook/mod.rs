@@ -20,6 +20,7 @@ pub mod foreign;
 pub mod install;
 pub mod lock;
 mod migration;
+mod openflow;
 pub mod pod;
 mod ready;
 mod start;

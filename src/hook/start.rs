@@ -215,7 +215,7 @@ async fn prepare(pod: &Pod, args: &StartArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Loads the kernel module and sets `flow-restore-wait`.
+/// Loads the kernel module, selects the OpenFlow rules to restore and sets `flow-restore-wait`.
 async fn prepare_vswitchd(pod: &Pod, args: &StartArgs) {
     if let Some(delay) = VSWITCHD_BOOT_DELAY.checked_sub(uptime()) {
         let seconds = delay.as_secs_f64();
@@ -233,6 +233,7 @@ async fn prepare_vswitchd(pod: &Pod, args: &StartArgs) {
         load_kernel_module().await;
     }
 
+    pod.node.prepare_openflow_restore();
     match pod.node.hold_flows().await {
         Ok(true) => tracing::info!("set flow-restore-wait until ovn-controller installs its flows"),
         Ok(false) => tracing::info!("no kernel flows to preserve"),

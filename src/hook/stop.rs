@@ -169,12 +169,19 @@ async fn prepare_ovsdb_server_stop(pod: &Pod, timeout: Duration) -> Result<(), L
 }
 
 async fn prepare_handover(pod: &Pod, daemon: Daemon, timeout: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + timeout;
     pod.node.begin_handover(daemon, timeout).await?;
-    if daemon == Daemon::OvsVswitchd {
-        // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
-        pod.node.save_forwarding_tunnels().await?;
+    if daemon != Daemon::OvsVswitchd {
+        return Ok(());
     }
-    Ok(())
+
+    let (openflow, tunnels) = tokio::join!(
+        // The other half of the time is left for the daemon to exit.
+        pod.node.save_openflow(remaining(deadline) / 2),
+        // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
+        pod.node.save_forwarding_tunnels()
+    );
+    openflow.and(tunnels)
 }
 
 /// Runs after the daemon has exited. The claim must be locked.

@@ -2,6 +2,7 @@
 //! shutdown, and keeping the container alive until the preStop hook has finished.
 
 use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
 use std::process::{ExitCode, ExitStatus};
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,8 @@ pub(super) enum Exit {
 
 /// Runs until the daemon exits.
 ///
-/// For `ovs-vswitchd`, this also clears `flow-restore-wait` after `watchdog_timeout`.
+/// For `ovs-vswitchd`, this also restores the saved OpenFlow rules, and clears `flow-restore-wait`
+/// after `watchdog_timeout`.
 pub(super) async fn supervise(
     pod: &Pod,
     daemon: Daemon,
@@ -54,8 +56,10 @@ pub(super) async fn supervise(
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     // Tokio registers its own SIGCHLD action through signal-hook-registry, so both are notified.
     let mut sigchld = Signals::new([SIGCHLD]).context("cannot install the SIGCHLD handler")?;
-    // The watchdog and the tunnel checks run inside this loop rather than in a task, so that
-    // `reap_orphans` cannot reap their child processes.
+    // The restore, the watchdog and the tunnel checks run inside this loop rather than in tasks, so
+    // that `reap_orphans` cannot reap their child processes.
+    let mut restore = pin!(pod.node.restore_openflow());
+    let mut is_restoring = daemon == Daemon::OvsVswitchd;
     let mut next_check = (daemon == Daemon::OvsVswitchd).then(Instant::now);
     let mut overrides = None;
 
@@ -64,7 +68,8 @@ pub(super) async fn supervise(
             status = child.wait() => {
                 break status.with_context(|| format!("cannot wait for {daemon}"))?;
             }
-            _ = sigchld.next() => reap_orphans(pid),
+            () = &mut restore, if is_restoring => is_restoring = false,
+            _ = sigchld.next(), if !is_restoring => reap_orphans(pid),
             () = shutdown.requested() => {
                 stop_on_signal(pod, daemon, &mut child).await?;
                 return Ok(Exit::Requested);

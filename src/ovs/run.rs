@@ -3,8 +3,8 @@
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::process::Command;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::process::{ChildStdin, Command};
 
 /// Output beyond this size is discarded. The tools normally print only a few lines.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
@@ -46,9 +46,19 @@ pub enum RunError {
 ///
 /// The process is killed when the timeout expires or the future is dropped.
 pub async fn run(call: &mut Command, timeout: Duration) -> Result<String, RunError> {
+    run_with_input(call, "", MAX_OUTPUT_BYTES, timeout).await
+}
+
+/// Like [`run`], but writes `input` to stdin and truncates stdout to `max_stdout_bytes`.
+pub async fn run_with_input(
+    call: &mut Command,
+    input: &str,
+    max_stdout_bytes: u64,
+    timeout: Duration,
+) -> Result<String, RunError> {
     let command = format_command(call.as_std());
     let mut child = call
-        .stdin(Stdio::null())
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
@@ -58,14 +68,16 @@ pub async fn run(call: &mut Command, timeout: Duration) -> Result<String, RunErr
             source,
         })?;
 
+    let stdin_pipe = child.stdin.take();
     let stdout_pipe = child.stdout.take();
     let stderr_pipe = child.stderr.take();
     let mut stdout = Vec::new();
     let mut stderr = Vec::new();
     let result = tokio::time::timeout(timeout, async {
-        let (out, err) = tokio::join!(
-            read_bounded(stdout_pipe, &mut stdout),
-            read_bounded(stderr_pipe, &mut stderr)
+        let ((), out, err) = tokio::join!(
+            write_and_close(stdin_pipe, input),
+            read_bounded(stdout_pipe, max_stdout_bytes, &mut stdout),
+            read_bounded(stderr_pipe, MAX_OUTPUT_BYTES, &mut stderr)
         );
         out.and(err)?;
         child.wait().await
@@ -112,14 +124,21 @@ fn quote_if_needed(word: &str) -> String {
     }
 }
 
-/// Reads the first [`MAX_OUTPUT_BYTES`] bytes of a pipe and discards the rest, so that the writer
-/// never blocks.
+async fn write_and_close(pipe: Option<ChildStdin>, input: &str) {
+    if let Some(mut pipe) = pipe {
+        // This fails if the process exits early. Its exit status then explains why.
+        let _ = pipe.write_all(input.as_bytes()).await;
+    }
+}
+
+/// Reads the first `max_bytes` of a pipe and discards the rest, so that the writer never blocks.
 async fn read_bounded(
     pipe: Option<impl AsyncRead + Unpin>,
+    max_bytes: u64,
     into: &mut Vec<u8>,
 ) -> std::io::Result<()> {
     let Some(mut pipe) = pipe else { return Ok(()) };
-    (&mut pipe).take(MAX_OUTPUT_BYTES).read_to_end(into).await?;
+    (&mut pipe).take(max_bytes).read_to_end(into).await?;
     tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     Ok(())
 }

@@ -13,6 +13,7 @@
 mod chassis;
 mod migration;
 mod node;
+mod openflow;
 mod pid_namespace;
 mod shared_host;
 mod start;

@@ -53,6 +53,8 @@ impl Problems {
 pub fn find_problems(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
     let mut problems = find_missing_modules(database, probes);
     problems.extend(find_small_mtu(database, probes));
+    problems.extend(find_lacp_bonds(database));
+    problems.extend(probes.openflow_error.clone());
     if let Some(errors) = &probes.southbound {
         problems.push(format!(
             "this node cannot reach the Southbound database: {errors}: check routes and firewalls"
@@ -90,6 +92,27 @@ fn uses_kernel_datapath(database: &LocalDatabase, bridge: &str) -> bool {
         .bridges
         .get(bridge)
         .is_some_and(|datapath| datapath != "netdev")
+}
+
+/// Finds Open vSwitch bonds with LACP on mapped bridges.
+///
+/// A new `ovs-vswitchd` has no LACP state, so its first LACPDU makes the partner stop forwarding.
+/// It receives no packets, and thus cannot negotiate, until `flow-restore-wait` is cleared.
+fn find_lacp_bonds(database: &LocalDatabase) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (port, bridge) in &database.lacp_ports {
+        if database
+            .bridge_mappings()
+            .any(|(_, mapped)| mapped == bridge)
+        {
+            problems.push(format!(
+                "port {port} of bridge {bridge} is an Open vSwitch bond with LACP, which drops \
+                 traffic for several seconds whenever ovs-vswitchd restarts: replace it with a \
+                 kernel bond in mode 802.3ad"
+            ));
+        }
+    }
+    problems
 }
 
 /// Checks that the packets of the workloads fit through the tunnels.
@@ -256,6 +279,20 @@ mod tests {
                 probes.southbound = Some("ssl:192.0.2.1:6642 (timed out)".into());
             },
         );
+    }
+
+    #[test]
+    fn reports_lacp_on_mapped_bridges() {
+        assert_finds(&["bond0", "br-ex", "kernel bond"], |database, _| {
+            database.lacp_ports = pairs(&[("bond0", "br-ex"), ("bond1", "br-storage")]);
+        });
+    }
+
+    #[test]
+    fn reports_lost_openflow_rules() {
+        assert_finds(&["rules were lost"], |_, probes| {
+            probes.openflow_error = Some("rules were lost".into());
+        });
     }
 
     #[test]

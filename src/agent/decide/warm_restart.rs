@@ -40,6 +40,8 @@ pub struct Observation {
     pub rules: Option<u64>,
     /// The age of the integration bridge's oldest flow. See [`Self::should_dump_flows`].
     pub oldest_flow: Option<Duration>,
+    /// The entrypoint is still restoring the rules of the other bridges.
+    pub openflow_restore_pending: bool,
 }
 
 impl Observation {
@@ -171,6 +173,7 @@ pub fn check_flow_restore_wait(observed: &Observation, history: &History) -> Opt
     // A new ovs-vswitchd starts with empty tables, so all of its flows are new.
     if let Some(restart) = observed.vswitchd
         && (held.is_some() || is_cleared)
+        && !observed.openflow_restore_pending
         && observed.are_flows_installed(history, restart)
     {
         return Some(Completion::FlowsInstalled);
@@ -246,6 +249,7 @@ mod tests {
                 nb_cfg_pending: false,
                 rules: Some(3),
                 oldest_flow: Some(ms(after - 500)),
+                openflow_restore_pending: false,
             };
             change(&mut observed, ms(after));
             if !observed.needs_polling() {
@@ -264,6 +268,16 @@ mod tests {
                 controller,
             })
         })
+    }
+
+    #[test]
+    fn waits_for_rules_of_other_bridges() {
+        let slow = simulate(|observed, after| observed.openflow_restore_pending = after < ms(9000));
+        let slow = slow.unwrap();
+        assert_eq!((slow.after_ms, slow.vswitchd), (9000, Some(FlowsInstalled)));
+
+        let stuck = simulate(|observed, _| observed.openflow_restore_pending = true);
+        assert_eq!(stuck.unwrap().vswitchd, Some(Overdue));
     }
 
     #[test]
