@@ -33,6 +33,43 @@ tests:
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
   - {alertname: OVNChassisControllerDown, eval_time: 80m}
+- name: only lasting failures of needed uplinks and of tunnels alert
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_agent_uplink_up{node="a", network="ext"}', values: 0x30}
+  - {series: 'ovn_chassis_agent_uplink_needed{node="a", network="ext"}', values: 1x30}
+  - {series: 'ovn_chassis_agent_uplink_up{node="a", network="unused"}', values: 0x30}
+  - {series: 'ovn_chassis_agent_uplink_needed{node="a", network="unused"}', values: 0x30}
+  - {series: 'ovn_chassis_agent_condition{node="a", condition="UplinksReady"}', values: 0x30}
+  - {series: 'ovn_chassis_agent_condition{node="a", condition="TunnelsReady"}', values: 0x30}
+  - {series: 'ovn_chassis_agent_uplink_up{node="brief", network="ext"}', values: 1x19 0 1x10}
+  - {series: 'ovn_chassis_agent_uplink_needed{node="brief", network="ext"}', values: 1x30}
+  - {series: 'ovn_chassis_agent_condition{node="brief", condition="TunnelsReady"}', values: 1x19 0 1x10}
+  - {series: 'ovn_chassis_agent_uplink_up{node="refused", network="ext"}', values: 1x30}
+  - {series: 'ovn_chassis_agent_uplink_needed{node="refused", network="ext"}', values: 1x30}
+  - {series: 'ovn_chassis_agent_condition{node="refused", condition="UplinksReady"}', values: 0x30}
+  alert_rule_test:
+  - alertname: OVNChassisUplinkDown
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: critical, node: a, network: ext}
+      exp_annotations:
+        summary: The uplink of physical network ext is down on node a
+        runbook: docs/troubleshooting.md#a-node-is-not-ready
+  - alertname: OVNChassisTunnelsDown
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: critical, node: a}
+      exp_annotations:
+        summary: All BFD sessions are down on node a
+        runbook: docs/troubleshooting.md#a-node-is-not-ready
+  - alertname: OVNChassisNodeNotReady
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: critical, node: refused, condition: UplinksReady}
+      exp_annotations:
+        summary: UplinksReady is False on node refused
+        runbook: docs/troubleshooting.md#a-node-is-not-ready
 - name: a rollout that cannot start is stalled
   interval: 1m
   input_series:

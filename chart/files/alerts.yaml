@@ -18,11 +18,31 @@ groups:
       summary: A node has been in phase {{ $labels.phase }} for {{ $value | humanizeDuration }}
       runbook: docs/troubleshooting.md#a-drain-is-stuck
   - alert: OVNChassisNodeNotReady
-    expr: min by (node, condition) (ovn_chassis_agent_condition{condition=~"Applied|OVSReady|ControllerReady"}) == 0
+    # An uplink that is down has its own alert.
+    expr: |
+      min by (node, condition) (ovn_chassis_agent_condition{condition=~"Applied|OVSReady|ControllerReady"}) == 0
+      or (
+        min by (node, condition) (ovn_chassis_agent_condition{condition="UplinksReady"}) == 0
+        unless on (node) (ovn_chassis_agent_uplink_up == 0 and ovn_chassis_agent_uplink_needed == 1)
+      )
     for: 10m
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.condition }} is False on node {{ $labels.node }}"
+      runbook: docs/troubleshooting.md#a-node-is-not-ready
+  - alert: OVNChassisUplinkDown
+    expr: min by (node, network) (ovn_chassis_agent_uplink_up == 0 and ovn_chassis_agent_uplink_needed == 1)
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: The uplink of physical network {{ $labels.network }} is down on node {{ $labels.node }}
+      runbook: docs/troubleshooting.md#a-node-is-not-ready
+  - alert: OVNChassisTunnelsDown
+    expr: min by (node) (ovn_chassis_agent_condition{condition="TunnelsReady"}) == 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: All BFD sessions are down on node {{ $labels.node }}
       runbook: docs/troubleshooting.md#a-node-is-not-ready
   - alert: OVNChassisAgentDown
     expr: max by (node) (up{job=~".*ovn-chassis", node!=""}) == 0

@@ -75,6 +75,7 @@ async fn run_forever(args: &AgentArgs) -> anyhow::Result<Infallible> {
     let health = Health::default();
     let metrics = Metrics::default();
     let agent_metrics = AgentMetrics::register(&metrics);
+    agent_metrics.collect_on_scrape(&metrics, &node.dirs);
 
     loop {
         while !claim.wait(ORPHAN_GRACE_PERIOD).await? {

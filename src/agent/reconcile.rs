@@ -459,7 +459,7 @@ impl Reconciler<'_> {
     }
 
     fn publish(&self, report: Report) {
-        self.metrics.set_conditions(&report);
+        self.metrics.set_report(&report);
         self.publish_report.send_if_modified(|current| {
             let is_modified = !current
                 .as_ref()

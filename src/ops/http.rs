@@ -67,7 +67,10 @@ pub async fn serve(listener: TcpListener, health: Health, metrics: Metrics) -> I
     let router = Router::new()
         .route("/healthz", get("ok\n"))
         .route("/readyz", get(async move || readiness_response(&health)))
-        .route("/metrics", get(async move || metrics_response(&metrics)));
+        .route(
+            "/metrics",
+            get(async move || metrics_response(&metrics).await),
+        );
 
     // axum handles all errors internally and never returns.
     let _ = axum::serve(listener, router).await;
@@ -83,7 +86,8 @@ fn readiness_response(health: &Health) -> (StatusCode, String) {
     }
 }
 
-fn metrics_response(metrics: &Metrics) -> Response {
+async fn metrics_response(metrics: &Metrics) -> Response {
+    metrics.collect().await;
     match metrics.render() {
         Ok(text) => ([(CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)], text).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),

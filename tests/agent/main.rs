@@ -12,6 +12,7 @@ mod failures;
 mod fixture;
 mod health;
 mod idle;
+mod metrics;
 mod packets;
 mod restarts;
 mod settings;

@@ -1,11 +1,15 @@
 //! Prometheus metrics of the agent.
 
+mod datapath;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::decide::Report;
 use crate::ops::Metrics;
+use crate::ovs::rundir::RunDirs;
+use datapath::DatapathMetrics;
 
 type Label = [(&'static str, &'static str); 1];
 
@@ -16,6 +20,7 @@ pub struct AgentMetrics {
     pub(super) reports: Family<Label, Counter>,
     pub(super) repairs: Counter,
     conditions: Family<Label, Gauge>,
+    datapath: DatapathMetrics,
 }
 
 impl AgentMetrics {
@@ -42,11 +47,25 @@ impl AgentMetrics {
                 "1 while the condition is true",
                 Family::default(),
             ),
+            datapath: DatapathMetrics::register(metrics),
         }
     }
 
-    /// Exports the conditions of a report.
-    pub(super) fn set_conditions(&self, report: &Report) {
+    /// Makes each scrape of `metrics` fetch the statistics of the daemons in `dirs`.
+    pub(super) fn collect_on_scrape(&self, metrics: &Metrics, dirs: &RunDirs) {
+        let datapath = self.datapath.clone();
+        let dirs = dirs.clone();
+        metrics.set_collector(move || {
+            let datapath = datapath.clone();
+            let dirs = dirs.clone();
+            Box::pin(async move { datapath.refresh(&dirs).await })
+        });
+    }
+
+    /// Exports the conditions of a report, and the state of its uplinks and tunnels.
+    pub(super) fn set_report(&self, report: &Report) {
+        self.datapath.set_summary(&report.datapath);
+        self.conditions.clear();
         for condition in &report.conditions {
             self.conditions
                 .get_or_create(&[("condition", condition.type_)])

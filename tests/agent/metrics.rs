@@ -1,0 +1,98 @@
+//! The datapath metrics, scraped from an agent next to a real `ovs-vswitchd`.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::json;
+
+use crate::fixture::{Fixture, NODE};
+use test_support::daemon::run;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
+
+/// The default of Prometheus.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
+const PACKET: &str = "eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02),eth_type(0x1234)";
+
+/// The samples of a scrape. The keys are the series, with labels but without the prefix.
+type Samples = BTreeMap<String, u64>;
+
+fn scrape(fixture: &Fixture) -> Samples {
+    let agent = fixture.world.node(NODE).agent.as_ref().unwrap();
+    let cmdline = std::fs::read_to_string(format!("/proc/{}/cmdline", agent.pid().unwrap()));
+    let cmdline = cmdline.unwrap();
+    let mut args = cmdline.split('\0');
+    args.find(|arg| *arg == "--metrics-addr");
+
+    let url = format!("http://{}/metrics", args.next().unwrap());
+    let text = run(Command::new("curl").args(["-fsS", &url]), SCRAPE_TIMEOUT).unwrap();
+    text.lines()
+        .filter_map(|line| line.strip_prefix("ovn_chassis_agent_")?.rsplit_once(' '))
+        .map(|(series, value)| (series.replace("{}", ""), value.parse().unwrap()))
+        .collect()
+}
+
+#[track_caller]
+fn wait_for(fixture: &Fixture, what: &str, is_done: impl Fn(&Samples) -> bool) -> Samples {
+    poll_until(what, DEFAULT_TIMEOUT, || {
+        let samples = scrape(fixture);
+        if is_done(&samples) {
+            Ok(samples)
+        } else {
+            Err(format!("{samples:#?}"))
+        }
+    })
+}
+
+fn appctl(fixture: &Fixture, args: &[&str]) {
+    let control = fixture.world.node(NODE).ovs_rundir.join("ovs-vswitchd.ctl");
+    let mut command = Command::new("ovs-appctl");
+    run(command.arg("-t").arg(control).args(args), DEFAULT_TIMEOUT).unwrap();
+}
+
+#[test]
+fn metrics_follow_the_datapath() {
+    let fixture = Fixture::applied("agent-metrics");
+    let mappings = json!([{"physicalNetwork": "ext", "bridge": "br-ex"}]);
+    fixture.patch_spec(json!({"role": "Gateway", "bridgeMappings": mappings}));
+    fixture.wait_applied();
+    fixture.vsctl("add-port br-ex eth1 -- set interface eth1 type=dummy");
+    let vswitchd = fixture.world.node(NODE).start_vswitchd();
+    let _controller = fixture.start_ovn_controller();
+    fixture.wait_condition("UplinksReady", "True/UplinksUp");
+    fixture.wait_condition("ControllerReady", "True/Connected");
+
+    appctl(&fixture, &["netdev-dummy/receive", "eth1", PACKET]);
+    let misses = r#"datapath_misses_total{datapath="system"}"#;
+    let samples = wait_for(&fixture, "a miss", |samples| samples.get(misses) > Some(&0));
+    let uplink_up = r#"uplink_up{network="ext"}"#;
+    assert_eq!(samples[uplink_up], 1);
+    assert_eq!(samples[r#"uplink_needed{network="ext"}"#], 1);
+    assert_eq!(samples[r#"bfd_sessions{state="up"}"#], 0);
+    assert_eq!(samples["southbound_connected"], 1);
+    assert!(samples["openflow_rules"] > 0);
+
+    appctl(&fixture, &["netdev-dummy/set-admin-state", "eth1", "down"]);
+    wait_for(&fixture, "the uplink to be down", |samples| {
+        samples.get(uplink_up) == Some(&0)
+    });
+
+    // A daemon that hangs does not fail the scrape. Dummy devices have no error counters, so these
+    // are written in its place.
+    let pid = Pid::from_raw(vswitchd.pid().unwrap() as i32);
+    kill(pid, Signal::SIGSTOP).unwrap();
+    fixture.vsctl("set interface eth1 statistics:rx_errors=7");
+    let errors = r#"uplink_errors_total{network="ext",interface="eth1",direction="receive"}"#;
+    wait_for(&fixture, "only the database's values", |samples| {
+        samples.get(errors) == Some(&7) && !samples.contains_key(misses)
+    });
+    kill(pid, Signal::SIGCONT).unwrap();
+
+    fixture.patch_spec(json!({"bridgeMappings": []}));
+    wait_for(&fixture, "the network to disappear", |samples| {
+        !samples.keys().any(|series| series.contains("network="))
+    });
+}
