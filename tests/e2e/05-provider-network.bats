@@ -68,9 +68,9 @@ create_vlan_network() {
 @test "agent exports datapath metrics" {
   start_with_two_gateways
 
-  for metric in 'datapath.*hit' 'datapath.*miss' datapath_flows openflow; do
+  for metric in datapath_hits datapath_misses datapath_flows openflow_rules uplink_up; do
     eventually 60 "the metric $metric is not zero" \
-      output_matches "^ovn_chassis_[a-z_]*${metric}[^ ]* [1-9]" agent_metrics node-a
+      output_matches "^ovn_chassis_agent_${metric}[^ ]* [1-9]" agent_metrics node-a
   done
 }
 

@@ -16,7 +16,7 @@ interrupt_uplink() {
 
   # Flap damping delays the failback further with each repetition.
   # shellcheck disable=SC2086 # a list
-  eventually 900 'the gateway port is back' gateways_match $GATEWAYS
+  eventually 360 'the gateway port is back' gateways_match $GATEWAYS
   wait_for_recovery
 }
 
