@@ -26,3 +26,5 @@ spec:
   bridgeMappings:
   - physicalNetwork: physnet1
     bridge: br-ex
+    # The NIC, bond or VLAN device that leads to this network. It must not have an IP address.
+    # interface: eth1

@@ -23,6 +23,8 @@ spec:
   bridgeMappings:
   - physicalNetwork: external
     bridge: br-ex
+    # The NIC, bond or VLAN device that leads to this network. It must not have an IP address.
+    # interface: eth1
   # Replace the domain. The result must equal the Host column of `openstack compute service list`.
   hostnameTemplate: "{shortName}.example.org"
   ovs:

@@ -23,6 +23,8 @@ spec:
   bridgeMappings:
   - physicalNetwork: physnet1
     bridge: br-ex
+    # The NIC, bond or VLAN device that leads to this network. It must not have an IP address.
+    # interface: eth1
   # Tunnels use the Node's InternalIP, unless you specify a tunnel network:
   # encapCIDRs: [10.20.0.0/24]
   # If the hosts already keep conf.db outside /var/lib/openvswitch, set this now. It is immutable:

@@ -21,6 +21,8 @@ spec:
   bridgeMappings:
   - physicalNetwork: physnet1
     bridge: br-ex
+    # The NIC, bond or VLAN device that leads to this network. It must not have an IP address.
+    # interface: eth1
   # A certificate that grants access to the Southbound database only. By default, the nodes use the
   # central's certificate (see docs/security.md).
   # nodeClientSecretName: ovn-node-client

@@ -1,11 +1,12 @@
 //! Monitors the local Open vSwitch database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
 
+use super::ports::{BridgePort, PortOrigin, is_created_by_agent};
 use crate::ovs::datapath::{INTEGRATION_BRIDGE, MANAGED_FLOW_RESTORE_WAIT_KEY, integration_bridge};
 use crate::ovs::rundir::RunDirs;
 use crate::ovsdb::{
@@ -34,12 +35,16 @@ pub struct LocalDatabase {
     pub ovs_version: Option<String>,
     /// The `datapath_type` of each bridge, by name.
     pub bridges: BTreeMap<String, String>,
+    /// The bridges that the agent created.
+    pub created_bridges: BTreeSet<String>,
+    /// The ports of all bridges, by name.
+    pub all_ports: BTreeMap<String, BridgePort>,
     /// `ovs-vswitchd` has no datapath for at least one bridge.
     pub lacks_datapath: bool,
     /// The name of the bridge that `ovn-controller` creates and programs.
     pub integration_bridge: String,
-    /// Ports added by the user, with the details needed to recreate them. Excludes ports on the
-    /// integration bridge and ports managed by OVN.
+    /// Ports added by the user or the agent, with the details needed to recreate them. Excludes
+    /// ports on the integration bridge and ports managed by OVN.
     pub ports: BTreeMap<String, String>,
     /// The bridge of each port that runs LACP, by port name.
     pub lacp_ports: BTreeMap<String, String>,
@@ -92,6 +97,14 @@ impl LocalDatabase {
         parse_bridge_mappings(self.external_id("ovn-bridge-mappings").unwrap_or_default())
     }
 
+    /// Returns the names and details of the ports with this origin.
+    pub fn ports_from(&self, origin: PortOrigin) -> impl Iterator<Item = (&str, &BridgePort)> {
+        self.all_ports
+            .iter()
+            .filter(move |(_, port)| port.origin == origin)
+            .map(|(name, port)| (name.as_str(), port))
+    }
+
     fn parse_root(&mut self, row: &Row) -> Result<(), ValueError> {
         self.external_ids = parse_map(row, "external_ids")?;
         self.other_config = parse_map(row, "other_config")?;
@@ -113,6 +126,9 @@ impl LocalDatabase {
         self.bridges
             .insert(bridge.to_owned(), datapath_type.to_owned());
         self.lacks_datapath |= row.text("datapath_version")?.is_empty();
+        if is_created_by_agent(row)? {
+            self.created_bridges.insert(bridge.to_owned());
+        }
 
         for id in row.uuids("ports")? {
             if let Some(port) = replica.row("Port", id) {
@@ -147,6 +163,10 @@ impl LocalDatabase {
 
         if matches!(port.optional_text("lacp")?, Some("active" | "passive")) {
             self.lacp_ports.insert(name.to_owned(), bridge.to_owned());
+        }
+        if name != bridge {
+            let parsed = BridgePort::parse(bridge, port, &interfaces)?;
+            self.all_ports.insert(name.to_owned(), parsed);
         }
 
         for interface in interfaces {
@@ -245,7 +265,13 @@ pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> 
 fn monitor_requests() -> BTreeMap<String, MonitorRequest> {
     let root =
         MonitorRequest::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]);
-    let bridges = MonitorRequest::columns(&["name", "datapath_type", "datapath_version", "ports"]);
+    let bridges = MonitorRequest::columns(&[
+        "name",
+        "datapath_type",
+        "datapath_version",
+        "ports",
+        "external_ids",
+    ]);
     let ports = MonitorRequest::columns(&[
         "name",
         "interfaces",

@@ -1,9 +1,9 @@
 //! The node agent: applies the OVNChassisNode to the local database and reports the node's state.
 //!
 //! ```text
-//! observe   watch the OVNChassisNode, monitor the local database, probe the daemons
+//! observe   watch the OVNChassisNode, monitor the local database and the uplinks, probe the daemons
 //! decide    compute the change and the status (pure, see `decide`)
-//! act       run one ovs-vsctl, only while this pod holds the claim
+//! act       run one ovs-vsctl and set uplinks up, only while this pod holds the claim
 //! report    update the status with server-side apply if it has changed
 //! ```
 //!
@@ -14,12 +14,16 @@ mod args;
 mod certificate;
 mod database;
 mod decide;
+mod devices;
 mod host;
 mod links;
 pub mod metrics;
+mod netlink;
+mod ports;
 mod probe;
 mod reconcile;
 mod report;
+mod uplinks;
 mod warm_restart;
 mod workloads;
 

@@ -25,6 +25,7 @@ use super::links::{LinkMonitor, Links};
 use super::metrics::{AgentMetrics, count_outcome};
 use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::report::sync_status;
+use super::uplinks::{UplinkMonitor, set_up_new_ports};
 use super::warm_restart::{Restarts, complete_restarts};
 use crate::api::OVNChassisNode;
 use crate::hook::claim::Claim;
@@ -87,6 +88,7 @@ pub async fn run(
         links,
         probes: publish_probes.subscribe(),
         restarts: restarts.clone(),
+        uplinks: UplinkMonitor::new(&args.run_dir),
         publish_report,
         inputs: Inputs {
             host_ip: args.encap_ip.clone(),
@@ -141,6 +143,7 @@ struct Reconciler<'a> {
     links: LinkMonitor,
     probes: watch::Receiver<Probes>,
     restarts: watch::Receiver<()>,
+    uplinks: UplinkMonitor,
     publish_report: watch::Sender<Option<Report>>,
     inputs: Inputs,
     /// Whether the record file is up to date. False after a failed write, e.g. on a full disk.
@@ -178,6 +181,7 @@ impl Reconciler<'_> {
                 _ = self.object_changed.changed() => {}
                 _ = self.probes.changed() => {}
                 _ = self.restarts.changed() => {}
+                () = self.uplinks.changed(&self.inputs.uplinks.devices) => {}
                 () = sleep_until(requeue_at) => {}
             }
         }
@@ -190,6 +194,7 @@ impl Reconciler<'_> {
         self.restarts.mark_unchanged();
         self.observe_database(now);
 
+        let holds_claim = self.claim.is_held()?;
         let Some(object) = self.cache.get(&self.key) else {
             let reason = if self.cache.is_synced() {
                 "there is no OVNChassisNode for this node"
@@ -197,16 +202,18 @@ impl Reconciler<'_> {
                 "not synced yet"
             };
             self.health.set_not_ready("spec", reason);
+            // After a boot, the API server may be reachable only through an uplink.
+            self.sync_uplinks(holds_claim, now).await;
             return Ok(None);
         };
         self.health.set_ready("spec");
 
-        let holds_claim = self.claim.is_held()?;
         if holds_claim {
             self.write_grants(&object)?;
         }
         self.dismiss_lost_if_record_deleted();
         self.observe_node(&object);
+        self.sync_uplinks(holds_claim, now).await;
         let health_due_at = self.inputs.update_health(now);
         let problems_due_at = self.update_problems(now);
 
@@ -305,6 +312,14 @@ impl Reconciler<'_> {
         inputs.controller_restart = restarts.controller.map(|restart| restart.phase);
     }
 
+    /// Observes the devices of the uplinks, and sets up those that are ports already.
+    async fn sync_uplinks(&mut self, holds_claim: bool, now: Instant) {
+        self.uplinks.observe(&mut self.inputs, now).await;
+        if holds_claim {
+            self.uplinks.activate(&mut self.inputs).await;
+        }
+    }
+
     /// Runs the configuration checks. Returns when a new problem is due to be reported.
     fn update_problems(&mut self, now: Instant) -> Option<Instant> {
         let inputs = &mut self.inputs;
@@ -371,10 +386,21 @@ impl Reconciler<'_> {
     /// Writes the change with `ovs-vsctl`. Returns when to requeue.
     async fn write_change(&mut self, decision: Decision, started_at: Instant) -> Instant {
         let change = &decision.change;
+        set_up_new_ports(&change.uplinks, &self.inputs.uplinks.devices).await;
         let result = self.apply_while_watching_links(change).await;
         let finished_at = Instant::now();
 
         count_outcome(&self.metrics.writes, result.is_ok());
+        if let Err(error) = &result
+            && !change.uplinks.is_empty()
+        {
+            tracing::warn!("cannot write {change}: {error}");
+            let uplinks = decision.change.uplinks;
+            self.uplinks
+                .suspend(&mut self.inputs.uplinks, uplinks, error.to_string());
+            return finished_at;
+        }
+
         self.backoff
             .record(finished_at, result.is_ok(), decision.is_repair);
         self.inputs.write_error = result.as_ref().err().map(ToString::to_string);

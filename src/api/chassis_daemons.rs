@@ -144,9 +144,8 @@ pub struct OvsSettings {
         .message("spec.ovs.revalidatorThreads must be a number from 1 to 1024"))]
     pub revalidator_threads: Option<i64>,
     /// Additional `external_ids` for the `Open_vSwitch` table of each node, such as
-    /// `ovn-monitor-all: "true"` (see ovn-controller(8)). For values that differ between nodes,
-    /// such as `ovn-chassis-mac-mappings`, use one key of the form `KEY-SYSTEM_ID` per node.
-    /// Removing a key from this map removes it from the nodes.
+    /// `ovn-monitor-all: "true"` (see ovn-controller(8)). A key of the form `KEY-SYSTEM_ID`
+    /// applies to one node only. Removing a key from this map removes it from the nodes.
     #[serde(
         rename = "externalIDs",
         default,
@@ -168,6 +167,10 @@ pub struct OvsSettings {
             ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node \
             or control daemon restarts, and are managed automatically; for hostname use \
             spec.hostnameTemplate"))]
+    #[x_kube(validation = Rule::new("!('ovn-chassis-mac-mappings' in self)")
+        .message("spec.ovs.externalIDs must not contain ovn-chassis-mac-mappings, because each \
+            node needs its own MAC addresses: set spec.generateChassisMACs, or use one key \
+            ovn-chassis-mac-mappings-SYSTEM_ID per node"))]
     #[schemars(schema_with = "string_map::<1024>")]
     pub external_ids: BTreeMap<String, String>,
     /// Additional `other_config` for the `Open_vSwitch` table of each node, such as `hw-offload:

@@ -15,6 +15,11 @@ use super::rundir::RunDirs;
 
 const TABLE: &str = "Open_vSwitch";
 
+/// The key of `external_ids` that marks the bridges and ports that a [`DatabaseChange`] created.
+pub const CREATOR_KEY: &str = "created-by";
+/// The value of [`CREATOR_KEY`].
+pub const CREATOR: &str = "ovn-chassis";
+
 /// The timeout of a change without preconditions.
 const CHANGE_TIMEOUT_SECS: u64 = 15;
 /// Shorter, because `ovs-vsctl` blocks the agent for the whole timeout if a precondition fails.
@@ -36,8 +41,8 @@ pub(super) async fn vsctl(
         .map(drop)
 }
 
-/// Changes to the `external_ids` and `other_config` of the `Open_vSwitch` row, and bridges to
-/// create.
+/// Changes to the `external_ids` and `other_config` of the `Open_vSwitch` row, to bridges and to
+/// their uplinks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatabaseChange {
     /// Preconditions: the `external_ids` that the change was computed from. If one differs, the
@@ -51,6 +56,33 @@ pub struct DatabaseChange {
     pub other_config: BTreeMap<String, Option<String>>,
     /// Bridges to create, each with its `datapath_type`. `None` is the kernel datapath.
     pub bridges: BTreeMap<String, Option<String>>,
+    pub uplinks: UplinkChange,
+}
+
+/// Uplinks to add and remove, and bridges to remove. A port that is both removed and added moves.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UplinkChange {
+    /// The bridge of each new port, by the name of its interface.
+    pub add_ports: BTreeMap<String, String>,
+    pub remove_ports: BTreeSet<String>,
+    pub remove_bridges: BTreeSet<String>,
+}
+
+impl UplinkChange {
+    /// Whether there is nothing to write.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn names(&self) -> impl Iterator<Item = String> {
+        let ports = self.remove_ports.iter();
+        let bridges = self.remove_bridges.iter();
+        let added = self.add_ports.iter();
+        ports
+            .map(|port| format!("removal of port {port}"))
+            .chain(bridges.map(|bridge| format!("removal of bridge {bridge}")))
+            .chain(added.map(|(port, bridge)| format!("port {port} on {bridge}")))
+    }
 }
 
 impl DatabaseChange {
@@ -59,8 +91,15 @@ impl DatabaseChange {
         self.names().is_empty()
     }
 
-    /// The names of the changed keys followed by the new bridges, for messages.
+    /// The [`Self::setting_names`] followed by the changes to uplinks, for messages.
     pub fn names(&self) -> Vec<String> {
+        let mut names = self.setting_names();
+        names.extend(self.uplinks.names());
+        names
+    }
+
+    /// The names of the changed keys followed by the new bridges.
+    pub fn setting_names(&self) -> Vec<String> {
         let keys: BTreeSet<_> = self
             .external_ids
             .keys()
@@ -101,12 +140,25 @@ impl DatabaseChange {
             }
         }
 
+        for name in &self.uplinks.remove_ports {
+            push_command(&mut arguments, &["--if-exists", "del-port", name]);
+        }
+        for name in &self.uplinks.remove_bridges {
+            push_command(&mut arguments, &["--if-exists", "del-br", name]);
+        }
+
+        let creator = format!("external_ids:{CREATOR_KEY}={CREATOR}");
         for (name, datapath_type) in &self.bridges {
             push_command(&mut arguments, &["--may-exist", "add-br", name]);
+            push_command(&mut arguments, &["set", "Bridge", name, &creator]);
             if let Some(kind) = datapath_type {
                 let assignment = format!("datapath_type={}", quote(kind));
                 push_command(&mut arguments, &["set", "Bridge", name, &assignment]);
             }
+        }
+        // Without `--may-exist`, so that a port that another client has just added stays theirs.
+        for (name, bridge) in &self.uplinks.add_ports {
+            push_command(&mut arguments, &["add-port", bridge, name, &creator]);
         }
 
         arguments
@@ -161,6 +213,11 @@ mod tests {
             .into(),
             other_config: [set("hw-offload", "true"), ("max-idle".into(), None)].into(),
             bridges: [set("br-ex", "netdev")].into(),
+            uplinks: UplinkChange {
+                add_ports: [("eth1".to_owned(), "br-ex".to_owned())].into(),
+                remove_ports: ["eth1".to_owned()].into(),
+                remove_bridges: ["br-old".to_owned()].into(),
+            },
         };
         assert_eq!(
             change
@@ -177,13 +234,18 @@ mod tests {
                 r#"set Open_vSwitch . external_ids:system-id="x""#,
                 r#"set Open_vSwitch . other_config:hw-offload="true""#,
                 "remove Open_vSwitch . other_config max-idle",
+                "--if-exists del-port eth1",
+                "--if-exists del-br br-old",
                 "--may-exist add-br br-ex",
+                "set Bridge br-ex external_ids:created-by=ovn-chassis",
                 r#"set Bridge br-ex datapath_type="netdev""#,
+                "add-port br-ex eth1 external_ids:created-by=ovn-chassis",
             ]
         );
 
         let names = "hostname, hw-offload, max-idle, ovn-bridge-mappings, ovn-cms-options, \
-                             system-id, bridge br-ex";
+            system-id, bridge br-ex, removal of port eth1, removal of bridge br-old, \
+            port eth1 on br-ex";
         assert_eq!(change.to_string(), names);
 
         let only_preconditions = DatabaseChange {

@@ -19,3 +19,4 @@ mod settings;
 mod shared_host;
 mod tunnels;
 mod two_agents;
+mod uplinks;

@@ -49,9 +49,7 @@ const SKIPPED_PREFIXES: [&str; 5] = [
 ];
 
 /// Replacements that adapt a command to the test environment.
-const REPLACEMENTS: [(&str, &str); 4] = [
-    // Needs a kubelet, so only check that the page has found the pod.
-    ("kubectl exec ", "test -n \"$pod\" # "),
+const REPLACEMENTS: [(&str, &str); 3] = [
     // The API server already has our objects, as after an installation with kustomize.
     (
         "--create-namespace",

@@ -193,6 +193,11 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "spec.bridgeMappings",
         ),
         (
+            "the same chassis MACs on all nodes",
+            external_id("ovn-chassis-mac-mappings"),
+            "set spec.generateChassisMACs",
+        ),
+        (
             "reserved key system-id",
             external_id("system-id"),
             "are managed automatically",

@@ -1,21 +1,23 @@
 //! Plans the settings of the local database and computes the `Applied` condition.
 
-use super::change::{find_overrides, find_wrong_datapaths, plan_change};
+use super::change::{find_overrides, find_wrong_datapaths, plan_bridges, plan_change};
 use super::desired::{
-    DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, without_equivalent_remote,
+    DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, has_chassis_settings,
+    without_equivalent_remote,
 };
 use super::health::database_unreachable;
 use super::hostname;
 use super::inputs::Inputs;
 use super::record::{Record, find_differences};
 use super::setting::Setting;
+use super::uplinks::plan_uplinks;
 use super::verdict::Verdict;
 use crate::agent::database::LocalDatabase;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::conditions::node;
 use crate::model::lists::format_count;
 use crate::model::names::OVERWRITE_ANNOTATION;
-use crate::ovs::vsctl::DatabaseChange;
+use crate::ovs::vsctl::{DatabaseChange, UplinkChange};
 
 pub(super) struct SettingsPlan {
     pub change: DatabaseChange,
@@ -71,7 +73,14 @@ pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
     let mut desired = match desired {
         Ok(desired) => desired,
         Err(error) => {
-            return SettingsPlan::invalid(format!("{error}; the node keeps its settings"));
+            let mut plan = SettingsPlan::invalid(format!("{error}; the node keeps its settings"));
+            let may_write =
+                is_managed || spec.overwrite_settings || !has_chassis_settings(database);
+            if matches!(error, InvalidSetting::NoAddressInCidrs { .. }) && may_write && !is_leaving
+            {
+                plan.change = plan_tunnel_bridges(inputs, database);
+            }
+            return plan;
         }
     };
 
@@ -101,7 +110,7 @@ pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
     }
     desired.extend(extra.desired);
 
-    let change = plan_change(&desired, spec, database);
+    let mut change = plan_change(&desired, spec, database);
     let applied = if change.is_empty() {
         check_applied(inputs, database, &desired, &record, &extra.conflicts)
     } else if let Some(error) = &inputs.write_error {
@@ -109,10 +118,27 @@ pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
     } else {
         Verdict::new(false, "Applying", format!("writing {change}"))
     };
+    // `Applied` does not cover the uplinks, so that they cannot block a drain.
+    change.uplinks = plan_uplinks(inputs, database);
     SettingsPlan {
         change,
         record: Some(record),
         applied,
+    }
+}
+
+/// Plans the bridges and uplinks of a node that has no tunnel address yet, because the host may be
+/// waiting to put that address on one of them. Removes nothing, as the old mappings still apply.
+fn plan_tunnel_bridges(inputs: &Inputs, database: &LocalDatabase) -> DatabaseChange {
+    let mut uplinks = plan_uplinks(inputs, database);
+    uplinks.remove_bridges.clear();
+    if !uplinks.remove_ports.is_empty() {
+        uplinks = UplinkChange::default();
+    }
+    DatabaseChange {
+        bridges: plan_bridges(&inputs.object.spec, database),
+        uplinks,
+        ..DatabaseChange::default()
     }
 }
 

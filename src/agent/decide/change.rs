@@ -1,5 +1,7 @@
 //! Plans the smallest database change, and finds per-chassis keys that override our settings.
 
+use std::collections::BTreeMap;
+
 use super::desired::{DesiredSettings, desired_bridges};
 use super::setting::{CMS_OPTIONS, Setting};
 use crate::agent::database::LocalDatabase;
@@ -42,16 +44,22 @@ pub fn plan_change(
         }
     }
 
+    change.bridges = plan_bridges(spec, database);
+    change
+}
+
+/// Returns the missing bridges, as in [`DatabaseChange::bridges`].
+pub fn plan_bridges(
+    spec: &OVNChassisNodeSpec,
+    database: &LocalDatabase,
+) -> BTreeMap<String, Option<String>> {
     let datapath_type =
         (spec.datapath_type != DatapathType::System).then(|| spec.datapath_type.to_string());
-    for name in desired_bridges(spec) {
-        if !database.bridges.contains_key(name) {
-            change
-                .bridges
-                .insert(name.to_owned(), datapath_type.clone());
-        }
-    }
-    change
+    desired_bridges(spec)
+        .into_iter()
+        .filter(|name| !database.bridges.contains_key(*name))
+        .map(|name| (name.to_owned(), datapath_type.clone()))
+        .collect()
 }
 
 /// Finds keys of the form `<key>-<system-id>` that differ from the desired settings.
@@ -161,7 +169,7 @@ mod tests {
                 ..Default::default()
             }
         );
-        // Removing the last mapping removes the key but keeps the bridge.
+        // Removing the last mapping removes the key.
         spec.bridge_mappings.clear();
         let external_ids = [("ovn-bridge-mappings".into(), None)].into();
         assert_eq!(

@@ -7,6 +7,7 @@ use super::certificate::CertificateStatus;
 use super::checks::Problems;
 use super::health::HealthHistory;
 use super::record::Record;
+use super::uplinks::UplinkInputs;
 use crate::agent::database::LocalDatabase;
 use crate::agent::links::Links;
 use crate::agent::probe::Probes;
@@ -42,6 +43,7 @@ pub struct Inputs {
     pub record: Option<Record>,
     pub probes: Probes,
     pub problems: Problems,
+    pub uplinks: UplinkInputs,
     /// `None` unless the node has its own certificate.
     pub certificate: Option<CertificateStatus>,
     /// The phase of the `ovs-vswitchd` restart in progress.

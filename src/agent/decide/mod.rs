@@ -11,6 +11,7 @@ pub mod hostname;
 mod inputs;
 pub mod record;
 pub mod setting;
+pub mod uplinks;
 mod verdict;
 mod versions;
 pub mod warm_restart;
@@ -139,8 +140,9 @@ fn is_repair(inputs: &Inputs, change: &DatabaseChange, status: &OVNChassisNodeSt
     // If no other client touched the encap IP, it changes because the node's address did.
     let last_ip = last.observed.as_ref().map(|observed| &observed.encap_ip);
     let current_ip = status.observed.as_ref().map(|observed| &observed.encap_ip);
+    // Uplinks also change when devices do, so they do not count.
     change
-        .names()
+        .setting_names()
         .iter()
         .any(|name| name != "ovn-encap-ip" || last_ip != current_ip)
 }

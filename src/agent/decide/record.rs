@@ -11,6 +11,7 @@ use super::desired::{DesiredSettings, MANAGED_KEYS, has_chassis_settings};
 use super::hostname::InheritedHostname;
 use super::setting::{CMS_OPTIONS, Setting, extra_settings};
 use crate::agent::database::LocalDatabase;
+use crate::agent::ports::PortOrigin;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::lists::truncate_text;
 
@@ -84,7 +85,7 @@ impl Record {
     ) -> Self {
         let managing = previous.filter(|record| record.manages(database));
         let owned = find_owned_settings(managing, database, spec);
-        let foreign = find_foreign_items(database, &owned);
+        let mut foreign = find_foreign_items(database, &owned);
         let mut next = previous.cloned().unwrap_or_default();
 
         if spec.gateway || spec.role == Role::None {
@@ -113,6 +114,14 @@ impl Record {
             next.lost.remove(&setting.to_string());
         }
         next.owned = owned;
+
+        // The agent restores its own ports and bridges.
+        for (port, _) in database.ports_from(PortOrigin::Agent) {
+            foreign.remove(&format!("port {port}"));
+        }
+        for bridge in &database.created_bridges {
+            foreign.remove(&format!("bridge {bridge}"));
+        }
 
         let foreign = foreign.into_iter().take(MAX_FOREIGN_ITEMS).collect();
         if is_replaced || next.foreign != foreign {
@@ -244,7 +253,7 @@ fn find_owned_settings(
     owned
 }
 
-/// Describes the bridges, ports and settings that the agent could not restore by itself.
+/// Describes the bridges and ports, and the settings that the agent could not restore by itself.
 fn find_foreign_items(
     database: &LocalDatabase,
     owned: &BTreeSet<Setting>,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::database::LocalDatabase;
 use crate::api::OVNChassisNodeSpec;
+use crate::model::hash::sha256_hex;
 
 /// The only key that is shared with other clients, token by token.
 pub const CMS_OPTIONS: &str = "ovn-cms-options";
@@ -18,6 +19,8 @@ const ZONES_PREFIX: &str = "availability-zones=";
 /// The `other_config` key for `spec.ovs.revalidatorThreads`.
 const REVALIDATOR_THREADS: &str = "n-revalidator-threads";
 const DEFAULT_REVALIDATOR_THREADS: &str = "2";
+/// The `external_ids` key for `spec.generateChassisMACs`.
+const CHASSIS_MAC_MAPPINGS: &str = "ovn-chassis-mac-mappings";
 
 /// A key or token that the agent can manage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
@@ -127,6 +130,9 @@ pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
     for (key, value) in &spec.other_config {
         settings.insert(Setting::OtherConfig(key.clone()), value.clone());
     }
+    if let Some(mappings) = format_chassis_macs(spec) {
+        settings.insert(Setting::ExternalId(CHASSIS_MAC_MAPPINGS.into()), mappings);
+    }
 
     let threads = match spec.revalidator_threads {
         Some(count) => count.to_string(),
@@ -143,6 +149,35 @@ pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
         settings.insert(Setting::CmsOption(name), token.clone());
     }
     settings
+}
+
+/// Formats `ovn-chassis-mac-mappings` (see ovn-controller(8)), if the spec asks for it.
+fn format_chassis_macs(spec: &OVNChassisNodeSpec) -> Option<String> {
+    if !spec.generate_chassis_macs || spec.bridge_mappings.is_empty() {
+        return None;
+    }
+    let system_id = spec.system_id.as_ref()?;
+    let mappings: Vec<String> = spec
+        .bridge_mappings
+        .iter()
+        .map(|mapping| &mapping.physical_network)
+        .map(|network| format!("{network}:{}", derive_mac(system_id, network)))
+        .collect();
+    Some(mappings.join(","))
+}
+
+/// Derives a locally administered unicast address. It must be the same in every release, or an
+/// upgrade changes the addresses of all nodes.
+fn derive_mac(system_id: &str, network: &str) -> String {
+    let mut mac = "0e".to_owned();
+    let digits = sha256_hex(&format!("{network}:{system_id}"), 10);
+    for (position, digit) in digits.chars().enumerate() {
+        if position % 2 == 0 {
+            mac.push(':');
+        }
+        mac.push(digit);
+    }
+    mac
 }
 
 #[cfg(test)]

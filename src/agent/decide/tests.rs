@@ -76,27 +76,27 @@ impl Inputs {
         inputs
     }
 
-    fn applied() -> Self {
+    pub(super) fn applied() -> Self {
         Self::with_database(applied())
     }
 
-    fn spec_mut(&mut self) -> &mut OVNChassisNodeSpec {
+    pub(super) fn spec_mut(&mut self) -> &mut OVNChassisNodeSpec {
         &mut self.object.spec
     }
 
-    fn database_mut(&mut self) -> &mut LocalDatabase {
+    pub(super) fn database_mut(&mut self) -> &mut LocalDatabase {
         self.last_database.as_mut().unwrap()
     }
 
     /// Sets a key of `external_ids`, as another client would.
-    fn set(&mut self, key: &str, value: &str) {
+    pub(super) fn set(&mut self, key: &str, value: &str) {
         self.database_mut()
             .external_ids
             .insert(key.into(), value.into());
     }
 
     /// The names of the keys that would be written.
-    fn writes(&self) -> Vec<String> {
+    pub(super) fn writes(&self) -> Vec<String> {
         decide(self).change.names()
     }
 
@@ -113,7 +113,7 @@ impl Inputs {
 
     /// Asserts a condition's `Status/Reason` and a substring of its message.
     #[track_caller]
-    fn assert_condition(&self, type_: &str, state: &str, fragment: &str) {
+    pub(super) fn assert_condition(&self, type_: &str, state: &str, fragment: &str) {
         let conditions = decide(self).report.conditions;
         let found = conditions
             .iter()

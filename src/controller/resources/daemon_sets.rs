@@ -54,6 +54,8 @@ const VSWITCHD_CAPABILITIES: &[&str] = &[
 ];
 /// NET_ADMIN is for exchanging routes with the host, which OVN does since 25.03.
 const OVN_CONTROLLER_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN"];
+/// NET_ADMIN is for setting uplinks up.
+const AGENT_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN"];
 /// Access to files and Unix sockets regardless of their owner.
 const FILE_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 
@@ -372,7 +374,7 @@ impl PodBuilder<'_> {
     }
 
     fn agent(&self) -> Value {
-        let mut agent = self.host_container("agent", &[self.binary(), "agent"], FILE_CAPABILITIES);
+        let mut agent = self.host_container("agent", &[self.binary(), "agent"], AGENT_CAPABILITIES);
         agent["restartPolicy"] = json!("Always");
         agent["securityContext"]["readOnlyRootFilesystem"] = json!(true);
         // Unlike the daemons, the agent has a known footprint.

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use super::inputs::Inputs;
 use super::record::Record;
+use super::uplinks::find_problems;
 use super::verdict::Verdict;
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::{ConditionSpec, node};
@@ -155,6 +156,9 @@ pub fn assess(inputs: &Inputs, record: Option<&Record>) -> NodeHealth {
     } else {
         (not_observed(), not_observed())
     };
+    let uplinks = history
+        .networks
+        .add_problems(uplinks, find_problems(inputs));
     let bfd_sessions = inputs.links.as_ref().map(|links| &links.bfd_sessions);
 
     NodeHealth {

@@ -8,6 +8,7 @@ use super::uplink::{UplinkQuery, UplinkState};
 use crate::agent::database::{LocalDatabase, parse_bridge_mappings};
 use crate::agent::decide::inputs::Inputs;
 use crate::agent::decide::setting::Setting;
+use crate::agent::decide::uplinks::{UplinkProblem, UplinkProblemKind};
 use crate::agent::decide::verdict::Verdict;
 use crate::agent::links::Links;
 use crate::api::{OVNChassisNode, Role};
@@ -176,6 +177,32 @@ impl Networks {
                 has_localnet_port: network.has_localnet_port,
             })
             .collect()
+    }
+
+    /// Puts the problems with the declared uplinks in front of `verdict`. An interface that does
+    /// not exist counts only if the node needs its network.
+    pub(super) fn add_problems(&self, verdict: Verdict, problems: Vec<UplinkProblem>) -> Verdict {
+        let mut reason = None;
+        let mut messages = Vec::new();
+        for problem in problems {
+            let network = problem.network.and_then(|name| self.0.get(&name));
+            let is_needed = network.is_some_and(|network| network.is_needed);
+            reason.get_or_insert(match problem.kind {
+                UplinkProblemKind::InvalidAnnotation => "InvalidAnnotation",
+                UplinkProblemKind::Refused => "UplinkRefused",
+                UplinkProblemKind::NotFound if is_needed => UPLINK_MISSING,
+                UplinkProblemKind::NotFound => continue,
+            });
+            messages.push(problem.message);
+        }
+
+        let Some(reason) = reason else {
+            return verdict;
+        };
+        if !verdict.status {
+            messages.push(verdict.message);
+        }
+        Verdict::new(false, reason, messages.join("; "))
     }
 
     pub(super) fn verdict(&self) -> Verdict {

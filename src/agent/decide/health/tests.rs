@@ -8,6 +8,7 @@ use crate::agent::decide::{DatabaseError, decide};
 use crate::agent::host::Address;
 use crate::agent::host::tests::address;
 use crate::agent::links::{Bridge, Interface, InterfaceKind, Link, Links, Port};
+use crate::agent::ports::{BridgePort, PortOrigin};
 use crate::agent::probe::ProbeError;
 use crate::api::{BridgeMapping, OVNChassisNode, Role};
 use crate::model::conditions::set_condition;
@@ -184,7 +185,41 @@ fn judges_uplink(#[case] ports: Vec<Port>, #[case] prefix: &str, #[case] fragmen
 fn declared_interface_decides_alone() {
     let mut node = Node::gateway(vec![nic(Link::Up), veth(Link::NoCarrier)]);
     node.declare("veth0");
+    let port = BridgePort {
+        bridge: "br-ex".into(),
+        origin: PortOrigin::Foreign,
+        members: Vec::new(),
+        may_be_uplink: true,
+    };
+    let database = node.inputs.database_mut();
+    database.all_ports.insert("veth0".into(), port);
     node.assert_uplinks(MOMENT, "UplinkDown [ext]");
+}
+
+#[rstest]
+#[case::not_found(
+    Role::Gateway,
+    "ext=eth9",
+    "UplinkMissing []: uplink eth9 of ext does not"
+)]
+#[case::not_needed(Role::Chassis, "ext=eth9", "NoUplinksNeeded []")]
+#[case::refused(
+    Role::Chassis,
+    "ext=br-ex",
+    "UplinkRefused []: uplink br-ex of ext is refused"
+)]
+#[case::invalid(Role::Chassis, "ext", "InvalidAnnotation []")]
+fn bad_declaration_fails_no_network(
+    #[case] role: Role,
+    #[case] annotation: &str,
+    #[case] expected: &str,
+) {
+    let mut node = Node::gateway(vec![nic(Link::Up)]);
+    node.declare("eth1");
+    node.inputs.object.spec.role = role;
+    node.inputs.object.spec.uplink_overrides = Some(annotation.into());
+    node.inputs.uplinks.devices.insert("eth9".into(), None);
+    node.assert_uplinks(MOMENT, expected);
 }
 
 #[test]

@@ -1,0 +1,165 @@
+//! Declared uplinks, with real network devices. The agent shares the host's network namespace, so
+//! each test has its own device names and addresses.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::fixture::{Fixture, NODE};
+use test_support::daemon::run;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
+
+fn try_ip(command: &str) -> Result<String, String> {
+    let mut ip = Command::new("ip");
+    run(ip.args(command.split_whitespace()), DEFAULT_TIMEOUT)
+}
+
+#[track_caller]
+fn ip(command: &str) -> String {
+    try_ip(command).unwrap()
+}
+
+/// A network device that is deleted on drop.
+struct Device(&'static str);
+
+impl Device {
+    fn create(name: &'static str, command: &str) -> Self {
+        // A killed test may have left it behind.
+        drop(Self(name));
+        ip(command);
+        Self(name)
+    }
+
+    fn veth(name: &'static str) -> Self {
+        let command = format!("link add name {name} type veth peer name {name}-p");
+        let device = Self::create(name, &command);
+        ip(&format!("link set {name}-p up"));
+        device
+    }
+
+    fn is_up(&self) -> bool {
+        !ip(&format!("link show dev {} up", self.0))
+            .trim()
+            .is_empty()
+    }
+
+    #[track_caller]
+    fn wait_up(&self) {
+        poll_until(&format!("{} to be up", self.0), DEFAULT_TIMEOUT, || {
+            self.is_up().then_some(()).ok_or("down")
+        });
+    }
+}
+
+impl Drop for Device {
+    fn drop(&mut self) {
+        let _ = try_ip(&format!("link del {}", self.0));
+    }
+}
+
+fn declare(fixture: &Fixture, bridge: &str, interface: &str) {
+    let mapping = json!({"physicalNetwork": "ext", "bridge": bridge, "interface": interface});
+    fixture.patch_spec(json!({"bridgeMappings": [mapping]}));
+}
+
+#[track_caller]
+fn wait_ports(fixture: &Fixture, bridge: &str, expected: &str) {
+    poll_until(&format!("{expected} on {bridge}"), DEFAULT_TIMEOUT, || {
+        let node = fixture.world.node(NODE);
+        let ports = node.try_vsctl(&["list-ports", bridge])?;
+        (ports.trim() == expected).then_some(()).ok_or(ports)
+    });
+}
+
+#[test]
+fn uplink_follows_spec_and_device() {
+    let mut fixture = Fixture::applied("agent-uplink");
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    declare(&fixture, "br-typo", "oct-late");
+    fixture.wait_applied();
+    let late = Device::veth("oct-late");
+    wait_ports(&fixture, "br-typo", "oct-late");
+    late.wait_up();
+
+    declare(&fixture, "br-ex", "oct-late");
+    wait_ports(&fixture, "br-ex", "oct-late");
+    assert_eq!(fixture.vsctl("list-br").trim(), "br-ex");
+
+    // Not even a new agent overrules the administrator.
+    ip("link set oct-late down");
+    let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
+    agent.kill();
+    agent.respawn();
+    fixture.patch_spec(json!({"encapType": "vxlan"}));
+    fixture.wait_applied();
+    assert!(!late.is_up());
+
+    drop(late);
+    let recreated = Device::veth("oct-late");
+    recreated.wait_up();
+
+    let other = Device::veth("oct-other");
+    declare(&fixture, "br-ex", "oct-other");
+    wait_ports(&fixture, "br-ex", "oct-other");
+    other.wait_up();
+
+    fixture.world.node_mut(NODE).wipe_database();
+    wait_ports(&fixture, "br-ex", "oct-other");
+}
+
+#[test]
+fn refuses_devices_of_the_host() {
+    let _devices = ["oct-ok", "oct-addr", "oct-lower", "oct-bgp", "oct-slave"].map(Device::veth);
+    let _upper = Device::create(
+        "oct-vx",
+        "link add name oct-vx type vxlan id 3301 dev oct-lower dstport 4789",
+    );
+    let _bridge = Device::create("oct-br", "link add name oct-br type bridge");
+    ip("address add 198.18.35.1/24 dev oct-addr");
+    ip("address add 198.18.36.1/24 dev oct-vx");
+    ip("address add 169.254.35.1/24 dev oct-ok");
+    ip("link set oct-bgp up");
+    ip("route add 2001:db8:35::/64 via fe80::1 dev oct-bgp");
+    ip("link set oct-slave master oct-br");
+
+    let fixture = Fixture::applied("agent-refused");
+    declare(&fixture, "br-ex", "oct-ok");
+    wait_ports(&fixture, "br-ex", "oct-ok");
+
+    for (interface, cause) in [
+        ("oct-addr", "198.18.35.1 on oct-addr"),
+        ("oct-lower", "198.18.36.1 on oct-vx"),
+        ("oct-bgp", "routes through oct-bgp"),
+        ("oct-slave", "enslaved to oct-br"),
+    ] {
+        declare(&fixture, "br-ex", interface);
+        fixture.wait_applied();
+        let condition = fixture.wait_condition("UplinksReady", "False/UplinkRefused");
+        assert!(condition.contains(cause), "{condition}");
+        assert_eq!(fixture.vsctl("list-ports br-ex").trim(), "oct-ok");
+    }
+
+    ip("link set oct-slave nomaster");
+    wait_ports(&fixture, "br-ex", "oct-slave");
+}
+
+#[test]
+fn tunnel_address_on_provider_bridge() {
+    let _uplink = Device::veth("oct-encap");
+    let mut fixture = Fixture::new("agent-encap-bridge");
+    fixture.patch_spec(json!({"systemID": "id-a", "encapCIDRs": ["198.18.37.0/24"]}));
+    declare(&fixture, "oct-br-ex", "oct-encap");
+    fixture.world.start_agent(NODE);
+    wait_ports(&fixture, "oct-br-ex", "oct-encap");
+
+    // The device that the userspace datapath would create.
+    let _bridge = Device::create("oct-br-ex", "tuntap add oct-br-ex mode tap");
+    ip("address add 198.18.37.1/24 dev oct-br-ex");
+    fixture.wait_applied();
+    assert_eq!(fixture.external_ids()["ovn-encap-ip"], "198.18.37.1");
+
+    fixture.patch_spec(json!({"bridgeMappings": []}));
+    fixture.wait_applied();
+    assert_eq!(fixture.vsctl("list-ports oct-br-ex").trim(), "oct-encap");
+}
