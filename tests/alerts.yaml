@@ -178,3 +178,16 @@ tests:
       exp_annotations:
         summary: 'The controller has no leader. Nodes keep forwarding, but cannot join, leave or be updated'
         runbook: docs/troubleshooting.md#the-controller-has-no-leader
+- name: gateway ports without a standby
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_gateway_ports_without_standby{namespace="n", chassis="c"}', values: 0x10 2x5 0x10 2x20}
+  alert_rule_test:
+  - {alertname: OVNChassisGatewayWithoutStandby, eval_time: 16m}
+  - alertname: OVNChassisGatewayWithoutStandby
+    eval_time: 45m
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, chassis: c}
+      exp_annotations:
+        summary: 2 gateway ports of OVNChassis n/c have no healthy standby
+        runbook: docs/troubleshooting.md#a-gateway-port-has-no-standby

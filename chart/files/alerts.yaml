@@ -100,6 +100,13 @@ groups:
     annotations:
       summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} is suspended because its CRD was replaced
       runbook: docs/cobaltcore.md#if-the-crd-is-replaced
+  - alert: OVNChassisGatewayWithoutStandby
+    expr: max by (namespace, chassis) (ovn_chassis_gateway_ports_without_standby) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} gateway ports of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} have no healthy standby"
+      runbook: docs/troubleshooting.md#a-gateway-port-has-no-standby
   - alert: OVNChassisControllerDown
     expr: absent(ovn_chassis_controller_is_leader == 1)
     for: 10m

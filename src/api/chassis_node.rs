@@ -296,6 +296,11 @@ pub struct Handover {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub grants: Vec<String>,
+    /// The uplink and tunnel failures that the node had before the handover, such as `TunnelsReady`
+    /// or `UplinksReady/physnet1`. Any other such failure stops the rollout.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 66))]
+    pub prior_failures: Vec<String>,
 }
 
 /// The observed state of one chassis node.
@@ -423,7 +428,7 @@ pub struct DrainReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<String>,
     /// The gateway ports that the node currently hosts, grouped by successor. Lists at most 1,000
-    /// names in total. Updated at most twice a minute.
+    /// names in total. Updated at most every two seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateway_ports: Vec<GatewayPorts>,
     /// Time of the last phase change.
@@ -448,6 +453,9 @@ pub struct GatewayPorts {
     /// Unset if there is no successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+    /// If there is no successor because other gateways are unhealthy, their names and the causes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
     /// Number of ports.
     pub count: i32,
     /// Names of the ports.

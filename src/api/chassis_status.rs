@@ -15,8 +15,8 @@ use serde_with::skip_serializing_none;
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisStatus {
     /// The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-    /// `ControllerReady`, `MaintenanceReady`, and `Ready`, which summarizes them.
-    /// `VersionsCompatible` is a warning and does not affect `Ready`.
+    /// `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, and `Ready`, which
+    /// summarizes them. `VersionsCompatible` is a warning and does not affect `Ready`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -27,7 +27,7 @@ pub struct OVNChassisStatus {
     /// Number of nodes that should run the daemons.
     #[serde(default)]
     pub desired_number_scheduled: i32,
-    /// Number of nodes whose daemons are running and whose settings are applied.
+    /// Number of nodes that are healthy and whose settings are applied.
     #[serde(default)]
     pub number_ready: i32,
     /// Name of a Secret in the same namespace with a client certificate for the databases. Other

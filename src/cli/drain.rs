@@ -17,8 +17,8 @@ use super::view::NodeView;
 use crate::api::{GatewayPorts, NodePhase, Role};
 use crate::k8s::call::now;
 
-/// The controller reports a change of a gateway's ports within 30 seconds.
-const PORT_REPORT_DELAY: Duration = Duration::from_secs(35);
+/// The controller reports a change of a gateway's ports within a few seconds.
+const PORT_REPORT_DELAY: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Flags of `drain`.

@@ -171,7 +171,11 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
         if group.next.is_none() {
             let ports = format_port_count(group);
             let names = format_name_list(&group.ports);
-            lines.push(format!("{ports} that no other gateway can take: {names}"));
+            let mut line = format!("{ports} that no other gateway can take: {names}");
+            if let Some(faults) = &group.message {
+                line.push_str(&format!("; unhealthy gateways: {faults}"));
+            }
+            lines.push(line);
         }
     }
 

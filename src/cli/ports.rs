@@ -1,5 +1,7 @@
 //! `ovn-chassis ports`.
 
+use std::collections::BTreeSet;
+
 use anyhow::bail;
 use clap::Args;
 
@@ -22,6 +24,7 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
 
     let mut rows = Vec::new();
     let mut unlisted = 0;
+    let mut faults = BTreeSet::new();
     for node in cluster.list_chassis_nodes(&chassis, &[]).await? {
         let active = &node.spec.node_name;
         for group in &node.drain().gateway_ports {
@@ -30,6 +33,7 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
             for port in &group.ports {
                 if args.port.as_ref().is_none_or(|name| name == port) {
                     rows.push(vec![port.clone(), active.clone(), successor.to_owned()]);
+                    faults.extend(group.message.clone());
                 }
             }
         }
@@ -42,14 +46,17 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     {
         let note = unlisted_note.map_or_else(String::new, |note| format!("; {note}"));
         bail!(
-            "gateway port {port} not found on any node: it has no gateway, or was bound less than \
-             30s ago{note}"
+            "gateway port {port} not found on any node: it has no gateway, or was only just \
+             bound{note}"
         );
     }
 
     rows.sort();
     for line in format_table(&["PORT", "NODE", "SUCCESSOR"], &rows) {
         print_line(&line);
+    }
+    for fault in faults {
+        eprintln!("Warning: unhealthy gateways are not successors: {fault}");
     }
     if let Some(note) = unlisted_note {
         eprintln!("{note}");

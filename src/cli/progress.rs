@@ -5,6 +5,7 @@ use anyhow::{Result, bail};
 use super::output::CommandError;
 use super::view::NodeView;
 use crate::api::{DrainFailure, DrainReport, NodePhase, OVNChassisNode, Role};
+use crate::model::conditions::node::UPLINKS_READY;
 use crate::model::lists::format_count;
 use crate::model::reason::Reason;
 
@@ -118,8 +119,23 @@ fn ensure_reachable(goal: Goal, view: &NodeView, initial: &NodeView) -> Result<(
             "node/{name} stays parked while it is cordoned (spec.drain.onCordon). To unpark it, \
              run: kubectl uncordon {name}"
         ),
+        Goal::Unparked if is_parked_by_uplink(view) => bail!(
+            "node/{name}: {}. Its traffic returns without another unpark",
+            format_drain(&view.drain())
+        ),
         _ => Ok(()),
     }
+}
+
+/// Whether the node stays parked because an uplink is down. While its daemons are starting, as
+/// after a reboot, the uplink may still come up.
+fn is_parked_by_uplink(view: &NodeView) -> bool {
+    view.chassis_node.as_ref().is_some_and(|node| {
+        let failure = node.health_failures().next();
+        node.reason() == Some(Reason::UplinkFailed)
+            && !node.failed_networks().is_empty()
+            && failure.is_some_and(|condition| condition.type_ == UPLINKS_READY)
+    })
 }
 
 fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
@@ -153,10 +169,11 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
         }
         Goal::Parked => {
             // The controller reports the remaining ports shortly after the phase.
-            let reason = chassis_node.reason();
-            let ports_are_reported = drain.message.is_some()
-                && matches!(reason, Some(Reason::Parked | Reason::PortsNotMovable));
-            phase == NodePhase::Parked && ports_are_reported && spec.park
+            let is_final = match chassis_node.reason() {
+                Some(Reason::Parked) => drain.ports.is_empty(),
+                reason => reason == Some(Reason::PortsNotMovable),
+            };
+            phase == NodePhase::Parked && drain.message.is_some() && is_final && spec.park
         }
         Goal::Unparked => phase == NodePhase::Active && !spec.park,
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
@@ -80,6 +80,10 @@ pub struct SharedState {
     /// Why a node keeps a role although its label was removed, by node name. `None` until this
     /// leader has evaluated the disruption budget.
     pub held: Option<BTreeMap<String, Hold>>,
+    /// The hold-down time of each gateway that is parked because it lost an uplink, by node name.
+    pub hold_downs: BTreeMap<String, Duration>,
+    /// When the Southbound database became readable.
+    pub southbound_since: Option<Timestamp>,
     /// Why pods cannot start, by node name.
     pub pod_failures: BTreeMap<String, String>,
     /// Whether a database change may affect what the disruption budget allows.

@@ -222,7 +222,8 @@ impl DatabaseClients {
         northbound::commit_lowering(&self.northbound.client, lowering, timeout).await?;
         self.northbound
             .wait_for(INDEX_UPDATE_TIMEOUT, |index| {
-                index.is_lowered(&lowering.chassis)
+                let row = lowering.first_change();
+                row.is_none_or(|row| !index.is_unchanged(row))
             })
             .await;
         Ok(())

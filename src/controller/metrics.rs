@@ -37,6 +37,7 @@ pub struct ControllerMetrics {
     phase_start: Gauges,
     failed_drains: Gauges,
     gateway_ports: Gauges,
+    ports_without_standby: Gauges,
     handovers_in_progress: Gauge,
     recreated_registrations: Gauge,
     database_connected: Gauges,
@@ -98,6 +99,11 @@ impl ControllerMetrics {
                 "Gateway ports that a node hosts",
                 Gauges::default(),
             ),
+            ports_without_standby: metrics.add(
+                "gateway_ports_without_standby",
+                "Gateway ports that no healthy gateway could take over",
+                Gauges::default(),
+            ),
             handovers_in_progress: metrics.add(
                 "controller_handovers_in_progress",
                 "Nodes that hold a rollout slot",
@@ -133,6 +139,7 @@ impl ControllerMetrics {
         self.phase_start.clear();
         self.failed_drains.clear();
         self.gateway_ports.clear();
+        self.ports_without_standby.clear();
         self.database_connected.clear();
         self.certificate_expiry.clear();
         self.recreated_registrations.set(0);
@@ -181,7 +188,12 @@ impl ControllerMetrics {
         }
 
         let failed_drains = with_labels(&self.failed_drains, &[namespace, name]);
+        let without_standby = with_labels(&self.ports_without_standby, &[namespace, name]);
         for node in ctx.chassis_nodes_of(&key) {
+            let groups = node.drain().gateway_ports.iter();
+            for group in groups.filter(|group| group.next.is_none()) {
+                without_standby.inc_by(group.count.into());
+            }
             failed_drains.inc_by(node.drain().failure.is_some().into());
             self.record_node(&key.namespace, &node);
         }

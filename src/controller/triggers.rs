@@ -13,6 +13,7 @@ use super::{chassis, node};
 use crate::api::{CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, pruned_fields};
 use crate::k8s::cache::CachedResource;
 use crate::k8s::{Cache, IndexKey, ObjectKey, nodes, pods};
+use crate::model::ids::SystemId;
 use crate::model::names;
 
 /// The old and the new version of an object. One is `None` if it was created or deleted.
@@ -169,7 +170,34 @@ pub fn chassis_node_changed(
         ctx.forget_deleted();
     }
     ctx.node_reconciler.enqueue([ObjectKey::from_object(node)]);
+    if !matches!(versions, [Some(old), Some(new)] if is_equivalent_successor(old, new)) {
+        enqueue_peers(ctx, node);
+    }
     ctx.chassis_reconciler.enqueue([node.owner()]);
+}
+
+/// Whether two versions of a node agree in all fields that decide whether it can take over ports.
+fn is_equivalent_successor(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
+    let old_failures = old.health_failures().map(|c| (&c.type_, &c.message));
+    let new_failures = new.health_failures().map(|c| (&c.type_, &c.message));
+    old_failures.eq(new_failures)
+        && old.failed_networks() == new.failed_networks()
+        && old.phase() == new.phase()
+        && old.spec.role == new.spec.role
+        && old.spec.park == new.spec.park
+        && old.spec.handover.is_some() == new.spec.handover.is_some()
+}
+
+/// Enqueues the nodes that share a gateway port with `node`. A compute node has none.
+fn enqueue_peers(ctx: &Context, node: &OVNChassisNode) {
+    let (Some(databases), Some(id)) = (ctx.databases(&node.owner()), &node.spec.system_id) else {
+        return;
+    };
+    let id = SystemId::new(id);
+    let peers = databases.northbound.read(|index| index.peers_of(&id));
+    for peer in peers.unwrap_or_default() {
+        ctx.enqueue_nodes(IndexKey::SystemId(Some(peer.to_string())));
+    }
 }
 
 pub fn pod_changed(ctx: &Context, pod: &Pod, _: Versions<Pod>) {

@@ -11,6 +11,8 @@ pub mod chassis {
     pub const NODES_READY: &str = "NodesReady";
     pub const OVS_READY: &str = "OVSReady";
     pub const CONTROLLER_READY: &str = "ControllerReady";
+    pub const UPLINKS_READY: &str = super::node::UPLINKS_READY;
+    pub const TUNNELS_READY: &str = super::node::TUNNELS_READY;
     pub const MAINTENANCE_READY: &str = "MaintenanceReady";
     /// True if all of the conditions above are true.
     pub const READY: &str = "Ready";
@@ -37,6 +39,10 @@ pub mod node {
     /// Whether OVN supports this ovn-controller with the central's northd. Only a warning.
     pub const VERSIONS_COMPATIBLE: &str = "VersionsCompatible";
 
+    /// Reason of `UplinksReady` and `TunnelsReady`: ovs-vswitchd has never reported on them.
+    pub const NOT_OBSERVED: &str = "NotObserved";
+    /// Reason of `UplinksReady`: the node needs uplinks, and all of them are up.
+    pub const UPLINKS_UP: &str = "UplinksUp";
     /// Reason of `Applied`: the node has conflicting settings, which were left in place.
     pub const SETTINGS_DIFFER: &str = "SettingsDiffer";
     /// Reason of `OVSReady`: a restarted ovs-vswitchd is waiting for its flows to be restored.

@@ -19,6 +19,8 @@ pub enum Reason {
     SettingsChanged,
     /// The issuer has not signed the node's certificate yet.
     CertificateNotSigned,
+    /// The node does not announce itself as a gateway until its declared uplinks are up.
+    WaitingForUplinks,
     /// The node matches its spec.
     UpToDate,
     /// Gateway ports are moving to other chassis.
@@ -29,6 +31,8 @@ pub enum Reason {
     Parked,
     /// The gateway is parked, but no other chassis can take some of its ports.
     PortsNotMovable,
+    /// The gateway is parked because it lost an uplink, or is in the hold-down time after that.
+    UplinkFailed,
     /// The agent has yet to update `enable-chassis-as-gw`.
     GatewayFlag,
     /// The node's gateway rows are being removed from the Northbound database.
@@ -69,6 +73,8 @@ impl Reason {
             WaitingForAgent | DuplicateSystemID | InvalidSystemID | ForeignSystemID
             | TunnelAddressTaken | SettingsChanged | UpToDate | NorthboundConfirmed => IDLE,
             CertificateNotSigned
+            | WaitingForUplinks
+            | UplinkFailed
             | Parked
             | PortsNotMovable
             | LastGateway

@@ -46,9 +46,11 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// The files in `src/controller` that must be pure. So must every module named `decide`.
 const PURE_CONTROLLER_FILES: &[&str] = &[
     "chassis/budget.rs",
+    "chassis/hold_down.rs",
     "chassis/rollout.rs",
     "chassis/status.rs",
     "node/gateway_ports.rs",
+    "node/health.rs",
     "node/identity.rs",
     "node/jobs.rs",
     "node/messages.rs",

@@ -41,7 +41,7 @@ fn wait_for_output(child: Child) -> (i32, String) {
 
 /// Runs the command in the world's namespace, and checks its exit status and output.
 #[track_caller]
-fn assert_command(world: &World, args: &str, code: i32, expected: &[&str]) -> String {
+pub fn assert_command(world: &World, args: &str, code: i32, expected: &[&str]) -> String {
     assert_exit(spawn_in_namespace(world, args), code, expected)
 }
 

@@ -46,7 +46,7 @@ fn set_drain_spec(world: &World, drain: Value) {
 
 /// Waits until the node reports this phase and reason, and returns the message.
 #[track_caller]
-fn wait_for_reason(world: &World, node: &str, phase: &str, reason: &str) -> String {
+pub fn wait_for_reason(world: &World, node: &str, phase: &str, reason: &str) -> String {
     poll_until(
         &format!("{node} to be {phase} ({reason})"),
         DEFAULT_TIMEOUT,
@@ -76,7 +76,7 @@ fn wait_for_phase(world: &World, node: &str, phase: &str) {
 /// Waits until the OVNChassisNode reports these gateway ports, grouped by successor.
 #[track_caller]
 pub fn wait_for_ports(world: &World, node: &str, expected: Value) {
-    // They are written at most twice a minute.
+    // The failure of a pod is only noticed by the periodic refresh.
     poll_until(&format!("the ports of {node}"), DEFAULT_TIMEOUT * 3, || {
         let chassis_node = world.chassis_node(node).unwrap_or_default();
         let ports = &chassis_node["status"]["drain"]["gatewayPorts"];

@@ -26,6 +26,7 @@ mod drain_failures;
 mod drain_guide;
 mod drain_latency;
 mod existing_hosts;
+mod failover;
 mod foreign_daemon_set;
 mod gateways;
 mod harness;

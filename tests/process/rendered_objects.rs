@@ -65,6 +65,7 @@ fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode 
     object.spec = node::with_settings(chassis, spec);
     object.spec.handover = Some(Handover {
         grants: vec!["0c1d".to_owned()],
+        prior_failures: Vec::new(),
     });
     object
 }

@@ -8,22 +8,21 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
+use super::hold_down::{HoldDown, UNPARK_DELAY};
 use super::rollout::{self, Health, RollingNode};
 use super::versions;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
 use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
 use crate::controller::context::Context;
-use crate::controller::node::facts;
+use crate::controller::node::{facts, health};
 use crate::controller::resources::daemon_sets;
+use crate::k8s::events::{normal, reference, warning};
 use crate::k8s::pods::{self, PodView};
 use crate::k8s::{IndexKey, ObjectKey, call};
-use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
+use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY, TUNNELS_READY};
 use crate::model::names::OWNER_LABEL;
 use crate::model::reason::Reason;
 
-/// How long a parked gateway must be healthy before it is unparked. Unparking it earlier drops
-/// more packets.
-const UNPARK_DELAY: Duration = Duration::from_secs(15);
 /// The time between reconciles while a daemon that has taken over is not ready.
 const NOT_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -32,8 +31,8 @@ const NOT_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct HealthTimers {
     /// When each parked gateway became healthy, by node name.
     healthy_since: BTreeMap<String, Instant>,
-    /// When the Southbound database became readable.
-    southbound_since: Option<Timestamp>,
+    /// The recent uplink failures of each gateway, by node name.
+    hold_downs: BTreeMap<String, HoldDown>,
 }
 
 /// A node that has an OVNChassisNode in this OVNChassis.
@@ -42,6 +41,8 @@ pub struct Member {
     /// `None` if the Node was deleted.
     pub node: Option<Arc<Node>>,
     pub rolling: RollingNode,
+    /// The hold-down time of a gateway, from the loss of an uplink until the failback.
+    pub hold_down: Option<Duration>,
 }
 
 /// The nodes of an OVNChassis during one reconcile.
@@ -102,8 +103,11 @@ impl<'a> Membership<'a> {
             .ctx
             .databases(&self.key)
             .is_some_and(|databases| databases.southbound.is_synced());
-        timers.southbound_since = is_synced.then(|| timers.southbound_since.unwrap_or(now));
-        let healthy_since = std::mem::take(&mut timers.healthy_since);
+        let southbound_since = self.ctx.update_shared_state(&self.key, |shared| {
+            shared.southbound_since = is_synced.then(|| shared.southbound_since.unwrap_or(now));
+            shared.southbound_since
+        });
+        let previous = std::mem::take(timers);
 
         let mut pods_by_node = group_by_node(pods);
         let chassis_nodes = self.ctx.chassis_nodes_of(&self.key);
@@ -116,11 +120,11 @@ impl<'a> Membership<'a> {
             let mut rolling = RollingNode {
                 pods: pods_by_node.remove(name).unwrap_or_default(),
                 gateways_paused,
-                ..rolling_node(&chassis_node, timers.southbound_since, now)
+                ..rolling_node(&chassis_node, southbound_since, now)
             };
 
             if chassis_node.spec.park && rolling.is_settled() {
-                let since = healthy_since.get(name).copied();
+                let since = previous.healthy_since.get(name).copied();
                 let since = since.unwrap_or_else(Instant::now);
                 timers.healthy_since.insert(name.to_owned(), since);
                 match UNPARK_DELAY.checked_sub(since.elapsed()) {
@@ -135,12 +139,70 @@ impl<'a> Membership<'a> {
                 self.requeue_within(NOT_READY_POLL_INTERVAL);
             }
 
+            let hold_down = self.update_hold_down(&chassis_node, &previous, timers);
             self.check_tunnel_address(&chassis_node);
             self.members.push(Member {
                 node: self.ctx.node_of(&chassis_node),
                 chassis_node,
                 rolling,
+                hold_down,
             });
+        }
+        self.publish_hold_downs();
+    }
+
+    /// Records the state of a gateway's uplinks. Returns its hold-down time if it must stay parked.
+    fn update_hold_down(
+        &mut self,
+        node: &OVNChassisNode,
+        previous: &HealthTimers,
+        timers: &mut HealthTimers,
+    ) -> Option<Duration> {
+        if !self.chassis.parks_on_uplink_failure() || !node.spec.gateway {
+            return None;
+        }
+        let name = &node.spec.node_name;
+        let now = Instant::now();
+        let has_failed = health::must_fail_over(self.chassis, node);
+
+        let hold_down = HoldDown::update(previous.hold_downs.get(name).copied(), has_failed, now)?;
+        timers.hold_downs.insert(name.clone(), hold_down);
+        self.requeue_within(hold_down.remaining(now)?);
+        Some(hold_down.period())
+    }
+
+    /// Passes the hold-down times to the node reconciler, and reports failovers and failbacks.
+    fn publish_hold_downs(&self) {
+        let ctx = self.ctx;
+        let current = self
+            .members
+            .iter()
+            .filter_map(|member| Some((member.rolling.name.clone(), member.hold_down?)))
+            .collect();
+        let previous = ctx.update_shared_state(&self.key, |shared| {
+            std::mem::replace(&mut shared.hold_downs, current)
+        });
+
+        for member in &self.members {
+            let name = &member.rolling.name;
+            let node = &member.chassis_node;
+            if previous.get(name) == member.hold_down.as_ref() {
+                continue;
+            }
+            ctx.node_reconciler
+                .enqueue([ObjectKey::from_object(&**node)]);
+
+            let event = if member.hold_down.is_some() {
+                let cause = health::describe_uplinks(node);
+                let note = format!("parking node {name}, which has lost an uplink: {cause}");
+                warning("UplinkFailed", &note)
+            } else if node.spec.gateway && node.failed_networks().is_empty() {
+                let note = format!("the uplinks of node {name} are up, and its hold-down is over");
+                normal("UplinkRecovered", &note)
+            } else {
+                continue;
+            };
+            ctx.events.publish_later(reference(self.chassis), event);
         }
     }
 
@@ -269,6 +331,12 @@ fn rolling_node(
 ) -> RollingNode {
     let spec = &node.spec;
     let status = node.status.as_ref();
+    let failures = health::list_failures(node);
+    let has_blocking_failure = failures.iter().any(|failure| match &spec.handover {
+        Some(handover) => !handover.prior_failures.contains(failure),
+        None => failure == TUNNELS_READY,
+    });
+
     RollingNode {
         name: spec.node_name.clone(),
         phase: node.phase(),
@@ -277,6 +345,8 @@ fn rolling_node(
         may_unpark: !spec.park,
         ovs: Health::from_condition(node.condition(OVS_READY), southbound_since, now),
         controller: Health::from_condition(node.condition(CONTROLLER_READY), southbound_since, now),
+        has_failures: !failures.is_empty(),
+        has_blocking_failure,
         reported_by: status.and_then(|status| status.reported_by.clone()),
         granted: spec.handover.clone().unwrap_or_default().grants,
         ..RollingNode::default()

@@ -3,6 +3,7 @@
 
 pub mod acceptance;
 pub mod budget;
+mod hold_down;
 mod membership;
 pub mod output;
 pub mod pod_failures;

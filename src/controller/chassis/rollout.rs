@@ -17,7 +17,7 @@ use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 
 /// How long a daemon may be not ready before it counts as unhealthy. This is shorter than the
 /// minute that the agent waits for flows, so that a new ovn-controller can still help.
-const UNHEALTHY_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(15);
+pub const UNHEALTHY_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(15);
 /// Limit for the length of `spec.handover.grants`.
 const MAX_GRANTS: usize = 8;
 
@@ -91,6 +91,11 @@ pub struct RollingNode {
     pub ovs: Health,
     /// Ready if ovn-controller is connected.
     pub controller: Health,
+    /// An uplink or the tunnels have failed.
+    pub has_failures: bool,
+    /// One of these failures began during the handover. Outside a handover: the tunnels have
+    /// failed. Uplinks then have their own hold-down.
+    pub has_blocking_failure: bool,
     /// The UID of the pod whose agent reported the health. `None` for an agent outside a pod.
     pub reported_by: Option<String>,
     /// The current `spec.handover.grants`.
@@ -152,19 +157,24 @@ impl RollingNode {
         self.is_gateway && (in_progress || self.has_standby(COMPONENT_OVS))
     }
 
-    /// Whether the agent reports both daemons as ready.
+    /// Whether the agent reports no failure at all.
     pub fn is_healthy(&self) -> bool {
+        self.has_ready_daemons() && !self.has_failures
+    }
+
+    fn has_ready_daemons(&self) -> bool {
         self.ovs == Health::Ready && self.controller == Health::Ready
     }
 
-    /// Whether the node is healthy and runs one ready pod of each DaemonSet. Standbys are ignored
-    /// until the node holds a rollout slot.
+    /// Whether the node is as healthy as before its handover, and runs one ready pod of each
+    /// DaemonSet. Standbys are ignored until the node holds a rollout slot.
     pub fn is_settled(&self) -> bool {
         let pods_are_settled = self
             .pods
             .iter()
             .all(|pod| self.is_waiting_for_slot(pod) || self.has_taken_over(pod));
-        self.report_is_current() && self.is_healthy() && pods_are_settled
+        let has_recovered = self.has_ready_daemons() && !self.has_blocking_failure;
+        self.report_is_current() && has_recovered && pods_are_settled
     }
 
     fn has_slot(&self) -> bool {

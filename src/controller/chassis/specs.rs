@@ -16,7 +16,7 @@ use crate::api::{
     Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
 };
 use crate::controller::context::Context;
-use crate::controller::node::facts;
+use crate::controller::node::{facts, health};
 use crate::controller::resources::node::chassis_node;
 use crate::k8s::nodes::{is_annotated, system_uuid};
 use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
@@ -89,6 +89,10 @@ fn desired_spec(
     // A gateway's handover starts without grants, because its traffic must move first.
     let handover = decision.has_rollout_slot.then(|| Handover {
         grants: member.rolling.grants(southbound_available),
+        prior_failures: match &current.handover {
+            Some(handover) => handover.prior_failures.clone(),
+            None => health::list_failures(&member.chassis_node),
+        },
     });
 
     OVNChassisNodeSpec {
@@ -203,7 +207,8 @@ fn budget_node(
         rolling.phase != NodePhase::Parked && (spec.park || !rolling.phase.is_steady());
     let is_losing_gateway_role = spec.gateway && spec.role < Role::Gateway;
     let parking_requested = node.is_some_and(|node| facts::wants_parking(chassis, node));
-    let is_recovering = spec.role == Role::Gateway && !rolling.may_unpark;
+    let is_recovering =
+        spec.role == Role::Gateway && (!rolling.may_unpark || member.hold_down.is_some());
 
     budget::Node {
         id: facts::owned_system_id(membership.ctx, &member.chassis_node),

@@ -254,6 +254,8 @@ impl ChassisFacts {
             condition(chassis::NODES_READY, self.nodes_ready(errors)),
             condition(chassis::OVS_READY, ovs),
             condition(chassis::CONTROLLER_READY, controller),
+            self.health_condition(chassis::UPLINKS_READY),
+            self.health_condition(chassis::TUNNELS_READY),
             condition(chassis::MAINTENANCE_READY, maintenance),
         ];
         conditions.push(condition(chassis::READY, all_ready(&conditions)));
@@ -343,6 +345,26 @@ impl ChassisFacts {
         let details = format_name_list(&failures);
         let message = format!("not ready on {} of {total}: {details}", failures.len());
         Err((reason, message))
+    }
+
+    /// Aggregates a condition that only counts once a node has reported it as not true. A node that
+    /// does not report is covered by `OVSReady`.
+    fn health_condition(&self, type_: &'static str) -> ConditionSpec {
+        let mut failures = Vec::new();
+        for node in self.desired_nodes() {
+            if let Some(failure) = node.health_failures().find(|c| c.type_ == type_) {
+                let message = truncate_text(&failure.message, MAX_MESSAGE_BYTES);
+                failures.push(format!("{}: {message}", node.spec.node_name));
+            }
+        }
+        if failures.is_empty() {
+            return condition(type_, Ok(("NodesHealthy", String::new())));
+        }
+
+        let total = format_count(self.desired_nodes().count(), "node");
+        let details = format_name_list(&failures);
+        let message = format!("not ready on {} of {total}: {details}", failures.len());
+        condition(type_, Err(("NodesUnhealthy", message)))
     }
 
     /// Describes why a node's daemon is not ready, or returns `None` if it is.
@@ -456,10 +478,7 @@ fn maintenance_state(node: &OVNChassisNode) -> Option<Explanation> {
 
 fn describe_unready_handover(node: &OVNChassisNode) -> Option<String> {
     node.spec.handover.as_ref()?;
-    let condition = [node::OVS_READY, node::CONTROLLER_READY]
-        .into_iter()
-        .filter_map(|type_| node.condition(type_))
-        .find(|condition| condition.status != "True")?;
+    let condition = node.health_failures().next()?;
     let message = truncate_text(&condition.message, MAX_MESSAGE_BYTES);
     Some(format!("the new pods are not ready yet: {message}"))
 }

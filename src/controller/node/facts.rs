@@ -7,7 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use super::gateway_ports::{Availability, FailoverPlan, Peer, plan_failover};
+use super::gateway_ports::{Availability, FailoverPlan, Motive, Peer, plan_failover};
+use super::health::{self, Faults};
 use super::hostname;
 use super::identity::{self, Holder, IdentityError};
 use super::jobs::{self, Jobs};
@@ -17,6 +18,7 @@ use crate::controller::databases::DatabaseClients;
 use crate::k8s::nodes::{is_annotated, is_unschedulable, system_uuid};
 use crate::k8s::{IndexKey, ObjectKey, call, pods};
 use crate::model::ids::{NodeName, SystemId};
+use crate::model::lists::format_name_list;
 use crate::model::names::{JobKind, PARK_ANNOTATION};
 use crate::ovn::indexed::NotSynced;
 
@@ -240,18 +242,66 @@ fn availability(ctx: &Context, id: &SystemId, must_yield: bool) -> Availability 
     let phase = peer.phase();
     let is_losing_role = spec.gateway && spec.role < Role::Gateway;
     let is_changing = spec.park || spec.handover.is_some() || is_losing_role;
-    // A cordon may last for days, so ports do not wait for it to end.
-    let wants_parking = spec.handover.is_none() && gateway_wants_parking(ctx, &peer);
+    // A cordon or an uplink failure may last for days, so ports do not wait for it to end.
+    let has_lost_uplink = !failed_over_networks(ctx, &peer).is_empty();
+    let wants_parking =
+        spec.handover.is_none() && (gateway_wants_parking(ctx, &peer) || has_lost_uplink);
 
     match phase {
-        NodePhase::MovingTraffic | NodePhase::Parked if wants_parking => Availability::LastResort,
+        NodePhase::MovingTraffic | NodePhase::Parked if wants_parking && !is_losing_role => {
+            Availability::LastResort
+        }
         NodePhase::MovingTraffic if must_yield => Availability::LastResort,
         _ if is_changing || !phase.is_steady() => Availability::Busy,
         // If another client recreates its rows, they are removed again.
         NodePhase::Evacuated => Availability::LastResort,
-        _ if is_cordoned_or_parked(ctx, &peer) => Availability::LastResort,
+        _ if has_lost_uplink || is_cordoned_or_parked(ctx, &peer) => Availability::LastResort,
         _ => Availability::Available,
     }
+}
+
+/// Returns the physical networks whose ports a gateway must give up because it lost their uplinks.
+fn failed_over_networks(ctx: &Context, chassis_node: &OVNChassisNode) -> BTreeSet<String> {
+    match ctx.chassis.get(&chassis_node.owner()) {
+        Some(chassis) if health::must_fail_over(&chassis, chassis_node) => {
+            health::failed_networks(chassis_node)
+        }
+        _ => BTreeSet::new(),
+    }
+}
+
+/// Returns the faults of a chassis. One that this controller does not manage counts as healthy.
+fn read_faults(ctx: &Context, id: &SystemId) -> Faults {
+    let Some(peer) = ctx.chassis_nodes_with_id(id).into_iter().next() else {
+        return Faults::default();
+    };
+    let now = call::now();
+    let southbound_since = ctx.shared_state(&peer.owner()).southbound_since;
+    health::find_faults(&peer, southbound_since.unwrap_or(now), now)
+}
+
+/// Returns whether a plan depends on the physical network of each port. These take a query, which
+/// the common failover, between gateways with the same networks, should not wait for.
+fn needs_networks(
+    own: &BTreeSet<String>,
+    motive: &Motive,
+    peers: &BTreeMap<SystemId, Peer>,
+) -> bool {
+    let has_partial_loss = is_partial_loss(&motive.failed_networks, own);
+    peers
+        .values()
+        .any(|peer| match peer.effective_availability() {
+            Availability::Unhealthy | Availability::Down => false,
+            availability => {
+                !own.is_subset(&peer.networks)
+                    || is_partial_loss(&peer.faults.networks, &peer.networks)
+                    || (has_partial_loss && availability != Availability::Available)
+            }
+        })
+}
+
+fn is_partial_loss(failed: &BTreeSet<String>, mapped: &BTreeSet<String>) -> bool {
+    !failed.is_empty() && !mapped.is_subset(failed)
 }
 
 fn is_cordoned_or_parked(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
@@ -313,38 +363,40 @@ pub fn read_failover_plan(
                 Peer {
                     availability,
                     networks,
+                    faults: read_faults(ctx, id),
                 },
             );
         }
     }
 
-    // The physical networks of the ports only matter if a peer lacks one that this chassis has.
+    let own = ctx.chassis_nodes_with_id(chassis).into_iter().next();
+    let motive = Motive {
+        wants_parking,
+        failed_networks: own.map_or_else(BTreeSet::new, |own| failed_over_networks(ctx, &own)),
+    };
     let own_networks = read_networks(databases, chassis).unwrap_or_default();
-    let peer_lacks_network = peers.values().any(|peer| {
-        peer.availability != Availability::Down && !own_networks.is_subset(&peer.networks)
-    });
-    let networks = if peer_lacks_network {
+    let networks = if needs_networks(&own_networks, &motive, &peers) {
         databases.networks().ok_or(PlanError::NetworksPending)?
     } else {
         Arc::default()
     };
 
-    Ok(plan_failover(
-        &view,
-        &networks,
-        &bound,
-        &peers,
-        wants_parking,
-    ))
+    Ok(plan_failover(&view, &networks, &bound, &peers, &motive))
 }
 
-/// Returns the gateway ports that a chassis hosts, grouped by successor, or `None` while the
-/// databases cannot be read.
+/// The gateway ports that a chassis hosts.
+pub struct HostedPorts {
+    pub by_successor: Vec<GatewayPorts>,
+    /// Some have only a busy successor, which may turn out to be unhealthy without any event.
+    pub is_provisional: bool,
+}
+
+/// Returns the gateway ports that a chassis hosts, or `None` while the databases cannot be read.
 pub fn read_gateway_ports(
     ctx: &Context,
     databases: &DatabaseClients,
     id: &SystemId,
-) -> Option<Vec<GatewayPorts>> {
+) -> Option<HostedPorts> {
     let mut bound = databases.southbound.read(|index| index.ports_on(id))?;
     // Since OVN 25.03, a router port may have a second binding, named after its peer switch port.
     databases
@@ -358,6 +410,7 @@ pub fn read_gateway_ports(
         by_successor.entry(successor).or_default().push(port);
     }
 
+    let faults = Vec::from_iter(plan.faults.iter().cloned());
     let mut groups = Vec::new();
     let mut names_left = MAX_PORT_NAMES;
     for (successor, mut ports) in by_successor.into_iter().take(MAX_SUCCESSORS) {
@@ -366,9 +419,13 @@ pub fn read_gateway_ports(
         names_left -= ports.len();
         groups.push(GatewayPorts {
             next: successor.map(|id| display_name(ctx, id)),
+            message: (successor.is_none() && !faults.is_empty()).then(|| format_name_list(&faults)),
             count,
             ports,
         });
     }
-    Some(groups)
+    Some(HostedPorts {
+        by_successor: groups,
+        is_provisional: !plan.busy.is_empty(),
+    })
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::health::Faults;
 use crate::model::ids::SystemId;
 use crate::model::lists::{format_count, format_name_list};
 use crate::ovn::northbound::{
@@ -10,16 +11,21 @@ use crate::ovn::northbound::{
 };
 use crate::ovsdb::Uuid;
 
-/// Whether another chassis can take gateway ports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Whether another chassis can take gateway ports, in order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Availability {
     /// It can take ports now.
     Available,
     /// It gets a port only if no other chassis can take it: its node is cordoned, parked or already
     /// drained, or is itself waiting for this chassis.
     LastResort,
-    /// It is being drained or rolled out. Ports wait until that has finished.
+    /// It is being drained or rolled out, or is about to be unparked. Ports wait until that has
+    /// finished, unless they have lost their uplink.
     Busy,
+    /// It is restarting. All ports wait for it.
+    Recovering,
+    /// It cannot forward, but OVN may still choose it.
+    Unhealthy,
     /// It is not registered, or known to be down. OVN skips it.
     Down,
 }
@@ -27,9 +33,33 @@ pub enum Availability {
 /// Another gateway chassis that is a candidate for some of the ports.
 #[derive(Clone, Debug)]
 pub struct Peer {
+    /// Its availability if it is healthy.
     pub availability: Availability,
     /// The physical networks for which it has a bridge mapping.
     pub networks: BTreeSet<String>,
+    pub faults: Faults,
+}
+
+impl Peer {
+    /// Its availability, given its health.
+    pub fn effective_availability(&self) -> Availability {
+        if self.faults.node.is_some() {
+            self.availability.max(Availability::Unhealthy)
+        } else if self.faults.is_recovering {
+            self.availability.max(Availability::Recovering)
+        } else {
+            self.availability
+        }
+    }
+}
+
+/// Why the ports of a chassis move.
+#[derive(Clone, Debug, Default)]
+pub struct Motive {
+    /// The node is parked for an unknown time: on request, or because it lost an uplink.
+    pub wants_parking: bool,
+    /// The physical networks that it cannot reach. Their ports go to any chassis that can.
+    pub failed_networks: BTreeSet<String>,
 }
 
 /// What happens to the gateway ports of a chassis when it stops hosting them.
@@ -40,6 +70,10 @@ pub struct FailoverPlan {
     /// Ports that no other chassis can take, keyed by the cause as it appears in messages, such as
     /// `without any gateway`.
     pub stranded: BTreeMap<String, Vec<String>>,
+    /// The unhealthy gateways that could otherwise take stranded ports, as `NODE: CAUSE`.
+    pub faults: BTreeSet<String>,
+    /// The chassis has lost an uplink, so its priority must be lowered without delay.
+    pub is_urgent: bool,
     /// The chassis that can take each port, in order of preference.
     pub successors: BTreeMap<String, Vec<SystemId>>,
     /// The busy chassis that ports in `bound` wait for, because no other chassis can take them.
@@ -90,23 +124,28 @@ impl FailoverPlan {
 /// - `networks`: the physical network that each port is connected to.
 /// - `bound`: the ports that are bound to the chassis, or have left it and are bound nowhere.
 /// - `peers`: the other candidates that are registered in the Southbound database.
-/// - `wants_parking`: whether the user has cordoned or parked the node.
 pub fn plan_failover(
     northbound: &GatewayView,
     networks: &PhysicalNetworks,
     bound: &BTreeSet<String>,
     peers: &BTreeMap<SystemId, Peer>,
-    wants_parking: bool,
+    motive: &Motive,
 ) -> FailoverPlan {
     let mut planner = Planner {
         chassis: &northbound.chassis,
         bound,
         peers,
-        wants_parking,
+        wants_parking: motive.wants_parking,
         missing_networks: find_missing_networks(northbound, networks, peers),
-        without_available_peer: BTreeSet::new(),
+        failed_rows: BTreeSet::new(),
+        urgent_rows: BTreeSet::new(),
+        best_availability: BTreeMap::new(),
         plan: FailoverPlan::default(),
     };
+    planner.plan.is_urgent = !motive.failed_networks.is_empty();
+    for port in &northbound.ports {
+        planner.add_uplink_failures(port, networks.get(port), &motive.failed_networks);
+    }
     for port in &northbound.ports {
         planner.add_port(port);
     }
@@ -143,6 +182,12 @@ fn find_missing_networks<'a>(
     missing
 }
 
+/// Returns whether a port is cut off by the `failed` networks. If its network is unknown, as that
+/// of a new router may be, any failure counts.
+fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
+    network.map_or(!failed.is_empty(), |network| failed.contains(network))
+}
+
 /// The working state of [`plan_failover`].
 struct Planner<'a> {
     chassis: &'a SystemId,
@@ -151,29 +196,46 @@ struct Planner<'a> {
     wants_parking: bool,
     /// See [`find_missing_networks`].
     missing_networks: BTreeMap<Uuid, &'a String>,
-    /// The ports whose successors are all busy or a last resort.
-    without_available_peer: BTreeSet<Uuid>,
+    /// The rows of the candidates that have lost the uplink for one of the row's ports.
+    failed_rows: BTreeSet<Uuid>,
+    /// The rows of all candidates for the ports whose uplink this chassis has lost.
+    urgent_rows: BTreeSet<Uuid>,
+    /// The availability of the best successor of each port.
+    best_availability: BTreeMap<Uuid, Availability>,
     plan: FailoverPlan,
 }
 
 impl Planner<'_> {
+    fn add_uplink_failures(
+        &mut self,
+        port: &GatewayPort,
+        network: Option<&String>,
+        own_failures: &BTreeSet<String>,
+    ) {
+        for candidate in port.others(self.chassis) {
+            let peer = self.peers.get(&candidate.chassis);
+            if peer.is_some_and(|peer| is_cut_off(network, &peer.faults.networks)) {
+                self.failed_rows.insert(candidate.row);
+            }
+            if is_cut_off(network, own_failures) {
+                self.urgent_rows.insert(candidate.row);
+            }
+        }
+    }
+
     fn add_port(&mut self, port: &GatewayPort) {
         let candidates = port.successors(self.chassis);
         let mut successors = candidates.clone();
         successors.retain(|candidate| self.can_take(candidate));
-        if successors.is_empty() {
+        successors.sort_by_key(|candidate| self.availability(candidate));
+        let Some(best) = successors.first().map(|first| self.availability(first)) else {
             self.add_stranded_port(port, &candidates);
             return;
-        }
-        successors
-            .sort_by_key(|candidate| self.availability(candidate) == Availability::LastResort);
+        };
+        self.best_availability.insert(port.uuid, best);
 
-        let mut preferred = self.with_availability(&successors, Availability::Available);
-        let has_available_peer = !preferred.is_empty();
-        if !has_available_peer {
-            preferred = self.with_availability(&successors, Availability::LastResort);
-            self.without_available_peer.insert(port.uuid);
-        }
+        let mut preferred = successors.clone();
+        preferred.retain(|candidate| self.may_take_now(port, candidate) == Some(true));
 
         // Among equal priorities, OVN may choose either chassis.
         let mut effective = port.effective().into_iter();
@@ -188,7 +250,7 @@ impl Planner<'_> {
             self.plan.bound.push(port.name.clone());
             if preferred.is_empty() {
                 self.plan.busy.extend(system_ids(&successors));
-            } else if !has_available_peer {
+            } else if best != Availability::Available {
                 self.plan.last_resort.extend(system_ids(&preferred));
             }
         }
@@ -212,11 +274,24 @@ impl Planner<'_> {
             .iter()
             .find(|candidate| self.availability(candidate) != Availability::Down)
             .and_then(|candidate| self.missing_networks.get(&candidate.row));
+        let faults: Vec<_> = candidates
+            .iter()
+            .filter_map(|candidate| self.fault(candidate).cloned())
+            .collect();
+        let is_parked = candidates
+            .iter()
+            .any(|candidate| self.availability(candidate) == Availability::LastResort);
+
         let cause = match missing_network {
+            _ if !faults.is_empty() => {
+                format!("without a healthy gateway ({})", format_name_list(&faults))
+            }
             Some(network) => format!("without a gateway that reaches physical network {network}"),
             None if candidates.is_empty() => "without any gateway".to_owned(),
+            None if is_parked => "without a gateway that is not cordoned or parked".to_owned(),
             None => "without a gateway that is registered".to_owned(),
         };
+        self.plan.faults.extend(faults);
         self.plan
             .stranded
             .entry(cause)
@@ -226,41 +301,46 @@ impl Planner<'_> {
 
     fn availability(&self, candidate: &Candidate) -> Availability {
         match self.peers.get(&candidate.chassis) {
-            Some(peer) => peer.availability,
+            Some(peer) => peer.effective_availability(),
             None => Availability::Down,
         }
     }
 
-    fn with_availability<'c>(
-        &self,
-        candidates: &[&'c Candidate],
-        availability: Availability,
-    ) -> Vec<&'c Candidate> {
-        let mut matching = candidates.to_vec();
-        matching.retain(|candidate| self.availability(candidate) == availability);
-        matching
+    /// Returns the failure that keeps a candidate from taking its port, if any.
+    fn fault(&self, candidate: &Candidate) -> Option<&String> {
+        let faults = &self.peers.get(&candidate.chassis)?.faults;
+        let has_lost_uplink = self.failed_rows.contains(&candidate.row);
+        let uplinks = faults.uplinks.as_ref().filter(|_| has_lost_uplink);
+        faults.node.as_ref().or(uplinks)
     }
 
     /// Returns whether a candidate can take its port, now or once it is no longer busy.
     fn can_take(&self, candidate: &Candidate) -> bool {
+        let row = &candidate.row;
         match self.availability(candidate) {
-            Availability::Down => false,
-            // Two cordoned chassis would pass a port back and forth forever.
-            Availability::LastResort if self.wants_parking => false,
-            _ => !self.missing_networks.contains_key(&candidate.row),
+            Availability::Unhealthy | Availability::Down => false,
+            // Two parked chassis would pass a port back and forth forever. A port that has lost its
+            // uplink does not come back.
+            Availability::LastResort if self.wants_parking && !self.urgent_rows.contains(row) => {
+                false
+            }
+            _ => !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row),
         }
     }
 
     /// Returns whether a candidate may take a port now, or `None` if OVN skips it anyway.
     fn may_take_now(&self, port: &GatewayPort, candidate: &Candidate) -> Option<bool> {
-        match self.availability(candidate) {
-            Availability::Down => None,
-            Availability::Available => Some(self.can_take(candidate)),
-            Availability::LastResort => {
-                Some(self.can_take(candidate) && self.without_available_peer.contains(&port.uuid))
-            }
-            Availability::Busy => Some(false),
-        }
+        let availability = self.availability(candidate);
+        let is_best = self.best_availability.get(&port.uuid) == Some(&availability);
+        let is_eligible = match availability {
+            // If only its agent is down, the last report may still be true.
+            Availability::Down if self.fault(candidate).is_none() => return None,
+            Availability::Available => true,
+            Availability::LastResort => is_best,
+            Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),
+            Availability::Recovering | Availability::Unhealthy | Availability::Down => false,
+        };
+        Some(is_eligible && self.can_take(candidate))
     }
 }
 

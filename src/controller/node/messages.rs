@@ -2,6 +2,7 @@
 
 use super::facts::AddressConflict;
 use super::gateway_ports::{FailoverPlan, format_waiting};
+use super::health;
 use super::observation::Observation;
 use super::phase::GatewayRows;
 use super::row_backoff::RowBackoff;
@@ -47,6 +48,7 @@ pub fn default_reason(phase: NodePhase, observed: &Observation) -> Reason {
         Pending => Reason::SettingsChanged,
         Active => Reason::UpToDate,
         MovingTraffic | Parked if observed.wants_parking => Reason::Parked,
+        MovingTraffic | Parked if observed.is_parked_for_uplink() => Reason::UplinkFailed,
         MovingTraffic if observed.facts.role != Role::Gateway => Reason::MovingTraffic,
         MovingTraffic | Parked => Reason::RollingGateway,
         ClearingFlag => Reason::GatewayFlag,
@@ -73,6 +75,9 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
             let pod_failure = observed.pod_failure.as_deref().unwrap_or_default();
             return Explanation::new(settings.reason, join(&[pod_failure, &settings.message]));
         }
+        MovingTraffic | Parked if reason == Reason::UplinkFailed => {
+            return explain_failover(observed, &last_error);
+        }
         MovingTraffic => {
             if let Some(plan) = &observed.failover {
                 return explain_move(reason, plan, &last_error);
@@ -83,14 +88,16 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
             );
             join(&[&unknown, &last_error])
         }
-        Parked if observed.wants_parking => return explain_parked_by_user(observed),
+        Parked if observed.wants_parking => return explain_parked_by_user(observed, &last_error),
         Parked if observed.facts.must_park && observed.chassis_node.spec.handover.is_some() => {
             "its pods are being replaced; the gateway priority is restored once it has settled"
                 .into()
         }
         Parked if observed.facts.must_park => {
             let message = "gateway traffic returns once the node has been healthy for a while";
-            return Explanation::new(Reason::Parked, message);
+            let failure = observed.chassis_node.health_failures().next();
+            let cause = failure.map(health::quote).unwrap_or_default();
+            return Explanation::new(Reason::Parked, join(&[message, &cause]));
         }
         Parked => join(&["restoring the gateway priority", &last_error]),
         ClearingFlag => "waiting for the node's agent to remove the gateway flag".into(),
@@ -131,11 +138,57 @@ fn explain_move(reason: Reason, plan: &FailoverPlan, last_error: &str) -> Explan
         .with_ports(plan.bound.clone())
 }
 
-fn explain_parked_by_user(observed: &Observation) -> Explanation {
+/// Explains why a gateway is parked for an uplink, and which ports are still on it.
+fn explain_failover(observed: &Observation, last_error: &str) -> Explanation {
+    let summary = match observed.hold_down {
+        Some(period) if !observed.has_lost_uplink => format!(
+            "its uplinks have recovered; gateway traffic returns once they have been up for {}s",
+            period.as_secs()
+        ),
+        _ => format!(
+            "parked until its uplinks recover: {}",
+            health::describe_uplinks(&observed.chassis_node)
+        ),
+    };
+
+    let mut ports = Vec::new();
+    let mut details = Vec::from_iter(observed.database_error.clone());
+    if let Some(plan) = &observed.failover {
+        if !plan.bound.is_empty() {
+            let waiting = format_waiting(&plan.bound, &plan.busy);
+            details.push(format!("other chassis have yet to take over {waiting}"));
+        }
+        if !plan.stranded.is_empty() {
+            details.push(format!("it keeps {}", format_unmovable(plan)));
+        }
+        ports = [plan.bound.clone(), plan.stranded_names()].concat();
+    }
+
+    let message = join(&[&summary, &details.join("; "), last_error]);
+    Explanation::new(Reason::UplinkFailed, message).with_ports(ports)
+}
+
+/// Formats the ports that stay on a parked gateway, and the unhealthy gateways that cause this.
+fn format_unmovable(plan: &FailoverPlan) -> String {
+    let stranded = plan.stranded_names();
+    let ports = format!(
+        "{} that no other gateway can take: {}",
+        format_count(stranded.len(), "port"),
+        format_name_list(&stranded),
+    );
+    let faults = Vec::from_iter(plan.faults.iter().cloned());
+    join(&[&ports, &format_list("unhealthy gateways", &faults)])
+}
+
+fn explain_parked_by_user(observed: &Observation, last_error: &str) -> Explanation {
     let database_error = observed.database_error.as_deref().unwrap_or_default();
-    let stranded = match &observed.failover {
-        Some(plan) => plan.stranded_names(),
-        None if database_error.is_empty() => Vec::new(),
+    let plan = match &observed.failover {
+        // It has taken ports as a last resort, or a successor has appeared for those that it kept.
+        Some(plan) if !plan.bound.is_empty() => {
+            return explain_move(Reason::Parked, plan, last_error);
+        }
+        Some(plan) => plan,
+        None if database_error.is_empty() => &FailoverPlan::default(),
         None => {
             let message =
                 format!("cannot determine which gateway ports are still here: {database_error}");
@@ -145,15 +198,12 @@ fn explain_parked_by_user(observed: &Observation) -> Explanation {
 
     let summary =
         "its gateway traffic is on other chassis until it is uncordoned, or unparked, and healthy";
+    let stranded = plan.stranded_names();
     if stranded.is_empty() {
         return Explanation::new(Reason::Parked, summary).with_ports(stranded);
     }
 
-    let message = format!(
-        "{summary}, except for {} that no other gateway can take: {}",
-        format_count(stranded.len(), "port"),
-        format_name_list(&stranded),
-    );
+    let message = format!("{summary}, except for {}", format_unmovable(plan));
     Explanation::new(Reason::PortsNotMovable, message).with_ports(stranded)
 }
 
@@ -174,8 +224,18 @@ fn explain_settings(observed: &Observation) -> Explanation {
     }
 
     if observed.facts.is_applied {
+        let node = &observed.chassis_node;
+        let awaits_uplinks =
+            observed.facts.role == Role::Gateway && health::awaits_uplinks(node, &node.spec, true);
         match &observed.certificate_error {
             Some(error) => Explanation::new(Reason::CertificateNotSigned, error),
+            None if awaits_uplinks => {
+                let message = format!(
+                    "it becomes a gateway once its declared uplinks are up: {}",
+                    health::describe_uplinks(node)
+                );
+                Explanation::new(Reason::WaitingForUplinks, message)
+            }
             None => Explanation::new(Reason::UpToDate, ""),
         }
     } else if observed.chassis_node.observed().is_some() {

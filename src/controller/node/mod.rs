@@ -7,6 +7,7 @@
 pub mod certificates;
 pub mod facts;
 pub mod gateway_ports;
+pub mod health;
 pub mod hostname;
 pub mod identity;
 mod job_sync;
@@ -53,10 +54,10 @@ const NEW_LEADER_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// How long a transient phase must last before its message is written. Most end sooner, which saves
 /// the write.
 const STATUS_MESSAGE_DELAY: Duration = Duration::from_secs(1);
-/// How often `status.drain.gatewayPorts` is recomputed.
+/// How often `status.drain.gatewayPorts` is recomputed if nothing triggers a reconcile.
 const PORTS_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-/// How often that is retried while the databases cannot be read.
-const PORTS_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How often it is recomputed at most.
+const MIN_PORTS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How an iteration of [`reconcile`] ended.
 enum Outcome {
@@ -216,7 +217,11 @@ impl Iteration<'_> {
             delete_chassis_node(ctx, &self.observed.chassis_node).await?;
             return Ok(Outcome::Done(Action::await_change()));
         }
-        if self.observed.chassis_node.drain().failure.is_some() {
+        // A failed drain stops, but not a failover.
+        let is_failing_over = phase == NodePhase::MovingTraffic
+            && self.observed.has_lost_uplink
+            && self.observed.facts.should_lower;
+        if self.observed.chassis_node.drain().failure.is_some() && !is_failing_over {
             self.update_status(None).await?;
             return Ok(Outcome::Done(Action::await_change()));
         }
@@ -280,7 +285,15 @@ impl Iteration<'_> {
             }
         }
 
-        let spec = with_settings(&observed.chassis, spec);
+        let mut spec = with_settings(&observed.chassis, spec);
+        let is_first_announcement = spec.gateway && !observed.facts.is_gateway;
+        if is_first_announcement
+            && health::awaits_uplinks(chassis_node, &spec, observed.facts.is_applied)
+        {
+            spec.gateway = false;
+            spec = with_settings(&observed.chassis, spec);
+        }
+
         let Some(patch) = merge_patch(&chassis_node.spec, &spec) else {
             return Ok(false);
         };
@@ -458,12 +471,12 @@ impl Iteration<'_> {
         patch_drain_status(self.ctx, &self.observed.chassis_node, drain).await
     }
 
-    /// Recomputes `gatewayPorts` periodically. The successors depend on the health of other nodes,
-    /// which does not trigger a reconcile of this one.
+    /// Recomputes `gatewayPorts` at a limited rate. It is also recomputed periodically, because no
+    /// event signals that the pod of a successor has been unready for too long.
     fn refresh_gateway_ports(&mut self, drain: &mut DrainReport) {
         let observed = &mut self.observed;
         if let Some(refreshed_at) = self.state.ports_refreshed_at
-            && !observed.is_due_or_requeue(refreshed_at.elapsed(), PORTS_REFRESH_INTERVAL)
+            && !observed.is_due_or_requeue(refreshed_at.elapsed(), MIN_PORTS_INTERVAL)
         {
             return;
         }
@@ -472,11 +485,14 @@ impl Iteration<'_> {
             && let Some(id) = &observed.id
             && let Some(ports) = facts::read_gateway_ports(self.ctx, databases, id)
         {
-            drain.gateway_ports = ports;
+            if ports.is_provisional {
+                observed.requeue(MIN_PORTS_INTERVAL);
+            }
+            drain.gateway_ports = ports.by_successor;
             self.state.ports_refreshed_at = Some(Instant::now());
             observed.requeue(PORTS_REFRESH_INTERVAL);
         } else {
-            observed.requeue(PORTS_RETRY_INTERVAL);
+            observed.requeue(MIN_PORTS_INTERVAL);
         }
     }
 }

@@ -11,6 +11,7 @@ use kube::runtime::controller::Action;
 
 use super::facts::{self, ADDRESSES_UNKNOWN, AddressConflict};
 use super::gateway_ports::FailoverPlan;
+use super::health;
 use super::identity::IdentityError;
 use super::jobs::Jobs;
 use super::phase::{Facts, GatewayRows, PortStatus};
@@ -68,6 +69,10 @@ pub struct Observation {
     pub certificate_error: Option<String>,
     /// The user has cordoned or parked the gateway.
     pub wants_parking: bool,
+    /// The gateway must give up its ports because it has lost an uplink.
+    pub has_lost_uplink: bool,
+    /// The hold-down time, from the loss of an uplink until the failback.
+    pub hold_down: Option<Duration>,
     /// The node is waiting for the central or another gateway, so its timeout does not run.
     is_blocked: bool,
     /// The delay until the next reconcile, unless an event triggers one earlier.
@@ -128,6 +133,8 @@ impl Observation {
             address_conflict: facts::find_address_conflict(ctx, &chassis_node),
             certificate_error: None,
             wants_parking: facts::gateway_wants_parking(ctx, &chassis_node),
+            has_lost_uplink: health::must_fail_over(&chassis, &chassis_node),
+            hold_down: shared.hold_downs.get(node_name).copied(),
             is_blocked: shared.central.problem.is_some() || are_databases_unusable,
             requeue_after: None,
             now,
@@ -144,6 +151,11 @@ impl Observation {
 
         state.phase.set_blocked(observation.is_blocked);
         observation
+    }
+
+    /// Returns whether the node stays a gateway, and has lost an uplink or is in its hold-down.
+    pub fn is_parked_for_uplink(&self) -> bool {
+        self.facts.role == Role::Gateway && (self.has_lost_uplink || self.hold_down.is_some())
     }
 
     /// Requests another reconcile after `delay` at the latest.
@@ -232,7 +244,8 @@ impl Observation {
 
         let facts = &mut self.facts;
         facts.role = spec.role;
-        facts.must_park = spec.park;
+        // A failover does not wait for the chassis reconciler to write `spec.park`.
+        facts.must_park = spec.park || self.has_lost_uplink;
         facts.pods = self.pods.len();
         facts.is_gateway = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
@@ -252,7 +265,14 @@ impl Observation {
             return;
         };
         let spec = &self.chassis_node.spec;
-        match Tracking::for_node(self.phase, spec.role, spec.park, spec.handover.is_some()) {
+        let wants_parking = self.wants_parking || self.is_parked_for_uplink();
+        let only_for_handover = spec.handover.is_some() && !self.has_lost_uplink;
+        match Tracking::for_node(
+            self.phase,
+            spec.role,
+            self.facts.must_park,
+            only_for_handover,
+        ) {
             Tracking::Update => {}
             Tracking::Suspend => return port_move.suspend(),
             Tracking::Reset => return port_move.reset(),
@@ -270,19 +290,14 @@ impl Observation {
             }
         }
 
-        let mut plan = match facts::read_failover_plan(
-            ctx,
-            databases,
-            id,
-            port_move.ports(),
-            self.wants_parking,
-        ) {
-            Ok(plan) => plan,
-            Err(error) => {
-                self.database_error = Some(error.to_string());
-                return;
-            }
-        };
+        let mut plan =
+            match facts::read_failover_plan(ctx, databases, id, port_move.ports(), wants_parking) {
+                Ok(plan) => plan,
+                Err(error) => {
+                    self.database_error = Some(error.to_string());
+                    return;
+                }
+            };
 
         let stays_gateway = spec.role == Role::Gateway;
         if self.phase == NodePhase::MovingTraffic && !stays_gateway && self.holds_last_gateway() {
@@ -295,7 +310,7 @@ impl Observation {
             plan: &plan,
             stays_gateway,
             is_lowered: self.facts.is_lowered == Some(true),
-            wants_parking: self.wants_parking,
+            wants_parking,
         };
         let progress = port_move.update(input, Instant::now());
 

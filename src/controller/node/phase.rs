@@ -59,7 +59,7 @@ pub enum PortStatus {
 pub struct Facts {
     /// `spec.role`: the role that the labels request, as far as the disruption budget allows.
     pub role: Role,
-    /// `spec.park`: the gateway must not host traffic for now.
+    /// `spec.park`, or a lost uplink: the gateway must not host traffic for now.
     pub must_park: bool,
     /// The node is a gateway according to its spec or the OVNChassis status, or it leaves and was
     /// a gateway before this controller adopted it.
@@ -153,7 +153,7 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
         },
 
         Parked if !stays_gateway => Enter(MovingTraffic),
-        Parked if facts.must_park => Wait("the rollout or the cordon to end"),
+        Parked if facts.must_park => Wait("the reason for parking to end"),
         Parked => match facts.is_lowered {
             Some(false) => Enter(Active),
             Some(true) => Do(Work::RestorePriority),

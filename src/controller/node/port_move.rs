@@ -43,8 +43,8 @@ pub enum Tracking {
 }
 
 impl Tracking {
-    /// Selects the tracking for a node from its phase, `spec.role`, `spec.park` and whether
-    /// `spec.handover` is set.
+    /// Selects the tracking for a node from its phase, its role, whether it must be parked, and
+    /// whether that is only for a handover.
     pub fn for_node(phase: NodePhase, role: Role, must_park: bool, in_handover: bool) -> Self {
         use NodePhase::*;
 
@@ -80,7 +80,7 @@ pub struct Input<'a> {
     pub stays_gateway: bool,
     /// The gateway priority of the chassis is known to be lowered.
     pub is_lowered: bool,
-    /// The user has cordoned or parked the node.
+    /// See [`super::gateway_ports::Motive::wants_parking`].
     pub wants_parking: bool,
 }
 
@@ -170,14 +170,15 @@ impl PortMove {
 
         Progress {
             status,
-            should_lower: would_fail_back,
+            // Even a standby must not be OVN's next choice while it has no uplink.
+            should_lower: would_fail_back || input.plan.is_urgent,
             requeue_after: settles_in,
         }
     }
 }
 
 fn bound_progress(input: Input<'_>, elapsed: Duration) -> Progress {
-    let settles_in = if input.stays_gateway {
+    let settles_in = if input.stays_gateway && !input.plan.is_urgent {
         remaining(BOUND_SETTLE_PERIOD, elapsed)
     } else {
         None
@@ -190,7 +191,7 @@ fn bound_progress(input: Input<'_>, elapsed: Duration) -> Progress {
     }
 }
 
-/// Polling is needed because no event triggers this node when another chassis becomes available.
+/// Polling is needed because another chassis can also become available when a grace period ends.
 fn poll_interval(input: Input<'_>) -> Option<Duration> {
     let plan = input.plan;
     if !plan.bound.is_empty() && plan.lowering.is_none() {

@@ -218,8 +218,11 @@ pub fn waiting(
         && explanation.reason != Reason::JobFailed
     {
         let mut held = messages::explain_hold(hold);
-        // A held gateway takes part in rollouts like any other.
-        if explanation.reason == Reason::RollingGateway {
+        // A held gateway takes part in rollouts and failovers like any other.
+        if matches!(
+            explanation.reason,
+            Reason::RollingGateway | Reason::UplinkFailed
+        ) {
             held.message = join(&[&held.message, &explanation.message]);
         }
         explanation = held;

@@ -114,6 +114,7 @@ mod tests {
         let base = hash(json!({}), &new);
         let handover = Some(Handover {
             grants: vec!["uid".to_owned()],
+            ..Handover::default()
         });
         for same in [
             OVNChassisNodeSpec {

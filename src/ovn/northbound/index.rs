@@ -179,6 +179,20 @@ impl GatewayIndex {
             .collect()
     }
 
+    /// The other chassis that are candidates for the same ports as `chassis`.
+    pub fn peers_of(&self, chassis: &SystemId) -> BTreeSet<SystemId> {
+        let rows = linked(&self.rows_by_chassis, chassis);
+        let mut peers: BTreeSet<_> = rows.flat_map(|row| self.related_chassis(row)).collect();
+        peers.remove(chassis);
+        peers
+    }
+
+    /// Whether the row still exists and has the observed priority.
+    pub fn is_unchanged(&self, candidate: &Candidate) -> bool {
+        let row = self.rows.get(&candidate.row);
+        row.is_some_and(|row| row.candidate.priority == candidate.priority)
+    }
+
     /// The number of rows that name the chassis or were raised on its behalf.
     pub fn count(&self, chassis: &SystemId) -> usize {
         linked(&self.rows_by_chassis, chassis).count() + linked(&self.raised_for, chassis).count()
@@ -193,8 +207,14 @@ impl GatewayIndex {
     pub fn originals(&self, chassis: &SystemId) -> Originals {
         let mut originals = Originals::default();
         for row in self.linked_rows(&self.rows_by_chassis, chassis) {
-            if let Some(priority) = row.original {
-                originals.lowered.insert((row.candidate.table(), priority));
+            let Some(original) = row.original else {
+                continue;
+            };
+            let table = row.candidate.table();
+            originals.lowered.insert((table, original));
+            if row.candidate.is_raised_from_minimum() {
+                let entry = (table, original, row.candidate.priority);
+                originals.lowered_then_raised.insert(entry);
             }
         }
         for row in self.linked_rows(&self.raised_for, chassis) {
@@ -256,21 +276,24 @@ impl GatewayIndex {
 }
 
 fn parse_candidate(table: &str, uuid: Uuid, row: &Row) -> Result<CandidateRow, ValueError> {
+    let priority = row.integer("priority")?;
+    let original = row.map_entry("external_ids", ORIGINAL_PRIORITY_KEY)?;
+    let raised = row.map_entry("external_ids", RAISED_KEY)?;
+    let raised = raised.and_then(parse_raised);
+    let raised_for = row.map_entry("external_ids", RAISED_FOR_KEY)?;
+
     let candidate = Candidate {
-        priority: row.integer("priority")?,
+        priority,
         chassis: SystemId::new(row.text("chassis_name")?),
         row: uuid,
         in_group: table == "HA_Chassis",
+        raised_from: raised.and_then(|(from, to)| (to == priority).then_some(from)),
     };
-    let original = row.map_entry("external_ids", ORIGINAL_PRIORITY_KEY)?;
-    let raised = row.map_entry("external_ids", RAISED_KEY)?;
-    let raised_for = row.map_entry("external_ids", RAISED_FOR_KEY)?;
-
     Ok(CandidateRow {
         candidate,
         original: original.and_then(parse_original),
         raised_for: raised_for.map(SystemId::new),
-        raised: raised.and_then(parse_raised),
+        raised,
     })
 }
 

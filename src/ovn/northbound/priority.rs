@@ -93,7 +93,7 @@ pub fn plan_lowering(
         kept,
         others: successors.into_values().collect(),
     };
-    let has_changes = lowering.lowered().next().is_some() || lowering.raised().next().is_some();
+    let has_changes = lowering.first_change().is_some();
     (has_changes && !lowering.others.is_empty()).then_some(lowering)
 }
 
@@ -149,7 +149,39 @@ fn set_priority(row: &Candidate, priority: i64, markers: &[(&str, &str)]) -> Ope
     Operation::mutate(row.table(), row.as_condition(), mutations)
 }
 
+/// Sets a row to the minimum priority.
+fn lower(row: &Candidate) -> Operation {
+    let priority = row.priority.to_string();
+    let marker = [(ORIGINAL_PRIORITY_KEY, priority.as_str())];
+    if !row.is_raised_from_minimum() {
+        return set_priority(row, MIN_PRIORITY, &marker);
+    }
+
+    // This undoes the raise. If the row was lowered before that, `insert` keeps the original
+    // priority that was recorded then.
+    let mutations = vec![
+        remove_markers(&[RAISED_KEY, RAISED_FOR_KEY]),
+        Mutation::insert("external_ids", Datum::map(marker)),
+        Mutation::add("priority", MIN_PRIORITY - row.priority),
+    ];
+    Operation::mutate(row.table(), row.as_condition(), mutations)
+}
+
+impl Candidate {
+    /// Whether the row had the minimum priority until it was raised, as the rows of a parked
+    /// gateway have when it takes ports as a last resort.
+    pub(super) fn is_raised_from_minimum(&self) -> bool {
+        self.raised_from == Some(MIN_PRIORITY)
+    }
+}
+
 impl Lowering {
+    /// One of the rows that the transaction changes.
+    pub fn first_change(&self) -> Option<&Candidate> {
+        let raised = self.raised().map(|(row, _)| row);
+        self.lowered().chain(raised).next()
+    }
+
     /// The rows of the chassis whose priority is lowered.
     fn lowered(&self) -> impl Iterator<Item = &Candidate> {
         self.own
@@ -199,16 +231,9 @@ impl Lowering {
     pub fn operations(&self) -> Vec<Operation> {
         let mut plan = self.guards();
 
-        for row in self.lowered() {
-            let original = row.priority.to_string();
-            plan.push(set_priority(
-                row,
-                MIN_PRIORITY,
-                &[(ORIGINAL_PRIORITY_KEY, &original)],
-            ));
-        }
+        plan.extend(self.lowered().map(lower));
         for (row, target) in self.raised() {
-            let change = format!("{} to {target}", row.priority);
+            let change = format!("{} to {target}", row.raised_from.unwrap_or(row.priority));
             let markers = [
                 (RAISED_KEY, change.as_str()),
                 (RAISED_FOR_KEY, self.chassis.as_str()),
@@ -256,6 +281,9 @@ pub(super) fn parse_raised(text: &str) -> Option<(i64, i64)> {
 pub struct Originals {
     /// The table and original priority of the chassis' lowered rows.
     pub lowered: BTreeSet<(&'static str, i64)>,
+    /// The table, original priority and current priority of those among them that were raised
+    /// afterwards, on behalf of another chassis.
+    pub lowered_then_raised: BTreeSet<(&'static str, i64, i64)>,
     /// The table, original priority and new priority of the successors' raised rows.
     pub raised: BTreeSet<(&'static str, i64, i64)>,
 }
@@ -264,6 +292,20 @@ pub struct Originals {
 /// preserved. The markers are removed in either case.
 fn plan_restoration(chassis: &SystemId, originals: &Originals) -> Vec<Operation> {
     let mut plan = Vec::new();
+    // Such a row stays raised, but from its original priority, to which it returns later.
+    for (table, original, current) in &originals.lowered_then_raised {
+        let rows = vec![
+            names_chassis(chassis),
+            has_marker(ORIGINAL_PRIORITY_KEY, &original.to_string()),
+            has_marker(RAISED_KEY, &format!("{MIN_PRIORITY} to {current}")),
+            Condition::equals("priority", *current),
+        ];
+        let target = original.max(current);
+        let mut mutations = set_markers(&[(RAISED_KEY, &format!("{original} to {target}"))]);
+        mutations.push(Mutation::add("priority", target - current));
+        plan.push(Operation::mutate(table, rows, mutations));
+    }
+
     for (table, original) in &originals.lowered {
         let text = original.to_string();
         let rows = vec![
@@ -457,6 +499,7 @@ mod tests {
         let originals = Originals {
             lowered: [(table, 5), (table, 7)].into(),
             raised: [(table, 0, 1), (table, 1, 4)].into(),
+            ..Originals::default()
         };
         let plan = plan_restoration(&"gw1".into(), &originals);
         let updates: Vec<_> = plan

@@ -21,6 +21,8 @@ pub struct Candidate {
     pub row: Uuid,
     /// Whether the row is in `HA_Chassis`.
     pub in_group: bool,
+    /// The earlier priority, if the current one is the result of raising the row.
+    pub raised_from: Option<i64>,
 }
 
 impl Candidate {
@@ -158,6 +160,7 @@ pub(crate) mod tests {
                     chassis: chassis.into(),
                     row: Uuid::from_u128((first_row + offset) as u128),
                     in_group,
+                    raised_from: None,
                 });
             }
         }

@@ -18,15 +18,14 @@ use super::record::Record;
 use super::uplinks::find_problems;
 use super::verdict::Verdict;
 use crate::hook::warm_restart::Phase;
-use crate::model::conditions::{ConditionSpec, node};
+use crate::model::conditions::ConditionSpec;
+use crate::model::conditions::node::{self, NOT_OBSERVED};
 pub(super) use daemons::database_unreachable;
 use networks::Networks;
 use tunnels::Tunnels;
 
 /// How long a bond may take to find its LACP partner again after a restart of `ovs-vswitchd`.
 const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
-/// The reason of `UplinksReady` and `TunnelsReady` until `ovs-vswitchd` has run.
-const NOT_OBSERVED: &str = "NotObserved";
 
 /// The result of [`assess`].
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,14 +12,13 @@ use crate::agent::decide::uplinks::{UplinkProblem, UplinkProblemKind};
 use crate::agent::decide::verdict::Verdict;
 use crate::agent::links::Links;
 use crate::api::{OVNChassisNode, Role};
-use crate::model::conditions::node;
+use crate::model::conditions::node::{self, UPLINKS_UP};
 use crate::model::lists::format_name_list;
 
 /// A failure is reported immediately, and any other change once it has lasted this long. This
 /// limits the status updates that a flapping link causes.
 pub(super) const STABLE_PERIOD: Duration = Duration::from_secs(5);
 
-const UPLINKS_UP: &str = "UplinksUp";
 const UPLINK_DOWN: &str = "UplinkDown";
 const UPLINK_MISSING: &str = "UplinkMissing";
 

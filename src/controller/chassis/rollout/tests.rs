@@ -324,3 +324,25 @@ fn surges_for_an_unhealthy_node() {
     failing.pods.push(controller("c-fix", false, 2));
     assert_eq!(blocked_by(&failing), 0, "it has its standby");
 }
+
+#[rstest]
+#[case::new_failure(true, "a: o-new")]
+#[case::prior_failure(false, "b: b-new")]
+fn only_new_failures_stop_rollout(#[case] has_blocking_failure: bool, #[case] expected: &str) {
+    let updated = RollingNode {
+        has_failures: true,
+        has_blocking_failure,
+        ..node("a", vec![ovs("o-new", true, 2)], &["o-new"])
+    };
+    assert_grants_with_next(&updated, expected);
+}
+
+#[test]
+fn node_with_failures_goes_last() {
+    let failed = RollingNode {
+        has_failures: true,
+        ..with_ovs_standby("a")
+    };
+    assert_grants_with_next(&failed, "b: b-new");
+    assert_grants(&failed, "a: a-new");
+}

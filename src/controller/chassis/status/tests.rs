@@ -68,6 +68,8 @@ fn healthy_chassis_is_ready() {
         "NodesReady=NodesRendered",
         "OVSReady=DaemonSetReady",
         "ControllerReady=DaemonSetReady",
+        "UplinksReady=NodesHealthy",
+        "TunnelsReady=NodesHealthy",
         "MaintenanceReady=MaintenanceIdle",
         "Ready=AllReady",
     ];
@@ -93,6 +95,23 @@ fn reports_observed_problems() {
 
     let facts = ChassisFacts::default();
     assert_condition(&facts, &errors, "!NodesReady=NoMatchingNodes");
+}
+
+#[rstest]
+fn reports_failed_links(#[values(node::UPLINKS_READY, node::TUNNELS_READY)] type_: &'static str) {
+    let mut node = chassis_node(Reason::UpToDate);
+    let conditions = &mut node.status.as_mut().unwrap().conditions;
+    let mut failure = conditions[0].clone();
+    failure.type_ = type_.into();
+    failure.status = "False".into();
+    failure.message = "down".into();
+    conditions.push(failure);
+
+    let facts = facts_with(node);
+    let expected = format!("!{type_}=NodesUnhealthy");
+    assert_condition(&facts, &WriteErrors::default(), &expected);
+    let message = facts.health_condition(type_).message;
+    assert_eq!(message, "not ready on 1 of 1 node: a: down");
 }
 
 #[test]

@@ -4,11 +4,11 @@ use super::*;
 use crate::ovn::northbound::view::tests::view;
 
 /// Derives the state of a peer from its name. `unmapped` has no bridge mapping for the physical
-/// network of the ports.
+/// network of the ports, `lost1` has lost its uplink to it, and `lost2` has lost another one.
 fn peer(id: &SystemId) -> Peer {
     let availability = match id.as_str() {
         "dead" => Availability::Down,
-        "cordoned" => Availability::LastResort,
+        "cordoned" | "lost1" | "lost2" => Availability::LastResort,
         "busy" => Availability::Busy,
         _ => Availability::Available,
     };
@@ -16,15 +16,43 @@ fn peer(id: &SystemId) -> Peer {
         "unmapped" => BTreeSet::new(),
         _ => BTreeSet::from(["physnet1".to_owned()]),
     };
+    let mut faults = Faults::default();
+    match id.as_str() {
+        "isolated" => faults.node = Some("isolated: no tunnels".to_owned()),
+        "restarting" => faults.is_recovering = true,
+        "lost1" | "lost2" => {
+            faults.networks = [id.as_str().replace("lost", "physnet")].into();
+            faults.uplinks = Some(format!("{id}: no carrier"));
+        }
+        _ => {}
+    }
     Peer {
         availability,
         networks,
+        faults,
     }
 }
 
 /// Plans the failover of `gw1`. Each entry of `ports` lists the candidates of one port with their
 /// priorities. The ports are named `lrp-0`, `lrp-1` and so on.
 pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> FailoverPlan {
+    let motive = Motive {
+        wants_parking,
+        ..Motive::default()
+    };
+    plan_with(ports, bound, &motive)
+}
+
+/// Like [`plan_for`], for a gateway that has lost its uplink to `network`.
+pub fn plan_after_loss(network: &str, ports: &[&str], bound: &[&str]) -> FailoverPlan {
+    let motive = Motive {
+        wants_parking: true,
+        failed_networks: [network.to_owned()].into(),
+    };
+    plan_with(ports, bound, &motive)
+}
+
+fn plan_with(ports: &[&str], bound: &[&str], motive: &Motive) -> FailoverPlan {
     let northbound = view(ports);
     let peers = northbound
         .other_chassis()
@@ -42,7 +70,7 @@ pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> Failover
     };
     let bound = bound.iter().map(ToString::to_string).collect();
 
-    plan_failover(&northbound, &networks, &bound, &peers, wants_parking)
+    plan_failover(&northbound, &networks, &bound, &peers, motive)
 }
 
 /// Summarizes a plan in one line.
@@ -115,6 +143,16 @@ fn summarize(plan: &FailoverPlan) -> String {
 #[case::highest_priority_fails_back(&["gw1 2, gw2 1"], &[], "lowered; fails back")]
 #[case::equal_priority_fails_back(&["gw1 1, gw2 1"], &[], "lowered; fails back")]
 #[case::standby_does_not_fail_back(&["gw2 2, gw1 1"], &[], "lowered")]
+#[case::skips_unhealthy_peers(
+    &["gw1 4, isolated 3, lost1 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; gw2 raised to 4; fails back"
+)]
+#[case::names_unhealthy_peers(
+    &["gw1 3, isolated 2, lost1 1"],
+    &["lrp-0"],
+    "1 port will be left without a healthy gateway (isolated: no tunnels, lost1: no carrier): lrp-0"
+)]
 #[case::only_busy_peer(&["gw1 2, busy 1"], &[], "")]
 #[case::no_peer(&["gw1 2"], &[], "1 port will be left without any gateway: lrp-0")]
 fn plans_failover(#[case] ports: &[&str], #[case] bound: &[&str], #[case] expected: &str) {
@@ -149,4 +187,34 @@ fn lost_node_strands_bound_ports() {
         plan.format_stranded(),
         "1 port will be left on a node that is gone, because no other gateway has taken over: a"
     );
+}
+
+#[rstest]
+#[case::available_first("physnet1", "gw1 3, cordoned 2, gw2 1", "lowered; gw2 raised to 3")]
+#[case::cordoned("physnet1", "gw1 2, cordoned 0", "lowered; cordoned raised to 1")]
+#[case::in_hold_down("physnet1", "gw1 2, busy 0", "lowered; busy raised to 1")]
+#[case::lost_another_uplink("physnet1", "gw1 2, lost2 0", "lowered; lost2 raised to 1")]
+#[case::lost_the_same_uplink("physnet1", "gw1 2, lost1 0", "healthy gateway (lost1: no carrier)")]
+#[case::restarting("physnet1", "gw1 2, restarting 1", "restarting must finish first")]
+#[case::working_port_moves("physnet2", "gw1 2, gw2 1", "lowered")]
+#[case::working_port_stays("physnet2", "gw1 2, lost2 1", "not cordoned or parked")]
+#[case::working_port_waits("physnet2", "gw1 2, busy 1", "busy must finish first")]
+fn fails_over_after_uplink_loss(#[case] lost: &str, #[case] port: &str, #[case] expected: &str) {
+    let plan = plan_after_loss(lost, &[port], &["lrp-0"]);
+    let summary = summarize(&plan);
+    assert!(summary.contains(expected), "{summary}");
+    assert_eq!(plan.lowering.is_some(), expected.contains("lowered"));
+}
+
+#[test]
+fn unknown_network_avoids_any_failed_uplink() {
+    let peers = [("lost2".into(), peer(&"lost2".into()))].into();
+    let plan = plan_failover(
+        &view(&["gw1 2, lost2 1"]),
+        &PhysicalNetworks::default(),
+        &BTreeSet::new(),
+        &peers,
+        &Motive::default(),
+    );
+    assert_eq!(plan.stranded_names(), ["lrp-0"]);
 }

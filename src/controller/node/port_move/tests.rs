@@ -1,7 +1,7 @@
 use rstest::rstest;
 
 use super::*;
-use crate::controller::node::gateway_ports::tests::plan_for;
+use crate::controller::node::gateway_ports::tests::{plan_after_loss, plan_for};
 
 /// The node has the highest priority, and its port is bound to it.
 fn bound() -> FailoverPlan {
@@ -61,6 +61,15 @@ fn parking_lowers_after_settling() {
         let actual = port_move.update(parking(&bound()), start + millis(elapsed));
         assert_eq!(actual, progress(PortStatus::Bound, should_lower, requeue));
     }
+}
+
+#[rstest]
+#[case::active("gw1 2, gw2 1", &["lrp-0"])]
+#[case::standby("gw2 3, gw1 2, gw3 1", &[])]
+fn uplink_loss_lowers_immediately(#[case] port: &str, #[case] bound: &[&str]) {
+    let plan = plan_after_loss("physnet1", &[port], bound);
+    let actual = PortMove::default().update(parking(&plan), Instant::now());
+    assert!(actual.should_lower);
 }
 
 #[test]

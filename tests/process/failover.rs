@@ -1,0 +1,230 @@
+//! Gateway ports leave a node that loses an uplink, and never move to an unhealthy one.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use test_support::central::Topology;
+use test_support::daemon::run;
+use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::poll_until;
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+
+use crate::cli::assert_command;
+use crate::cordon::{wait_for_ports, wait_for_reason};
+use crate::gateways::{
+    bind_port, connect_to_physnet1, has_gateway_flag, patch_spec, wait_for_message,
+};
+use crate::make_before_break::{priorities, wait_lowered, wait_restored};
+
+fn condition(type_: &str, reason: &str, failure: Option<&str>) -> Value {
+    json!({
+        "type": type_,
+        "status": if failure.is_some() { "False" } else { "True" },
+        "reason": reason,
+        "message": failure.unwrap_or_default(),
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    })
+}
+
+/// Reports on behalf of the node's agent. `failed` holds physical networks, or `tunnels`.
+fn report(world: &World, node: &str, failed: &[&str]) {
+    let (tunnels, networks): (Vec<&str>, Vec<&str>) =
+        failed.iter().partition(|name| **name == "tunnels");
+    let uplinks = match networks.first() {
+        Some(_) => condition("UplinksReady", "UplinkDown", Some("no carrier")),
+        None => condition("UplinksReady", "UplinksUp", None),
+    };
+    let conditions = [
+        condition("OVSReady", "Test", None),
+        condition("ControllerReady", "Test", None),
+        uplinks,
+        condition(
+            "TunnelsReady",
+            "Test",
+            tunnels.first().map(|_| "BFD is down"),
+        ),
+    ];
+    let status = json!({"conditions": conditions, "failedNetworks": networks, "reportedBy": null});
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+}
+
+/// Creates healthy gateways with two physical networks and stopped agents. The first hosts the port
+/// `lr0-p0` on `physnet1`. Their priorities are 9, 6 and 3.
+fn gateways<const N: usize>(test: &str, nodes: [&str; N]) -> (World, [String; N]) {
+    let mut world = World::new(test, Topology::default().without_northd());
+    world.create_chassis(json!({"bridgeMappings": [
+        {"physicalNetwork": "physnet1", "bridge": "br-1"},
+        {"physicalNetwork": "physnet2", "bridge": "br-2"},
+    ]}));
+    world.start_controller(&[], &[]);
+    for node in nodes {
+        world.add_node(node, true, true);
+        world.start_agent(node);
+    }
+    for node in nodes {
+        world.wait_gateway(node);
+        world.node_mut(node).agent.as_mut().unwrap().kill();
+        report(&world, node, &[]);
+    }
+
+    let ids = nodes.map(|node| world.recorded_system_id(node));
+    let mappings = "other_config:ovn-bridge-mappings=\"physnet1:br-1,physnet2:br-2\"";
+    let candidates: Vec<_> = ids.iter().map(String::as_str).zip([9, 6, 3]).collect();
+    world
+        .central
+        .seed_chassis(&ids.each_ref().map(String::as_str));
+    for id in &ids {
+        world.central.sbctl(&["set", "chassis", id, mappings]);
+    }
+    world.seed_gateway_ports("lr0", 1, &candidates);
+    connect_to_physnet1(&world);
+    bind_port(&world, "lr0-p0", &ids[0]);
+    (world, ids)
+}
+
+#[track_caller]
+fn wait_for_priorities(world: &World, ids: &[&str], expected: &[i64]) {
+    poll_until("the priorities", DEFAULT_TIMEOUT, || {
+        let actual: Vec<_> = ids.iter().flat_map(|id| priorities(world, id)).collect();
+        if actual == expected {
+            Ok(())
+        } else {
+            Err(format!("{actual:?}"))
+        }
+    });
+}
+
+#[test]
+fn uplink_loss_fails_over_and_back() {
+    let (world, [a, b]) = gateways("failover", ["over-a", "over-b"]);
+
+    report(&world, "over-a", &["physnet1"]);
+    wait_lowered(&world, &a);
+    bind_port(&world, "lr0-p0", &b);
+    wait_for_reason(&world, "over-a", "Parked", "UplinkFailed");
+    let cause = "over-a: no carrier";
+    world.wait_condition_message("UplinksReady", "False", "NodesUnhealthy", &[cause]);
+    assert_command(
+        &world,
+        "status",
+        1,
+        &["node/over-a: UplinkDown: no carrier"],
+    );
+    assert_command(&world, "unpark over-a", 1, &["no carrier"]);
+
+    report(&world, "over-a", &[]);
+    wait_for_message(&world, "over-a", &["have been up for 15s"]);
+    assert_eq!(priorities(&world, &a), [0]);
+    wait_restored(&world, &a, &[9]);
+    wait_for_message(&world, "over-a", &["hold-down is over"]);
+    assert_eq!(
+        world.chassis_node("over-a").unwrap()["spec"]["gateway"],
+        true
+    );
+}
+
+#[test]
+fn carrier_loss_moves_ports() {
+    let (mut world, [a, _]) = gateways("carrier", ["carrier-a", "carrier-b"]);
+    let node = world.node_mut("carrier-a");
+    for (bridge, port) in [("br-1", "eth1"), ("br-2", "eth2")] {
+        let command = format!("add-port {bridge} {port} -- set interface {port} type=dummy");
+        node.vsctl(&command.split(' ').collect::<Vec<_>>());
+    }
+    let _vswitchd = node.start_vswitchd();
+    node.agent.as_mut().unwrap().respawn();
+    let control = node.ovs_rundir.join("ovs-vswitchd.ctl");
+    poll_until("the uplinks to be reported", DEFAULT_TIMEOUT, || {
+        let status = world.chassis_node("carrier-a").unwrap()["status"].to_string();
+        if status.contains("uplinks are up") {
+            Ok(())
+        } else {
+            Err(status)
+        }
+    });
+    assert_eq!(priorities(&world, &a), [9]);
+
+    let mut appctl = Command::new("ovs-appctl");
+    appctl.arg("-t").arg(control);
+    appctl.args(["netdev-dummy/set-admin-state", "eth1", "down"]);
+    run(&mut appctl, DEFAULT_TIMEOUT).unwrap();
+    wait_lowered(&world, &a);
+    wait_for_message(&world, "carrier-a", &["physnet1: eth1"]);
+    assert!(has_gateway_flag(&world, "carrier-a"));
+}
+
+#[test]
+fn ports_follow_the_working_uplink() {
+    let (world, [a, b]) = gateways("switch", ["switch-a", "switch-b"]);
+
+    // Even a standby gives way. When both have lost the uplink, the port stays.
+    report(&world, "switch-b", &["physnet1"]);
+    wait_lowered(&world, &b);
+    report(&world, "switch-a", &["physnet1"]);
+    wait_for_message(&world, "switch-a", &["lr0-p0", "switch-b: no carrier"]);
+    assert_eq!(priorities(&world, &a), [9]);
+
+    // A gateway that is parked for another network takes the port.
+    report(&world, "switch-b", &["physnet2"]);
+    wait_for_priorities(&world, &[&a, &b], &[0, 1]);
+    bind_port(&world, "lr0-p0", &b);
+
+    // So does one in its hold-down.
+    report(&world, "switch-b", &["physnet1"]);
+    report(&world, "switch-a", &[]);
+    wait_for_priorities(&world, &[&a, &b], &[1, 0]);
+    bind_port(&world, "lr0-p0", &a);
+
+    // The original priorities survive all of this.
+    patch_spec(&world, json!({"drain": {"onUplinkFailure": "Ignore"}}));
+    wait_restored(&world, &a, &[9]);
+    wait_restored(&world, &b, &[6]);
+}
+
+#[test]
+fn unhealthy_gateway_is_no_successor() {
+    let (world, [a, b, c]) = gateways("successor", ["next-a", "next-b", "next-c"]);
+
+    report(&world, "next-b", &["tunnels"]);
+    let ports = json!([{"next": "next-c", "count": 1, "ports": ["lr0-p0"]}]);
+    wait_for_ports(&world, "next-a", ports);
+
+    report(&world, "next-c", &["physnet1", "physnet2"]);
+    let faults = "next-b: BFD is down, next-c: no carrier";
+    let ports = json!([{"message": faults, "count": 1, "ports": ["lr0-p0"]}]);
+    wait_for_ports(&world, "next-a", ports);
+    assert_command(&world, "ports", 0, &["<none>", faults]);
+    assert_command(&world, "drain next-a --dry-run", 0, &[faults]);
+    assert_command(&world, "park next-a", 3, &["lr0-p0", faults]);
+    assert_eq!(priorities(&world, &a), [9]);
+
+    // The only healthy gateway is raised above the unhealthy one.
+    report(&world, "next-c", &[]);
+    report(&world, "next-a", &["physnet1"]);
+    wait_for_priorities(&world, &[&a, &b, &c], &[0, 6, 7]);
+}
+
+#[test]
+fn gateway_waits_for_declared_uplink() {
+    let node = "first-a";
+    let mut world = World::new("first", Topology::default().without_northd());
+    let mapping = json!({"physicalNetwork": "physnet1", "bridge": "br-1", "interface": "absent0"});
+    world.create_chassis(json!({"bridgeMappings": [mapping]}));
+    world.add_node(node, true, true);
+    world.start_controller(&[], &[]);
+    world.start_agent(node);
+    wait_for_reason(&world, node, "Active", "WaitingForUplinks");
+    assert!(!has_gateway_flag(&world, node));
+
+    world.node_mut(node).agent.as_mut().unwrap().kill();
+    report(&world, node, &[]);
+    wait_for_reason(&world, node, "Active", "SettingsChanged");
+    world.node_mut(node).agent.as_mut().unwrap().respawn();
+    world.wait_gateway(node);
+
+    // The missing uplink does not block the node's own drain.
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
+}
