@@ -5,6 +5,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use crate::ovs::vsctl::UplinkChange;
+
 /// How long a device still counts as used after it has lost its last address or route. Network
 /// managers and DHCP clients remove addresses briefly when they restart.
 const RELEASE_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -71,6 +73,17 @@ impl fmt::Display for HostUse {
             Self::Route { device } => write!(f, "the host has routes through {device}"),
         }
     }
+}
+
+/// What the agent has observed about the uplinks outside the database.
+#[derive(Debug, Default)]
+pub struct UplinkInputs {
+    /// The devices that the uplinks depend on. Empty if they could not be read.
+    pub devices: Devices,
+    /// A change that could not be written, with the error. It is left out until the next retry.
+    pub failed_change: Option<(UplinkChange, String)>,
+    /// The error of each device that could not be set up, until the next retry.
+    pub set_up_errors: BTreeMap<String, String>,
 }
 
 /// A device together with its neighbors in the stack.

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::decide::Inputs;
-use super::decide::uplinks::{UplinkInputs, plan_activation, watched_devices};
-use super::devices::Devices;
+use super::decide::uplinks::{plan_activation, watched_devices};
+use super::devices::{Devices, UplinkInputs};
 use super::netlink::{NetlinkError, Subscription, read_devices, set_up};
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::UplinkChange;

@@ -12,23 +12,12 @@ use std::net::IpAddr;
 use super::desired::desired_bridges;
 use super::inputs::Inputs;
 use crate::agent::database::{LocalDatabase, parse_bridge_mappings};
-use crate::agent::devices::{Device, Devices, HostUse, OVS_KIND};
+use crate::agent::devices::{Device, HostUse, OVS_KIND};
 use crate::agent::ports::PortOrigin;
 use crate::api::{InvalidUplinks, OVNChassisNodeSpec, Role};
 use crate::model::names::UPLINKS_ANNOTATION;
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
 use crate::ovs::vsctl::UplinkChange;
-
-/// What the agent has observed about the uplinks outside the database.
-#[derive(Debug, Default)]
-pub struct UplinkInputs {
-    /// The [`watched_devices`]. Empty if they could not be read.
-    pub devices: Devices,
-    /// A change that could not be written, with the error. It is left out until the next retry.
-    pub failed_change: Option<(UplinkChange, String)>,
-    /// The error of each device that could not be set up, until the next retry.
-    pub set_up_errors: BTreeMap<String, String>,
-}
 
 /// Why a declared uplink is not in effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
