@@ -1,6 +1,5 @@
 //! The `OVNChassisNode` resource, the only channel between the controller and a node's agent.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -9,8 +8,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use super::chassis::{BridgeMapping, DatapathType, EncapType};
+use super::chassis::DatapathType;
 use super::chassis_status::{NodePhase, Role, is_false};
+use super::revision::{RevisionStatus, SharedSettings};
 use crate::model::conditions::node::{CONTROLLER_READY, HEALTH, OVS_READY};
 use crate::model::lists::{format_count, truncate_text};
 use crate::model::{names::ObjectKey, reason::Reason};
@@ -110,65 +110,18 @@ pub struct OVNChassisNodeSpec {
     /// The Node's `status.nodeInfo.systemUUID`. Identifies a machine that rejoins under another
     /// name.
     pub machine: Option<String>,
-    /// Physical networks and their bridges.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 64))]
-    pub bridge_mappings: Vec<BridgeMapping>,
     /// The Node's annotation `ovn.openstack.c5c3.io/uplinks`, which overrides the interfaces in
     /// `bridgeMappings`. The agent validates it.
     pub uplink_overrides: Option<String>,
-    /// Whether to derive `ovn-chassis-mac-mappings` from the system-id.
-    #[serde(
-        rename = "generateChassisMACs",
-        default,
-        skip_serializing_if = "is_false"
-    )]
-    pub generate_chassis_macs: bool,
-    /// Tunnel protocol.
-    #[serde(default)]
-    pub encap_type: EncapType,
     /// The Node's first `InternalIP`.
     #[serde(rename = "nodeIP")]
     pub node_ip: Option<String>,
-    /// CIDRs from which the node's tunnel address is selected. If empty, `nodeIP` is used.
-    #[serde(rename = "encapCIDRs", default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16))]
-    pub encap_cidrs: Vec<String>,
-    /// Availability zones, sorted alphabetically.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16))]
-    pub availability_zones: Vec<String>,
-    /// Additional entries for `ovn-cms-options`. If two have the same name, the later one wins.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 32))]
-    pub cms_options: Vec<String>,
     /// Hostname of the chassis. If unset, a migrated chassis keeps its hostname and any other uses
     /// `nodeName`.
     pub hostname: Option<String>,
-    /// Additional `external_ids`.
-    #[serde(
-        rename = "externalIDs",
-        default,
-        skip_serializing_if = "BTreeMap::is_empty"
-    )]
-    pub external_ids: BTreeMap<String, String>,
-    /// Additional `other_config`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub other_config: BTreeMap<String, String>,
-    /// Number of revalidator threads. If unset, an existing value on the node is preserved, and
-    /// other nodes use 2.
-    pub revalidator_threads: Option<i64>,
     /// Whether the settings of a previous installation may be overwritten.
     #[serde(default, skip_serializing_if = "is_false")]
     pub overwrite_settings: bool,
-    /// Address of the Southbound database for ovn-controller. Unset while the central is not ready.
-    pub ovn_remote: Option<String>,
-    /// `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
-    /// count as a differing setting.
-    pub unresolved_remote: Option<String>,
-    /// Inactivity probe interval of the Southbound connection, in milliseconds.
-    #[serde(default)]
-    pub remote_probe_interval_ms: i64,
     /// Datapath of the bridges.
     #[serde(default)]
     pub datapath_type: DatapathType,
@@ -181,6 +134,12 @@ pub struct OVNChassisNodeSpec {
     pub handover: Option<Handover>,
     /// Set if the node uses a per-node certificate for the Southbound database.
     pub certificate: Option<NodeCertificate>,
+    /// The node's revision of the settings that all nodes share.
+    #[serde(flatten)]
+    pub settings: SharedSettings,
+    /// Whether to apply this revision without verifying it, and never to revert it.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub skip_verification: bool,
 }
 
 impl OVNChassisNode {
@@ -326,6 +285,12 @@ pub struct OVNChassisNodeStatus {
     /// or missing. A gateway needs all of its mapped networks. See the condition `UplinksReady`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_networks: Vec<String>,
+    /// The physical networks that OVN has connected on this node, because a local workload or
+    /// gateway port uses them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub used_networks: Vec<String>,
+    /// The result of verifying the latest revision of the shared settings.
+    pub revision: Option<RevisionStatus>,
     /// Versions of the daemons.
     pub versions: Option<NodeVersions>,
     /// Number of virtual machines on the node. They lose connectivity if the node stops being a

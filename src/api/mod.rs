@@ -7,6 +7,7 @@ mod chassis_daemons;
 mod chassis_databases;
 mod chassis_node;
 mod chassis_status;
+mod revision;
 mod schema;
 mod uplinks;
 mod validation;
@@ -18,6 +19,7 @@ pub use chassis_daemons::*;
 pub use chassis_databases::*;
 pub use chassis_node::*;
 pub use chassis_status::*;
+pub use revision::*;
 pub use schema::pruned_fields;
 pub use uplinks::InvalidUplinks;
 

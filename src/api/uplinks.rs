@@ -34,7 +34,7 @@ impl OVNChassisNodeSpec {
         let mut uplinks = BTreeMap::new();
         let mut interfaces = BTreeSet::new();
 
-        for mapping in &self.bridge_mappings {
+        for mapping in &self.settings.bridge_mappings {
             let network = mapping.physical_network.as_str();
             let interface = overrides.remove(network).or(mapping.interface.as_deref());
             let Some(interface) = interface.filter(|name| !name.is_empty()) else {
@@ -85,6 +85,7 @@ mod tests {
 
     use super::*;
     use crate::api::BridgeMapping;
+    use crate::api::SharedSettings;
 
     fn spec(overrides: &str) -> OVNChassisNodeSpec {
         let mappings =
@@ -94,8 +95,11 @@ mod tests {
                 interface: interface.map(str::to_owned),
             });
         OVNChassisNodeSpec {
-            bridge_mappings: mappings.into(),
             uplink_overrides: Some(overrides.to_owned()),
+            settings: SharedSettings {
+                bridge_mappings: mappings.into(),
+                ..Default::default()
+            },
             ..OVNChassisNodeSpec::default()
         }
     }

@@ -59,7 +59,10 @@ fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode 
         overwrite_settings: true,
         system_id: Some("id-1".to_owned()),
         gateway: true,
-        ovn_remote: Some("ssl:192.0.2.1:6642".to_owned()),
+        settings: ovn_chassis::api::SharedSettings {
+            ovn_remote: Some("ssl:192.0.2.1:6642".to_owned()),
+            ..Default::default()
+        },
         ..object.spec
     };
     object.spec = node::with_settings(chassis, spec);

@@ -181,7 +181,7 @@ fn check_migration(
         return Some(settings_differ(summary, &differences, spec));
     }
 
-    if spec.ovn_remote.is_none() && remote.is_some() {
+    if spec.settings.ovn_remote.is_none() && remote.is_some() {
         let message = "the Southbound address is not known yet; until then this node keeps the \
             settings of an earlier installation";
         return Some(Verdict::new(false, "WaitingForCentral", message));
@@ -222,7 +222,7 @@ fn check_applied(
         let summary = "values set by another client were kept; everything else is applied";
         return settings_differ(summary, conflicts, spec);
     }
-    if spec.ovn_remote.is_none() {
+    if spec.settings.ovn_remote.is_none() {
         let message =
             "the Southbound address is not known yet; everything except ovn-remote is applied";
         return Verdict::new(false, "WaitingForCentral", message);

@@ -124,18 +124,22 @@ mod tests {
     use crate::agent::decide::desired::MANAGED_KEYS;
     use crate::agent::decide::tests::{self, desired, pairs};
     use crate::api::BridgeMapping;
+    use crate::api::SharedSettings;
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
     use proptest::sample::select;
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
-            bridge_mappings: vec![BridgeMapping {
-                interface: None,
-                physical_network: "ext".into(),
-                bridge: "br-ex".into(),
-            }],
             gateway: true,
+            settings: SharedSettings {
+                bridge_mappings: vec![BridgeMapping {
+                    interface: None,
+                    physical_network: "ext".into(),
+                    bridge: "br-ex".into(),
+                }],
+                ..tests::spec().settings
+            },
             ..tests::spec()
         }
     }
@@ -160,7 +164,7 @@ mod tests {
     fn plans_minimal_guarded_change() {
         let mut database = applied();
         let mut spec = spec();
-        spec.bridge_mappings[0].physical_network = "other".into();
+        spec.settings.bridge_mappings[0].physical_network = "other".into();
         let external_ids = [("ovn-bridge-mappings".into(), Some("other:br-ex".into()))].into();
         assert_eq!(
             plan(&spec, &database),
@@ -170,7 +174,7 @@ mod tests {
             }
         );
         // Removing the last mapping removes the key.
-        spec.bridge_mappings.clear();
+        spec.settings.bridge_mappings.clear();
         let external_ids = [("ovn-bridge-mappings".into(), None)].into();
         assert_eq!(
             plan(&spec, &database),
@@ -241,7 +245,10 @@ mod tests {
             ("ovn-bridge-mappings-id-a", "x:br-x"),
         ]);
         let unmapped = desired(&OVNChassisNodeSpec {
-            bridge_mappings: vec![],
+            settings: SharedSettings {
+                bridge_mappings: vec![],
+                ..spec().settings
+            },
             ..spec()
         });
         assert_eq!(

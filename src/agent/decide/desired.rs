@@ -78,7 +78,7 @@ pub fn choose_encap_ip(
     addresses: &[Address],
     current: Option<&str>,
 ) -> Result<String, InvalidSetting> {
-    if spec.encap_cidrs.is_empty() {
+    if spec.settings.encap_cidrs.is_empty() {
         let text = spec.node_ip.as_deref().unwrap_or(host_ip);
         let ip: IpAddr = text
             .parse()
@@ -87,6 +87,7 @@ pub fn choose_encap_ip(
     }
 
     let networks = spec
+        .settings
         .encap_cidrs
         .iter()
         .map(|cidr| {
@@ -100,7 +101,7 @@ pub fn choose_encap_ip(
         .collect();
     let Some(preferred) = candidates.first() else {
         return Err(InvalidSetting::NoAddressInCidrs {
-            cidrs: spec.encap_cidrs.clone(),
+            cidrs: spec.settings.encap_cidrs.clone(),
             addresses: addresses
                 .iter()
                 .map(|address| address.ip.to_string())
@@ -127,18 +128,18 @@ pub fn desired_settings(
     system_id: &str,
     encap_ip: String,
 ) -> Result<DesiredSettings, InvalidSetting> {
-    let probe_interval = spec.remote_probe_interval_ms.to_string();
+    let probe_interval = spec.settings.remote_probe_interval_ms.to_string();
     let mut external_ids = vec![
         ("system-id", Some(system_id.to_owned())),
         ("hostname", Some(spec.node_name.clone())),
-        ("ovn-encap-type", Some(spec.encap_type.to_string())),
+        ("ovn-encap-type", Some(spec.settings.encap_type.to_string())),
         ("ovn-encap-ip", Some(encap_ip)),
         ("ovn-remote-probe-interval", Some(probe_interval)),
         ("ovn-bridge-mappings", format_bridge_mappings(spec)),
     ];
 
     // While the OVN central is not ready, the node keeps using its current remote.
-    if let Some(remote) = &spec.ovn_remote {
+    if let Some(remote) = &spec.settings.ovn_remote {
         if let Err(source) = remote.parse::<Endpoints>() {
             return Err(InvalidSetting::Remote {
                 remote: remote.clone(),
@@ -158,6 +159,7 @@ pub fn desired_settings(
 
 fn format_bridge_mappings(spec: &OVNChassisNodeSpec) -> Option<String> {
     let mappings: Vec<String> = spec
+        .settings
         .bridge_mappings
         .iter()
         .map(|mapping| format!("{}:{}", mapping.physical_network, mapping.bridge))
@@ -168,6 +170,7 @@ fn format_bridge_mappings(spec: &OVNChassisNodeSpec) -> Option<String> {
 /// Returns the bridges that must exist.
 pub fn desired_bridges(spec: &OVNChassisNodeSpec) -> BTreeSet<&str> {
     let mut bridges: BTreeSet<&str> = spec
+        .settings
         .bridge_mappings
         .iter()
         .map(|mapping| mapping.bridge.as_str())
@@ -187,7 +190,10 @@ pub fn without_equivalent_remote(
     current: Option<&String>,
 ) -> DesiredSettings {
     let namespace = chassis_node.owner().namespace;
-    let configured = canonical_remotes(chassis_node.spec.unresolved_remote.as_ref(), &namespace);
+    let configured = canonical_remotes(
+        chassis_node.spec.settings.unresolved_remote.as_ref(),
+        &namespace,
+    );
     let mut desired = desired.clone();
     if configured.is_some() && configured == canonical_remotes(current, &namespace) {
         desired.remove(&Setting::ExternalId("ovn-remote".to_owned()));
@@ -208,6 +214,7 @@ mod tests {
     use super::*;
     use crate::agent::decide::tests::spec;
     use crate::agent::host::tests::address;
+    use crate::api::SharedSettings;
 
     const ADDRESSES: &[&str] = &["192.0.2.11", "10.20.0.11", "10.20.0.12", "2001:db8::11"];
     const CIDRS: &[&str] = &["10.20.0.0/24", "2001:db8::/64"];
@@ -219,8 +226,11 @@ mod tests {
         current: &str,
     ) -> Result<String, InvalidSetting> {
         let spec = OVNChassisNodeSpec {
-            encap_cidrs: cidrs.iter().map(|cidr| (*cidr).to_owned()).collect(),
             node_ip: node_ip.map(str::to_owned),
+            settings: SharedSettings {
+                encap_cidrs: cidrs.iter().map(|cidr| (*cidr).to_owned()).collect(),
+                ..spec().settings
+            },
             ..spec()
         };
         let addresses: Vec<Address> = addresses.iter().map(|text| address(text)).collect();

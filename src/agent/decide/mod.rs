@@ -181,7 +181,7 @@ fn ovn_versions(inputs: &Inputs) -> OvnVersions<'_> {
     let spec = &inputs.object.spec;
     let external_ids = match &inputs.last_database {
         Some(database) => &database.external_ids,
-        None => &spec.external_ids,
+        None => &spec.settings.external_ids,
     };
     OvnVersions {
         image: inputs.probes.image_ovn_version.as_deref(),

@@ -354,15 +354,19 @@ mod tests {
     use super::*;
     use crate::agent::decide::tests::{self, desired, pairs};
     use crate::api::BridgeMapping;
+    use crate::api::SharedSettings;
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
-            ovn_remote: Some("ssl:192.0.2.1:6642,ssl:192.0.2.2:6642".into()),
-            bridge_mappings: vec![BridgeMapping {
-                interface: None,
-                physical_network: "ext".into(),
-                bridge: "br-ex".into(),
-            }],
+            settings: SharedSettings {
+                ovn_remote: Some("ssl:192.0.2.1:6642,ssl:192.0.2.2:6642".into()),
+                bridge_mappings: vec![BridgeMapping {
+                    interface: None,
+                    physical_network: "ext".into(),
+                    bridge: "br-ex".into(),
+                }],
+                ..tests::spec().settings
+            },
             ..tests::spec()
         }
     }
@@ -390,7 +394,10 @@ mod tests {
     #[test]
     fn finds_differing_settings() {
         let unmapped = OVNChassisNodeSpec {
-            bridge_mappings: vec![],
+            settings: SharedSettings {
+                bridge_mappings: vec![],
+                ..spec().settings
+            },
             ..spec()
         };
         let remotes = "ssl:192.0.2.1:6642,ssl:192.0.2.2:6642";

@@ -105,7 +105,7 @@ impl Setting {
 
     /// Whether the value is only our default. An existing value on the node then takes precedence.
     pub fn is_default(&self, spec: &OVNChassisNodeSpec) -> bool {
-        spec.revalidator_threads.is_none()
+        spec.settings.revalidator_threads.is_none()
             && matches!(self, Self::OtherConfig(key) if key == REVALIDATOR_THREADS)
     }
 }
@@ -124,27 +124,27 @@ fn join_zones<'a>(zones: impl Iterator<Item = &'a str>) -> String {
 /// Returns the optional settings of the spec. Another client may already have set them on the node.
 pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
     let mut settings = BTreeMap::new();
-    for (key, value) in &spec.external_ids {
+    for (key, value) in &spec.settings.external_ids {
         settings.insert(Setting::ExternalId(key.clone()), value.clone());
     }
-    for (key, value) in &spec.other_config {
+    for (key, value) in &spec.settings.other_config {
         settings.insert(Setting::OtherConfig(key.clone()), value.clone());
     }
     if let Some(mappings) = format_chassis_macs(spec) {
         settings.insert(Setting::ExternalId(CHASSIS_MAC_MAPPINGS.into()), mappings);
     }
 
-    let threads = match spec.revalidator_threads {
+    let threads = match spec.settings.revalidator_threads {
         Some(count) => count.to_string(),
         None => DEFAULT_REVALIDATOR_THREADS.to_owned(),
     };
     settings.insert(Setting::OtherConfig(REVALIDATOR_THREADS.into()), threads);
 
-    if !spec.availability_zones.is_empty() {
-        let zones = join_zones(spec.availability_zones.iter().map(String::as_str));
+    if !spec.settings.availability_zones.is_empty() {
+        let zones = join_zones(spec.settings.availability_zones.iter().map(String::as_str));
         settings.insert(Setting::AvailabilityZones, zones);
     }
-    for token in &spec.cms_options {
+    for token in &spec.settings.cms_options {
         let name = option_name(token).to_owned();
         settings.insert(Setting::CmsOption(name), token.clone());
     }
@@ -153,11 +153,12 @@ pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
 
 /// Formats `ovn-chassis-mac-mappings` (see ovn-controller(8)), if the spec asks for it.
 fn format_chassis_macs(spec: &OVNChassisNodeSpec) -> Option<String> {
-    if !spec.generate_chassis_macs || spec.bridge_mappings.is_empty() {
+    if !spec.settings.generate_chassis_macs || spec.settings.bridge_mappings.is_empty() {
         return None;
     }
     let system_id = spec.system_id.as_ref()?;
     let mappings: Vec<String> = spec
+        .settings
         .bridge_mappings
         .iter()
         .map(|mapping| &mapping.physical_network)

@@ -2,6 +2,7 @@ use super::desired::{DesiredSettings, desired_settings};
 use super::*;
 use crate::agent::host::tests::address;
 use crate::agent::probe::SchemaVersions;
+use crate::api::SharedSettings;
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
 use crate::hook::warm_restart::Phase;
 use crate::ovs::appctl::AppctlError;
@@ -12,8 +13,11 @@ pub fn spec() -> OVNChassisNodeSpec {
     OVNChassisNodeSpec {
         node_name: "node-a".into(),
         system_id: Some("id-a".into()),
-        ovn_remote: Some("ssl:192.0.2.1:6642".into()),
         config_hash: "h1".into(),
+        settings: SharedSettings {
+            ovn_remote: Some("ssl:192.0.2.1:6642".into()),
+            ..Default::default()
+        },
         ..Default::default()
     }
 }
@@ -298,7 +302,7 @@ fn reports_drift_until_spec_changes() {
 #[test]
 fn new_node_address_is_not_drift() {
     let mut case = Inputs::applied();
-    case.spec_mut().encap_cidrs = vec!["192.0.2.0/24".into()];
+    case.spec_mut().settings.encap_cidrs = vec!["192.0.2.0/24".into()];
     case.probes.addresses = vec![address("192.0.2.9")];
     case.commit(&decide(&case));
     case.probes.addresses = vec![address("192.0.2.10")];
@@ -329,7 +333,7 @@ fn override_blocks_applied() {
 fn unresolved_remote_is_no_difference() {
     let mut case = Inputs::applied();
     case.record = None;
-    case.spec_mut().unresolved_remote =
+    case.spec_mut().settings.unresolved_remote =
         Some("ssl:sb-0.sb.ovn.svc:6642,ssl:sb-1.sb.ovn:6642".into());
 
     case.set(
@@ -351,7 +355,7 @@ fn unresolved_remote_is_no_difference() {
 #[test]
 fn keeps_remote_without_central() {
     let mut case = Inputs::applied();
-    case.spec_mut().ovn_remote = None;
+    case.spec_mut().settings.ovn_remote = None;
     case.spec_mut().gateway = true;
     assert_eq!(case.writes(), ["ovn-cms-options"]);
     case.set("ovn-cms-options", "enable-chassis-as-gw");
@@ -383,7 +387,7 @@ fn unmanaged_node_leaves_untouched() {
 #[test]
 fn drains_without_tunnel_network() {
     let mut case = Inputs::applied();
-    case.spec_mut().encap_cidrs = vec!["10.20.0.0/24".into()];
+    case.spec_mut().settings.encap_cidrs = vec!["10.20.0.0/24".into()];
     case.assert_condition("Applied", "False/InvalidSettings", "");
     case.set("ovn-cms-options", "enable-chassis-as-gw");
     for role in [Role::Chassis, Role::None] {
@@ -396,7 +400,7 @@ fn drains_without_tunnel_network() {
 fn rejoin_keeps_foreign_settings() {
     let mut case = Inputs::applied();
     case.record = decide(&case).record;
-    case.spec_mut().remote_probe_interval_ms = 5000;
+    case.spec_mut().settings.remote_probe_interval_ms = 5000;
     // `ovs-ctl` does this when the host boots.
     case.set("hostname", "node-a.example");
     case.object.metadata.uid = Some("uid-2".into());
@@ -423,8 +427,8 @@ fn conflict_blocks_only_its_key() {
     case.database_mut()
         .other_config
         .insert("hw-offload".into(), "false".into());
-    case.spec_mut().other_config = pairs(&[("hw-offload", "true")]);
-    case.spec_mut().external_ids = pairs(&[("ovn-monitor-all", "true")]);
+    case.spec_mut().settings.other_config = pairs(&[("hw-offload", "true")]);
+    case.spec_mut().settings.external_ids = pairs(&[("ovn-monitor-all", "true")]);
     assert_eq!(case.writes(), ["ovn-monitor-all"]);
     case.set("ovn-monitor-all", "true");
     let fragment = "applied: other_config:hw-offload is false, would become true. Put the values \
@@ -437,7 +441,7 @@ fn conflict_blocks_only_its_key() {
     case.record = decide(&case).record;
     case.spec_mut().overwrite_settings = false;
     assert_eq!(case.writes(), ["hw-offload"]);
-    case.spec_mut().other_config.clear();
+    case.spec_mut().settings.other_config.clear();
     assert_eq!(
         decide(&case).change.other_config,
         [("hw-offload".to_owned(), None)].into()
@@ -459,7 +463,7 @@ fn defaults_to_two_revalidators() {
     case.database_mut().other_config = pairs(&[("n-revalidator-threads", "6")]);
     assert!(case.writes().is_empty());
     case.assert_condition("Applied", "True/Applied", "");
-    case.spec_mut().revalidator_threads = Some(4);
+    case.spec_mut().settings.revalidator_threads = Some(4);
     case.assert_condition("Applied", "False/SettingsDiffer", "");
     case.spec_mut().overwrite_settings = true;
     assert_eq!(written_threads(&case).as_deref(), Some("4"));
@@ -469,7 +473,7 @@ fn defaults_to_two_revalidators() {
 fn conflict_blocks_migration() {
     let mut case = Inputs::with_database(database(&[("ovn-monitor-all", "false")]));
     case.record = None;
-    case.spec_mut().external_ids = pairs(&[("ovn-monitor-all", "true")]);
+    case.spec_mut().settings.external_ids = pairs(&[("ovn-monitor-all", "true")]);
     assert!(case.writes().is_empty());
     assert_eq!(decide(&case).record, None);
     case.assert_condition(
@@ -541,7 +545,7 @@ fn invalid_hostname_does_not_block_drain() {
 fn foreign_cms_option_needs_consent() {
     let mut case = Inputs::applied();
     case.set("ovn-cms-options", "rack=1,rack-unit=7");
-    case.spec_mut().cms_options = vec!["rack=2".into()];
+    case.spec_mut().settings.cms_options = vec!["rack=2".into()];
     case.assert_condition("Applied", "False/SettingsDiffer", "would become rack=2");
     case.spec_mut().overwrite_settings = true;
     assert_eq!(

@@ -123,7 +123,7 @@ impl Uplink<'_> {
 
 fn declared_uplinks(spec: &OVNChassisNodeSpec) -> Result<Vec<Uplink<'_>>, InvalidUplinks> {
     let interfaces = spec.declared_uplinks()?;
-    let uplinks = spec.bridge_mappings.iter().filter_map(|mapping| {
+    let uplinks = spec.settings.bridge_mappings.iter().filter_map(|mapping| {
         Some(Uplink {
             network: &mapping.physical_network,
             bridge: &mapping.bridge,

@@ -83,7 +83,7 @@ pub fn quote(condition: &Condition) -> String {
 
 /// Returns the mapped physical networks that the node cannot reach.
 pub fn failed_networks(node: &OVNChassisNode) -> BTreeSet<String> {
-    let mappings = node.spec.bridge_mappings.iter();
+    let mappings = node.spec.settings.bridge_mappings.iter();
     mappings
         .map(|mapping| &mapping.physical_network)
         .filter(|network| node.failed_networks().contains(network))
@@ -138,7 +138,7 @@ pub fn awaits_uplinks(
     }
 
     let is_current = is_applied
-        && node.spec.bridge_mappings == desired.bridge_mappings
+        && node.spec.settings.bridge_mappings == desired.settings.bridge_mappings
         && node.spec.uplink_overrides == desired.uplink_overrides;
     let are_all_up = node
         .condition(UPLINKS_READY)

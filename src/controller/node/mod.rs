@@ -269,10 +269,12 @@ impl Iteration<'_> {
 
             // A node keeps its `ovn-remote` until the controller has read the Southbound database
             // of the new central.
-            let initial_remote = central.ovn_remote.filter(|_| spec.ovn_remote.is_none());
+            let initial_remote = central
+                .ovn_remote
+                .filter(|_| spec.settings.ovn_remote.is_none());
             if let Some(remote) = central.verified_remote.or(initial_remote) {
-                spec.ovn_remote = Some(remote.resolved);
-                spec.unresolved_remote = remote.unresolved;
+                spec.settings.ovn_remote = Some(remote.resolved);
+                spec.settings.unresolved_remote = remote.unresolved;
             }
             if central.authority.is_some() {
                 spec.certificate.get_or_insert_default().authority = central.authority;

@@ -85,6 +85,7 @@ fn has_system_id(entry: &str) -> bool {
 fn node_entry(node: &OVNChassisNodeSpec) -> String {
     // The format of `ovn-bridge-mappings`.
     let mappings: Vec<_> = node
+        .settings
         .bridge_mappings
         .iter()
         .map(|m| format!("{}:{}", m.physical_network, m.bridge))
@@ -94,7 +95,7 @@ fn node_entry(node: &OVNChassisNodeSpec) -> String {
         node.system_id.as_deref().unwrap_or_default(),
         node.gateway,
         mappings.join(","),
-        node.encap_type,
+        node.settings.encap_type,
         if node.role == Role::None {
             "LEAVING=true\n"
         } else {

@@ -1,7 +1,9 @@
 //! Builds the OVNChassisNode of a node.
 
 use super::metadata;
-use crate::api::{NodeCertificate, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
+use crate::api::{
+    NodeCertificate, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, SharedSettings,
+};
 use crate::model::hash::sha256_hex;
 use crate::model::ids::NodeName;
 use crate::model::names::FINALIZER;
@@ -32,18 +34,21 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     });
 
     let mut spec = OVNChassisNodeSpec {
-        bridge_mappings: settings.bridge_mappings,
-        generate_chassis_macs: settings.generate_chassis_macs,
-        encap_type: settings.encap_type,
-        encap_cidrs: settings.encap_cidrs,
-        availability_zones: settings.availability_zones,
-        cms_options: settings.cms_options,
-        external_ids: ovs.external_ids,
-        other_config: ovs.other_config,
-        revalidator_threads: ovs.revalidator_threads,
-        remote_probe_interval_ms: settings.remote_probe_interval_ms,
         datapath_type: settings.datapath_type,
         certificate,
+        settings: SharedSettings {
+            bridge_mappings: settings.bridge_mappings,
+            generate_chassis_macs: settings.generate_chassis_macs,
+            encap_type: settings.encap_type,
+            encap_cidrs: settings.encap_cidrs,
+            availability_zones: settings.availability_zones,
+            cms_options: settings.cms_options,
+            external_ids: ovs.external_ids,
+            other_config: ovs.other_config,
+            revalidator_threads: ovs.revalidator_threads,
+            remote_probe_interval_ms: settings.remote_probe_interval_ms,
+            ..spec.settings
+        },
         ..spec
     };
     spec.config_hash = config_hash(&spec);
@@ -62,7 +67,10 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         role: Role::default(),
         park: false,
         machine: None,
-        node_ip: spec.node_ip.clone().filter(|_| spec.encap_cidrs.is_empty()),
+        node_ip: spec
+            .node_ip
+            .clone()
+            .filter(|_| spec.settings.encap_cidrs.is_empty()),
         handover: None,
         northd_version: None,
         certificate: None,

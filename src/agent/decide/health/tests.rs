@@ -89,7 +89,7 @@ impl Node {
     }
 
     fn declare(&mut self, interface: &str) {
-        self.inputs.object.spec.bridge_mappings = vec![BridgeMapping {
+        self.inputs.object.spec.settings.bridge_mappings = vec![BridgeMapping {
             physical_network: "ext".into(),
             bridge: "br-ex".into(),
             interface: Some(interface.into()),

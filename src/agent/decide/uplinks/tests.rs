@@ -23,11 +23,15 @@ impl Host {
             let database = inputs.database_mut();
             database.bridges.insert(bridge.clone(), String::new());
             database.created_bridges.insert(bridge.clone());
-            inputs.spec_mut().bridge_mappings.push(BridgeMapping {
-                physical_network: network.into(),
-                bridge,
-                interface: None,
-            });
+            inputs
+                .spec_mut()
+                .settings
+                .bridge_mappings
+                .push(BridgeMapping {
+                    physical_network: network.into(),
+                    bridge,
+                    interface: None,
+                });
         }
         inputs.set("ovn-bridge-mappings", "a:br-a,b:br-b");
         inputs.spec_mut().uplink_overrides = Some(uplinks.into());
@@ -181,7 +185,7 @@ fn leaves_manual_uplink_alone() {
     host.inputs.spec_mut().uplink_overrides = Some("a=eth2".into());
     host.assert_unchanged("could form a loop");
     host.inputs.spec_mut().uplink_overrides = None;
-    host.inputs.spec_mut().bridge_mappings.remove(0);
+    host.inputs.spec_mut().settings.bridge_mappings.remove(0);
     assert_eq!(host.writes(), "ovn-bridge-mappings");
 }
 
@@ -194,7 +198,7 @@ fn leaves_manual_uplink_alone() {
 #[case::leaving(false, |host: &mut Host| host.inputs.spec_mut().role = Role::None)]
 fn removes_unmapped_bridge(#[case] is_removed: bool, #[case] change: fn(&mut Host)) {
     let mut host = Host::plugged("a=eth1");
-    host.inputs.spec_mut().bridge_mappings[0].bridge = "br-new".into();
+    host.inputs.spec_mut().settings.bridge_mappings[0].bridge = "br-new".into();
     change(&mut host);
     let writes = host.writes();
     assert_eq!(writes.contains("of bridge br-a"), is_removed, "{writes}");
@@ -249,7 +253,7 @@ fn own_ports_are_never_lost() {
 #[test]
 fn bridges_precede_tunnel_address() {
     let mut host = Host::new("a=eth1");
-    host.inputs.spec_mut().encap_cidrs = vec!["10.20.0.0/24".into()];
+    host.inputs.spec_mut().settings.encap_cidrs = vec!["10.20.0.0/24".into()];
     host.inputs.record = None;
     host.inputs.database_mut().bridges.clear();
     assert_eq!(host.writes(), "", "another installation's database");
@@ -278,13 +282,13 @@ fn generates_stable_chassis_macs() {
     const KEY: &str = "ovn-chassis-mac-mappings";
     let macs = "a:0e:2b:3d:4c:0a:00,b:0e:4b:da:8f:72:5f";
     let mut inputs = Host::new("").inputs;
-    inputs.spec_mut().generate_chassis_macs = true;
+    inputs.spec_mut().settings.generate_chassis_macs = true;
     let decision = decide(&inputs);
     assert_eq!(decision.change.external_ids[KEY].as_deref(), Some(macs));
 
     inputs.set(KEY, "a:02:00:00:00:00:01");
     inputs.assert_condition("Applied", "False/SettingsDiffer", KEY);
-    inputs.spec_mut().generate_chassis_macs = false;
+    inputs.spec_mut().settings.generate_chassis_macs = false;
     assert!(inputs.writes().is_empty(), "the value is not ours");
 
     inputs.record = decision.record;

@@ -1,0 +1,100 @@
+//! Revisions of the settings that all nodes of an OVNChassis share.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+use super::chassis::{BridgeMapping, EncapType};
+use super::chassis_status::is_false;
+use crate::model::hash::sha256_hex;
+
+/// The settings that are rolled out to the nodes as one revision.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SharedSettings {
+    /// Physical networks and their bridges.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub bridge_mappings: Vec<BridgeMapping>,
+    /// Whether to derive `ovn-chassis-mac-mappings` from the system-id.
+    #[serde(
+        rename = "generateChassisMACs",
+        default,
+        skip_serializing_if = "is_false"
+    )]
+    pub generate_chassis_macs: bool,
+    /// Tunnel protocol.
+    #[serde(default)]
+    pub encap_type: EncapType,
+    /// CIDRs from which the node's tunnel address is selected. If empty, `nodeIP` is used.
+    #[serde(rename = "encapCIDRs", default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    pub encap_cidrs: Vec<String>,
+    /// Availability zones, sorted alphabetically.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    pub availability_zones: Vec<String>,
+    /// Additional entries for `ovn-cms-options`. If two have the same name, the later one wins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    pub cms_options: Vec<String>,
+    /// Additional `external_ids`.
+    #[serde(
+        rename = "externalIDs",
+        default,
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub external_ids: BTreeMap<String, String>,
+    /// Additional `other_config`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_config: BTreeMap<String, String>,
+    /// Number of revalidator threads. If unset, an existing value on the node is preserved, and
+    /// other nodes use 2.
+    pub revalidator_threads: Option<i64>,
+    /// Address of the Southbound database for ovn-controller. Unset while the central is not ready.
+    pub ovn_remote: Option<String>,
+    /// `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
+    /// count as a differing setting.
+    pub unresolved_remote: Option<String>,
+    /// Inactivity probe interval of the Southbound connection, in milliseconds.
+    #[serde(default)]
+    pub remote_probe_interval_ms: i64,
+}
+
+impl SharedSettings {
+    /// Returns the name of this revision: 10 hexadecimal digits of a hash of its contents.
+    pub fn revision(&self) -> String {
+        // Serializing strings, numbers, booleans and lists cannot fail.
+        let text = serde_json::to_string(self).unwrap_or_default();
+        sha256_hex(&text, 10)
+    }
+}
+
+/// The result of verifying a revision on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RevisionStatus {
+    /// Name of the revision.
+    pub name: String,
+    /// How far the verification has come.
+    pub state: RevisionState,
+    /// Human-readable description of what stopped working.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+/// The state of a revision on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RevisionState {
+    /// The node is applying, checking or reverting the revision.
+    Verifying,
+    /// The revision is applied, and what worked before still works.
+    Verified,
+    /// The revision broke something or could not be applied. The previous settings are in effect.
+    Failed,
+    /// Something broke, and reverting did not fix it. The node tries again with backoff.
+    Inconclusive,
+}
