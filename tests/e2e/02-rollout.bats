@@ -156,3 +156,21 @@ live_pod_holds_claim() {
 
   assert_output 'no preStop hook failed' "$events" failed_prestop_events
 }
+
+@test "orphaned daemons are adopted" {
+  set_roles 'node-a node-b node-c' ''
+  uids=$(pod_uids)
+  pids=$(all_daemon_pids node-a)
+
+  defer kubectl apply -k "$REPO/tests/lab/chassis"
+  k delete ovnchassis "$CHASSIS" --cascade=orphan --timeout=60s
+  kubectl apply -k "$REPO/tests/lab/chassis"
+
+  eventually 60 'all nodes are ready' nodes_ready 3
+  owner=$(chassis_field '{.metadata.uid}')
+  eventually 30 'the new object owns both DaemonSets' output_is "$owner $owner" \
+    k get "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller" \
+    -o jsonpath='{.items[*].metadata.ownerReferences[*].uid}'
+  assert_output 'the pods are unchanged' "$uids" pod_uids
+  assert_output 'the daemons keep their PIDs' "$pids" all_daemon_pids node-a
+}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# North-south traffic when uplinks, tunnels or gateways fail. The tests share one topology, in which
-# node-a is the active gateway and node-b the standby.
+# North-south traffic when uplinks, tunnels, gateways or settings fail. The tests share one
+# topology, in which node-a is the active gateway and node-b the standby.
 
 source "$BATS_TEST_DIRNAME/helpers.bash"
 
@@ -42,6 +42,11 @@ block_tunnels() {
 }
 
 unblock_tunnels() { guest-exec -n "$1" 'tc qdisc del dev eth0 clsact 2>/dev/null || true'; }
+
+# ovn_remote NODE
+ovn_remote() {
+  guest-exec -n "$1" 'ovs-vsctl --timeout=10 get open_vswitch . external_ids:ovn-remote'
+}
 
 # chassis_mac NODE: prints the node's address on physnet1, as the other chassis see it.
 chassis_mac() {
@@ -91,8 +96,8 @@ create_vlan_network() {
 }
 
 @test "VLAN tenant networks are routed" {
-  defer patch_chassis '{"generateChassisMACs": null}'
-  patch_chassis '{"generateChassisMACs": true}'
+  defer force_settings '{"generateChassisMACs": null}'
+  force_settings '{"generateChassisMACs": true}'
   for node in node-a node-b; do
     eventually 60 "$node has a chassis MAC" output_matches . chassis_mac $node
   done
@@ -160,6 +165,48 @@ create_vlan_network() {
   set_carrier node-a up
   wait_for_recovery
   wait_for_north_south
+}
+
+@test "bad settings stop at one node" {
+  start_with_two_gateways
+  remote=$(ovn_remote node-a)
+  defer stop_empty_southbound
+  start_empty_southbound
+  start_settings_watch
+  defer stop_settings_watch
+
+  defer patch_chassis "$(southbound_for_nodes)"
+  patch_chassis "$(southbound_for_nodes "$EMPTY_SOUTHBOUND")"
+
+  eventually 150 'the rollout fails' \
+    output_matches '^False SettingsFailed' chassis_condition RolloutReady
+  canary=$(nodes_that_received "$EMPTY_SOUTHBOUND")
+  assert_matches "one node has received the address: $canary" '^node-[abc]$' "$canary"
+  assert_output 'it has reverted' "$remote" ovn_remote "$canary"
+  assert_output_matches 'Ready is False' '^False' chassis_condition Ready
+  cause="$canary.*(flows|BFD|patch port)"
+  assert_output_matches 'the condition names the node and the symptom' "$cause" \
+    chassis_condition RolloutReady
+  assert_output_matches 'so does the status command' "$cause" failing_status
+  eventually 60 'vm1 reaches vm2' can_reach vm1 vm2
+  eventually 60 'vm2 reaches vm3' can_reach vm2 vm3
+  wait_for_north_south
+
+  patch_chassis "$(southbound_for_nodes)"
+  eventually 60 'correcting the spec is enough' rollout_is_complete
+  assert_output 'no other node has received the address' "$canary" \
+    nodes_that_received "$EMPTY_SOUTHBOUND"
+
+  # No node loses a physical network that is in use.
+  mapping=$(bridge_mapping physnet1 br-ex "$UPLINK")
+  defer patch_chassis "$mapping"
+  patch_chassis "$(bridge_mapping phsynet1 br-ex "$UPLINK")"
+  eventually 60 'the misspelled network is held' \
+    output_matches '^False NetworkInUse: .*physnet1' chassis_condition RolloutReady
+  wait_for_north_south
+  patch_chassis "$mapping"
+  wait_for_recovery
+  assert_output 'no node has received it' '' nodes_that_received phsynet1
 }
 
 @test "drained gateway ignores ARP" {

@@ -26,11 +26,12 @@ tunnel_network_packets() { guest-exec 'cat /sys/class/net/t1/statistics/rx_packe
   set_roles 'node-a node-b' ''
   defer guest-exec 'ip link del t1; ip link del t2; ip link del tunnels'
   defer delete_host_ports
-  defer patch_chassis '{"encapCIDRs": null}'
+  defer force_settings '{"encapCIDRs": null}'
   create_tunnel_network
   create_host_ports
 
-  patch_chassis '{"encapCIDRs": ["10.30.0.0/24"]}'
+  # Nodes in different tunnel networks cannot reach each other, so all of them move at once.
+  force_settings '{"encapCIDRs": ["10.30.0.0/24"]}'
   eventually 60 'the encap IPs are in the tunnel network' output_is '10.30.0.1 10.30.0.2' encap_ips
   eventually 60 'node-a reaches node-b' ping_node_b
   before=$(tunnel_network_packets)
@@ -38,7 +39,7 @@ tunnel_network_packets() { guest-exec 'cat /sys/class/net/t1/statistics/rx_packe
   after=$(tunnel_network_packets)
   ((after - before >= 3)) || fail 'the pings did not use the tunnel network'
 
-  patch_chassis '{"encapCIDRs": null}'
+  force_settings '{"encapCIDRs": null}'
   eventually 60 'the encap IPs are the node IPs' output_is '10.0.2.21 10.0.2.22' encap_ips
   eventually 60 'node-a still reaches node-b' ping_node_b
 }

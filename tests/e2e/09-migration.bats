@@ -34,11 +34,8 @@ preserved_rows() {
   done
 }
 
-declare_uplink() { kubectl apply -k "$REPO/tests/lab/chassis"; }
-
-undeclare_uplink() {
-  patch_chassis '{"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}'
-}
+declare_uplink() { force_settings "$(bridge_mapping physnet1 br-ex "$UPLINK")"; }
+undeclare_uplink() { force_settings "$(bridge_mapping physnet1 br-ex)"; }
 
 no_uplink_is_declared() {
   k get ocn -o json | jq -e '.items | all(

@@ -76,7 +76,8 @@ count_synced_chassis() {
   patch_chassis '{"nodeCertificates": {"issuerRef": {"name": "ovn-nodes"}}}'
   k wait ocn/node-a ocn/node-b --for=condition=CertificateReady --timeout=60s
   eventually 240 'both nodes use their own certificate' pods_use_node_certificates
-  patch_chassis "{\"centralRef\": {\"southboundForNodes\": \"$(lab_remotes $NODE_PORT)\"}}"
+  patch_chassis "$(southbound_for_nodes "$(lab_remotes $NODE_PORT)")"
+  eventually 180 'both nodes verify the new address' rollout_is_complete
   eventually 60 'both nodes use the RBAC port' both_nodes_connected
   eventually 60 'both nodes are ready' nodes_ready 2
 

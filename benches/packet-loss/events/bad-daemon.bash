@@ -4,12 +4,12 @@
 export TRAFFIC='from-its-node:vm1>vm2 to-its-node:vm3>vm1 others:vm2>vm3 north-south:vm3>outside'
 broken_image=${LAB_IMAGE%:*}:bad-daemon
 
-# Prints the nodes on which all ovs pods have the bad image.
+# Prints the nodes on which all ovs pods had the bad image at some point.
 affected_nodes() {
-  get_pods -o json | jq -r --arg image "$broken_image" '
+  jq -r --arg image "$broken_image" '
     [.items[] | select(.metadata.labels["app.kubernetes.io/component"] == "ovs")
       | {node: .spec.nodeName, bad: any(.spec.containers[]; .image == $image)}]
-    | group_by(.node)[] | select(all(.bad))[0].node'
+    | group_by(.node)[] | select(all(.bad))[0].node' "$RUN_DIR/pods" | sort -u
 }
 
 # rename_flows NODE: the flows are named as if node-a were affected, but Kubernetes picks the node.

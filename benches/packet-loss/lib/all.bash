@@ -8,6 +8,7 @@ source "$REPO/benches/packet-loss/lib/gateways.bash"
 source "$REPO/benches/packet-loss/lib/rollout.bash"
 source "$REPO/benches/packet-loss/lib/faults.bash"
 source "$REPO/benches/packet-loss/lib/uplinks.bash"
+source "$REPO/benches/packet-loss/lib/revisions.bash"
 source "$REPO/benches/packet-loss/lib/measure.bash"
 
 create_topology() {

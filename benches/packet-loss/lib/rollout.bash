@@ -45,15 +45,20 @@ restart_daemonsets() {
   wait_for_recovery
 }
 
-# roll_out_broken_image SECONDS IMAGE: records how many nodes the image has reached after SECONDS,
-# and what the cluster reports about it.
+# roll_out_broken_image SECONDS IMAGE: records how many nodes the image reaches within SECONDS,
+# and what the cluster reports about it. The image may be withdrawn before that, so the pods are
+# listed repeatedly, into $RUN_DIR/pods.
 roll_out_broken_image() {
+  local deadline=$((SECONDS + $1))
   set_daemon_image "$2"
-  sleep "$1"
-  record stopped_at_nodes "$(get_pods -o json | jq --arg image "$2" '
-    [.items[] | select(any(.spec.containers[]; .image == $image))]
+  while ((SECONDS < deadline)); do
+    sleep 3
+    get_pods -o json >>"$RUN_DIR/pods"
+  done
+  record stopped_at_nodes "$(jq -s --arg image "$2" '
+    [.[].items[] | select(any(.spec.containers[]; .image == $image))]
     | group_by(.metadata.labels["app.kubernetes.io/component"])
     | map(map(.spec.nodeName) | unique | length)
-    | max // 0')"
+    | max // 0' "$RUN_DIR/pods")"
   record condition "$(describe_rollout | jq -Rs 'rtrimstr("\n")')"
 }

@@ -73,7 +73,4 @@ set_controller_image() {
   kubectl -n ovn-chassis-system rollout status deployment/ovn-chassis-controller --timeout=300s
 }
 
-describe_rollout() {
-  local condition='.status.conditions[?(@.type=="MaintenanceReady")]'
-  chassis_field "{range $condition}{.type} {.status} {.reason}: {.message}{end}"
-}
+describe_rollout() { chassis_condition RolloutReady; }
