@@ -90,4 +90,10 @@ impl AgentArgs {
             .unwrap_or(&self.run_dir)
             .join("ovn-chassis.json")
     }
+
+    /// The path of the persisted [`Verifier`](super::decide::trial::Verifier).
+    pub(super) fn revision_file(&self) -> PathBuf {
+        self.record_file()
+            .with_file_name("ovn-chassis-revision.json")
+    }
 }

@@ -31,6 +31,15 @@ pub struct Links {
     pub bfd_sessions: BTreeMap<String, usize>,
 }
 
+impl Links {
+    /// Whether the bridge exists, and OVN has connected it to the integration bridge.
+    pub fn has_localnet_port(&self, bridge: &str) -> bool {
+        self.bridges
+            .get(bridge)
+            .is_some_and(|bridge| bridge.has_localnet_port)
+    }
+}
+
 /// A bridge other than the integration bridge.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bridge {

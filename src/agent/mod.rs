@@ -8,9 +8,10 @@
 //! ```
 //!
 //! The agent connects only to the node's own database. While the API server is unreachable, it
-//! works from its cache.
+//! works from its cache. It reverts shared settings that break the node, see `decide::trial`.
 
 mod args;
+mod backoff;
 mod certificate;
 mod database;
 mod decide;
@@ -23,7 +24,9 @@ mod ports;
 mod probe;
 mod reconcile;
 mod report;
+mod state_file;
 mod uplinks;
+mod verification;
 mod warm_restart;
 mod workloads;
 

@@ -15,7 +15,7 @@ use super::workloads::Workloads;
 use crate::hook::daemon::Daemon;
 use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::hook::pod::Node;
-use crate::ovs::appctl::AppctlError;
+use crate::ovs::appctl::{AppctlError, count_rules};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
 use crate::ovsdb::endpoint::Endpoint;
@@ -85,6 +85,10 @@ pub struct Probes {
     pub southbound: Option<String>,
     /// `None` before the first count.
     pub workloads: Option<Workloads>,
+    /// The number of OpenFlow rules. It is counted only for a trial.
+    pub rules: Option<u64>,
+    /// Whether a trial of new settings had asked for probes when these began.
+    pub is_for_trial: bool,
 }
 
 impl Default for Probes {
@@ -104,6 +108,8 @@ impl Default for Probes {
             missing_modules: Vec::new(),
             southbound: None,
             workloads: None,
+            rules: None,
+            is_for_trial: false,
         }
     }
 }
@@ -122,19 +128,23 @@ impl Probes {
 }
 
 /// Probes the daemons periodically and publishes changed results. A database change or a restart
-/// step triggers a probe immediately.
+/// step triggers a probe immediately, and so does a change of `in_trial`.
 pub async fn probe_daemons(
     node: &Node,
     mut view: View,
     mut restarts: watch::Receiver<()>,
+    mut in_trial: watch::Receiver<bool>,
     publish: &watch::Sender<Probes>,
 ) -> Infallible {
     // The time of the last Southbound check, or of the disconnect before the first one.
     let mut southbound_checked_at: Option<Instant> = None;
+    let mut known_remote = None;
     loop {
         restarts.mark_unchanged();
         let mut probes = publish.borrow().clone();
+        probes.is_for_trial = *in_trial.borrow_and_update();
         query_daemons(node, &mut probes).await;
+        follow_remote(node, &view, &probes, &mut known_remote).await;
 
         if probes.is_disconnected() {
             let checked_at = *southbound_checked_at.get_or_insert_with(Instant::now);
@@ -149,7 +159,7 @@ pub async fn probe_daemons(
         }
         read_host_state(node, &mut probes).await;
 
-        let interval = if probes.is_healthy() {
+        let interval = if probes.is_healthy() && !probes.is_for_trial {
             HEALTHY_PROBE_INTERVAL
         } else {
             UNHEALTHY_PROBE_INTERVAL
@@ -165,6 +175,7 @@ pub async fn probe_daemons(
         tokio::select! {
             () = next_change(&mut view) => {}
             _ = restarts.changed() => {}
+            _ = in_trial.changed() => {}
             () = tokio::time::sleep(interval) => {}
         }
     }
@@ -197,13 +208,14 @@ pub async fn count_workloads(
 
 async fn query_daemons(node: &Node, probes: &mut Probes) {
     let dirs = &node.dirs;
-    let (vswitchd, status, ovn_version, schemas, pending_tunnels, foreign) = tokio::join!(
+    let (vswitchd, status, ovn_version, schemas, pending_tunnels, foreign, rules) = tokio::join!(
         query_version(Daemon::OvsVswitchd, dirs),
         query(Daemon::OvnController, dirs, "connection-status"),
         query_version(Daemon::OvnController, dirs),
         read_schemas(dirs, probes),
         node.fetch_pending_tunnels(),
-        detect_foreign_ovs(node, probes)
+        detect_foreign_ovs(node, probes),
+        count_rules_for_trial(dirs, probes)
     );
 
     probes.vswitchd = vswitchd;
@@ -212,6 +224,48 @@ async fn query_daemons(node: &Node, probes: &mut Probes) {
     probes.schemas = schemas;
     probes.pending_tunnels = pending_tunnels;
     probes.foreign = foreign;
+    probes.rules = rules;
+}
+
+async fn count_rules_for_trial(dirs: &RunDirs, probes: &Probes) -> Option<u64> {
+    if !probes.is_for_trial {
+        return None;
+    }
+    let socket = Daemon::OvsVswitchd.control_socket(dirs);
+    count_rules(&socket, QUERY_TIMEOUT).await.ok()?
+}
+
+/// Lets `ovn-controller` accept another database cluster after `ovn-remote` has changed.
+///
+/// It remembers the highest Raft index that it has seen, even across remotes, and rejects a cluster
+/// with a lower one as stale. See `sb-cluster-state-reset` in ovn-controller(8).
+async fn follow_remote(node: &Node, view: &View, probes: &Probes, known: &mut Option<String>) {
+    let Some(remote) = read_remote(view) else {
+        return;
+    };
+    if probes.ovn_controller.is_err() || known.as_ref() == Some(&remote) {
+        return;
+    }
+
+    let may_be_other_cluster = match known {
+        Some(old) => !old.split(',').any(|a| remote.split(',').any(|b| a == b)),
+        // The previous agent may have been killed right after the change.
+        None => probes.is_disconnected(),
+    };
+    if may_be_other_cluster
+        && let Err(error) = query(Daemon::OvnController, &node.dirs, "sb-cluster-state-reset").await
+    {
+        tracing::warn!("cannot reset the Southbound cluster state: {error}");
+        return;
+    }
+    *known = Some(remote);
+}
+
+fn read_remote(view: &View) -> Option<String> {
+    let replica = view.current()?;
+    let root = replica.table("Open_vSwitch").values().next()?;
+    let remote = root.map_entry("external_ids", "ovn-remote").ok()??;
+    Some(remote.to_owned())
 }
 
 async fn read_host_state(node: &Node, probes: &mut Probes) {
@@ -227,10 +281,7 @@ async fn read_host_state(node: &Node, probes: &mut Probes) {
 
 /// Returns the connection errors if no endpoint in `ovn-remote` is reachable.
 async fn check_southbound(view: &View) -> Option<String> {
-    let replica = view.current()?;
-    let root = replica.table("Open_vSwitch").values().next()?;
-    let remote = root.map_entry("external_ids", "ovn-remote").ok()??;
-    let endpoints: Endpoints = remote.parse().ok()?;
+    let endpoints: Endpoints = read_remote(view)?.parse().ok()?;
 
     let results = join_all(endpoints.iter().map(check_endpoint)).await;
     let errors: Option<Vec<String>> = results.into_iter().collect();

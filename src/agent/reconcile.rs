@@ -1,36 +1,37 @@
 //! The reconcile loop of the active agent: observe, decide, act, report.
 
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::Write;
-use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use kube::runtime::watcher;
 use kube::{Api, Client};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::args::AgentArgs;
+use super::backoff::WriteBackoff;
 use super::certificate::{self, CertificateStore};
 use super::database::{LocalDatabase, monitor_database, read_system_id_file};
 use super::decide::checks::find_problems;
 use super::decide::record::Record;
-use super::decide::{DatabaseError, Decision, Inputs, Report, decide};
+use super::decide::trial::{self, Verifier};
+use super::decide::{DatabaseError, Decision, Inputs, Report, decide, observe};
 use super::host::{read_addresses, read_hostname};
 use super::links::{LinkMonitor, Links};
 use super::metrics::{AgentMetrics, count_outcome};
 use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::report::sync_status;
+use super::state_file::{read_state_file, write_state_file};
 use super::uplinks::{UplinkMonitor, set_up_new_ports};
+use super::verification::VerifierStore;
 use super::warm_restart::{Restarts, complete_restarts};
 use crate::api::OVNChassisNode;
 use crate::hook::claim::Claim;
 use crate::hook::lock::{LockError, PodUid};
 use crate::hook::pod::Node;
+use crate::hook::warm_restart::uptime;
 use crate::k8s::watch::{OnMissingKind, watch_into_cache};
 use crate::k8s::{Cache, ObjectKey, call};
 use crate::ops::Health;
@@ -47,11 +48,6 @@ const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to check whether the user deleted the record, which dismisses the lost settings.
 const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The backoff resets after this long without a failure or repair.
-const BACKOFF_RESET_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Watches and reconciles the node until the caller drops the future.
 pub async fn run(
@@ -74,6 +70,8 @@ pub async fn run(
     });
     let (restart_steps, restarts) = watch::channel(());
     let (publish_report, reports) = watch::channel(None);
+    let (verifier_store, verifier) = VerifierStore::load(args.revision_file());
+    let (request_probes, in_trial) = watch::channel(verifier.needs_probes());
 
     let reconciler = Reconciler {
         args,
@@ -90,10 +88,13 @@ pub async fn run(
         restarts: restarts.clone(),
         uplinks: UplinkMonitor::new(&args.run_dir),
         publish_report,
+        request_probes,
+        verifier_store,
         inputs: Inputs {
+            verifier,
             host_ip: args.encap_ip.clone(),
             kernel_hostname: read_hostname(),
-            record: read_record(&args.record_file()),
+            record: read_state_file(&args.record_file()),
             ..Inputs::default()
         },
         is_record_written: true,
@@ -115,7 +116,7 @@ pub async fn run(
         reports,
         metrics,
     );
-    let probe_task = probe_daemons(node, view.clone(), restarts, &publish_probes);
+    let probe_task = probe_daemons(node, view.clone(), restarts, in_trial, &publish_probes);
     let workload_task = count_workloads(&database, view.clone(), &publish_probes);
     let restart_task = complete_restarts(&database, view, node, claim, restart_steps);
 
@@ -145,6 +146,9 @@ struct Reconciler<'a> {
     restarts: watch::Receiver<()>,
     uplinks: UplinkMonitor,
     publish_report: watch::Sender<Option<Report>>,
+    /// Whether a trial needs frequent probes.
+    request_probes: watch::Sender<bool>,
+    verifier_store: VerifierStore,
     inputs: Inputs,
     /// Whether the record file is up to date. False after a failed write, e.g. on a full disk.
     is_record_written: bool,
@@ -195,26 +199,20 @@ impl Reconciler<'_> {
         self.observe_database(now);
 
         let holds_claim = self.claim.is_held()?;
-        let Some(object) = self.cache.get(&self.key) else {
-            let reason = if self.cache.is_synced() {
-                "there is no OVNChassisNode for this node"
-            } else {
-                "not synced yet"
-            };
-            self.health.set_not_ready("spec", reason);
+        let Some(object) = self.observe_object(holds_claim)? else {
             // After a boot, the API server may be reachable only through an uplink.
             self.sync_uplinks(holds_claim, now).await;
             return Ok(None);
         };
-        self.health.set_ready("spec");
-
-        if holds_claim {
-            self.write_grants(&object)?;
-        }
         self.dismiss_lost_if_record_deleted();
         self.observe_node(&object);
         self.sync_uplinks(holds_claim, now).await;
         let health_due_at = self.inputs.update_health(now);
+        if holds_claim && self.verify(&object) {
+            // The observations refer to the previous settings.
+            return Ok(Some(now));
+        }
+        let networks_due_at = self.inputs.update_used_networks(now);
         let problems_due_at = self.update_problems(now);
 
         let mut decision = decide(&self.inputs);
@@ -228,13 +226,74 @@ impl Reconciler<'_> {
         let has_certificate = self.inputs.certificate.is_some();
         let requeue_times = [
             health_due_at,
+            networks_due_at,
             problems_due_at,
+            self.inputs
+                .verifier
+                .needs_updates()
+                .then(|| now + trial::UPDATE_INTERVAL),
             has_certificate.then(|| now + certificate::CHECK_INTERVAL),
             self.needs_record_check()
                 .then(|| now + RECORD_CHECK_INTERVAL),
             self.execute(decision, now).await,
         ];
         Ok(requeue_times.into_iter().flatten().min())
+    }
+
+    /// Returns the OVNChassisNode, and updates the files that follow it. Until the API server has
+    /// responded, returns the object of an interrupted trial.
+    fn observe_object(&mut self, holds_claim: bool) -> Result<Option<OVNChassisNode>, LockError> {
+        let Some(object) = self.cache.get(&self.key) else {
+            if self.cache.is_synced() {
+                let reason = "there is no OVNChassisNode for this node";
+                self.health.set_not_ready("spec", reason);
+                return Ok(None);
+            }
+            self.health.set_not_ready("spec", "not synced yet");
+            return Ok(self.verifier_store.interrupted_object());
+        };
+        self.health.set_ready("spec");
+
+        if holds_claim {
+            self.write_grants(&object)?;
+        }
+        if !self.verifier_store.belongs_to(&object) {
+            self.inputs.verifier = Verifier::default();
+        }
+        let store = CertificateStore::new(self.args.run_dir.join("tls"));
+        self.inputs.certificate = store.reconcile(&object.spec, call::now());
+        Ok(Some(OVNChassisNode::clone(&object)))
+    }
+
+    /// Advances the verification of the shared settings, and saves its state. Returns whether the
+    /// node must be observed again before anything is written.
+    fn verify(&mut self, object: &OVNChassisNode) -> bool {
+        let observed = observe(&self.inputs);
+        let verifier = &mut self.inputs.verifier;
+        let before = verifier.status();
+        let has_changed = verifier.update(&object.spec, observed, uptime());
+        self.verifier_store.save(verifier, object);
+
+        let needs_probes = verifier.needs_probes();
+        self.request_probes
+            .send_if_modified(|current| std::mem::replace(current, needs_probes) != needs_probes);
+        if let Some(status) = verifier.status()
+            && before.as_ref() != Some(&status)
+        {
+            let name = &status.name;
+            let state = status.state;
+            match &status.message {
+                Some(message) => tracing::warn!("revision {name}: {state:?}: {message}"),
+                None => tracing::info!("revision {name}: {state:?}"),
+            }
+        }
+
+        if verifier.settings() != Some(&self.inputs.object.spec.settings) {
+            // Neither a revert nor a retry is drift, or has to wait for earlier failures.
+            self.inputs.forget_writes();
+            self.backoff = WriteBackoff::default();
+        }
+        has_changed
     }
 
     /// Updates the database snapshot. During an outage, the last snapshot is kept.
@@ -298,13 +357,13 @@ impl Reconciler<'_> {
     fn observe_node(&mut self, object: &OVNChassisNode) {
         let inputs = &mut self.inputs;
         inputs.object = object.clone();
+        if let Some(settings) = inputs.verifier.settings() {
+            inputs.object.spec.settings = settings.clone();
+        }
         inputs.probes = self.probes.borrow_and_update().clone();
         if self.args.db_dir.is_some() {
             inputs.system_id_file = read_system_id_file(&self.node.dirs.system_id_conf());
         }
-
-        let store = CertificateStore::new(self.args.run_dir.join("tls"));
-        inputs.certificate = store.reconcile(&object.spec, call::now());
 
         // Read the files, because `complete_restarts` may not have signalled the latest step yet.
         let restarts = Restarts::read(self.node);
@@ -341,7 +400,7 @@ impl Reconciler<'_> {
             && let Some(record) = &self.inputs.record
         {
             let path = self.args.record_file();
-            match write_record(&path, record) {
+            match write_state_file(&path, record) {
                 Ok(()) => self.is_record_written = true,
                 Err(error) => tracing::warn!("cannot write {}: {error}", path.display()),
             }
@@ -350,7 +409,9 @@ impl Reconciler<'_> {
 
     fn needs_record_check(&self) -> bool {
         let record = self.inputs.record.as_ref();
-        !self.is_record_written || record.is_some_and(|record| !record.lost.is_empty())
+        !self.is_record_written
+            || self.verifier_store.has_failed()
+            || record.is_some_and(|record| !record.lost.is_empty())
     }
 
     /// Writes the change if there is one, and reports otherwise. Returns when to requeue.
@@ -379,7 +440,9 @@ impl Reconciler<'_> {
                 return Some(report_at);
             }
         }
-        self.publish(decision.report);
+        if !self.inputs.verifier.is_starting(uptime()) {
+            self.publish(decision.report);
+        }
         None
     }
 
@@ -493,110 +556,5 @@ impl Reconciler<'_> {
             *current = Some(report);
             is_modified
         });
-    }
-}
-
-/// Exponential backoff for failed writes and repeated repairs.
-#[derive(Debug)]
-struct WriteBackoff {
-    /// The time of the last failure or repair.
-    last_attempt: Option<Instant>,
-    delay: Duration,
-    delays: ExponentialBackoff,
-}
-
-impl Default for WriteBackoff {
-    fn default() -> Self {
-        let delays = ExponentialBuilder::new()
-            .with_min_delay(MIN_BACKOFF)
-            .with_max_delay(MAX_BACKOFF)
-            .without_max_times()
-            .build();
-        Self {
-            last_attempt: None,
-            delay: Duration::ZERO,
-            delays,
-        }
-    }
-}
-
-impl WriteBackoff {
-    /// Returns the end of the current delay, or `None` if it is over.
-    fn retry_at(&self, now: Instant) -> Option<Instant> {
-        let retry_at = self.last_attempt? + self.delay;
-        (retry_at > now).then_some(retry_at)
-    }
-
-    /// Records the outcome of a write.
-    fn record(&mut self, now: Instant, succeeded: bool, is_repair: bool) {
-        if succeeded && !is_repair {
-            *self = Self::default();
-            return;
-        }
-
-        let is_first = self
-            .last_attempt
-            .is_none_or(|last| now.duration_since(last) >= BACKOFF_RESET_THRESHOLD);
-        if is_first {
-            *self = Self::default();
-        }
-        self.last_attempt = Some(now);
-        self.delay = if is_first && succeeded {
-            // A single repair does not delay the next write.
-            Duration::ZERO
-        } else {
-            self.delays.next().unwrap_or(MAX_BACKOFF)
-        };
-    }
-}
-
-/// Reads the record. Returns `None` if it is missing or invalid.
-fn read_record(path: &Path) -> Option<Record> {
-    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
-}
-
-/// Replaces the record atomically. The file is synced, because it is needed after a power failure
-/// to find out what the database lost.
-fn write_record(path: &Path, record: &Record) -> std::io::Result<()> {
-    let temp_path = path.with_extension("json.new");
-    let mut file = File::create(&temp_path)?;
-    file.write_all(&serde_json::to_vec_pretty(record)?)?;
-    file.sync_all()?;
-    std::fs::rename(&temp_path, path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn delay_after(
-        backoff: &mut WriteBackoff,
-        now: Instant,
-        succeeded: bool,
-        is_repair: bool,
-    ) -> Duration {
-        backoff.record(now, succeeded, is_repair);
-        backoff.retry_at(now).unwrap_or(now) - now
-    }
-
-    #[test]
-    fn backoff_grows_and_resets() {
-        let now = Instant::now();
-        for (succeeded, first) in [(false, MIN_BACKOFF), (true, Duration::ZERO)] {
-            let backoff = &mut WriteBackoff::default();
-            assert_eq!(delay_after(backoff, now, succeeded, true), first);
-            let second = (first * 2).max(MIN_BACKOFF);
-            assert_eq!(delay_after(backoff, now, succeeded, true), second);
-
-            for _ in 0..20 {
-                backoff.record(now, succeeded, true);
-            }
-            assert_eq!(delay_after(backoff, now, succeeded, true), MAX_BACKOFF);
-
-            let later = now + BACKOFF_RESET_THRESHOLD;
-            assert_eq!(delay_after(backoff, later, succeeded, true), first);
-            assert_eq!(delay_after(backoff, now, true, false), Duration::ZERO);
-            assert_eq!(delay_after(backoff, now, succeeded, true), first);
-        }
     }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::decide::Inputs;
 use super::decide::uplinks::{plan_activation, watched_devices};
 use super::devices::{Devices, UplinkInputs};
+use super::host::read_boot_id;
 use super::netlink::{NetlinkError, Subscription, read_devices, set_up};
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::UplinkChange;
@@ -173,7 +174,7 @@ pub async fn set_up_new_ports(change: &UplinkChange, devices: &Devices) {
 
 /// Reads the file, unless it is invalid or from an earlier boot.
 fn read_activated(path: &Path) -> Activated {
-    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let boot_id = read_boot_id();
     let contents = std::fs::read(path).unwrap_or_default();
     match serde_json::from_slice::<Activated>(&contents) {
         Ok(activated) if activated.boot_id == boot_id => activated,

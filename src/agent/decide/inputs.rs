@@ -7,6 +7,8 @@ use super::certificate::CertificateStatus;
 use super::checks::Problems;
 use super::health::HealthHistory;
 use super::record::Record;
+use super::trial::Verifier;
+use super::used_networks::UsedNetworks;
 use crate::agent::database::LocalDatabase;
 use crate::agent::devices::UplinkInputs;
 use crate::agent::links::Links;
@@ -27,7 +29,10 @@ pub enum DatabaseError {
 /// The inputs of [`super::decide`].
 #[derive(Debug, Default)]
 pub struct Inputs {
+    /// Has the shared settings that `verifier` selects, which may not be those of the real spec.
     pub object: OVNChassisNode,
+    pub verifier: Verifier,
+    pub used_networks: UsedNetworks,
     /// The latest snapshot of the local database. It is stale while `database_error` is set.
     pub last_database: Option<LocalDatabase>,
     pub database_error: Option<DatabaseError>,
@@ -75,6 +80,16 @@ impl Inputs {
         let due_at = history.update(self, now);
         self.health = history;
         due_at
+    }
+
+    /// Updates [`Self::used_networks`]. Returns when to do so again.
+    pub fn update_used_networks(&mut self, now: Instant) -> Option<Instant> {
+        let database = self.last_database.as_ref()?;
+        let links = self.links.as_ref()?;
+        let mapped = database
+            .bridge_mappings()
+            .map(|(name, bridge)| (name, links.has_localnet_port(bridge)));
+        self.used_networks.update(mapped, now)
     }
 
     /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.

@@ -9,9 +9,12 @@ pub mod desired;
 pub mod health;
 pub mod hostname;
 mod inputs;
+mod observation;
 pub mod record;
 pub mod setting;
+pub mod trial;
 pub mod uplinks;
+mod used_networks;
 mod verdict;
 mod versions;
 pub mod warm_restart;
@@ -24,6 +27,7 @@ use applied::plan_settings;
 use checks::Problems;
 use health::DatapathSummary;
 pub use inputs::{DatabaseError, Inputs};
+pub use observation::observe;
 use record::Record;
 use setting::{CMS_OPTIONS, Setting};
 use verdict::Verdict;
@@ -63,6 +67,15 @@ pub struct Decision {
 }
 
 impl Inputs {
+    /// Forgets the outcome of earlier writes, after the verifier has selected other settings.
+    pub fn forget_writes(&mut self) {
+        let hash = &self.object.spec.config_hash;
+        self.last_applied
+            .take_if(|last| last.applied_hash.as_ref() == Some(hash));
+        self.repairs = 0;
+        self.write_error = None;
+    }
+
     /// Updates the state after a decision has been executed.
     pub fn commit(&mut self, decision: &Decision) {
         let status = &decision.report.status;
@@ -84,7 +97,11 @@ impl Inputs {
 
 /// Returns the change, the record and the report for these inputs.
 pub fn decide(inputs: &Inputs) -> Decision {
-    let plan = plan_settings(inputs);
+    let mut plan = plan_settings(inputs);
+    if plan.applied.status && inputs.verifier.is_waiting() {
+        let message = "waiting for the daemons to settle before new settings are applied";
+        plan.applied = Verdict::new(false, "Applying", message);
+    }
     let generation = inputs.object.metadata.generation.unwrap_or_default();
 
     let mut status = observed_status(inputs);
@@ -97,6 +114,13 @@ pub fn decide(inputs: &Inputs) -> Decision {
         // Applied settings stay applied while the database is unreachable.
         status.applied_hash.clone_from(&last.applied_hash);
         status.observed_generation = last.observed_generation;
+    }
+
+    // `appliedHash` stays set, because a drain waits for it and the role has been applied.
+    if plan.applied.status
+        && let Some(message) = inputs.verifier.describe_revert()
+    {
+        plan.applied = Verdict::new(false, "Reverted", message);
     }
 
     let record = plan.record.as_ref().or(inputs.record.as_ref());
@@ -164,8 +188,14 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
             ovn: inputs.probes.ovn_version.clone(),
             agent: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }),
+        revision: inputs.verifier.status(),
         ..OVNChassisNodeStatus::default()
     };
+    if let Some(names) = &inputs.used_networks.names {
+        status.used_networks = names.iter().cloned().collect();
+    } else if let Some(reported) = &inputs.object.status {
+        status.used_networks.clone_from(&reported.used_networks);
+    }
     if let Some(certificate) = &inputs.certificate {
         status.certificate_request.clone_from(&certificate.request);
     }

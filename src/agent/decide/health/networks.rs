@@ -129,10 +129,7 @@ impl Networks {
             network.interfaces = uplink.interfaces;
             due_times.extend(network.observe(uplink.state, now));
 
-            network.has_localnet_port = links
-                .bridges
-                .get(bridge)
-                .is_some_and(|bridge| bridge.has_localnet_port);
+            network.has_localnet_port = links.has_localnet_port(bridge);
             network.is_needed = is_gateway || network.has_localnet_port;
             self.0.entry(name.to_owned()).or_insert(network);
         }

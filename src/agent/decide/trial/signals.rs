@@ -1,0 +1,249 @@
+//! What works on the node, and what has stopped working since a baseline.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::SharedSettings;
+use crate::model::lists::{format_name_list, truncate_text};
+
+/// A smaller loss of OpenFlow rules is no collapse, however few there were.
+const MIN_LOST_RULES: u64 = 50;
+
+/// The state of the node at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Signals {
+    /// `ovsdb-server` and `ovs-vswitchd` respond.
+    pub is_ovs_running: bool,
+    pub is_controller_running: bool,
+    /// `ovn-controller` is connected to the Southbound database.
+    pub is_connected: bool,
+    pub is_gateway: bool,
+    /// The mapped physical networks, by name.
+    pub networks: BTreeMap<String, Network>,
+    pub has_bfd_session: bool,
+    /// The number of OpenFlow rules on all bridges.
+    pub rules: Option<u64>,
+    pub integration_bridge: String,
+    /// The number of ports that the CMS has plugged into the integration bridge.
+    pub workloads: usize,
+    /// Descriptions of other faults. A key stays the same while the details change.
+    pub faults: BTreeMap<String, String>,
+}
+
+/// The state of one physical network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Network {
+    pub bridge: String,
+    pub has_patch_port: bool,
+    pub has_uplink: bool,
+}
+
+/// The ways in which a revision can break a node, starting with the most fundamental one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SymptomKind {
+    OvsDown,
+    ControllerDown,
+    NotApplied,
+    Disconnected,
+    Fault,
+    FlowsLost,
+    UplinkLost,
+    PatchPortLost,
+    TunnelsLost,
+}
+
+/// Something that worked before the revision, and does not now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Symptom {
+    pub kind: SymptomKind,
+    pub message: String,
+}
+
+impl Symptom {
+    pub(super) fn new(kind: SymptomKind, message: impl Into<String>) -> Self {
+        Self {
+            kind,
+            message: message.into(),
+        }
+    }
+}
+
+impl SymptomKind {
+    /// How long the symptom may last in total during one trial. It is short where packets are being
+    /// lost, and long where the existing flows keep forwarding.
+    pub(super) fn tolerance(self, has_restarted: bool) -> Duration {
+        Duration::from_secs(match self {
+            Self::OvsDown | Self::ControllerDown if has_restarted => 60,
+            // It does not respond during a full recompute.
+            Self::ControllerDown => 30,
+            // An election, and the backoff of `ovn-controller`.
+            Self::Disconnected => 15,
+            // The host may be about to release an interface, or to put an address on a new bridge.
+            Self::NotApplied | Self::Fault => 12,
+            // Link negotiation, and the delay with which the recovery of an uplink is reported.
+            Self::UplinkLost => 12,
+            // The peers have to learn a new tunnel address.
+            Self::OvsDown | Self::TunnelsLost => 10,
+            Self::FlowsLost | Self::PatchPortLost => 6,
+        })
+    }
+
+    /// Whether the symptom also appears when a workload or a gateway port leaves the node.
+    pub(super) fn follows_workloads(self) -> bool {
+        matches!(
+            self,
+            Self::FlowsLost | Self::PatchPortLost | Self::TunnelsLost
+        )
+    }
+}
+
+impl Signals {
+    /// Whether a revision could make anything worse.
+    pub(super) fn may_forward(&self) -> bool {
+        let mut networks = self.networks.values();
+        let uses_uplink = networks.any(|network| network.has_uplink && network.has_patch_port);
+        self.is_ovs_running && (self.is_connected || uses_uplink)
+    }
+
+    /// Finds the daemons that ran in `self` and do not `now`.
+    pub(super) fn find_stopped_daemon(&self, now: &Self) -> Option<Symptom> {
+        if self.is_ovs_running && !now.is_ovs_running {
+            let message = "Open vSwitch stopped responding";
+            return Some(Symptom::new(SymptomKind::OvsDown, message));
+        }
+        let message = "ovn-controller stopped responding";
+        (self.is_controller_running && !now.is_controller_running)
+            .then(|| Symptom::new(SymptomKind::ControllerDown, message))
+    }
+
+    /// Finds what worked in `self` and does not `now`, at most one symptom of each kind.
+    pub(super) fn find_losses(&self, now: &Self) -> Vec<Symptom> {
+        let mut symptoms = Vec::new();
+        if self.is_connected && now.is_controller_running && !now.is_connected {
+            let message = "ovn-controller lost its connection to the Southbound database";
+            symptoms.push(Symptom::new(SymptomKind::Disconnected, message));
+        }
+        symptoms.extend(self.find_new_fault(now));
+        if let Some(name) = self.find_network(now, |network| network.has_uplink) {
+            let message = format!("the physical network {name} lost its uplink");
+            symptoms.push(Symptom::new(SymptomKind::UplinkLost, message));
+        }
+
+        // The rest is derived from the Southbound database. Without a connection it was stale.
+        if !self.is_connected {
+            return symptoms;
+        }
+        if let (Some(before), Some(after)) = (self.rules, now.rules)
+            && after < before / 2
+            && before - after >= MIN_LOST_RULES
+        {
+            let message = format!("the number of OpenFlow rules fell from {before} to {after}");
+            symptoms.push(Symptom::new(SymptomKind::FlowsLost, message));
+        }
+        if let Some(name) = self.find_network(now, |network| network.has_patch_port) {
+            let message = format!("OVN removed the patch port to the physical network {name}");
+            symptoms.push(Symptom::new(SymptomKind::PatchPortLost, message));
+        }
+        if self.has_bfd_session && !now.has_bfd_session {
+            let message = "no BFD session of the tunnels is up any more";
+            symptoms.push(Symptom::new(SymptomKind::TunnelsLost, message));
+        }
+        symptoms
+    }
+
+    fn find_new_fault(&self, now: &Self) -> Option<Symptom> {
+        if self.workloads > 0 && self.integration_bridge != now.integration_bridge {
+            let message = format!(
+                "ovn-controller no longer manages {}, which has the ports of the workloads",
+                self.integration_bridge
+            );
+            return Some(Symptom::new(SymptomKind::Fault, message));
+        }
+        let mut faults = now.faults.iter();
+        let (_, message) = faults.find(|(key, _)| !self.faults.contains_key(*key))?;
+        Some(Symptom::new(SymptomKind::Fault, message))
+    }
+
+    /// Finds a network that has lost `property`. A network that is gone together with its bridge
+    /// was removed on purpose. If only the name is gone, it may have been mistyped.
+    fn find_network(&self, now: &Self, property: fn(&Network) -> bool) -> Option<&str> {
+        for (name, before) in &self.networks {
+            let renamed = now.networks.values().find(|n| n.bridge == before.bridge);
+            let after = now.networks.get(name).or(renamed);
+            if property(before) && after.is_some_and(|after| !property(after)) {
+                return Some(name);
+            }
+        }
+        None
+    }
+}
+
+/// Whether the change from `old` to `new` is a likely cause of a symptom that
+/// [follows the workloads](SymptomKind::follows_workloads).
+pub(super) fn may_cause(kind: SymptomKind, old: &SharedSettings, new: &SharedSettings) -> bool {
+    if old.ovn_remote != new.ovn_remote {
+        return true;
+    }
+    let mut mappings = old.bridge_mappings.iter();
+    let changes_mapping = mappings.any(|mapping| !new.bridge_mappings.contains(mapping));
+    let changes_encap = old.encap_type != new.encap_type || old.encap_cidrs != new.encap_cidrs;
+    match kind {
+        SymptomKind::PatchPortLost => changes_mapping,
+        SymptomKind::TunnelsLost => changes_mapping || changes_encap,
+        _ => false,
+    }
+}
+
+/// Lists the differences as `key: old -> new`.
+pub(super) fn format_changes(old: &SharedSettings, new: &SharedSettings) -> String {
+    let old = flatten(old);
+    let new = flatten(new);
+    let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+
+    let mut changes = Vec::new();
+    for key in keys {
+        if old.get(key) != new.get(key) {
+            let before = format_value(old.get(key));
+            let after = format_value(new.get(key));
+            changes.push(format!("{key}: {before} -> {after}"));
+        }
+    }
+    format_name_list(&changes)
+}
+
+fn format_value(value: Option<&String>) -> String {
+    const MAX_BYTES: usize = 100;
+    truncate_text(value.map_or("unset", String::as_str), MAX_BYTES)
+}
+
+/// Returns one entry for each field, map key and physical network.
+fn flatten(settings: &SharedSettings) -> BTreeMap<String, String> {
+    let mut entries = BTreeMap::new();
+    for mapping in &settings.bridge_mappings {
+        let value = match &mapping.interface {
+            Some(interface) => format!("{} ({interface})", mapping.bridge),
+            None => mapping.bridge.clone(),
+        };
+        let network = &mapping.physical_network;
+        entries.insert(format!("bridgeMappings[{network}]"), value);
+    }
+
+    let fields = serde_json::json!(settings);
+    for (field, value) in fields.as_object().into_iter().flatten() {
+        if matches!(field.as_str(), "bridgeMappings" | "unresolvedRemote") {
+            continue;
+        }
+        let Some(map) = value.as_object() else {
+            entries.insert(field.clone(), value.to_string().replace('"', ""));
+            continue;
+        };
+        for (key, value) in map {
+            entries.insert(format!("{field}[{key}]"), value.to_string());
+        }
+    }
+    entries
+}

@@ -1,0 +1,106 @@
+//! Persists the state of the [`Verifier`], so that any later agent can finish a trial.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::decide::trial::Verifier;
+use super::host::read_boot_id;
+use super::state_file::{read_state_file, write_state_file};
+use crate::api::{OVNChassisNode, OVNChassisNodeSpec};
+use crate::hook::warm_restart::uptime;
+
+/// The contents of `ovn-chassis-revision.json`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Contents {
+    boot_id: String,
+    /// The UID of the OVNChassisNode. It changes when a node leaves and joins again.
+    object: Option<String>,
+    /// The spec during a trial, for an agent that cannot reach the API server.
+    spec: Option<OVNChassisNodeSpec>,
+    verifier: Verifier,
+}
+
+/// The file of the [`Verifier`].
+pub struct VerifierStore {
+    path: PathBuf,
+    contents: Contents,
+    /// What this agent last wrote.
+    written: Vec<u8>,
+    has_failed: bool,
+    /// The object of the trial that the previous agent did not finish.
+    interrupted: Option<OVNChassisNode>,
+}
+
+impl VerifierStore {
+    /// Reads the file. If it is missing or invalid, the next settings count as the node's first.
+    pub fn load(path: PathBuf) -> (Self, Verifier) {
+        let mut contents: Contents = read_state_file(&path).unwrap_or_default();
+        let boot_id = read_boot_id();
+        if contents.boot_id != boot_id {
+            contents.boot_id = boot_id;
+            contents.verifier.resume_after_reboot(uptime());
+        }
+
+        let interrupted = contents.spec.clone().map(|spec| {
+            let mut object = OVNChassisNode::new(&spec.node_name.clone(), spec);
+            object.metadata.uid.clone_from(&contents.object);
+            object
+        });
+        let verifier = contents.verifier.clone();
+        let store = Self {
+            path,
+            contents,
+            written: Vec::new(),
+            has_failed: false,
+            interrupted,
+        };
+        (store, verifier)
+    }
+
+    /// A stand-in for the OVNChassisNode if a trial was interrupted. It has no generation, so no
+    /// status that is derived from it is ever sent.
+    pub fn interrupted_object(&self) -> Option<OVNChassisNode> {
+        self.interrupted.clone()
+    }
+
+    /// Whether the state belongs to this object.
+    pub fn belongs_to(&self, object: &OVNChassisNode) -> bool {
+        self.contents.object == object.metadata.uid
+    }
+
+    /// Whether the last write failed.
+    pub fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Writes the file if it has changed. After a failure, the trial continues in memory.
+    pub fn save(&mut self, verifier: &Verifier, object: &OVNChassisNode) {
+        self.contents.object.clone_from(&object.metadata.uid);
+        if verifier.is_waiting() {
+            // The next agent reaches the same state from the previous one.
+            return;
+        }
+        self.contents.verifier.clone_from(verifier);
+        self.contents.spec = verifier.is_in_trial().then(|| OVNChassisNodeSpec {
+            park: false,
+            handover: None,
+            certificate: None,
+            ..object.spec.clone()
+        });
+
+        // Serializing strings, numbers, booleans and lists cannot fail.
+        let bytes = serde_json::to_vec(&self.contents).unwrap_or_default();
+        if bytes == self.written {
+            return;
+        }
+        let result = write_state_file(&self.path, &self.contents);
+        match &result {
+            Ok(()) => self.written = bytes,
+            Err(_) if self.has_failed => {}
+            Err(error) => tracing::warn!("cannot write {}: {error}", self.path.display()),
+        }
+        self.has_failed = result.is_err();
+    }
+}
