@@ -38,7 +38,7 @@ rules:
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassisnodes/status]
   verbs: [get, patch, update]
-# Read the role labels, and write the owner label and two annotations.
+# Read the role labels, and write the owner label and its annotations.
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list, watch, patch]

@@ -27,6 +27,9 @@ const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const UNHEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two workload counts.
 const WORKLOAD_COUNT_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while there are no virtual machines. The controller removes a node that reports none
+/// without asking, so the first one must be reported promptly.
+const EMPTY_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay between a change and the count, so that `ovs-vswitchd` can write a new interface's MTU.
 const WORKLOAD_COUNT_DELAY: Duration = Duration::from_secs(1);
 /// How often the agent tests the Southbound endpoints while `ovn-controller` is disconnected. The
@@ -190,9 +193,13 @@ pub async fn count_workloads(
     let columns = ["name", "type", "mtu", "external_ids"];
     let query = [Operation::select("Interface", Vec::new(), &columns)];
     loop {
+        let mut interval = EMPTY_COUNT_INTERVAL;
         // If the database is unreachable, the reconnect triggers the next count.
         if let Ok(outcomes) = database.transact(&query, QUERY_TIMEOUT).await {
             let workloads = Workloads::parse(outcomes.iter().flat_map(Outcome::rows)).ok();
+            if workloads.as_ref().is_some_and(|found| found.count > 0) {
+                interval = WORKLOAD_COUNT_INTERVAL;
+            }
             publish.send_if_modified(|probes| {
                 let is_modified = probes.workloads != workloads;
                 probes.workloads = workloads;
@@ -200,7 +207,7 @@ pub async fn count_workloads(
             });
         }
 
-        tokio::time::sleep(WORKLOAD_COUNT_INTERVAL).await;
+        tokio::time::sleep(interval).await;
         next_change(&mut view).await;
         tokio::time::sleep(WORKLOAD_COUNT_DELAY).await;
     }

@@ -245,7 +245,8 @@ pub struct OVNChassisSpec {
     pub drain: Option<DrainPolicy>,
 
     /// What happens when this object is deleted. `Orphan` leaves the rows in the OVN databases.
-    /// `Drain` drains every node first. Defaults to `Orphan`.
+    /// `Drain` drains every node first. Neither applies to `kubectl delete --cascade=orphan`, which
+    /// keeps the daemons running. Defaults to `Orphan`.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 
@@ -286,6 +287,12 @@ impl OVNChassis {
     /// Whether the object is being deleted with the `Orphan` policy.
     pub fn orphans_nodes(&self) -> bool {
         self.is_deleted() && self.spec.deletion_policy == DeletionPolicy::Orphan
+    }
+
+    /// Whether it is being deleted with `--cascade=orphan`, and the garbage collector has yet to
+    /// remove the owner references of its dependents.
+    pub fn has_orphan_finalizer(&self) -> bool {
+        self.is_deleted() && self.finalizers().iter().any(|name| name == "orphan")
     }
 
     /// The role that a node's labels select.
@@ -338,7 +345,7 @@ impl OVNChassis {
 }
 
 /// Whether the node has every label of a non-empty selector. Values must match exactly.
-fn selects(selector: &BTreeMap<String, String>, node: &Node) -> bool {
+pub(super) fn selects(selector: &BTreeMap<String, String>, node: &Node) -> bool {
     !selector.is_empty()
         && selector
             .iter()

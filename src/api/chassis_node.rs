@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use kube::{CustomResource, KubeSchema};
+use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -13,7 +13,8 @@ use super::chassis_status::{NodePhase, Role, is_false};
 use super::revision::{RevisionStatus, SharedSettings};
 use crate::model::conditions::node::{CONTROLLER_READY, HEALTH, OVS_READY};
 use crate::model::lists::{format_count, truncate_text};
-use crate::model::{names::ObjectKey, reason::Reason};
+use crate::model::names::{FINALIZER, ObjectKey};
+use crate::model::reason::Reason;
 
 /// The desired state of one chassis node.
 ///
@@ -149,6 +150,16 @@ impl OVNChassisNode {
             self.metadata.namespace.clone().unwrap_or_default(),
             &self.spec.chassis_name,
         )
+    }
+
+    /// Whether it has an owner reference, which `--cascade=orphan` removes.
+    pub fn has_owner(&self) -> bool {
+        !self.owner_references().is_empty()
+    }
+
+    /// Whether the controller has stopped managing the node after `--cascade=orphan`.
+    pub fn is_detached(&self) -> bool {
+        !self.has_owner() && !self.finalizers().iter().any(|name| name == FINALIZER)
     }
 
     /// `status.drain`. It is empty until the controller has written it.
@@ -294,7 +305,7 @@ pub struct OVNChassisNodeStatus {
     /// Versions of the daemons.
     pub versions: Option<NodeVersions>,
     /// Number of virtual machines on the node. They lose connectivity if the node stops being a
-    /// chassis. Updated at most twice a minute.
+    /// chassis. Updated at most twice a minute, except that the first one is reported promptly.
     pub workloads: Option<i32>,
     /// The first 64 ports of these virtual machines: interfaces with `external_ids:iface-id` and
     /// `attached-mac` that are not of type `internal`.

@@ -47,10 +47,23 @@ pub struct OVNChassisStatus {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     #[schemars(length(max = 1000))]
     pub departed: Vec<DepartedNode>,
+    /// The annotation `ovn.openstack.c5c3.io/allow-leaving`, as the controller last saw it.
+    pub allow_leaving: Option<AllowLeaving>,
     /// Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
     /// that the object was pruned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub schema_marker: bool,
+}
+
+/// How many nodes may leave, and which selector edit that confirms.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AllowLeaving {
+    /// The value of the annotation.
+    pub nodes: i64,
+    /// Hash of the node selectors at the time when the annotation got this value. Unset once they
+    /// have changed, because the annotation does not confirm later edits.
+    pub selectors: Option<String>,
 }
 
 /// A summary of one node.

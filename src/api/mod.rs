@@ -9,6 +9,7 @@ mod chassis_node;
 mod chassis_status;
 mod revision;
 mod schema;
+mod selectors;
 mod uplinks;
 mod validation;
 
@@ -21,6 +22,7 @@ pub use chassis_node::*;
 pub use chassis_status::*;
 pub use revision::*;
 pub use schema::pruned_fields;
+pub use selectors::Selectors;
 pub use uplinks::InvalidUplinks;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
@@ -28,13 +30,25 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 };
 use kube::{CustomResourceExt, Resource};
 
+/// Stop Helm, Argo CD and Flux from deleting a CRD, which would delete all of its objects. In Argo
+/// CD, `Prune` applies to a sync and `Delete` to the deletion of the Application.
+const KEEP_ANNOTATIONS: [(&str, &str); 3] = [
+    ("helm.sh/resource-policy", "keep"),
+    (
+        "argocd.argoproj.io/sync-options",
+        "Prune=false,Delete=false",
+    ),
+    ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+];
+
 /// Our CustomResourceDefinitions, in the order in which they are printed.
 pub fn crds() -> [CustomResourceDefinition; 2] {
     let mut crds = [OVNChassis::crd(), OVNChassisNode::crd()];
     for crd in &mut crds {
-        // Keep the CRD when the chart is uninstalled: deleting it would delete all of its objects.
         let annotations = crd.metadata.annotations.get_or_insert_default();
-        annotations.insert("helm.sh/resource-policy".to_owned(), "keep".to_owned());
+        for (key, value) in KEEP_ANNOTATIONS {
+            annotations.insert(key.to_owned(), value.to_owned());
+        }
 
         let is_written_by_agents = crd.spec.names.kind == OVNChassisNode::kind(&());
         let schemas = crd

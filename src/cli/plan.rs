@@ -39,8 +39,9 @@ pub fn plan_drain(
     }
 
     let no_labels = Labels::new();
-    let chassis_selector = &view.chassis.spec.node_selector;
-    let gateway_selector = gateway_selector(view).unwrap_or(&no_labels);
+    let selectors = view.selectors();
+    let chassis_selector = &selectors.chassis;
+    let gateway_selector = &selectors.gateway;
     let known: Vec<_> = chassis_selector
         .keys()
         .chain(gateway_selector.keys())
@@ -311,6 +312,17 @@ mod tests {
         let steps = [step(Goal::Evacuated, &["g"]), step(Goal::Gone, &["n"])];
         assert_eq!(plan_drain(&gateway(), &[], false).unwrap(), steps);
         assert_eq!(plan_drain(&gateway(), &[], true).unwrap(), steps[..1]);
+    }
+
+    #[test]
+    fn removes_labels_of_edited_selector() {
+        let mut view = gateway();
+        let recorded = view.selectors().to_json();
+        view.annotate(crate::model::names::SELECTORS_ANNOTATION, &recorded);
+        view.chassis.spec.node_selector = [("typo".to_owned(), "true".to_owned())].into();
+
+        let steps = [step(Goal::Evacuated, &["g"]), step(Goal::Gone, &["n"])];
+        assert_eq!(plan_drain(&view, &[], false).unwrap(), steps);
     }
 
     #[test]

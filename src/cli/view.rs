@@ -7,6 +7,7 @@ use kube::ResourceExt;
 
 use crate::api::{
     DeletionPolicy, DepartedNode, DrainReport, NodeRecord, OVNChassis, OVNChassisNode, Role,
+    Selectors,
 };
 use crate::k8s::ObjectKey;
 use crate::k8s::nodes::{is_annotated, is_unschedulable};
@@ -70,6 +71,15 @@ impl NodeView {
         match &self.node {
             Some(node) => self.chassis.desired_role(node),
             None => Role::None,
+        }
+    }
+
+    /// The selectors whose labels a drain removes. For a node that stays after a selector edit,
+    /// these are the previous ones.
+    pub fn selectors(&self) -> Selectors {
+        match &self.node {
+            Some(node) => Selectors::for_node(&self.chassis, node),
+            None => Selectors::from_spec(&self.chassis),
         }
     }
 

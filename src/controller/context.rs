@@ -138,11 +138,41 @@ impl Context {
         update(Arc::make_mut(states.entry(chassis.clone()).or_default()))
     }
 
-    /// Drops the state of each deleted OVNChassis that has no nodes left, closing its connections.
+    /// Drops the state of each deleted OVNChassis that has no nodes left to clean up, closing its
+    /// connections.
     pub fn forget_deleted(&self) {
         self.shared_states.lock().retain(|key, _| {
-            self.chassis.get(key).is_some() || !self.chassis_nodes_of(key).is_empty()
+            self.chassis.get(key).is_some()
+                || !self
+                    .chassis_nodes_of(key)
+                    .iter()
+                    .all(|node| node.is_detached())
         });
+    }
+
+    /// Checks with the API server that the OVNChassis may be set as the owner of an object.
+    ///
+    /// The cache may not show a deletion with `--cascade=orphan` yet. The garbage collector would
+    /// delete a dependent whose owner reference was restored.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a conflict, and updates the cache, if it has been deleted since it was read.
+    pub async fn check_owner(&self, chassis: &OVNChassis) -> Result<()> {
+        let key = ObjectKey::from_object(chassis);
+        match self.api.get::<OVNChassis>(&key).await? {
+            Some(live)
+                if live.uid() == chassis.uid()
+                    && live.is_deleted() == chassis.is_deleted()
+                    && !live.has_orphan_finalizer() =>
+            {
+                return Ok(());
+            }
+            Some(live) => self.chassis.put(live),
+            None => self.chassis.remove_deleted(chassis),
+        }
+        let what = format!("get OVNChassis {key}");
+        Err(KubeError::Conflict { what })
     }
 
     /// Returns the database connections of an OVNChassis.

@@ -150,6 +150,7 @@ fn has_same_desired_state(old: &OVNChassis, new: &OVNChassis) -> bool {
     old.uid() == new.uid()
         && old.metadata.generation == new.metadata.generation
         && old.is_deleted() == new.is_deleted()
+        && old.has_orphan_finalizer() == new.has_orphan_finalizer()
         && chassis::acceptance::needs_confirmation(old)
             == chassis::acceptance::needs_confirmation(new)
 }

@@ -13,6 +13,8 @@ use super::ids::NodeName;
 pub const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
 /// Node annotation with the human-readable `namespace/name` of the owning OVNChassis.
 pub const OWNER_ANNOTATION: &str = "ovn.openstack.c5c3.io/owner";
+/// Node annotation with the selectors under which the node got its role, as JSON.
+pub const SELECTORS_ANNOTATION: &str = "ovn.openstack.c5c3.io/selectors";
 /// Node annotation that preserves the system-id if every other record of it is lost.
 pub const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
 /// Node annotation by which an administrator confirms that an existing system-id is the node's own.

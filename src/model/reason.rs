@@ -47,6 +47,8 @@ pub enum Reason {
     SuccessorBusy,
     /// More nodes are leaving than the disruption budget allows.
     DisruptionBudgetExceeded,
+    /// A selector edit would remove a node that has workloads, and is not confirmed.
+    SelectorChanged,
     /// The controller has no current view of an OVN database.
     DatabaseNotSynced,
     /// A Job with the required name exists and has a different owner.
@@ -80,6 +82,7 @@ impl Reason {
             | LastGateway
             | SuccessorBusy
             | DisruptionBudgetExceeded
+            | SelectorChanged
             | DatabaseNotSynced
             | PodsTerminating => DEFERRED,
             MovingTraffic | RollingGateway | GatewayFlag | MovingGateways | DeletingRows => RUNNING,

@@ -34,12 +34,19 @@ fn kept_templates_are_static_and_annotated() {
         );
 
         for object in serde_saphyr::from_multiple::<Value>(&text).unwrap() {
-            let policy = &object["metadata"]["annotations"]["helm.sh/resource-policy"];
-            let kind = &object["kind"];
-            assert!(
-                policy == "keep" || kind == "Kustomization",
-                "{file}: {kind} lacks the resource policy `keep`"
-            );
+            if object["kind"] == "Kustomization" {
+                continue;
+            }
+            for (key, value) in [
+                ("helm.sh/resource-policy", "keep"),
+                (
+                    "argocd.argoproj.io/sync-options",
+                    "Prune=false,Delete=false",
+                ),
+                ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+            ] {
+                assert_eq!(object["metadata"]["annotations"][key], value, "{file}");
+            }
         }
     }
 }

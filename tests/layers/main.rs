@@ -48,6 +48,7 @@ const PURE_CONTROLLER_FILES: &[&str] = &[
     "chassis/budget.rs",
     "chassis/hold_down.rs",
     "chassis/rollout.rs",
+    "chassis/selector_edit.rs",
     "chassis/status.rs",
     "node/gateway_ports.rs",
     "node/health.rs",

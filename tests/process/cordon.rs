@@ -32,7 +32,7 @@ fn set_cordoned(world: &World, node: &str, is_cordoned: bool) {
 }
 
 /// Sets an annotation of a Node, or removes it if `value` is `None`.
-fn annotate(world: &World, node: &str, key: &str, value: Option<&str>) {
+pub fn annotate(world: &World, node: &str, key: &str, value: Option<&str>) {
     let patch = json!({"metadata": {"annotations": {key: value}}});
     world.kube.merge(NODE, "", node, patch);
 }
@@ -111,7 +111,7 @@ fn fail_pod(world: &World, pod: &str) {
 
 /// Creates two gateways with this `spec.drain`, and returns their system-ids. The first hosts the
 /// port `lr0-p0` with priority 9, and the second is its successor with priority 3.
-fn gateway_pair(test: &str, nodes: [&str; 2], drain: Value) -> (World, [String; 2]) {
+pub fn gateway_pair(test: &str, nodes: [&str; 2], drain: Value) -> (World, [String; 2]) {
     let world = World::ready(test, Topology::default().without_northd(), &nodes, &nodes);
     set_drain_spec(&world, drain);
 

@@ -51,3 +51,4 @@ mod scale;
 mod service_names;
 mod system_id;
 mod validation;
+mod workload_protection;

@@ -11,7 +11,10 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: ovn-chassis-agent-own-node
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -54,7 +57,10 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: ovn-chassis-agent-own-node
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   policyName: ovn-chassis-agent-own-node
   validationActions: [Deny]

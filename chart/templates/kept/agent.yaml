@@ -6,7 +6,10 @@ kind: ClusterRole
 metadata:
   name: ovn-chassis-agent
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: agent}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
 rules:
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassisnodes]

@@ -13,7 +13,10 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: ovn-chassis-node-account
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -71,7 +74,10 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: ovn-chassis-node-account
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   policyName: ovn-chassis-node-account
   validationActions: [Deny]

@@ -35,6 +35,8 @@ pub struct Node {
     pub stays_parked: bool,
     /// An administrator forces its drain, whatever that disconnects.
     pub is_forced: bool,
+    /// It loses a role because a selector was edited, which nobody has confirmed.
+    pub has_unconfirmed_edit: bool,
     /// Its gateway traffic must move before its new pods take over.
     pub must_park_first: bool,
     pub is_healthy: bool,
@@ -46,7 +48,7 @@ impl Node {
         self.role == Role::Gateway && self.desired_role < Role::Gateway && !self.is_deleted
     }
 
-    fn starts_leaving(&self) -> bool {
+    pub(super) fn starts_leaving(&self) -> bool {
         self.desired_role == Role::None && self.role != Role::None && !self.is_replaced
     }
 }
@@ -78,6 +80,8 @@ pub enum Hold {
     Successors(Vec<String>, BTreeSet<SystemId>),
     /// Too many nodes have left within the last hour.
     DisruptionBudgetExceeded,
+    /// A selector edit would disconnect these workloads. The command confirms it.
+    SelectorChanged { workloads: String, command: String },
 }
 
 /// What a node may do now.
@@ -107,7 +111,7 @@ struct Budget<'a> {
     limits: &'a Limits,
     lookup: PortLookup<'a>,
     remaining_departures: usize,
-    may_drain_last_gateway: bool,
+    is_only_evacuation: bool,
     slots: RolloutSlots,
     /// Chassis that cannot take over gateway ports now.
     busy: BTreeSet<&'a SystemId>,
@@ -126,7 +130,7 @@ impl<'a> Budget<'a> {
             limits,
             lookup,
             remaining_departures: remaining_departures(nodes, limits),
-            may_drain_last_gateway: limits.may_drain_last_gateway.unwrap_or(evacuations <= 1),
+            is_only_evacuation: evacuations <= 1,
             slots: RolloutSlots::new(nodes, limits),
             busy: system_ids(nodes, |node| node.is_busy),
             rolling: system_ids(nodes, |node| node.stage == Stage::TakingOver),
@@ -167,7 +171,9 @@ impl<'a> Budget<'a> {
             return None;
         }
 
-        let may_strand_ports = self.may_drain_last_gateway || node.is_forced;
+        let is_deliberate = self.is_only_evacuation && !node.has_unconfirmed_edit;
+        let may_drain_last_gateway = self.limits.may_drain_last_gateway.unwrap_or(is_deliberate);
+        let may_strand_ports = may_drain_last_gateway || node.is_forced;
         let Some(ports) = self.gateway_ports(node) else {
             return (!may_strand_ports).then(|| Hold::LastGateway(Vec::new()));
         };

@@ -6,8 +6,10 @@ pub mod budget;
 mod hold_down;
 mod membership;
 pub mod output;
+mod ownership;
 pub mod pod_failures;
 pub mod rollout;
+mod selector_edit;
 mod specs;
 pub mod status;
 pub mod suspension;
@@ -94,7 +96,27 @@ async fn reconcile_lifecycle(
         fail_point("finalizer-set");
         return Ok(Action::requeue(Duration::ZERO));
     }
+    if ownership::is_orphaning(ctx, chassis) {
+        return finish_orphaning(ctx, chassis, state).await;
+    }
+    ownership::adopt_nodes(ctx, chassis).await?;
     reconcile_nodes(ctx, chassis, state).await
+}
+
+/// Handles `--cascade=orphan`, which overrides `spec.deletionPolicy`. No dependent is applied,
+/// because that would restore its owner reference.
+async fn finish_orphaning(
+    ctx: &Context,
+    chassis: &OVNChassis,
+    state: &mut State,
+) -> Result<Action> {
+    // The node reconciler needs the databases to restore gateway priorities.
+    state.central.connect(ctx, chassis).await;
+    if ownership::orphan_nodes(ctx, chassis).await? {
+        set_finalizer(ctx, chassis, None).await?;
+    }
+    let key = ObjectKey::from_object(chassis);
+    Ok(Action::requeue(state.central.refresh(ctx, &key).await))
 }
 
 async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State) -> Result<Action> {

@@ -261,6 +261,7 @@ impl Writer<'_> {
                 )));
             }
             let adopted = self.with_inherited_entries(desired.clone(), &existing);
+            self.ctx.check_owner(self.chassis).await?;
             cache.put(api.apply(&adopted).await?);
         }
 
@@ -303,6 +304,7 @@ impl Writer<'_> {
             return Ok(());
         }
 
+        self.ctx.check_owner(self.chassis).await?;
         let applied = self.ctx.api.apply(object).await?;
         let last = AppliedObject {
             manifest,

@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::budget::{self, Decision, Limits};
 use super::membership::{Member, Membership};
 use super::rollout::{self, Stage};
+use super::selector_edit::{self, Edit};
 use crate::api::{
     Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
 };
@@ -154,11 +155,14 @@ fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decisio
     let previous = ctx.shared_state(key);
 
     let new_revisions = rollout::standby_revisions(members.iter().map(|member| &member.rolling));
-    let nodes: Vec<_> = members
+    let mut nodes: Vec<_> = members
         .iter()
         .map(|member| budget_node(membership, member, &new_revisions))
         .collect();
-    let decisions = budget::plan(&nodes, &read_limits(membership), &|id| {
+    let limits = read_limits(membership);
+    let edits = find_selector_edits(membership.chassis, members);
+    let protected = selector_edit::protect(membership.chassis, &mut nodes, edits, &limits);
+    let mut decisions = budget::plan(&nodes, &limits, &|id| {
         facts::read_failover_plan(
             ctx,
             previous.databases.as_ref()?,
@@ -168,6 +172,9 @@ fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decisio
         )
         .ok()
     });
+    for (decision, hold) in decisions.iter_mut().zip(protected) {
+        decision.hold = decision.hold.take().or(hold);
+    }
 
     let previous_holds = previous.held.as_ref();
     let mut holds = BTreeMap::new();
@@ -191,6 +198,16 @@ fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decisio
     });
     ctx.node_reconciler.enqueue(changed);
     decisions
+}
+
+fn find_selector_edits(chassis: &OVNChassis, members: &[&Member]) -> Vec<Option<Edit>> {
+    members
+        .iter()
+        .map(|member| {
+            let node = member.node.as_deref()?;
+            Edit::find(chassis, node, &member.chassis_node, &member.rolling.pods)
+        })
+        .collect()
 }
 
 fn budget_node(
@@ -219,6 +236,7 @@ fn budget_node(
         is_busy: is_in_transition || is_losing_gateway_role,
         stays_parked: parking_requested || is_recovering,
         is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
+        has_unconfirmed_edit: false,
         must_park_first: rolling.needs_parking(),
         is_healthy: rolling.is_healthy(),
         stage: rolling.stage(membership.southbound_available, new_revisions),
@@ -227,7 +245,8 @@ fn budget_node(
 
 fn read_limits(membership: &Membership<'_>) -> Limits {
     let chassis = membership.chassis;
-    let departures_since = period_start(membership, Reason::DisruptionBudgetExceeded);
+    let departures_since = period_start(membership, Reason::DisruptionBudgetExceeded)
+        .min(period_start(membership, Reason::SelectorChanged));
     let evacuations_since = period_start(membership, Reason::LastGateway);
     let mut recent_departures = 0;
     let mut recent_evacuations = 0;

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::versions;
+use super::{selector_edit, versions};
 use crate::api::{
     DepartedNode, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus, Role,
 };
@@ -154,8 +154,12 @@ pub fn departed_nodes(
 
     // The disruption budget counts these entries, so none expires while it holds a node.
     let mut reasons = facts.nodes.iter().filter_map(|node| node.reason());
-    let has_hold =
-        reasons.any(|r| matches!(r, Reason::DisruptionBudgetExceeded | Reason::LastGateway));
+    let has_hold = reasons.any(|r| {
+        matches!(
+            r,
+            Reason::DisruptionBudgetExceeded | Reason::LastGateway | Reason::SelectorChanged
+        )
+    });
     let mut departed: Vec<_> = by_name
         .into_values()
         .filter(|node| has_hold || node.returned || node.time.0 > now - DEPARTED_RETENTION_PERIOD)
@@ -231,6 +235,7 @@ pub fn render(
             .collect(),
         conditions,
         departed,
+        allow_leaving: selector_edit::track_annotation(chassis),
         schema_marker: stored.schema_marker,
     }
 }
@@ -280,6 +285,9 @@ impl ChassisFacts {
         }
         if let Some(error) = errors.chassis_nodes.as_ref().or(errors.config_map.as_ref()) {
             return Err(("NodesError", error.clone()));
+        }
+        if let Some(message) = selector_edit::summarize(&self.nodes) {
+            return Err((Reason::SelectorChanged.as_str(), message));
         }
         if !self.owned_elsewhere.is_empty() {
             let message = format!(

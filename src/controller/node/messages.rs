@@ -312,6 +312,14 @@ pub fn explain_hold(hold: &Hold) -> Explanation {
             let message = format!("waiting until other chassis have taken over {waiting}");
             Explanation::new(Reason::SuccessorBusy, message).with_ports(ports.clone())
         }
+        Hold::SelectorChanged { workloads, command } => {
+            let message = format!(
+                "spec.nodeSelector was changed and no longer selects this node, which stays \
+                 because it hosts {workloads}. Correct the selector or label the node. To \
+                 disconnect the workloads of all such nodes instead, run: {command}"
+            );
+            Explanation::new(Reason::SelectorChanged, message).with_ports(Vec::new())
+        }
         Hold::DisruptionBudgetExceeded => {
             let message = format!(
                 "more than a quarter of the nodes would leave within an hour, which looks like a \

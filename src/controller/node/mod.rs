@@ -15,6 +15,7 @@ pub mod jobs;
 mod messages;
 mod objects;
 pub mod observation;
+mod orphan;
 pub mod phase;
 pub mod port_move;
 pub mod report;
@@ -30,14 +31,15 @@ use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use tokio::sync::MutexGuard;
 
-use self::objects::{delete_chassis_node, patch_drain_status, release_node};
+use self::objects::{delete_chassis_node, patch_drain_status};
 use self::observation::Observation;
 use self::phase::Next;
 use self::state::NodeState;
+use self::transactions::TRANSACTION_RETRY_DELAY;
 use crate::api::{DrainReport, NodePhase, OVNChassis, OVNChassisNode};
 use crate::controller::context::Context;
 use crate::controller::resources::node::with_settings;
-use crate::k8s::events::{reference, warning};
+use crate::k8s::events::reference;
 use crate::k8s::nodes::{internal_ip, is_annotated};
 use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
 use crate::model::names::{OVERWRITE_ANNOTATION, UPLINKS_ANNOTATION};
@@ -47,8 +49,6 @@ use crate::ovn::OvnError;
 /// The maximum number of iterations per reconcile, so that a node that never converges does not
 /// cause a busy loop.
 const MAX_ITERATIONS: u32 = 50;
-/// The delay before a failed transaction is retried.
-const TRANSACTION_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time that a new leader gets to finish a phase that timed out while there was no leader.
 const NEW_LEADER_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// How long a transient phase must last before its message is written. Most end sooner, which saves
@@ -100,15 +100,22 @@ async fn reconcile_once(
     state: &mut NodeState,
 ) -> Result<Outcome> {
     let Some(chassis) = find_owner(ctx, &chassis_node) else {
-        return orphan(ctx, &chassis_node, state).await;
+        return orphan::clean_up(ctx, &chassis_node, state)
+            .await
+            .map(Outcome::Done);
     };
     // This also delays a deletion, because `deletionPolicy: Drain` may have been pruned.
     if ctx.suspension(&chassis).is_some() {
         return Ok(Outcome::Done(Action::await_change()));
     }
-    if chassis.orphans_nodes() {
-        return orphan(ctx, &chassis_node, state).await;
+    let is_cascade_orphan =
+        chassis.has_orphan_finalizer() || (chassis.is_deleted() && !chassis_node.has_owner());
+    if chassis.orphans_nodes() || is_cascade_orphan {
+        return orphan::clean_up(ctx, &chassis_node, state)
+            .await
+            .map(Outcome::Done);
     }
+    state.orphaned_at = None;
 
     let is_deleted_manually =
         chassis_node.metadata.deletion_timestamp.is_some() && !chassis.is_deleted();
@@ -136,7 +143,9 @@ async fn reconcile_once(
         // Jobs cannot be created in a terminating namespace, so no drain can run in it.
         let is_terminating = matches!(error, KubeError::NamespaceTerminating { .. });
         if is_terminating && iteration.observed.chassis.is_deleted() {
-            return orphan(ctx, &iteration.observed.chassis_node, iteration.state).await;
+            return orphan::clean_up(ctx, &iteration.observed.chassis_node, iteration.state)
+                .await
+                .map(Outcome::Done);
         }
         iteration.update_status(Some(error)).await?;
     }
@@ -150,40 +159,6 @@ fn find_owner(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<Arc<OVNCha
         Some(owner) if chassis.metadata.uid.as_ref() != Some(&owner.uid) => None,
         _ => Some(chassis),
     }
-}
-
-/// Cleans up a node whose OVNChassis is gone, or is being deleted with the `Orphan` policy. The
-/// database rows stay.
-async fn orphan(
-    ctx: &Context,
-    chassis_node: &OVNChassisNode,
-    state: &mut NodeState,
-) -> Result<Outcome> {
-    let orphaned_at = *state.orphaned_at.get_or_insert_with(Instant::now);
-    ctx.api.claim.check("restore a gateway priority")?;
-
-    if let Err(error) = transactions::restore_orphan_priority(ctx, chassis_node).await {
-        let owner = chassis_node.owner();
-        let may_connect = ctx.databases(&owner).is_some() || ctx.chassis.get(&owner).is_some();
-        if may_connect && orphaned_at.elapsed() < ctx.settings.job_deadline() {
-            patch_drain_status(ctx, chassis_node, report::restoring(chassis_node)).await?;
-            return Ok(Outcome::Done(Action::requeue(TRANSACTION_RETRY_DELAY)));
-        }
-
-        let note = report::format_not_restored(chassis_node, &format_error_chain(&error));
-        tracing::warn!("{note}");
-        let event = warning("GatewayPriorityNotRestored", &note);
-        ctx.events.publish(&reference(chassis_node), &event).await;
-    }
-
-    release_node(ctx, chassis_node).await?;
-    for job in facts::find_jobs(ctx, chassis_node).values() {
-        if jobs::belongs_to(job, chassis_node) {
-            ctx.api.delete(&ctx.jobs, job).await?;
-        }
-    }
-    delete_chassis_node(ctx, chassis_node).await?;
-    Ok(Outcome::Done(Action::await_change()))
 }
 
 /// One iteration of [`reconcile`]. Methods that return a `bool` report whether they wrote anything.

@@ -5,11 +5,12 @@ use serde_json::json;
 
 use super::observation::Observation;
 use super::report;
-use crate::api::{DrainReport, NodePhase, OVNChassisNode};
+use crate::api::{DrainReport, NodePhase, OVNChassisNode, Selectors};
 use crate::controller::context::Context;
 use crate::k8s::{Result, merge_patch};
 use crate::model::names::{
-    FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL, SYSTEM_ID_ANNOTATION,
+    FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL, SELECTORS_ANNOTATION,
+    SYSTEM_ID_ANNOTATION,
 };
 
 /// Writes `status.drain`.
@@ -29,17 +30,26 @@ pub async fn patch_drain_status(
     ctx.api.patch(&ctx.chassis_nodes, chassis_node, patch).await
 }
 
+/// Fails with a conflict if the object has changed since `chassis_node` was read.
+pub async fn check_unchanged(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
+    let patch = json!({});
+    ctx.api.patch(&ctx.chassis_nodes, chassis_node, patch).await
+}
+
+/// Removes the finalizers of an OVNChassisNode.
+pub async fn remove_finalizers(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
+    let patch = json!({ "metadata": { "finalizers": null } });
+    ctx.api.patch(&ctx.chassis_nodes, chassis_node, patch).await
+}
+
 /// Removes the finalizers of an OVNChassisNode and deletes it.
 pub async fn delete_chassis_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
-    let patch = json!({ "metadata": { "finalizers": null } });
-    ctx.api
-        .patch(&ctx.chassis_nodes, chassis_node, patch)
-        .await?;
+    remove_finalizers(ctx, chassis_node).await?;
     ctx.api.delete(&ctx.chassis_nodes, chassis_node).await
 }
 
-/// Keeps the owner label and the system-id on the Node for as long as its pods are needed. Returns
-/// whether the Node was patched.
+/// Keeps the owner label, the system-id and the selectors on the Node for as long as its pods are
+/// needed. Returns whether the Node was patched.
 pub async fn sync_node_metadata(ctx: &Context, observed: &Observation) -> Result<bool> {
     let chassis_node = &observed.chassis_node;
     let Some(node) = &observed.node else {
@@ -53,16 +63,24 @@ pub async fn sync_node_metadata(ctx: &Context, observed: &Observation) -> Result
     let label = owner.owner_label_value();
     let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
     let id = chassis_node.spec.system_id.as_ref().or(annotated_id);
+    let selectors = Selectors::for_node(&observed.chassis, node).to_json();
+    let is_current = node.labels().get(OWNER_LABEL) == Some(&label)
+        && annotated_id == id
+        && node.annotations().get(SELECTORS_ANNOTATION) == Some(&selectors);
     // `force-drain` applies to one drain. It stays if the labels already request the next step.
     let is_drained = observed.phase == NodePhase::Evacuated
         && observed.chassis.desired_role(node) == chassis_node.spec.role;
 
     let metadata = if is_drained && node.annotations().contains_key(FORCE_DRAIN_ANNOTATION) {
         json!({ "annotations": { FORCE_DRAIN_ANNOTATION: null } })
-    } else if node.labels().get(OWNER_LABEL) != Some(&label) || annotated_id != id {
+    } else if !is_current {
         json!({
             "labels": { OWNER_LABEL: label },
-            "annotations": { OWNER_ANNOTATION: owner.to_string(), SYSTEM_ID_ANNOTATION: id },
+            "annotations": {
+                OWNER_ANNOTATION: owner.to_string(),
+                SELECTORS_ANNOTATION: selectors,
+                SYSTEM_ID_ANNOTATION: id,
+            },
         })
     } else {
         return Ok(false);
@@ -84,7 +102,11 @@ pub async fn release_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Resul
 
     let metadata = json!({
         "labels": { OWNER_LABEL: null },
-        "annotations": { OWNER_ANNOTATION: null, FORCE_DRAIN_ANNOTATION: null },
+        "annotations": {
+            OWNER_ANNOTATION: null,
+            SELECTORS_ANNOTATION: null,
+            FORCE_DRAIN_ANNOTATION: null,
+        },
     });
     ctx.api.patch_node(&ctx.nodes, &node, metadata).await?;
     Ok(true)

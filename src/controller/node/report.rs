@@ -180,7 +180,12 @@ fn workloads_warning(observed: &Observation) -> Option<Event> {
 fn has_inherited_hold(observed: &Observation) -> bool {
     let was_held = matches!(
         observed.chassis_node.reason(),
-        Some(Reason::DisruptionBudgetExceeded | Reason::LastGateway | Reason::SuccessorBusy)
+        Some(
+            Reason::DisruptionBudgetExceeded
+                | Reason::LastGateway
+                | Reason::SelectorChanged
+                | Reason::SuccessorBusy
+        )
     );
     was_held && !observed.is_budget_evaluated
 }

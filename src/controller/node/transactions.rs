@@ -17,6 +17,8 @@ use crate::ovn::southbound::commit_hostname;
 
 /// The maximum duration of one transaction.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before a failed transaction is retried.
+pub const TRANSACTION_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time that a transaction gets even if its phase is about to time out.
 const MIN_TRANSACTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// The minimum interval between two updates of one chassis' hostname.

@@ -95,6 +95,18 @@ fn limits_departures(#[case] total: usize, #[case] allow_leaving: usize, #[case]
 }
 
 #[test]
+fn selector_edit_keeps_the_only_gateway() {
+    for (has_unconfirmed_edit, expected) in [(false, Role::Chassis), (true, Role::Gateway)] {
+        let gateway = Node {
+            has_unconfirmed_edit,
+            ..unlabeled_gateway("a")
+        };
+        let roles = planned_roles(&[gateway], &limits(), &|_| port_with(Vec::new()));
+        assert_eq!(roles, [expected]);
+    }
+}
+
+#[test]
 fn leaving_nodes_use_the_budget() {
     let mut nodes = vec![unlabeled_chassis(); 8];
     for node in &mut nodes[..3] {

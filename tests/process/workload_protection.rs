@@ -1,0 +1,163 @@
+//! Neither a selector edit nor `kubectl delete --cascade=orphan` stops a node's daemons.
+
+use serde_json::{Value, json};
+
+use crate::controller_crashes::delete_lease;
+use crate::cordon::{annotate, gateway_pair, wait_for_reason};
+use crate::gateways::patch_spec;
+use crate::make_before_break::{wait_lowered, wait_restored};
+use test_support::central::Topology;
+use test_support::kube_api::{
+    CONFIG_MAP, DAEMON_SET, Kind, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SECRET,
+    SERVICE_ACCOUNT,
+};
+use test_support::poll_until_true;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
+
+const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
+const DEPENDENT_KINDS: [Kind; 6] = [
+    OVN_CHASSIS_NODE,
+    DAEMON_SET,
+    SERVICE_ACCOUNT,
+    ROLE_BINDING,
+    CONFIG_MAP,
+    SECRET,
+];
+
+fn patch_metadata(world: &World, kind: Kind, name: &str, metadata: Value) {
+    let patch = json!({"metadata": metadata});
+    world.kube.merge(kind, &world.namespace, name, patch);
+}
+
+fn allow_leaving(world: &World, nodes: &str) {
+    let metadata = json!({"annotations": {ALLOW_LEAVING_ANNOTATION: nodes}});
+    patch_metadata(world, OVN_CHASSIS, &world.chassis, metadata);
+}
+
+fn plug_virtual_machine(world: &World, node: &str) {
+    let command = "--may-exist add-br br-int -- add-port br-int tap0 -- set Interface tap0 \
+                   external_ids:iface-id=vm external_ids:attached-mac=mac";
+    let arguments: Vec<_> = command.split_whitespace().collect();
+    world.node(node).vsctl(&arguments);
+    poll_until_true("the virtual machine to be counted", DEFAULT_TIMEOUT, || {
+        world.chassis_node(node).unwrap()["status"]["workloads"] == 1
+    });
+}
+
+#[test]
+fn selector_edit_needs_confirmation() {
+    let nodes = ["edit-a", "edit-b", "edit-c"];
+    let [gateway, unlabeled, empty] = nodes;
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("edit", topology, &nodes, &[gateway]);
+    plug_virtual_machine(&world, gateway);
+    plug_virtual_machine(&world, unlabeled);
+    allow_leaving(&world, "20");
+    poll_until_true("the annotation to be seen", DEFAULT_TIMEOUT, || {
+        world.chassis_object()["status"]["allowLeaving"].is_object()
+    });
+
+    world.controllers[0].kill();
+    patch_spec(&world, json!({"nodeSelector": {CHASSIS_LABEL: "True"}}));
+    world.start_controller(&[], &[]);
+    delete_lease(&world);
+    world.wait_removed(empty);
+    let fragments = [gateway, unlabeled, "tap0", "allow-leaving=3"];
+    world.wait_condition_message("NodesReady", "False", "SelectorChanged", &fragments);
+
+    world.label(unlabeled, &[(CHASSIS_LABEL, None)]);
+    world.wait_removed(unlabeled);
+    wait_for_reason(&world, gateway, "Active", "SelectorChanged");
+    assert_eq!(
+        world.chassis_node(gateway).unwrap()["spec"]["gateway"],
+        true
+    );
+
+    allow_leaving(&world, "3");
+    world.wait_removed(gateway);
+}
+
+fn list_dependents(world: &World) -> Vec<(Kind, Value)> {
+    let selector = "app.kubernetes.io/managed-by=ovn-chassis-controller";
+    let mut dependents = Vec::new();
+    for kind in DEPENDENT_KINDS {
+        let objects = world.kube.list(kind, &world.namespace, selector);
+        dependents.extend(objects.into_iter().map(|object| (kind, object)));
+    }
+    dependents
+}
+
+/// Returns what changes if a dependent is recreated or gets another spec.
+fn list_versions(world: &World) -> Vec<Value> {
+    let dependents = list_dependents(world).into_iter();
+    dependents
+        .map(|(_, object)| json!([object["metadata"]["uid"], object["spec"]]))
+        .collect()
+}
+
+fn are_owned_by(world: &World, uid: &Value) -> bool {
+    let mut dependents = list_dependents(world).into_iter();
+    dependents.all(|(_, object)| object["metadata"]["ownerReferences"][0]["uid"] == *uid)
+}
+
+/// Deletes the OVNChassis, and then acts as the garbage collector, which is not running.
+fn delete_with_orphan_cascade(world: &World) {
+    let path = OVN_CHASSIS.path(&world.namespace, &world.chassis);
+    let options = json!({"propagationPolicy": "Orphan"});
+    let kube = &world.kube;
+    kube.request("DELETE", &path, "application/json", Some(&options))
+        .unwrap();
+
+    for (kind, object) in list_dependents(world) {
+        let name = object["metadata"]["name"].as_str().unwrap();
+        patch_metadata(world, kind, name, json!({"ownerReferences": null}));
+    }
+    let first = json!([
+        {"op": "test", "path": "/metadata/finalizers/0", "value": "orphan"},
+        {"op": "remove", "path": "/metadata/finalizers/0"},
+    ]);
+    let second = json!([
+        {"op": "test", "path": "/metadata/finalizers/1", "value": "orphan"},
+        {"op": "remove", "path": "/metadata/finalizers/1"},
+    ]);
+    // The controller may or may not have removed its own finalizer yet.
+    let content_type = "application/json-patch+json";
+    kube.request("PATCH", &path, content_type, Some(&second))
+        .or_else(|_| kube.request("PATCH", &path, content_type, Some(&first)))
+        .unwrap();
+}
+
+#[test]
+fn orphan_cascade_keeps_daemons() {
+    let nodes = ["kept-a", "kept-b"];
+    let (mut world, [parked, _]) = gateway_pair("kept", nodes, json!({}));
+    let spec = json!({"deletionPolicy": "Drain"});
+    patch_spec(&world, spec.clone());
+    annotate(&world, nodes[0], "ovn.openstack.c5c3.io/park", Some("true"));
+    wait_lowered(&world, &parked);
+    let before = list_versions(&world);
+
+    for is_controller_down in [false, true] {
+        if is_controller_down {
+            world.controllers[0].kill();
+        }
+        delete_with_orphan_cascade(&world);
+        if is_controller_down {
+            world.start_controller(&[], &[]);
+            delete_lease(&world);
+        }
+        poll_until_true("the OVNChassis to be deleted", DEFAULT_TIMEOUT, || {
+            world.chassis_object().is_null()
+        });
+        wait_restored(&world, &parked, &[9]);
+        assert!(are_owned_by(&world, &Value::Null));
+        assert!(nodes.iter().all(|node| world.owner_label(node).is_some()));
+
+        let chassis = world.create_chassis(spec.clone());
+        poll_until_true("all dependents to be adopted", DEFAULT_TIMEOUT, || {
+            are_owned_by(&world, &chassis["metadata"]["uid"])
+        });
+        wait_lowered(&world, &parked);
+        assert_eq!(list_versions(&world), before);
+    }
+}
