@@ -31,7 +31,7 @@ resources:
   requests: {cpu: 50m, memory: 64Mi}
   limits: {memory: 512Mi}
 
-# Allows the controller to read the databases' client certificate Secrets in any namespace. If
+# Allows the controller to read and copy the client certificate Secrets in any namespace. If
 # false, bind the ClusterRole ovn-chassis-secrets in the namespace of every OVNChassis yourself (see
 # docs/security.md).
 readAllSecrets: true

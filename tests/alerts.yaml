@@ -178,6 +178,19 @@ tests:
       exp_annotations:
         summary: 'The controller has no leader. Nodes keep forwarding, but cannot join, leave or be updated'
         runbook: docs/troubleshooting.md#the-controller-has-no-leader
+- name: a held certificate
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_controller_certificate_held{namespace="n", secret="s"}', values: 1x2 stale _x10 1x20}
+  alert_rule_test:
+  - {alertname: OVNChassisCertificateHeld, eval_time: 6m}
+  - alertname: OVNChassisCertificateHeld
+    eval_time: 30m
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, secret: s}
+      exp_annotations:
+        summary: The new certificate in Secret n/s is rejected or cannot be tested
+        runbook: docs/troubleshooting.md#a-certificate-is-held
 - name: gateway ports without a standby
   interval: 1m
   input_series:

@@ -79,6 +79,13 @@ groups:
     annotations:
       summary: The certificate in Secret {{ $labels.namespace }}/{{ $labels.secret }} {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}
       runbook: docs/troubleshooting.md#a-certificate-is-expiring
+  - alert: OVNChassisCertificateHeld
+    expr: max by (namespace, secret) (ovn_chassis_controller_certificate_held) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: The new certificate in Secret {{ $labels.namespace }}/{{ $labels.secret }} is rejected or cannot be tested
+      runbook: docs/troubleshooting.md#a-certificate-is-held
   - alert: OVNChassisCertificateNotSigned
     expr: max by (phase) (ovn_chassis_controller_nodes{reason="CertificateNotSigned"}) > 0
     for: 1h

@@ -39,7 +39,7 @@ rules:
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassisnodes/status]
   verbs: [get, patch, update]
-# Read the role labels, and write the owner label and two annotations.
+# Read the role labels, and write the owner label and its annotations.
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list, watch, patch]
@@ -85,8 +85,9 @@ rules:
   resources: [events]
   verbs: [list]
 ---
-# Read the databases' client certificates. Users choose the Secret names, so resourceNames cannot be
-# used. This is a separate role so that it can be bound per namespace (see docs/security.md).
+# Read the databases' client certificates, and keep copies of those in use. The names depend on the
+# OVNChassis, so resourceNames cannot be used. This is a separate role so that it can be bound per
+# namespace (see docs/security.md).
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -95,7 +96,45 @@ metadata:
 rules:
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get]
+  verbs: [get, create, update]
+---
+# RBAC can restrict neither the names nor the type of the Secrets that the controller writes. Without
+# this policy, it could overwrite any Secret, or have a token issued for any ServiceAccount.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: ovn-chassis-secrets
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - apiGroups: [""]
+      apiVersions: [v1]
+      operations: [CREATE, UPDATE]
+      resources: [secrets]
+  matchConditions:
+  - name: is-controller
+    expression: >-
+      request.userInfo.?username.orValue('')
+      .matches('^system:serviceaccount:[^:]+:ovn-chassis-controller$')
+  validations:
+  - expression: >-
+      [object, oldObject].all(secret, secret == null || (secret.type == 'Opaque' &&
+      secret.metadata.name.matches('-(node|controller)-tls$') &&
+      secret.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') ==
+      'ovn-chassis-controller'))
+    reason: Forbidden
+    message: the controller may write only its own copies of the client certificates
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: ovn-chassis-secrets
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
+spec:
+  policyName: ovn-chassis-secrets
+  validationActions: [Deny]
 ---
 # Read access is aggregated into the default `view` role, and through it into `edit` and `admin`.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -31,7 +31,8 @@ pub struct OVNChassisStatus {
     #[serde(default)]
     pub number_ready: i32,
     /// Name of a Secret in the same namespace with a client certificate for the databases. Other
-    /// pods may mount it.
+    /// pods may mount it. This is the central's own Secret, so a new certificate appears in it
+    /// before the controller has tested it.
     pub client_secret_name: Option<String>,
     /// Last known IP addresses of each DNS name in the database addresses. They stay in use while
     /// the name cannot be resolved.

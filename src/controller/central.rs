@@ -1,12 +1,14 @@
 //! Determines the addresses and client certificates of the OVN databases, and connects to them.
 
+mod certificate;
 mod error;
+mod rotation;
+mod secrets;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::Secret;
-
+use self::certificate::{Certificate, Source, User};
 use self::error::{CentralError, NotReady, SecretError};
 use super::context::{CentralForNodes, Context, NodeRemote, SharedState};
 use super::databases::{DatabaseConfig, Servers};
@@ -14,11 +16,11 @@ use super::dns::{Resolver, Unresolved};
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
 use crate::controller::chassis::status::Explanation;
 use crate::k8s::{IndexKey, ObjectKey, earliest};
+use crate::model::names::COMPONENT_NODE_TLS;
 use crate::model::service_names::canonical_service_name;
-use crate::ops::format_error_chain;
 use crate::ovn::southbound::ChassisIndex;
+use crate::ovsdb::Endpoints;
 use crate::ovsdb::endpoint::Endpoint;
-use crate::ovsdb::{Endpoints, TlsMaterial};
 
 /// How often valid Secrets are read again. The controller has no RBAC permission to watch Secrets.
 const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,7 +28,6 @@ const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection may be down before `CentralReady` reports it.
 pub const OUTAGE_REPORT_THRESHOLD: Duration = Duration::from_secs(2);
-const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
 /// The validated connection settings of a central, for the controller and for the nodes.
 #[derive(Clone, Debug)]
@@ -36,8 +37,9 @@ pub struct Central {
     pub ovn_remote: Endpoints,
     /// `ovn_remote` as configured, if it has DNS names.
     pub unresolved_remote: Option<String>,
-    /// The Secret with the nodes' certificate, if they share one.
+    /// The Secret that the nodes mount, if they share a certificate. It is a copy of `node_source`.
     pub node_secret: Option<String>,
+    node_source: Option<String>,
 }
 
 impl Central {
@@ -50,6 +52,23 @@ impl Central {
             *endpoints = dns.resolve(endpoints)?;
         }
         Ok(())
+    }
+
+    /// Returns the sources of the controller's and of the nodes' certificate.
+    fn certificate_sources(&self) -> [Option<Source>; 2] {
+        let databases = [&self.databases.northbound, &self.databases.southbound]
+            .map(|servers| (servers.endpoints.clone(), servers.accepted_names.clone()));
+        [
+            (
+                self.databases.client_secret.clone(),
+                User::Controller(databases),
+            ),
+            (
+                self.node_source.clone(),
+                User::Nodes(self.ovn_remote.clone()),
+            ),
+        ]
+        .map(|(secret, user)| secret.map(|secret| Source { secret, user }))
     }
 
     fn node_remote(&self) -> NodeRemote {
@@ -135,13 +154,15 @@ fn resolve(
         namespace: ObjectKey::from_object(chassis).namespace,
     };
     let ovn_remote = remote.parse()?;
-    let node_secret = node_secret(chassis, &remote, config.client_secret.as_ref())?;
+    let node_source = node_secret(chassis, &remote, config.client_secret.as_ref())?;
+    let copy = ObjectKey::from_object(chassis).resource_name(COMPONENT_NODE_TLS);
     let has_names = ovn_remote.dns_names().next().is_some();
     Ok(Central {
         databases: config,
         unresolved_remote: has_names.then_some(remote.value),
         ovn_remote,
-        node_secret,
+        node_secret: node_source.is_some().then_some(copy),
+        node_source,
     })
 }
 
@@ -304,24 +325,14 @@ fn desired_image(central: &OVNCentral) -> Option<String> {
     Some(image.reference())
 }
 
-/// The names of the Secrets with client certificates.
-#[derive(Default, PartialEq)]
-struct SecretNames {
-    controller: Option<String>,
-    nodes: Option<String>,
-}
-
 /// The state of the connection between an OVNChassis and its central.
 #[derive(Default)]
 pub struct Connection {
     pub dns: Resolver,
-    secrets: SecretNames,
-    secrets_read_at: Option<Instant>,
-    secret_error: Option<SecretError>,
-    /// Whether the Secrets have ever been valid. If so, a broken rotation keeps the connections.
-    secrets_were_valid: bool,
-    /// The controller's last valid certificate.
-    material: Option<TlsMaterial>,
+    controller: Certificate,
+    nodes: Certificate,
+    /// The UID of the OVNChassis that the Secrets were last read for, and when.
+    secrets_read: Option<(Option<String>, Instant)>,
     down_since: Option<Instant>,
 }
 
@@ -347,8 +358,10 @@ impl Connection {
         let outage = self.track_outage(&shared);
         match result {
             Ok(central) => {
-                let error = self.secret_error.clone().map(CentralError::Secret);
-                (Some(central), error.map(|error| error.explain()).or(outage))
+                let error = self.secret_error().cloned().map(CentralError::Secret);
+                let hold = self.nodes.hold.as_ref().or(self.controller.hold.as_ref());
+                let problem = error.map(|error| error.explain()).or(outage);
+                (Some(central), problem.or(hold.cloned()))
             }
             Err(error) => (None, Some(error.explain())),
         }
@@ -374,7 +387,7 @@ impl Connection {
             &previous.verified_remote
         };
 
-        let authority = match &self.material {
+        let authority = match &self.controller.material {
             Some(material) if chassis.spec.node_certificates.is_some() => {
                 Some(String::from_utf8_lossy(&material.ca).into_owned())
             }
@@ -431,121 +444,68 @@ impl Connection {
         self.dns.track(&lists, chassis, &ctx.chassis_reconciler);
         central.resolve_names(&self.dns)?;
 
-        let secrets = SecretNames {
-            controller: central.databases.client_secret.clone(),
-            nodes: central.node_secret.clone(),
-        };
-        if secrets != self.secrets {
-            *self = Self {
-                secrets,
-                dns: std::mem::take(&mut self.dns),
-                ..Self::default()
-            };
-            self.refresh(ctx, key).await;
-        }
-        if let Some(error) = &self.secret_error
-            && !self.secrets_were_valid
-        {
-            return Err(error.clone().into());
+        let [controller, nodes] = central.certificate_sources();
+        let has_new_source = self.controller.set_source(controller) | self.nodes.set_source(nodes);
+        let read_for = self.secrets_read.as_ref().map(|(uid, _)| uid);
+        if has_new_source || read_for != Some(&chassis.metadata.uid) {
+            self.sync_certificates(ctx, chassis).await;
         }
 
-        ctx.connect(key, &central.databases, self.material.clone())?;
-        Ok(central)
+        // Once a certificate is in use, a broken Secret is only reported.
+        let material = self.controller.material.clone();
+        if let (Some(error), None) = (&self.controller.error, &material) {
+            return Err(error.clone().into());
+        }
+        ctx.connect(key, &central.databases, material)?;
+        match &self.nodes.error {
+            Some(error) if !self.nodes.is_copied => Err(error.clone().into()),
+            _ => Ok(central),
+        }
     }
 
     /// Reads the Secrets again if that is due. Returns the requeue delay.
-    pub async fn refresh(&mut self, ctx: &Context, chassis: &ObjectKey) -> Duration {
+    pub async fn refresh(&mut self, ctx: &Context, chassis: &OVNChassis) -> Duration {
         let max_delay = self.down_since.map(|_| OUTAGE_REPORT_THRESHOLD);
-        if let Some(read_at) = self.secrets_read_at
+        let has_verdicts = self.controller.has_verdicts() || self.nodes.has_verdicts();
+        if let Some((_, read_at)) = &self.secrets_read
             && let Some(remaining) = self.poll_interval().checked_sub(read_at.elapsed())
+            && !has_verdicts
         {
             return earliest(remaining, max_delay);
         }
 
-        let previous_error = self.secret_error.take();
-        let previous_material = self.material.clone();
-        self.read_secrets(ctx, chassis).await;
-
-        if self.secret_error != previous_error || self.material != previous_material {
+        if self.sync_certificates(ctx, chassis).await {
             return Duration::ZERO;
         }
         earliest(self.poll_interval(), max_delay)
     }
 
+    fn secret_error(&self) -> Option<&SecretError> {
+        self.controller.error.as_ref().or(self.nodes.error.as_ref())
+    }
+
     fn poll_interval(&self) -> Duration {
-        match self.secret_error {
+        match self.secret_error() {
             Some(_) => SECRET_RETRY_INTERVAL,
             None => SECRET_POLL_INTERVAL,
         }
     }
 
-    async fn read_secrets(&mut self, ctx: &Context, chassis: &ObjectKey) {
-        let SecretNames { controller, nodes } = &self.secrets;
-        let names: BTreeSet<&String> = controller.iter().chain(nodes).collect();
-        let mut expiries = BTreeMap::new();
+    /// Returns whether a certificate or its problem has changed.
+    async fn sync_certificates(&mut self, ctx: &Context, chassis: &OVNChassis) -> bool {
+        let (controller_changed, nodes_changed) = tokio::join!(
+            self.controller.sync(ctx, chassis),
+            self.nodes.sync(ctx, chassis)
+        );
+        self.secrets_read = Some((chassis.metadata.uid.clone(), Instant::now()));
 
-        for name in names {
-            let material = match read_secret(ctx, &chassis.namespace, name).await {
-                Ok(material) => material,
-                Err(error) => {
-                    self.secret_error = Some(error);
-                    continue;
-                }
-            };
-            // Record expired certificates too, so that their alert keeps firing.
-            if let Some(expiry) = material.expiry_timestamp() {
-                expiries.insert(name.clone(), expiry);
-            }
-            if let Err(error) = material.check() {
-                self.secret_error = Some(SecretError::Invalid {
-                    name: name.clone(),
-                    cause: error.to_string(),
-                });
-            } else if controller.as_ref() == Some(name) {
-                self.material = Some(material);
-            }
-        }
-
-        ctx.update_shared_state(chassis, |shared| shared.certificate_expiries = expiries);
-        self.secrets_were_valid |= self.secret_error.is_none();
-        self.secrets_read_at = Some(Instant::now());
-    }
-}
-
-async fn read_secret(
-    ctx: &Context,
-    namespace: &str,
-    name: &str,
-) -> Result<TlsMaterial, SecretError> {
-    let key = ObjectKey::new(namespace, name);
-    let name = name.to_owned();
-    let secret = match ctx.api.get::<Secret>(&key).await {
-        Ok(Some(secret)) => secret,
-        Ok(None) => return Err(SecretError::NotFound { name }),
-        Err(error) => {
-            let cause = format_error_chain(&error);
-            return Err(SecretError::Unreadable { name, cause });
-        }
-    };
-
-    let mut data = secret.data.unwrap_or_default();
-    let missing: Vec<&str> = SECRET_KEYS
-        .into_iter()
-        .filter(|key| data.get(*key).is_none_or(|value| value.0.is_empty()))
-        .collect();
-    if !missing.is_empty() {
-        return Err(SecretError::MissingKeys {
-            name,
-            keys: missing,
+        let both = [&self.controller, &self.nodes];
+        ctx.update_shared_state(&ObjectKey::from_object(chassis), |shared| {
+            shared.certificate_expiries = both.iter().flat_map(|c| c.expiries.clone()).collect();
+            shared.held_certificates = both.iter().filter_map(|c| c.held_secret()).collect();
         });
+        controller_changed || nodes_changed
     }
-
-    let [certificate, key, ca] = SECRET_KEYS.map(|key| data.remove(key).unwrap_or_default().0);
-    Ok(TlsMaterial {
-        ca,
-        certificate,
-        key,
-    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The context shared by both reconcilers: caches, the API client and in-memory state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -75,6 +75,8 @@ pub struct SharedState {
     pub central: CentralForNodes,
     /// The expiry of each client certificate as a Unix timestamp, by Secret name.
     pub certificate_expiries: BTreeMap<String, i64>,
+    /// The names of the Secrets whose certificates are not passed on.
+    pub held_certificates: BTreeSet<String>,
     /// Set if cert-manager is not installed. No certificate is requested before this time.
     pub cert_manager_retry_at: Option<Timestamp>,
     /// Why a node keeps a role although its label was removed, by node name. `None` until this

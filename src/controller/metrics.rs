@@ -42,6 +42,7 @@ pub struct ControllerMetrics {
     recreated_registrations: Gauge,
     database_connected: Gauges,
     certificate_expiry: Gauges,
+    certificate_held: Gauges,
     pub(super) requests: Requests,
     pub(super) counters: Counters,
 }
@@ -124,6 +125,11 @@ impl ControllerMetrics {
                 "Unix time at which the client certificate in a Secret expires",
                 Gauges::default(),
             ),
+            certificate_held: metrics.add(
+                "controller_certificate_held",
+                "1 while the new certificate in a Secret is rejected or cannot be tested",
+                Gauges::default(),
+            ),
             requests: metrics.add(
                 "controller_api_requests",
                 "Requests to the API server by result, excluding watches",
@@ -142,6 +148,7 @@ impl ControllerMetrics {
         self.ports_without_standby.clear();
         self.database_connected.clear();
         self.certificate_expiry.clear();
+        self.certificate_held.clear();
         self.recreated_registrations.set(0);
         self.handovers_in_progress.set(0);
 
@@ -185,6 +192,9 @@ impl ControllerMetrics {
         }
         for (secret, expiry) in &shared.certificate_expiries {
             with_labels(&self.certificate_expiry, &[namespace, ("secret", secret)]).set(*expiry);
+        }
+        for secret in &shared.held_certificates {
+            with_labels(&self.certificate_held, &[namespace, ("secret", secret)]).set(1);
         }
 
         let failed_drains = with_labels(&self.failed_drains, &[namespace, name]);

@@ -89,6 +89,15 @@ impl ApiServer {
             .await
     }
 
+    /// Replaces an object, with its resource version as a precondition, and returns it as stored.
+    pub async fn replace<K: Namespaced>(&self, object: &K) -> Result<K> {
+        let key = ObjectKey::from_object(object);
+        let api = self.api(&key);
+        let params = PostParams::default();
+        self.send::<K, _>("update", &key, api.replace(&key.name, &params, object))
+            .await
+    }
+
     /// Applies an object with server-side apply, forcing conflicts with other field managers.
     pub async fn apply<K: Namespaced>(&self, object: &K) -> Result<K> {
         let key = ObjectKey::from_object(object);

@@ -27,6 +27,8 @@ pub const UPLINKS_ANNOTATION: &str = "ovn.openstack.c5c3.io/uplinks";
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 /// OVNChassis annotation by which an administrator confirms the spec after a CRD replacement.
 pub const CONFIRM_SPEC_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
+/// OVNChassis annotation by which an administrator passes on the held certificate with this hash.
+pub const FORCE_CERTIFICATE_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-certificate";
 /// Pod annotation that names the main container, which may not be first after sidecar injection.
 pub const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
 /// Node annotation that allows overwriting the settings of a previous installation.
@@ -62,6 +64,10 @@ pub const MANAGED_BY: &str = "ovn-chassis-controller";
 /// `app.kubernetes.io/component` of the pods of the two DaemonSets.
 pub const COMPONENT_OVS: &str = "ovs";
 pub const COMPONENT_OVN_CONTROLLER: &str = "ovn-controller";
+/// `app.kubernetes.io/component` and name suffix of the Secrets with the certificates in use. The
+/// admission policy `ovn-chassis-secrets` lists them too.
+pub const COMPONENT_NODE_TLS: &str = "node-tls";
+pub const COMPONENT_CONTROLLER_TLS: &str = "controller-tls";
 
 /// The host directory of `conf.db` unless `spec.ovs.databaseDirectory` names another one.
 pub const DEFAULT_DATABASE_DIRECTORY: &str = "/var/lib/openvswitch";

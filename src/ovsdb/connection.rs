@@ -124,7 +124,7 @@ pub(super) enum Command {
     Monitor(Monitor),
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// The delay between rounds of connection attempts. A round tries each endpoint once.
@@ -390,7 +390,7 @@ async fn write_or_flush(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) ->
     writer.write(bytes).await
 }
 
-fn classify_io_error(error: io::Error, endpoint: &Endpoint) -> ConnectionError {
+pub(super) fn classify_io_error(error: io::Error, endpoint: &Endpoint) -> ConnectionError {
     let tls_error = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
@@ -401,7 +401,7 @@ fn classify_io_error(error: io::Error, endpoint: &Endpoint) -> ConnectionError {
     }
 }
 
-async fn connect(
+pub(super) async fn connect(
     endpoint: &Endpoint,
     settings: &Settings,
 ) -> Result<Box<dyn Stream>, ConnectionError> {

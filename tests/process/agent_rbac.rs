@@ -388,6 +388,16 @@ fn controller_has_least_privilege() {
     assert_forbidden(controller.try_delete(NODE, "", node));
     assert_forbidden(controller.try_delete(OVN_CHASSIS, namespace, CHASSIS));
 
+    // It may write only its own copies of the certificates.
+    let labels = json!({"app.kubernetes.io/managed-by": "ovn-chassis-controller"});
+    let copy = json!({"metadata": {"name": "a-node-tls", "labels": labels}});
+    let mut token = copy.clone();
+    token["type"] = json!("kubernetes.io/service-account-token");
+    token["metadata"]["annotations"] = json!({"kubernetes.io/service-account.name": "default"});
+    assert_forbidden(controller.try_create(SECRET, namespace, token));
+    assert_forbidden(controller.try_create(SECRET, namespace, named("a-node-tls")));
+    controller.try_create(SECRET, namespace, copy).unwrap();
+
     // It may bind the agents' role, with the OVNChassis as the owner, and no other role.
     let admin_binding = json!({
         "metadata": {"name": "admin"},

@@ -67,6 +67,9 @@ impl CentralError {
             Self::Secret(SecretError::MissingKeys { .. } | SecretError::Invalid { .. }) => {
                 "ClientSecretIncomplete"
             }
+            Self::Secret(SecretError::Foreign { .. } | SecretError::Unwritable { .. }) => {
+                "ClientSecretWriteError"
+            }
             Self::Client(_) => "DatabaseNotReachable",
         }
     }
@@ -99,6 +102,10 @@ pub enum SecretError {
     NotFound { name: String },
     #[error("Secret {name} cannot be read: {cause}; grant the controller this permission")]
     Unreadable { name: String, cause: String },
+    #[error("Secret {name} exists and is not managed by ovn-chassis: rename or delete it")]
+    Foreign { name: String },
+    #[error("Secret {name}, which holds the certificate in use, cannot be written: {cause}")]
+    Unwritable { name: String, cause: String },
     #[error("Secret {name} lacks {}: add the missing keys", keys.join(", "))]
     MissingKeys {
         name: String,

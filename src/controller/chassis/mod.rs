@@ -115,8 +115,7 @@ async fn finish_orphaning(
     if ownership::orphan_nodes(ctx, chassis).await? {
         set_finalizer(ctx, chassis, None).await?;
     }
-    let key = ObjectKey::from_object(chassis);
-    Ok(Action::requeue(state.central.refresh(ctx, &key).await))
+    Ok(Action::requeue(state.central.refresh(ctx, chassis).await))
 }
 
 async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State) -> Result<Action> {
@@ -165,7 +164,7 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
     }
 
     // This comes last, so that a slow response does not delay the status.
-    let central_delay = state.central.refresh(ctx, &key).await;
+    let central_delay = state.central.refresh(ctx, chassis).await;
     membership.requeue_within(earliest(central_delay, output_delay));
     Ok(Action::requeue(membership.requeue_after))
 }
