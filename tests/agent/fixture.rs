@@ -63,7 +63,11 @@ impl Fixture {
 
     /// Like [`Self::applied`], with `ovn-northd` to generate logical flows.
     pub fn applied_with_northd(test: &str) -> Self {
-        Self::with_central(test, Topology::default()).apply()
+        Self::applied_with_central(test, Topology::default())
+    }
+
+    pub fn applied_with_central(test: &str, shape: Topology) -> Self {
+        Self::with_central(test, shape).apply()
     }
 
     fn apply(mut self) -> Self {

@@ -15,6 +15,7 @@ mod idle;
 mod metrics;
 mod packets;
 mod restarts;
+mod revisions;
 mod settings;
 mod shared_host;
 mod tunnels;

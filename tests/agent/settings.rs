@@ -216,7 +216,7 @@ fn rejects_invalid_settings() {
     let fixture = Fixture::applied("agent-invalid");
     let before = fixture.external_ids();
 
-    fixture.patch_spec(json!({"ovnRemote": "pssl:6642", "gateway": true}));
+    fixture.patch_spec(json!({"ovnRemote": "pssl:6642"}));
     let condition = fixture.wait_condition("Applied", "False/InvalidSettings");
     assert!(
         condition.contains("spec.ovnRemote: found \"pssl:6642\", expected ssl:IP:PORT"),

@@ -34,6 +34,7 @@ pub fn observe(inputs: &Inputs) -> Observation {
         is_fresh: inputs.probes.is_for_trial,
         is_stopping,
         is_restarting: is_stopping || restarts.contains(&Some(Phase::Held)),
+        is_ovs_restarting: matches!(inputs.vswitchd_restart, Some(Phase::Stopping | Phase::Held)),
         is_reported_applied: inputs.object.has_current_settings(),
         remote: remote.map(str::to_owned),
     }

@@ -22,7 +22,7 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
-pub use signals::{Network, Signals};
+pub use signals::{Network, Observation, Progress, Signals};
 use signals::{Symptom, SymptomKind, format_changes, may_cause};
 
 /// How long a revision must run without a symptom. It exceeds `ovn-ofctrl-wait-before-clear`.
@@ -48,39 +48,6 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer gap between two updates counts only this much, as the node was not observed.
 const MAX_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How far the selected settings have been written.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Progress {
-    #[default]
-    Pending,
-    Written,
-    /// They are invalid on this node, or the write failed.
-    Rejected(String),
-}
-
-/// The state of the node under [`Verifier::settings`].
-#[derive(Debug, Clone, Default)]
-pub struct Observation {
-    pub signals: Signals,
-    pub progress: Progress,
-    /// The daemons were probed after [`Verifier::needs_probes`] became true.
-    pub is_fresh: bool,
-    /// A daemon is being stopped on purpose.
-    pub is_stopping: bool,
-    /// A daemon is restarting, so the links, sessions and flows are incomplete.
-    pub is_restarting: bool,
-    /// The status says that the spec has been applied.
-    pub is_reported_applied: bool,
-    /// `ovn-remote` in the local database.
-    pub remote: Option<String>,
-}
-
-impl Observation {
-    fn is_steady(&self) -> bool {
-        self.signals.is_ovs_running && self.signals.is_connected && !self.is_restarting
-    }
-}
 
 /// The last verified revision.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -349,7 +316,7 @@ impl Verifier {
             return Some(Phase::Verified);
         }
 
-        let mut symptoms = find_symptoms(&trial.baseline, observed);
+        let mut symptoms = find_symptoms(&trial, observed);
         symptoms.retain(|symptom| !self.is_explained(symptom.kind, &trial, &observed.signals));
         if symptoms.is_empty() && is_written && !observed.is_restarting {
             self.timers.quiet += step;
@@ -399,7 +366,7 @@ impl Verifier {
         age: Duration,
     ) -> Option<Phase> {
         // A more fundamental symptom may hide the cause.
-        let symptoms = find_symptoms(&trial.baseline, observed);
+        let symptoms = find_symptoms(trial, observed);
         let persists = symptoms.iter().any(|symptom| {
             symptom.kind == cause.kind || symptom.kind <= SymptomKind::ControllerDown
         });
@@ -477,7 +444,8 @@ impl Verifier {
     }
 }
 
-fn find_symptoms(baseline: &Signals, observed: &Observation) -> Vec<Symptom> {
+fn find_symptoms(trial: &Trial, observed: &Observation) -> Vec<Symptom> {
+    let baseline = &trial.baseline;
     let mut symptoms = Vec::new();
     if let Progress::Rejected(error) = &observed.progress {
         let message = format!("the settings cannot be applied ({error})");
@@ -488,7 +456,9 @@ fn find_symptoms(baseline: &Signals, observed: &Observation) -> Vec<Symptom> {
     }
 
     symptoms.extend(baseline.find_stopped_daemon(&observed.signals));
-    if observed.signals.is_ovs_running && !observed.is_restarting {
+    // If the revision has crashed `ovn-controller`, its successor may never finish starting.
+    let is_excused = observed.is_ovs_restarting || (observed.is_restarting && trial.has_restarted);
+    if observed.signals.is_ovs_running && !is_excused {
         symptoms.extend(baseline.find_losses(&observed.signals));
     }
     symptoms

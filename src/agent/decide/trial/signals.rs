@@ -11,7 +11,42 @@ use crate::model::lists::{format_name_list, truncate_text};
 /// A smaller loss of OpenFlow rules is no collapse, however few there were.
 const MIN_LOST_RULES: u64 = 50;
 
-/// The state of the node at one moment.
+/// How far the selected settings have been written.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Progress {
+    #[default]
+    Pending,
+    Written,
+    /// They are invalid on this node, or the write failed.
+    Rejected(String),
+}
+
+/// The state of the node under [`super::Verifier::settings`].
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    pub signals: Signals,
+    pub progress: Progress,
+    /// The daemons were probed after [`super::Verifier::needs_probes`] became true.
+    pub is_fresh: bool,
+    /// A daemon is being stopped on purpose.
+    pub is_stopping: bool,
+    /// Any daemon is restarting.
+    pub is_restarting: bool,
+    /// `ovs-vswitchd` is restarting, so the links, sessions and flows are incomplete.
+    pub is_ovs_restarting: bool,
+    /// The status says that the spec has been applied.
+    pub is_reported_applied: bool,
+    /// `ovn-remote` in the local database.
+    pub remote: Option<String>,
+}
+
+impl Observation {
+    pub(super) fn is_steady(&self) -> bool {
+        self.signals.is_ovs_running && self.signals.is_connected && !self.is_restarting
+    }
+}
+
+/// What works on the node at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Signals {

@@ -329,6 +329,15 @@ fn waits_for_planned_restart() {
 }
 
 #[test]
+fn controller_crash_does_not_delay_revert() {
+    let mut node = Node::trying(|node| {
+        NO_FLOWS(node);
+        node.is_restarting = true;
+    });
+    assert_eq!(node.run(12), Failed);
+}
+
+#[test]
 fn endless_restart_is_inconclusive() {
     let mut node = Node::trying(|node| node.is_restarting = true);
     assert_eq!(node.run(TRIAL_TIMEOUT.as_secs()), Inconclusive);
