@@ -106,8 +106,8 @@ rules:
   resources: [secrets]
   verbs: [get, create, update]
 ---
-# RBAC can restrict neither the names nor the type of the Secrets that the controller writes. Without
-# this policy, it could overwrite any Secret, or have a token issued for any ServiceAccount.
+# RBAC can restrict neither the names nor the type of the Secrets that the controller writes.
+# Without this policy, it could overwrite any Secret, or get a token for any ServiceAccount.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
