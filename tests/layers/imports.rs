@@ -8,23 +8,29 @@ pub fn source_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
 }
 
-/// Lists the Rust files below `directory`, recursively.
+/// Lists the Rust files below `directory`, recursively, except out-of-line test modules.
 pub fn rust_files(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             files.extend(rust_files(&path));
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        } else if path.extension().is_some_and(|extension| extension == "rs")
+            && !path.ends_with("tests.rs")
+        {
             files.push(path);
         }
     }
     files
 }
 
-/// Returns the part of a file that precedes its unit tests.
-pub fn strip_tests(source: &str) -> &str {
-    source.split("#[cfg(test)]").next().unwrap()
+/// Reads the part of a file that precedes its unit tests.
+pub fn read_without_tests(file: &Path) -> String {
+    // An out-of-line test module may be declared above the code.
+    let source = fs::read_to_string(file)
+        .unwrap()
+        .replace("#[cfg(test)]\nmod tests;", "");
+    source.split("#[cfg(test)]").next().unwrap().to_owned()
 }
 
 /// Returns the lines that are not comments.
@@ -71,18 +77,14 @@ struct Module {
 
 impl Module {
     fn read(file: &Path) -> Self {
-        // An out-of-line test module may be declared above the code.
-        let source = fs::read_to_string(file)
-            .unwrap()
-            .replace("#[cfg(test)]\nmod tests;", "");
-        let source = strip_tests(&source);
+        let source = read_without_tests(file);
         let (reexports, others): (Vec<_>, Vec<_>) = source
             .split(";\n")
             .partition(|statement| statement.contains("pub use "));
         Self {
-            source: source.to_owned(),
             reexports: parse_paths(&reexports.join("\n")),
             used_paths: parse_paths(&others.join("\n")),
+            source,
         }
     }
 
@@ -102,9 +104,6 @@ impl ModuleTree {
         let root = source_dir();
         let mut modules = BTreeMap::new();
         for file in top_level.flat_map(|name| rust_files(&root.join(name))) {
-            if file.ends_with("tests.rs") {
-                continue;
-            }
             let relative = file.strip_prefix(&root).unwrap().to_str().unwrap();
             let path = relative
                 .trim_end_matches(".rs")

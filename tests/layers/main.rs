@@ -3,10 +3,9 @@
 mod imports;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use imports::{ModuleTree, rust_files, source_dir, strip_tests};
+use imports::{ModuleTree, read_without_tests, rust_files, source_dir};
 
 /// Each top-level module, with the other top-level modules that it may use.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -159,9 +158,9 @@ fn no_import_cycles() {
 fn decision_code_is_pure() {
     let mut violations = Vec::new();
     for file in pure_files() {
-        let source = fs::read_to_string(&file).unwrap();
+        let source = read_without_tests(&file);
         for pattern in IMPURE_PATTERNS {
-            if imports::code_lines(strip_tests(&source)).any(|line| line.contains(pattern)) {
+            if imports::code_lines(&source).any(|line| line.contains(pattern)) {
                 violations.push(format!("{} uses {pattern}", file.display()));
             }
         }

@@ -1,7 +1,6 @@
 //! Everything that the agent has observed about the node.
 
 use std::path::PathBuf;
-use std::time::Instant;
 
 use super::certificate::CertificateStatus;
 use super::checks::Problems;
@@ -67,14 +66,6 @@ impl Inputs {
             None => self.last_database.as_ref(),
             Some(_) => None,
         }
-    }
-
-    /// Records the current observations in [`Self::health`]. Returns when to do so again.
-    pub fn update_health(&mut self, now: Instant) -> Option<Instant> {
-        let mut history = std::mem::take(&mut self.health);
-        let due_at = history.update(self, now);
-        self.health = history;
-        due_at
     }
 
     /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.

@@ -8,7 +8,7 @@ use crate::model::conditions::node;
 use crate::model::lists::format_name_list;
 
 /// Explains why the local database is unreachable.
-pub(in crate::agent::decide) fn database_unreachable(inputs: &Inputs) -> Verdict {
+pub fn database_unreachable(inputs: &Inputs) -> Verdict {
     if let Some(foreign) = &inputs.probes.foreign {
         let message = format!(
             "{foreign} runs on this host and was left untouched; to migrate this node, stop that \

@@ -1,31 +1,31 @@
 //! The definition of a healthy node: its daemons run, it is connected to the Southbound database,
 //! it reaches the physical networks that it needs, and its tunnels work.
 //!
-//! [`HealthHistory::update`] debounces the observations, and [`assess`] turns them into conditions.
+//! [`Inputs::update_health`] debounces the observations, and [`assess`] turns them into conditions.
 //! A state that is unknown, as during a restart of the daemons, leaves the last verdict in place. A
 //! message changes only with this node's own state, so a peer that fails causes no status update.
 
 mod daemons;
+mod history;
 mod networks;
 mod tunnels;
 mod uplink;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::inputs::Inputs;
 use super::record::Record;
-use super::uplinks::find_problems;
+use super::uplinks::{UplinkProblem, UplinkProblemKind, find_problems};
 use super::verdict::Verdict;
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::ConditionSpec;
 use crate::model::conditions::node::{self, NOT_OBSERVED};
 pub(super) use daemons::database_unreachable;
-use networks::Networks;
-use tunnels::Tunnels;
-
-/// How long a bond may take to find its LACP partner again after a restart of `ovs-vswitchd`.
-const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
+pub use history::HealthHistory;
+use history::Observation;
+pub use networks::UplinkSummary;
+use networks::{Networks, UPLINK_MISSING};
 
 /// The result of [`assess`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,94 +47,20 @@ pub struct DatapathSummary {
     pub bfd_sessions: BTreeMap<String, usize>,
 }
 
-/// The uplink of one physical network.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct UplinkSummary {
-    pub network: String,
-    /// Names in the `Interface` table. For an Open vSwitch bond, these are its members.
-    pub interfaces: Vec<String>,
-    /// Whether the uplink can carry packets.
-    pub is_up: bool,
-    /// Whether the node is a gateway, or OVN has connected the network's bridge.
-    pub is_needed: bool,
-    /// Whether OVN has connected the network's bridge.
-    pub has_localnet_port: bool,
-}
-
-/// What the agent remembers of earlier observations.
-#[derive(Debug, Clone, Default)]
-pub struct HealthHistory {
-    /// Whether the verdicts of the previous agent have been loaded from the status.
-    is_restored: bool,
-    /// Whether this agent has seen `ovs-vswitchd` respond.
-    has_seen_vswitchd: bool,
-    /// Whether this agent or a previous one has observed the datapath.
-    is_observed: bool,
-    was_restarting: bool,
-    restarted_at: Option<Instant>,
-    networks: Networks,
-    tunnels: Tunnels,
-}
-
-impl HealthHistory {
-    /// Records the current observations. Returns when a verdict changes if they stay the same.
-    pub fn update(&mut self, inputs: &Inputs, now: Instant) -> Option<Instant> {
-        if !self.is_restored {
-            self.restore(inputs);
-        }
-
-        let is_restarting = is_restarting(inputs);
-        if is_restarting || self.was_restarting {
-            self.restarted_at = Some(now);
-        }
-        self.was_restarting = is_restarting;
-        if is_restarting {
-            self.tunnels.restart_grace_period();
-        }
-
-        self.has_seen_vswitchd |= inputs.probes.vswitchd.is_ok();
-        if !self.has_seen_vswitchd {
-            return None;
-        }
-        let database = inputs.database()?;
-        let links = inputs.links.as_ref()?;
-        self.is_observed = true;
-
-        let lacp_due_at = self
-            .restarted_at
-            .map(|at| at + LACP_GRACE_PERIOD)
-            .filter(|due_at| now < *due_at);
-        let is_negotiating = lacp_due_at.is_some();
-        let networks_due_at = self
-            .networks
-            .update(inputs, database, links, is_negotiating, now);
-        if is_restarting {
-            return networks_due_at;
-        }
-
-        let node_name = &inputs.object.spec.node_name;
-        let tunnels_due_at = self.tunnels.update(&links.bfd_sessions, node_name, now);
-        [lacp_due_at, networks_due_at, tunnels_due_at]
-            .into_iter()
-            .flatten()
-            .min()
-    }
-
-    /// Describes the missing uplinks of networks that the node does not need yet.
-    pub fn find_unused_missing_uplinks(&self) -> Vec<String> {
-        self.networks.find_unused_missing()
-    }
-
-    fn restore(&mut self, inputs: &Inputs) {
-        self.is_restored = true;
-        let object = &inputs.object;
-        self.is_observed = object
-            .condition(node::TUNNELS_READY)
-            .is_some_and(|condition| condition.reason != NOT_OBSERVED);
-        if self.is_observed {
-            self.networks = Networks::restore(object);
-            self.tunnels = Tunnels::restore(object);
-        }
+impl Inputs {
+    /// Records the current observations in [`Self::health`]. Returns when to do so again.
+    pub fn update_health(&mut self, now: Instant) -> Option<Instant> {
+        let mut history = std::mem::take(&mut self.health);
+        let observation = Observation {
+            object: &self.object,
+            database: self.database(),
+            links: self.links.as_ref(),
+            probes: &self.probes,
+            is_restarting: is_restarting(self),
+        };
+        let due_at = history.update(&observation, now);
+        self.health = history;
+        due_at
     }
 }
 
@@ -155,9 +81,7 @@ pub fn assess(inputs: &Inputs, record: Option<&Record>) -> NodeHealth {
     } else {
         (not_observed(), not_observed())
     };
-    let uplinks = history
-        .networks
-        .add_problems(uplinks, find_problems(inputs));
+    let uplinks = add_problems(&history.networks, uplinks, find_problems(inputs));
     let bfd_sessions = inputs.links.as_ref().map(|links| &links.bfd_sessions);
 
     NodeHealth {
@@ -173,6 +97,33 @@ pub fn assess(inputs: &Inputs, record: Option<&Record>) -> NodeHealth {
             bfd_sessions: bfd_sessions.cloned().unwrap_or_default(),
         },
     }
+}
+
+/// Puts the problems with the declared uplinks in front of `verdict`. An interface that does
+/// not exist counts only if the node needs its network.
+fn add_problems(networks: &Networks, verdict: Verdict, problems: Vec<UplinkProblem>) -> Verdict {
+    let mut reason = None;
+    let mut messages = Vec::new();
+    for problem in problems {
+        let is_needed = problem
+            .network
+            .is_some_and(|name| networks.is_needed(&name));
+        reason.get_or_insert(match problem.kind {
+            UplinkProblemKind::InvalidAnnotation => "InvalidAnnotation",
+            UplinkProblemKind::Refused => "UplinkRefused",
+            UplinkProblemKind::NotFound if is_needed => UPLINK_MISSING,
+            UplinkProblemKind::NotFound => continue,
+        });
+        messages.push(problem.message);
+    }
+
+    let Some(reason) = reason else {
+        return verdict;
+    };
+    if !verdict.status {
+        messages.push(verdict.message);
+    }
+    Verdict::new(false, reason, messages.join("; "))
 }
 
 fn not_observed() -> Verdict {

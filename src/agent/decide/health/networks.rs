@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::UplinkSummary;
 use super::uplink::{UplinkQuery, UplinkState};
 use crate::agent::database::{LocalDatabase, parse_bridge_mappings};
-use crate::agent::decide::inputs::Inputs;
 use crate::agent::decide::setting::Setting;
-use crate::agent::decide::uplinks::{UplinkProblem, UplinkProblemKind};
 use crate::agent::decide::verdict::Verdict;
+use crate::agent::host::Address;
 use crate::agent::links::Links;
-use crate::api::{OVNChassisNode, Role};
+use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
 use crate::model::conditions::node::{self, UPLINKS_UP};
 use crate::model::lists::format_name_list;
 
@@ -20,7 +18,21 @@ use crate::model::lists::format_name_list;
 pub(super) const STABLE_PERIOD: Duration = Duration::from_secs(5);
 
 const UPLINK_DOWN: &str = "UplinkDown";
-const UPLINK_MISSING: &str = "UplinkMissing";
+pub(super) const UPLINK_MISSING: &str = "UplinkMissing";
+
+/// The uplink of one physical network.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UplinkSummary {
+    pub network: String,
+    /// Names in the `Interface` table. For an Open vSwitch bond, these are its members.
+    pub interfaces: Vec<String>,
+    /// Whether the uplink can carry packets.
+    pub is_up: bool,
+    /// Whether the node is a gateway, or OVN has connected the network's bridge.
+    pub is_needed: bool,
+    /// Whether OVN has connected the network's bridge.
+    pub has_localnet_port: bool,
+}
 
 /// The networks in the node's `ovn-bridge-mappings`, by name.
 #[derive(Debug, Clone, Default)]
@@ -96,13 +108,13 @@ impl Networks {
     /// Records the state of the uplinks. Returns when the next change is due to be reported.
     pub(super) fn update(
         &mut self,
-        inputs: &Inputs,
+        spec: &OVNChassisNodeSpec,
         database: &LocalDatabase,
         links: &Links,
+        addresses: &[Address],
         is_negotiating: bool,
         now: Instant,
     ) -> Option<Instant> {
-        let spec = &inputs.object.spec;
         let declared = spec.declared_uplinks().unwrap_or_default();
         let is_gateway = spec.role == Role::Gateway || Setting::Gateway.find(database).is_some();
 
@@ -117,7 +129,7 @@ impl Networks {
 
             let query = UplinkQuery {
                 links,
-                addresses: &inputs.probes.addresses,
+                addresses,
                 bridge,
                 declared: declared.get(name).copied(),
                 had_port: network.had_port,
@@ -141,6 +153,10 @@ impl Networks {
 
     fn needed(&self) -> impl Iterator<Item = (&String, &Network)> {
         self.0.iter().filter(|(_, network)| network.is_needed)
+    }
+
+    pub(super) fn is_needed(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|network| network.is_needed)
     }
 
     pub(super) fn failed(&self) -> Vec<String> {
@@ -176,32 +192,6 @@ impl Networks {
                 has_localnet_port: network.has_localnet_port,
             })
             .collect()
-    }
-
-    /// Puts the problems with the declared uplinks in front of `verdict`. An interface that does
-    /// not exist counts only if the node needs its network.
-    pub(super) fn add_problems(&self, verdict: Verdict, problems: Vec<UplinkProblem>) -> Verdict {
-        let mut reason = None;
-        let mut messages = Vec::new();
-        for problem in problems {
-            let network = problem.network.and_then(|name| self.0.get(&name));
-            let is_needed = network.is_some_and(|network| network.is_needed);
-            reason.get_or_insert(match problem.kind {
-                UplinkProblemKind::InvalidAnnotation => "InvalidAnnotation",
-                UplinkProblemKind::Refused => "UplinkRefused",
-                UplinkProblemKind::NotFound if is_needed => UPLINK_MISSING,
-                UplinkProblemKind::NotFound => continue,
-            });
-            messages.push(problem.message);
-        }
-
-        let Some(reason) = reason else {
-            return verdict;
-        };
-        if !verdict.status {
-            messages.push(verdict.message);
-        }
-        Verdict::new(false, reason, messages.join("; "))
     }
 
     pub(super) fn verdict(&self) -> Verdict {

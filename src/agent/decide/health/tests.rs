@@ -1,5 +1,7 @@
 use rstest::rstest;
 
+use std::time::Duration;
+
 use super::networks::STABLE_PERIOD;
 use super::tunnels::{GRACE_PERIOD, MAX_JITTER};
 use super::*;
