@@ -22,10 +22,12 @@ mod netlink;
 mod ports;
 mod probe;
 mod reconcile;
+mod record_file;
 mod report;
 mod uplinks;
 mod warm_restart;
 mod workloads;
+mod write_backoff;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,14 +1,10 @@
 //! The reconcile loop of the active agent: observe, decide, act, report.
 
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::Write;
-use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use kube::runtime::watcher;
 use kube::{Api, Client};
 use tokio::sync::watch;
@@ -24,9 +20,11 @@ use super::host::{read_addresses, read_hostname};
 use super::links::{LinkMonitor, Links};
 use super::metrics::{AgentMetrics, count_outcome};
 use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
+use super::record_file::{read_record, write_record};
 use super::report::sync_status;
 use super::uplinks::{UplinkMonitor, set_up_new_ports};
 use super::warm_restart::{Restarts, complete_restarts};
+use super::write_backoff::WriteBackoff;
 use crate::api::OVNChassisNode;
 use crate::hook::claim::Claim;
 use crate::hook::lock::{LockError, PodUid};
@@ -47,11 +45,6 @@ const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to check whether the user deleted the record, which dismisses the lost settings.
 const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The backoff resets after this long without a failure or repair.
-const BACKOFF_RESET_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Watches and reconciles the node until the caller drops the future.
 pub async fn run(
@@ -493,110 +486,5 @@ impl Reconciler<'_> {
             *current = Some(report);
             is_modified
         });
-    }
-}
-
-/// Exponential backoff for failed writes and repeated repairs.
-#[derive(Debug)]
-struct WriteBackoff {
-    /// The time of the last failure or repair.
-    last_attempt: Option<Instant>,
-    delay: Duration,
-    delays: ExponentialBackoff,
-}
-
-impl Default for WriteBackoff {
-    fn default() -> Self {
-        let delays = ExponentialBuilder::new()
-            .with_min_delay(MIN_BACKOFF)
-            .with_max_delay(MAX_BACKOFF)
-            .without_max_times()
-            .build();
-        Self {
-            last_attempt: None,
-            delay: Duration::ZERO,
-            delays,
-        }
-    }
-}
-
-impl WriteBackoff {
-    /// Returns the end of the current delay, or `None` if it is over.
-    fn retry_at(&self, now: Instant) -> Option<Instant> {
-        let retry_at = self.last_attempt? + self.delay;
-        (retry_at > now).then_some(retry_at)
-    }
-
-    /// Records the outcome of a write.
-    fn record(&mut self, now: Instant, succeeded: bool, is_repair: bool) {
-        if succeeded && !is_repair {
-            *self = Self::default();
-            return;
-        }
-
-        let is_first = self
-            .last_attempt
-            .is_none_or(|last| now.duration_since(last) >= BACKOFF_RESET_THRESHOLD);
-        if is_first {
-            *self = Self::default();
-        }
-        self.last_attempt = Some(now);
-        self.delay = if is_first && succeeded {
-            // A single repair does not delay the next write.
-            Duration::ZERO
-        } else {
-            self.delays.next().unwrap_or(MAX_BACKOFF)
-        };
-    }
-}
-
-/// Reads the record. Returns `None` if it is missing or invalid.
-fn read_record(path: &Path) -> Option<Record> {
-    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
-}
-
-/// Replaces the record atomically. The file is synced, because it is needed after a power failure
-/// to find out what the database lost.
-fn write_record(path: &Path, record: &Record) -> std::io::Result<()> {
-    let temp_path = path.with_extension("json.new");
-    let mut file = File::create(&temp_path)?;
-    file.write_all(&serde_json::to_vec_pretty(record)?)?;
-    file.sync_all()?;
-    std::fs::rename(&temp_path, path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn delay_after(
-        backoff: &mut WriteBackoff,
-        now: Instant,
-        succeeded: bool,
-        is_repair: bool,
-    ) -> Duration {
-        backoff.record(now, succeeded, is_repair);
-        backoff.retry_at(now).unwrap_or(now) - now
-    }
-
-    #[test]
-    fn backoff_grows_and_resets() {
-        let now = Instant::now();
-        for (succeeded, first) in [(false, MIN_BACKOFF), (true, Duration::ZERO)] {
-            let backoff = &mut WriteBackoff::default();
-            assert_eq!(delay_after(backoff, now, succeeded, true), first);
-            let second = (first * 2).max(MIN_BACKOFF);
-            assert_eq!(delay_after(backoff, now, succeeded, true), second);
-
-            for _ in 0..20 {
-                backoff.record(now, succeeded, true);
-            }
-            assert_eq!(delay_after(backoff, now, succeeded, true), MAX_BACKOFF);
-
-            let later = now + BACKOFF_RESET_THRESHOLD;
-            assert_eq!(delay_after(backoff, later, succeeded, true), first);
-            assert_eq!(delay_after(backoff, now, true, false), Duration::ZERO);
-            assert_eq!(delay_after(backoff, now, succeeded, true), first);
-        }
     }
 }
