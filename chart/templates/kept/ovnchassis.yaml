@@ -75,6 +75,19 @@ spec:
                           spec.bridgeMappings[].bridge must be 1 to 15 letters, digits, '_', '.' and '-',
                           not start with '.' or '-', and not be br-int, which is reserved for OVN
                         rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && self != 'br-int'
+                    interface:
+                      description: |-
+                        Name of the host interface that connects the bridge to the physical network: a NIC, a kernel
+                        bond or a VLAN device. The node adds it to the bridge and sets it up, unless it has a host
+                        address or belongs to another bridge or bond. The Node annotation
+                        `ovn.openstack.c5c3.io/uplinks` takes precedence. If unset, add the uplink yourself.
+                      maxLength: 64
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "spec.bridgeMappings[].interface must be the name of a NIC, bond or VLAN device: 1 to 15 letters, digits, '_', '.' and '-', and not br-int, lo or ovs-system"
+                        rule: >-
+                          self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && !(self in ['br-int',
+                          'lo', 'ovs-system'])
                     physicalNetwork:
                       description: >-
                         Name of the physical network, as in the `network_name` option of a localnet
@@ -97,6 +110,10 @@ spec:
                   rule: self.all(m, self.exists_one(n, n.physicalNetwork == m.physicalNetwork))
                 - message: "spec.bridgeMappings names a bridge twice: give each physical network a bridge of its own"
                   rule: self.all(m, self.exists_one(n, n.bridge == m.bridge))
+                - message: "spec.bridgeMappings names an interface twice, or as a bridge: give each physical network its own NIC, bond or VLAN device"
+                  rule: >-
+                    self.all(m, !has(m.interface) || self.exists_one(n, n.bridge == m.interface ||
+                    (has(n.interface) && n.interface == m.interface)))
               central:
                 description: |-
                   Addresses of the OVN databases, for clusters without an OVNCentral. Mutually exclusive with
@@ -414,6 +431,16 @@ spec:
                     - Ignore
                     - MoveGateways
                     type: string
+                  onUplinkFailure:
+                    default: MoveGateways
+                    description: |-
+                      What to do when a gateway loses an uplink. `MoveGateways` immediately moves its traffic to
+                      healthy gateways, and moves it back after a hold-down time. `Ignore` only reports the
+                      failure. Defaults to `MoveGateways`.
+                    enum:
+                    - Ignore
+                    - MoveGateways
+                    type: string
                 type: object
               encapCIDRs:
                 description: |-
@@ -481,6 +508,12 @@ spec:
                 required:
                 - nodeSelector
                 type: object
+              generateChassisMACs:
+                description: |-
+                  Whether to give each node a MAC address on each physical network
+                  (`external_ids:ovn-chassis-mac-mappings`), which distributed routing between VLAN tenant
+                  networks requires. The addresses are locally administered, and derived from the system-id.
+                type: boolean
               hostnameTemplate:
                 description: |-
                   Template for the hostname of each chassis (`external_ids:hostname`), such as
@@ -647,9 +680,8 @@ spec:
                       type: string
                     description: |-
                       Additional `external_ids` for the `Open_vSwitch` table of each node, such as
-                      `ovn-monitor-all: "true"` (see ovn-controller(8)). For values that differ between nodes,
-                      such as `ovn-chassis-mac-mappings`, use one key of the form `KEY-SYSTEM_ID` per node.
-                      Removing a key from this map removes it from the nodes.
+                      `ovn-monitor-all: "true"` (see ovn-controller(8)). A key of the form `KEY-SYSTEM_ID`
+                      applies to one node only. Removing a key from this map removes it from the nodes.
                     maxProperties: 64
                     type: object
                     x-kubernetes-validations:
@@ -661,6 +693,8 @@ spec:
                       rule: "!self.exists(k, k.matches('^ovn-(remote|encap-type|encap-ip|bridge-mappings|bridge-datapath-type|cms-options)(-|$)'))"
                     - message: "spec.ovs.externalIDs must not contain system-id, hostname, rundir, ovn-bridge, ovn-ofctrl-wait-before-clear or ovn-managed-flow-restore-wait: they identify the node or control daemon restarts, and are managed automatically; for hostname use spec.hostnameTemplate"
                       rule: "!self.exists(k, k in ['system-id', 'hostname', 'rundir', 'ovn-bridge', 'ovn-ofctrl-wait-before-clear', 'ovn-managed-flow-restore-wait'])"
+                    - message: "spec.ovs.externalIDs must not contain ovn-chassis-mac-mappings, because each node needs its own MAC addresses: set spec.generateChassisMACs, or use one key ovn-chassis-mac-mappings-SYSTEM_ID per node"
+                      rule: "!('ovn-chassis-mac-mappings' in self)"
                   localPort:
                     description: |-
                       TCP port on which `ovsdb-server` additionally listens, on 127.0.0.1 only. os-vif connects to
@@ -1020,8 +1054,8 @@ spec:
               conditions:
                 description: |-
                   The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-                  `ControllerReady`, `MaintenanceReady`, and `Ready`, which summarizes them.
-                  `VersionsCompatible` is a warning and does not affect `Ready`.
+                  `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, and `Ready`, which
+                  summarizes them. `VersionsCompatible` is a warning and does not affect `Ready`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1157,7 +1191,7 @@ spec:
                 x-kubernetes-list-type: atomic
               numberReady:
                 default: 0
-                description: Number of nodes whose daemons are running and whose settings are applied.
+                description: Number of nodes that are healthy and whose settings are applied.
                 format: int32
                 type: integer
               observedGeneration:

@@ -35,6 +35,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="ControllerReady")].status
       name: Controller
       type: string
+    - jsonPath: .status.conditions[?(@.type=="UplinksReady")].status
+      name: Uplinks
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="TunnelsReady")].status
+      name: Tunnels
+      type: string
     - jsonPath: .status.conditions[?(@.type=="ChecksPassed")].status
       name: Checks
       type: string
@@ -86,6 +92,19 @@ spec:
                           spec.bridgeMappings[].bridge must be 1 to 15 letters, digits, '_', '.' and '-',
                           not start with '.' or '-', and not be br-int, which is reserved for OVN
                         rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && self != 'br-int'
+                    interface:
+                      description: |-
+                        Name of the host interface that connects the bridge to the physical network: a NIC, a kernel
+                        bond or a VLAN device. The node adds it to the bridge and sets it up, unless it has a host
+                        address or belongs to another bridge or bond. The Node annotation
+                        `ovn.openstack.c5c3.io/uplinks` takes precedence. If unset, add the uplink yourself.
+                      maxLength: 64
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "spec.bridgeMappings[].interface must be the name of a NIC, bond or VLAN device: 1 to 15 letters, digits, '_', '.' and '-', and not br-int, lo or ovs-system"
+                        rule: >-
+                          self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && !(self in ['br-int',
+                          'lo', 'ovs-system'])
                     physicalNetwork:
                       description: >-
                         Name of the physical network, as in the `network_name` option of a localnet
@@ -166,6 +185,9 @@ spec:
                 default: false
                 description: Whether to set `enable-chassis-as-gw`.
                 type: boolean
+              generateChassisMACs:
+                description: Whether to derive `ovn-chassis-mac-mappings` from the system-id.
+                type: boolean
               handover:
                 description: >-
                   Set while the node has a rollout slot. Lists the standby pods that may take
@@ -176,6 +198,14 @@ spec:
                     items:
                       type: string
                     maxItems: 8
+                    type: array
+                  priorFailures:
+                    description: |-
+                      The uplink and tunnel failures that the node had before the handover, such as `TunnelsReady`
+                      or `UplinksReady/physnet1`. Any other such failure stops the rollout.
+                    items:
+                      type: string
+                    maxItems: 66
                     type: array
                 type: object
               hostname:
@@ -246,6 +276,11 @@ spec:
                   `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
                   count as a differing setting.
                 type: string
+              uplinkOverrides:
+                description: |-
+                  The Node's annotation `ovn.openstack.c5c3.io/uplinks`, which overrides the interfaces in
+                  `bridgeMappings`. The agent validates it.
+                type: string
             required:
             - chassisName
             - nodeName
@@ -263,9 +298,9 @@ spec:
                 type: string
               conditions:
                 description: |-
-                  The agent's latest observations: `Applied`, `OVSReady`, `ControllerReady` and, with a
-                  per-node certificate, `CertificateReady`. `ChecksPassed` reports common misconfigurations;
-                  like `VersionsCompatible`, it is informational only.
+                  The agent's latest observations: `Applied`, `OVSReady`, `ControllerReady`, `UplinksReady`,
+                  `TunnelsReady` and, with a per-node certificate, `CertificateReady`. `ChecksPassed` reports
+                  common misconfigurations; like `VersionsCompatible`, it is informational only.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -366,7 +401,7 @@ spec:
                   gatewayPorts:
                     description: |-
                       The gateway ports that the node currently hosts, grouped by successor. Lists at most 1,000
-                      names in total. Updated at most twice a minute.
+                      names in total. Updated at most every two seconds.
                     items:
                       description: Gateway ports that have the same successor.
                       properties:
@@ -374,6 +409,12 @@ spec:
                           description: Number of ports.
                           format: int32
                           type: integer
+                        message:
+                          description: >-
+                            If there is no successor because other gateways are unhealthy, their names and
+                            the causes.
+                          maxLength: 4096
+                          type: string
                         next:
                           description: |-
                             The node that would take over the ports, or the system-id of a chassis that is not a node.
@@ -436,6 +477,15 @@ spec:
                     maxLength: 4096
                     type: string
                 type: object
+              failedNetworks:
+                description: |-
+                  The physical networks that the node needs but cannot reach, because their uplinks are down
+                  or missing. A gateway needs all of its mapped networks. See the condition `UplinksReady`.
+                items:
+                  maxLength: 4096
+                  type: string
+                maxItems: 64
+                type: array
               internalPorts:
                 description: |-
                   The first 64 such interfaces of type `internal`. They belong to services on the host, like
