@@ -11,7 +11,7 @@ use crate::api::OVNChassisNode;
 use crate::model::conditions::node::{self, NOT_OBSERVED};
 
 /// How long a bond may take to find its LACP partner again after a restart of `ovs-vswitchd`.
-const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
+pub(super) const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The state of the node at one moment.
 pub(super) struct Observation<'a> {

@@ -2,6 +2,7 @@ use rstest::rstest;
 
 use std::time::Duration;
 
+use super::history::LACP_GRACE_PERIOD;
 use super::networks::STABLE_PERIOD;
 use super::tunnels::{GRACE_PERIOD, MAX_JITTER};
 use super::*;
