@@ -21,7 +21,7 @@ use super::links::{LinkMonitor, Links};
 use super::metrics::{AgentMetrics, count_outcome};
 use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::record_file::{read_record, write_record};
-use super::report::sync_status;
+use super::report::{log_transitions, sync_status};
 use super::uplinks::{UplinkMonitor, set_up_new_ports};
 use super::warm_restart::{Restarts, complete_restarts};
 use super::write_backoff::WriteBackoff;
@@ -480,6 +480,7 @@ impl Reconciler<'_> {
     fn publish(&self, report: Report) {
         self.metrics.set_report(&report);
         self.publish_report.send_if_modified(|current| {
+            log_transitions(current.as_ref(), &report);
             let is_modified = !current
                 .as_ref()
                 .is_some_and(|last| last.has_same_status(&report));

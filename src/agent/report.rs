@@ -16,7 +16,7 @@ use crate::api::{MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus}
 use crate::hook::lock::PodUid;
 use crate::k8s::call::{BACKOFF, now};
 use crate::k8s::{Cache, ObjectKey, Result, call};
-use crate::model::conditions::set_condition;
+use crate::model::conditions::{ConditionSpec, set_condition};
 use crate::model::lists::truncate_text;
 use crate::model::names::AGENT_FIELD_MANAGER;
 use crate::ops::format_error_chain;
@@ -49,6 +49,39 @@ pub fn plan_status(
         ..current
     };
     (current_without_drain != status).then_some(status)
+}
+
+/// Logs the conditions that have changed. Unlike the status, the log keeps their history, and does
+/// not depend on the API server.
+pub fn log_transitions(last: Option<&Report>, report: &Report) {
+    for condition in last.map_or_else(Vec::new, |last| find_transitions(last, report)) {
+        let ConditionSpec {
+            type_,
+            reason,
+            message,
+            ..
+        } = condition;
+        if condition.status {
+            tracing::info!("{type_} is True ({reason})");
+        } else {
+            tracing::warn!("{type_} is False ({reason}): {message}");
+        }
+    }
+}
+
+/// Returns the conditions that have become True, or are False for a new reason.
+fn find_transitions<'a>(last: &Report, report: &'a Report) -> Vec<&'a ConditionSpec> {
+    let conditions = report.conditions.iter();
+    conditions
+        .filter(|new| {
+            let old = last.conditions.iter().find(|old| old.type_ == new.type_);
+            if new.status {
+                old.is_some_and(|old| !old.status)
+            } else {
+                old.is_none_or(|old| old.status || old.reason != new.reason)
+            }
+        })
+        .collect()
 }
 
 /// Keeps the status in sync with the latest report, retrying failed updates with backoff.
@@ -143,7 +176,6 @@ fn truncate_strings(value: &mut Value) {
 mod tests {
     use super::*;
     use crate::api::DrainReport;
-    use crate::model::conditions::ConditionSpec;
     use k8s_openapi::jiff::Timestamp;
 
     fn at(second: i64) -> Time {
@@ -216,6 +248,19 @@ mod tests {
         let third = plan(report(false, "other"), "a", Some(&second), 30).unwrap();
         assert_eq!(third.conditions[0].last_transition_time, at(30));
         assert_eq!(third.applied_hash, None);
+    }
+
+    #[test]
+    fn finds_only_transitions() {
+        for (old, new, expected) in [
+            (true, true, 0),
+            (true, false, 1),
+            (false, false, 0),
+            (false, true, 1),
+        ] {
+            let new = report(new, "other");
+            assert_eq!(find_transitions(&report(old, "m"), &new).len(), expected);
+        }
     }
 
     #[test]
