@@ -337,7 +337,7 @@ fn draining_successor_is_reported() {
     wait_lowered(&world, &b);
 
     world.label("blocked-a", &[(GATEWAY_LABEL, None)]);
-    let cause = format!("the drain or rollout of chassis {b} must");
+    let cause = format!("the drain, rollout or hold-down of chassis {b} must");
     poll_until(
         "the status to name the port and the chassis",
         DEFAULT_TIMEOUT,

@@ -364,7 +364,7 @@ pub fn format_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
 
     let busy: Vec<_> = busy.iter().map(|id| format!("chassis {id}")).collect();
     format!(
-        "{waiting}; the drain or rollout of {} must finish first",
+        "{waiting}; the drain, rollout or hold-down of {} must finish first",
         format_name_list(&busy)
     )
 }

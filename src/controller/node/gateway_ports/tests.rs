@@ -122,7 +122,7 @@ fn summarize(plan: &FailoverPlan) -> String {
 #[case::waits_for_busy_peer(
     &["gw1 3, unmapped 2, busy 1"],
     &["lrp-0"],
-    "1 gateway port: lrp-0; the drain or rollout of chassis busy must finish first"
+    "1 gateway port: lrp-0; the drain, rollout or hold-down of chassis busy must finish first"
 )]
 #[case::skips_cordoned_peer(
     &["gw1 3, cordoned 2, gw2 1"],
