@@ -97,6 +97,15 @@ impl LocalDatabase {
         parse_bridge_mappings(self.external_id("ovn-bridge-mappings").unwrap_or_default())
     }
 
+    /// Returns the mappings that `ovn-controller` uses. It prefers the chassis-specific key.
+    pub fn effective_bridge_mappings(&self) -> impl Iterator<Item = (&str, &str)> {
+        let mappings = self
+            .external_id("system-id")
+            .and_then(|id| self.external_id(&format!("ovn-bridge-mappings-{id}")))
+            .or(self.external_id("ovn-bridge-mappings"));
+        parse_bridge_mappings(mappings.unwrap_or_default())
+    }
+
     /// Returns the names and details of the ports with this origin.
     pub fn ports_from(&self, origin: PortOrigin) -> impl Iterator<Item = (&str, &BridgePort)> {
         self.all_ports

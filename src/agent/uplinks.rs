@@ -35,6 +35,8 @@ struct Activated {
 pub struct UplinkMonitor {
     subscription: Option<Subscription>,
     names: BTreeSet<String>,
+    /// Whether `ovs-vswitchd`, which creates the bridges' devices, ran at the last read.
+    has_vswitchd: bool,
     /// When to read the devices again.
     refresh_at: Option<Instant>,
     /// When to retry the operations that failed.
@@ -49,6 +51,7 @@ impl UplinkMonitor {
         Self {
             subscription: None,
             names: BTreeSet::new(),
+            has_vswitchd: false,
             refresh_at: None,
             retry_at: None,
             activated: read_activated(&activated_file),
@@ -84,11 +87,13 @@ impl UplinkMonitor {
 
         let names = watched_devices(inputs);
         let is_due = self.refresh_at.is_some_and(|refresh_at| refresh_at <= now);
-        if names == self.names && !is_due {
+        let has_vswitchd = inputs.probes.vswitchd.is_ok();
+        if names == self.names && has_vswitchd == self.has_vswitchd && !is_due {
             return;
         }
 
         self.names = names;
+        self.has_vswitchd = has_vswitchd;
         self.refresh_at = None;
         if let Err(error) = self.refresh(&mut inputs.uplinks.devices, now).await {
             tracing::warn!("cannot read the network devices: {error}");

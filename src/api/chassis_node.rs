@@ -323,7 +323,7 @@ pub struct OVNChassisNodeStatus {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
     /// The physical networks that the node needs but cannot reach, because their uplinks are down
-    /// or missing. A gateway needs all of its mapped networks. See the condition `UplinksReady`.
+    /// or missing. See the condition `UplinksReady`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_networks: Vec<String>,
     /// Versions of the daemons.

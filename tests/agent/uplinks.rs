@@ -124,6 +124,7 @@ fn refuses_devices_of_the_host() {
     ip("link set oct-slave master oct-br");
 
     let fixture = Fixture::applied("agent-refused");
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     declare(&fixture, "br-ex", "oct-ok");
     wait_ports(&fixture, "br-ex", "oct-ok");
 

@@ -382,6 +382,10 @@ impl Planner<'_> {
                 device.host_use.as_ref().map(HostUse::to_string)
             }
             Err(Obstacle::Unreadable) => Some("the host's addresses are unreadable".to_owned()),
+            // After a boot, the host assigns the address only once the device exists.
+            Err(_) if self.inputs.probes.vswitchd.is_err() => {
+                Some("its addresses are unknown until ovs-vswitchd runs".to_owned())
+            }
             _ => None,
         }
     }

@@ -28,13 +28,13 @@ pub struct UplinkSummary {
     pub interfaces: Vec<String>,
     /// Whether the uplink can carry packets.
     pub is_up: bool,
-    /// Whether the node is a gateway, or OVN has connected the network's bridge.
+    /// Whether OVN has connected the network's bridge, or the node is a gateway with an uplink.
     pub is_needed: bool,
     /// Whether OVN has connected the network's bridge.
     pub has_localnet_port: bool,
 }
 
-/// The networks in the node's `ovn-bridge-mappings`, by name.
+/// The networks that `ovn-controller` maps to bridges, by name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Networks(BTreeMap<String, Network>);
 
@@ -46,6 +46,7 @@ struct Network {
     /// A different state that is not reported yet, and when it was first observed.
     pending: Option<(UplinkState, Instant)>,
     interfaces: Vec<String>,
+    /// Whether an uplink port has been seen on the bridge.
     had_port: bool,
     has_localnet_port: bool,
     is_needed: bool,
@@ -72,6 +73,15 @@ impl Network {
         }
         self.state = state;
         None
+    }
+
+    /// Whether the node needs the network.
+    ///
+    /// A gateway can get a port on the network at any time, but a mapping that has no uplink and
+    /// that nothing uses must not park it.
+    fn find_need(&self, is_gateway: bool, is_declared: bool) -> bool {
+        let expects_uplink = is_declared || self.had_port || !self.interfaces.is_empty();
+        self.has_localnet_port || (is_gateway && expects_uplink)
     }
 }
 
@@ -120,7 +130,7 @@ impl Networks {
 
         let mut previous = std::mem::take(&mut self.0);
         let mut due_times = Vec::new();
-        for (name, bridge) in database.bridge_mappings() {
+        for (name, bridge) in database.effective_bridge_mappings() {
             let mut network = previous.remove(name).unwrap_or_default();
             if network.bridge != bridge {
                 bridge.clone_into(&mut network.bridge);
@@ -145,7 +155,8 @@ impl Networks {
                 .bridges
                 .get(bridge)
                 .is_some_and(|bridge| bridge.has_localnet_port);
-            network.is_needed = is_gateway || network.has_localnet_port;
+            let is_declared = declared.contains_key(name);
+            network.is_needed = network.find_need(is_gateway, is_declared);
             self.0.entry(name.to_owned()).or_insert(network);
         }
         due_times.into_iter().min()

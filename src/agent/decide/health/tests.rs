@@ -99,6 +99,17 @@ impl Node {
         }];
     }
 
+    fn add_port_row(&mut self, name: &str, origin: PortOrigin) {
+        let port = BridgePort {
+            bridge: "br-ex".into(),
+            origin,
+            members: Vec::new(),
+            may_be_uplink: true,
+        };
+        let database = self.inputs.database_mut();
+        database.all_ports.insert(name.into(), port);
+    }
+
     fn add_bridge_address(&mut self) {
         self.inputs.probes.addresses = vec![Address {
             device: "br-ex".into(),
@@ -179,7 +190,9 @@ impl Node {
 )]
 #[case::dangling_patch(vec![patch("a", "b")], "UplinkMissing [ext]", "")]
 fn judges_uplink(#[case] ports: Vec<Port>, #[case] prefix: &str, #[case] fragment: &str) {
-    let found = Node::gateway(ports).uplinks(MOMENT);
+    let mut node = Node::gateway(ports);
+    node.bridge("br-ex").has_localnet_port = true;
+    let found = node.uplinks(MOMENT);
     assert!(found.starts_with(prefix), "{found}");
     assert!(found.contains(fragment), "{found}");
 }
@@ -188,14 +201,7 @@ fn judges_uplink(#[case] ports: Vec<Port>, #[case] prefix: &str, #[case] fragmen
 fn declared_interface_decides_alone() {
     let mut node = Node::gateway(vec![nic(Link::Up), veth(Link::NoCarrier)]);
     node.declare("veth0");
-    let port = BridgePort {
-        bridge: "br-ex".into(),
-        origin: PortOrigin::Foreign,
-        members: Vec::new(),
-        may_be_uplink: true,
-    };
-    let database = node.inputs.database_mut();
-    database.all_ports.insert("veth0".into(), port);
+    node.add_port_row("veth0", PortOrigin::Foreign);
     node.assert_uplinks(MOMENT, "UplinkDown [ext]");
 }
 
@@ -236,7 +242,8 @@ fn follows_patch_ports() {
 
 #[test]
 fn deleted_bridge_fails() {
-    let mut node = Node::gateway(vec![]);
+    let mut node = Node::gateway(vec![nic(Link::Up)]);
+    node.run(MOMENT);
     node.links().bridges.clear();
     node.assert_uplinks(MOMENT, "UplinkMissing [ext]");
 }
@@ -269,6 +276,25 @@ fn compute_node_needs_only_used_networks() {
     node.bridge("br-ex").has_localnet_port = true;
     node.assert_uplinks(MOMENT, "UplinkMissing [ext]");
     assert!(node.inputs.health.find_unused_missing_uplinks().is_empty());
+}
+
+#[test]
+fn unused_mapping_fails_no_gateway() {
+    let mut node = Node::gateway(vec![local(Link::Up)]);
+    node.assert_uplinks(MOMENT, "NoUplinksNeeded []");
+    assert_eq!(node.inputs.health.find_unused_missing_uplinks().len(), 1);
+
+    node.bridge("br-ex").has_localnet_port = true;
+    node.assert_uplinks(MOMENT, "UplinkMissing [ext]");
+}
+
+#[test]
+fn follows_chassis_specific_mappings() {
+    let mut node = Node::gateway(vec![nic(Link::Up)]);
+    node.inputs.set("system-id", "id-a");
+    node.inputs.set("ovn-bridge-mappings-id-a", "ext:br-other");
+    node.bridge("br-other").ports = vec![veth(Link::NoCarrier)];
+    node.assert_uplinks(MOMENT, "UplinkDown [ext]");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use crate::agent::decide::record::Record;
 use crate::agent::devices::Link;
 use crate::agent::devices::tests::link;
 use crate::agent::ports::BridgePort;
+use crate::agent::probe::ProbeError;
 use crate::api::BridgeMapping;
 
 /// A node with the idle devices `eth1` and `eth2`.
@@ -30,6 +31,7 @@ impl Host {
             });
         }
         inputs.set("ovn-bridge-mappings", "a:br-a,b:br-b");
+        inputs.probes.vswitchd = Ok("3.1.0".into());
         inputs.spec_mut().uplink_overrides = Some(uplinks.into());
 
         let links = [(1, link(1, "eth1")), (2, link(2, "eth2"))].into();
@@ -146,6 +148,9 @@ fn follows_declaration(#[case] uplinks: &str, #[case] writes: &str) {
     host.add_port("br-a", "mgmt", PortOrigin::Foreign).may_be_uplink = false;
 })]
 #[case::bridge_address("192.0.2.7 on br-a", |host: &mut Host| host.add_bridge_address(OVS_KIND))]
+#[case::after_boot("until ovs-vswitchd runs", |host: &mut Host| {
+    host.inputs.probes.vswitchd = Err(ProbeError::NotProbed);
+})]
 fn refusal_keeps_old_port(#[case] problem: &str, #[case] change: fn(&mut Host)) {
     let mut host = Host::plugged("a=eth2");
     change(&mut host);
