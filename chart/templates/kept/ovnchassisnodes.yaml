@@ -480,7 +480,7 @@ spec:
               failedNetworks:
                 description: |-
                   The physical networks that the node needs but cannot reach, because their uplinks are down
-                  or missing. A gateway needs all of its mapped networks. See the condition `UplinksReady`.
+                  or missing. See the condition `UplinksReady`.
                 items:
                   maxLength: 4096
                   type: string
