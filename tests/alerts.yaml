@@ -21,7 +21,12 @@ tests:
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="SpecAccepted", reason="UnsupportedField"}', values: 0x90}
   - {series: 'ovn_chassis_controller_nodes{phase="Active", reason="UpToDate"}', values: 3x90}
   - {series: 'up{job="ovn-chassis-system/ovn-chassis", node="a"}', values: 1x90}
+  - {series: 'ovn_chassis_agent_uplink_up{node="a", network="ext"}', values: 1x90}
+  - {series: 'ovn_chassis_agent_uplink_needed{node="a", network="ext"}', values: 1x90}
+  - {series: 'ovn_chassis_agent_condition{node="a", condition="TunnelsReady"}', values: 1x90}
   alert_rule_test:
+  - {alertname: OVNChassisUplinkDown, eval_time: 80m}
+  - {alertname: OVNChassisTunnelsDown, eval_time: 80m}
   - {alertname: OVNChassisAgentDown, eval_time: 80m}
   - {alertname: OVNChassisSuspended, eval_time: 80m}
   - {alertname: OVNChassisCertificateNotSigned, eval_time: 80m}

@@ -256,9 +256,11 @@ fn alerts_pass_promtool_tests() {
 
     let tests = fs::read_to_string(ALERT_TESTS).unwrap();
     for alert in alerts {
-        assert_eq!(
-            tests.matches(&format!("alertname: {alert}")).count(),
-            2,
+        // A test without `exp_alerts` fits on one line.
+        let is_silent = tests.contains(&format!("{{alertname: {alert},"));
+        let fires = tests.contains(&format!("- alertname: {alert}\n"));
+        assert!(
+            is_silent && fires,
             "{alert} needs one test in which it fires and one in which it does not"
         );
     }
