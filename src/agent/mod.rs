@@ -11,7 +11,6 @@
 //! works from its cache. It reverts shared settings that break the node, see `decide::trial`.
 
 mod args;
-mod backoff;
 mod certificate;
 mod database;
 mod decide;
@@ -29,6 +28,7 @@ mod uplinks;
 mod verification;
 mod warm_restart;
 mod workloads;
+mod write_backoff;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

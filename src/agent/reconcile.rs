@@ -11,7 +11,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::args::AgentArgs;
-use super::backoff::WriteBackoff;
 use super::certificate::{self, CertificateStore};
 use super::database::{LocalDatabase, monitor_database, read_system_id_file};
 use super::decide::checks::find_problems;
@@ -22,11 +21,12 @@ use super::host::{read_addresses, read_hostname};
 use super::links::{LinkMonitor, Links};
 use super::metrics::{AgentMetrics, count_outcome};
 use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
-use super::report::sync_status;
+use super::report::{log_transitions, sync_status};
 use super::state_file::{read_state_file, write_state_file};
 use super::uplinks::{UplinkMonitor, set_up_new_ports};
 use super::verification::VerifierStore;
 use super::warm_restart::{Restarts, complete_restarts};
+use super::write_backoff::WriteBackoff;
 use crate::api::OVNChassisNode;
 use crate::hook::claim::Claim;
 use crate::hook::lock::{LockError, PodUid};
@@ -550,6 +550,7 @@ impl Reconciler<'_> {
     fn publish(&self, report: Report) {
         self.metrics.set_report(&report);
         self.publish_report.send_if_modified(|current| {
+            log_transitions(current.as_ref(), &report);
             let is_modified = !current
                 .as_ref()
                 .is_some_and(|last| last.has_same_status(&report));

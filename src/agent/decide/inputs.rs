@@ -74,20 +74,12 @@ impl Inputs {
         }
     }
 
-    /// Records the current observations in [`Self::health`]. Returns when to do so again.
-    pub fn update_health(&mut self, now: Instant) -> Option<Instant> {
-        let mut history = std::mem::take(&mut self.health);
-        let due_at = history.update(self, now);
-        self.health = history;
-        due_at
-    }
-
     /// Updates [`Self::used_networks`]. Returns when to do so again.
     pub fn update_used_networks(&mut self, now: Instant) -> Option<Instant> {
         let database = self.last_database.as_ref()?;
         let links = self.links.as_ref()?;
         let mapped = database
-            .bridge_mappings()
+            .effective_bridge_mappings()
             .map(|(name, bridge)| (name, links.has_localnet_port(bridge)));
         self.used_networks.update(mapped, now)
     }

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::UplinkSummary;
 use super::uplink::{UplinkQuery, UplinkState};
 use crate::agent::database::{LocalDatabase, parse_bridge_mappings};
-use crate::agent::decide::inputs::Inputs;
 use crate::agent::decide::setting::Setting;
-use crate::agent::decide::uplinks::{UplinkProblem, UplinkProblemKind};
 use crate::agent::decide::verdict::Verdict;
+use crate::agent::host::Address;
 use crate::agent::links::Links;
-use crate::api::{OVNChassisNode, Role};
+use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
 use crate::model::conditions::node::{self, UPLINKS_UP};
 use crate::model::lists::format_name_list;
 
@@ -20,9 +18,23 @@ use crate::model::lists::format_name_list;
 pub(super) const STABLE_PERIOD: Duration = Duration::from_secs(5);
 
 const UPLINK_DOWN: &str = "UplinkDown";
-const UPLINK_MISSING: &str = "UplinkMissing";
+pub(super) const UPLINK_MISSING: &str = "UplinkMissing";
 
-/// The networks in the node's `ovn-bridge-mappings`, by name.
+/// The uplink of one physical network.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UplinkSummary {
+    pub network: String,
+    /// Names in the `Interface` table. For an Open vSwitch bond, these are its members.
+    pub interfaces: Vec<String>,
+    /// Whether the uplink can carry packets.
+    pub is_up: bool,
+    /// Whether OVN has connected the network's bridge, or the node is a gateway with an uplink.
+    pub is_needed: bool,
+    /// Whether OVN has connected the network's bridge.
+    pub has_localnet_port: bool,
+}
+
+/// The networks that `ovn-controller` maps to bridges, by name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Networks(BTreeMap<String, Network>);
 
@@ -34,6 +46,7 @@ struct Network {
     /// A different state that is not reported yet, and when it was first observed.
     pending: Option<(UplinkState, Instant)>,
     interfaces: Vec<String>,
+    /// Whether an uplink port has been seen on the bridge.
     had_port: bool,
     has_localnet_port: bool,
     is_needed: bool,
@@ -60,6 +73,15 @@ impl Network {
         }
         self.state = state;
         None
+    }
+
+    /// Whether the node needs the network.
+    ///
+    /// A gateway can get a port on the network at any time, but a mapping that has no uplink and
+    /// that nothing uses must not park it.
+    fn find_need(&self, is_gateway: bool, is_declared: bool) -> bool {
+        let expects_uplink = is_declared || self.had_port || !self.interfaces.is_empty();
+        self.has_localnet_port || (is_gateway && expects_uplink)
     }
 }
 
@@ -96,19 +118,19 @@ impl Networks {
     /// Records the state of the uplinks. Returns when the next change is due to be reported.
     pub(super) fn update(
         &mut self,
-        inputs: &Inputs,
+        spec: &OVNChassisNodeSpec,
         database: &LocalDatabase,
         links: &Links,
+        addresses: &[Address],
         is_negotiating: bool,
         now: Instant,
     ) -> Option<Instant> {
-        let spec = &inputs.object.spec;
         let declared = spec.declared_uplinks().unwrap_or_default();
         let is_gateway = spec.role == Role::Gateway || Setting::Gateway.find(database).is_some();
 
         let mut previous = std::mem::take(&mut self.0);
         let mut due_times = Vec::new();
-        for (name, bridge) in database.bridge_mappings() {
+        for (name, bridge) in database.effective_bridge_mappings() {
             let mut network = previous.remove(name).unwrap_or_default();
             if network.bridge != bridge {
                 bridge.clone_into(&mut network.bridge);
@@ -117,7 +139,7 @@ impl Networks {
 
             let query = UplinkQuery {
                 links,
-                addresses: &inputs.probes.addresses,
+                addresses,
                 bridge,
                 declared: declared.get(name).copied(),
                 had_port: network.had_port,
@@ -130,7 +152,8 @@ impl Networks {
             due_times.extend(network.observe(uplink.state, now));
 
             network.has_localnet_port = links.has_localnet_port(bridge);
-            network.is_needed = is_gateway || network.has_localnet_port;
+            let is_declared = declared.contains_key(name);
+            network.is_needed = network.find_need(is_gateway, is_declared);
             self.0.entry(name.to_owned()).or_insert(network);
         }
         due_times.into_iter().min()
@@ -138,6 +161,10 @@ impl Networks {
 
     fn needed(&self) -> impl Iterator<Item = (&String, &Network)> {
         self.0.iter().filter(|(_, network)| network.is_needed)
+    }
+
+    pub(super) fn is_needed(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|network| network.is_needed)
     }
 
     pub(super) fn failed(&self) -> Vec<String> {
@@ -173,32 +200,6 @@ impl Networks {
                 has_localnet_port: network.has_localnet_port,
             })
             .collect()
-    }
-
-    /// Puts the problems with the declared uplinks in front of `verdict`. An interface that does
-    /// not exist counts only if the node needs its network.
-    pub(super) fn add_problems(&self, verdict: Verdict, problems: Vec<UplinkProblem>) -> Verdict {
-        let mut reason = None;
-        let mut messages = Vec::new();
-        for problem in problems {
-            let network = problem.network.and_then(|name| self.0.get(&name));
-            let is_needed = network.is_some_and(|network| network.is_needed);
-            reason.get_or_insert(match problem.kind {
-                UplinkProblemKind::InvalidAnnotation => "InvalidAnnotation",
-                UplinkProblemKind::Refused => "UplinkRefused",
-                UplinkProblemKind::NotFound if is_needed => UPLINK_MISSING,
-                UplinkProblemKind::NotFound => continue,
-            });
-            messages.push(problem.message);
-        }
-
-        let Some(reason) = reason else {
-            return verdict;
-        };
-        if !verdict.status {
-            messages.push(verdict.message);
-        }
-        Verdict::new(false, reason, messages.join("; "))
     }
 
     pub(super) fn verdict(&self) -> Verdict {

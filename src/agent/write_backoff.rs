@@ -1,4 +1,4 @@
-//! Limits how often the agent repeats a write to the local database.
+//! Limits how often the agent writes to the local database when its writes do not last.
 
 use std::time::{Duration, Instant};
 
