@@ -29,10 +29,32 @@ tests:
   - {alertname: OVNChassisDrainSlow, eval_time: 80m}
   - {alertname: OVNChassisNodeNotReady, eval_time: 25m}
   - {alertname: OVNChassisRolloutStalled, eval_time: 80m}
+  - {alertname: OVNChassisRolloutFailed, eval_time: 80m}
+  - {alertname: OVNChassisRolloutHeld, eval_time: 80m}
   - {alertname: OVNChassisDatabaseUnreachable, eval_time: 33m}
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
   - {alertname: OVNChassisControllerDown, eval_time: 80m}
+- name: stopped rollouts alert
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_controller_rollout_failed{namespace="n", chassis="c", revision="r", change="spec.encapType", failed_node="a", symptom="no tunnels"}', values: 1x10}
+  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="d", condition="RolloutReady", reason="NetworkInUse"}', values: 0x10}
+  alert_rule_test:
+  - alertname: OVNChassisRolloutFailed
+    eval_time: 1m
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: "n", chassis: c, revision: r, change: spec.encapType, failed_node: a, symptom: no tunnels}
+      exp_annotations:
+        summary: "The change to spec.encapType of OVNChassis n/c failed on node a: no tunnels"
+        runbook: docs/rollouts.md#when-a-revision-fails
+  - alertname: OVNChassisRolloutHeld
+    eval_time: 6m
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: "n", chassis: d}
+      exp_annotations:
+        summary: The spec of OVNChassis n/d removes a physical network that is in use
+        runbook: docs/rollouts.md#removing-a-physical-network
 - name: only lasting failures of needed uplinks and of tunnels alert
   interval: 1m
   input_series:

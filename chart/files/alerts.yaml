@@ -60,6 +60,19 @@ groups:
     annotations:
       summary: A rollout is stalled or cannot start
       runbook: docs/troubleshooting.md#a-rollout-is-stalled
+  - alert: OVNChassisRolloutFailed
+    expr: max by (namespace, chassis, revision, change, failed_node, symptom) (ovn_chassis_controller_rollout_failed) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "The change to {{ $labels.change }} of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} failed on node {{ $labels.failed_node }}: {{ $labels.symptom }}"
+      runbook: docs/rollouts.md#when-a-revision-fails
+  - alert: OVNChassisRolloutHeld
+    expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="RolloutReady", reason="NetworkInUse"}) == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: The spec of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} removes a physical network that is in use
+      runbook: docs/rollouts.md#removing-a-physical-network
   - alert: OVNChassisDatabaseUnreachable
     expr: |
       max by (namespace, chassis, database) (ovn_chassis_controller_database_connected) == 0

@@ -451,7 +451,7 @@ pub struct UpdateStrategy {
     /// Type of the strategy: `RollingUpdate` or `OnDelete`. Defaults to `RollingUpdate`.
     #[serde(rename = "type", default)]
     pub type_: UpdateStrategyType,
-    /// Maximum number of nodes that hand over to new pods at the same time, as a number or a
+    /// Maximum number of nodes that get new pods or settings at the same time, as a number or a
     /// percentage. A rollout starts with one node and speeds up while the updated nodes stay
     /// healthy. Gateways are updated one at a time. Defaults to 5%, and at least one node.
     // Without `default`, the schema would mark the field as required.

@@ -131,7 +131,7 @@ pub struct OVNChassisNodeSpec {
     pub config_hash: String,
     /// OVN version of northd, such as `25.03.1`, for the condition `VersionsCompatible`.
     pub northd_version: Option<String>,
-    /// Set while the node has a rollout slot. Lists the standby pods that may take over.
+    /// Set while the node has a rollout slot.
     pub handover: Option<Handover>,
     /// Set if the node uses a per-node certificate for the Southbound database.
     pub certificate: Option<NodeCertificate>,
@@ -239,6 +239,18 @@ impl OVNChassisNode {
             .map_or(&[], |status| &status.failed_networks)
     }
 
+    /// `status.usedNetworks`.
+    pub fn used_networks(&self) -> &[String] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.used_networks)
+    }
+
+    /// `status.revision`.
+    pub fn revision_status(&self) -> Option<&RevisionStatus> {
+        self.status.as_ref()?.revision.as_ref()
+    }
+
     fn is_condition_true(&self, type_: &str) -> bool {
         self.condition(type_)
             .is_some_and(|condition| condition.status == "True")
@@ -258,18 +270,23 @@ pub struct NodeCertificate {
     pub signed: Option<String>,
 }
 
-/// Permission for standby pods to take over from the active ones.
+/// A rollout slot: permission to replace the node's pods, or to change its shared settings.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
+    /// Name of the settings revision that the slot is for. Unset if it is for pods.
+    pub revision: Option<String>,
+    /// When the node last got a grant or new settings.
+    pub last_change_time: Option<Time>,
     /// UIDs of the pods that may become ready and take over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub grants: Vec<String>,
-    /// The uplink and tunnel failures that the node had before the handover, such as `TunnelsReady`
-    /// or `UplinksReady/physnet1`. Any other such failure stops the rollout.
+    /// The failures that the node had before the handover, such as `TunnelsReady` or
+    /// `UplinksReady/physnet1`. Any other failure stops the rollout.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 66))]
+    #[schemars(length(max = 68))]
     pub prior_failures: Vec<String>,
 }
 

@@ -9,14 +9,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use super::rollout::RolloutStatus;
+
 /// The observed state of an OVNChassis.
 #[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisStatus {
     /// The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-    /// `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, and `Ready`, which
-    /// summarizes them. `VersionsCompatible` is a warning and does not affect `Ready`.
+    /// `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`, and
+    /// `Ready`, which summarizes them. `VersionsCompatible` is a warning and does not affect
+    /// `Ready`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -50,6 +53,8 @@ pub struct OVNChassisStatus {
     pub departed: Vec<DepartedNode>,
     /// The annotation `ovn.openstack.c5c3.io/allow-leaving`, as the controller last saw it.
     pub allow_leaving: Option<AllowLeaving>,
+    /// The desired, the last good and any failed revision of the settings and of the pods.
+    pub rollout: Option<RolloutStatus>,
     /// Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
     /// that the object was pruned.
     #[serde(default, skip_serializing_if = "is_false")]

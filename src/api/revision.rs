@@ -41,6 +41,17 @@ pub struct SharedSettings {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub cms_options: Vec<String>,
+    /// Further entries for `ovn-cms-options` while the node is a gateway. They override
+    /// `cmsOptions`.
+    #[serde(
+        rename = "gatewayCMSOptions",
+        default,
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    #[schemars(length(max = 16))]
+    pub gateway_cms_options: Vec<String>,
+    /// The template from which the controller derives the node's `hostname`.
+    pub hostname_template: Option<String>,
     /// Additional `external_ids`.
     #[serde(
         rename = "externalIDs",
@@ -65,6 +76,12 @@ pub struct SharedSettings {
 }
 
 impl SharedSettings {
+    /// Whether the physical network has a bridge mapping.
+    pub fn maps(&self, network: &str) -> bool {
+        let mut mappings = self.bridge_mappings.iter();
+        mappings.any(|mapping| mapping.physical_network == network)
+    }
+
     /// Returns the name of this revision: 10 hexadecimal digits of a hash of its contents.
     pub fn revision(&self) -> String {
         // Serializing strings, numbers, booleans and lists cannot fail.

@@ -19,7 +19,10 @@ use super::target::{Cluster, Target, list};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::k8s::call::now;
 use crate::k8s::{ObjectKey, pods};
-use crate::model::conditions::chassis::{CENTRAL_READY, MAINTENANCE_READY, SPEC_ACCEPTED};
+use crate::model::conditions::chassis::{
+    CENTRAL_READY, MAINTENANCE_READY, ROLLOUT_READY, SPEC_ACCEPTED,
+};
+use crate::model::conditions::rollout::COMPLETE;
 use crate::model::lists::format_count;
 use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 use crate::model::reason::Reason;
@@ -137,7 +140,7 @@ fn format_optional(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Prints the nodes. Without `--watch`, fails if one is not ready.
+/// Prints the nodes. Without `--watch`, fails if one is not ready or a rollout has stopped.
 pub async fn run(args: StatusArgs) -> Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
     let events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
@@ -158,7 +161,8 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         printed = lines.into_iter().collect();
 
         if !args.watch {
-            return ensure_ready(&rows);
+            ensure_ready(&rows)?;
+            return ensure_no_stopped_rollout(&chassis);
         }
         changes.next().await;
         tokio::time::sleep(DEBOUNCE_DELAY).await;
@@ -193,6 +197,18 @@ fn ensure_ready(rows: &[Row]) -> Result<()> {
         "{} not ready",
         format_count(not_ready, "node")
     );
+    Ok(())
+}
+
+fn ensure_no_stopped_rollout(chassis: &[OVNChassis]) -> Result<()> {
+    for chassis in chassis {
+        let mut conditions = chassis.status_or_default().conditions.iter();
+        ensure!(
+            !conditions.any(|c| c.type_ == ROLLOUT_READY && c.status == "False"),
+            "a rollout of OVNChassis {} has stopped",
+            ObjectKey::from_object(chassis)
+        );
+    }
     Ok(())
 }
 
@@ -273,9 +289,15 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
     )];
 
     // The other conditions only aggregate what the table shows.
-    let types = [SPEC_ACCEPTED, CENTRAL_READY, MAINTENANCE_READY];
+    let types = [
+        SPEC_ACCEPTED,
+        CENTRAL_READY,
+        MAINTENANCE_READY,
+        ROLLOUT_READY,
+    ];
     for condition in &status.conditions {
-        if types.contains(&condition.type_.as_str()) && !condition.message.is_empty() {
+        let is_notable = !condition.message.is_empty() && condition.reason != COMPLETE;
+        if types.contains(&condition.type_.as_str()) && is_notable {
             lines.push(format!("  {}: {}", condition.reason, condition.message));
         }
     }

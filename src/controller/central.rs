@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use self::certificate::{Certificate, Source, User};
 use self::error::{CentralError, NotReady, SecretError};
-use super::context::{CentralForNodes, Context, NodeRemote, SharedState};
+use super::context::{CentralForNodes, Context, SharedState};
 use super::databases::{DatabaseConfig, Servers};
 use super::dns::{Resolver, Unresolved};
 use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
@@ -69,13 +69,6 @@ impl Central {
             ),
         ]
         .map(|(secret, user)| secret.map(|secret| Source { secret, user }))
-    }
-
-    fn node_remote(&self) -> NodeRemote {
-        NodeRemote {
-            resolved: self.ovn_remote.to_string(),
-            unresolved: self.unresolved_remote.clone(),
-        }
     }
 }
 
@@ -379,14 +372,6 @@ impl Connection {
             .as_ref()
             .map(|databases| &databases.southbound);
 
-        let ovn_remote = result.as_ref().ok().map(Central::node_remote);
-        let is_verified = result.is_ok() && southbound.is_some_and(|db| db.is_synced());
-        let verified = if is_verified {
-            &ovn_remote
-        } else {
-            &previous.verified_remote
-        };
-
         let authority = match &self.controller.material {
             Some(material) if chassis.spec.node_certificates.is_some() => {
                 Some(String::from_utf8_lossy(&material.ca).into_owned())
@@ -399,8 +384,6 @@ impl Connection {
 
         CentralForNodes {
             problem: result.as_ref().err().map(ToString::to_string),
-            verified_remote: verified.clone(),
-            ovn_remote,
             authority,
             northd_version,
         }

@@ -97,22 +97,11 @@ pub struct SharedState {
 pub struct CentralForNodes {
     /// Why the central cannot be used.
     pub problem: Option<String>,
-    pub ovn_remote: Option<NodeRemote>,
-    /// The last `ovn-remote` of a central whose Southbound database the controller could read.
-    pub verified_remote: Option<NodeRemote>,
     /// The databases' CA certificate, for nodes with their own certificates. Those must not read a
     /// Secret that contains a private key.
     pub authority: Option<String>,
     /// The last version that ovn-northd published in the Southbound database.
     pub northd_version: Option<String>,
-}
-
-/// The Southbound address list for the nodes.
-#[derive(Clone, PartialEq)]
-pub struct NodeRemote {
-    pub resolved: String,
-    /// The list as configured, if it has DNS names.
-    pub unresolved: Option<String>,
 }
 
 impl Context {

@@ -5,8 +5,9 @@ use prometheus_client::metrics::{
 };
 
 use super::context::{Context, Counters};
-use crate::api::{OVNChassis, OVNChassisNode};
+use crate::api::{OVNChassis, OVNChassisNode, RolloutStatus};
 use crate::k8s::{ObjectKey, api_server::Requests};
+use crate::model::lists::truncate_text;
 use crate::model::reason::Reason;
 use crate::ops::Metrics;
 
@@ -24,6 +25,12 @@ fn with_labels(gauges: &Gauges, labels: &[(&'static str, &str)]) -> Gauge {
     gauges.get_or_create(&labels).clone()
 }
 
+/// Shortens free text, and replaces the characters that would need escaping in a label value.
+fn label_text(text: &str) -> String {
+    const MAX_BYTES: usize = 200;
+    truncate_text(text, MAX_BYTES).replace(['"', '\\', '\n'], " ")
+}
+
 fn duration_histogram() -> Histogram {
     Histogram::new(DURATION_BUCKETS)
 }
@@ -36,6 +43,7 @@ pub struct ControllerMetrics {
     nodes: Gauges,
     phase_start: Gauges,
     failed_drains: Gauges,
+    failed_rollouts: Gauges,
     gateway_ports: Gauges,
     ports_without_standby: Gauges,
     handovers_in_progress: Gauge,
@@ -95,6 +103,11 @@ impl ControllerMetrics {
                 "Nodes whose last Job failed",
                 Gauges::default(),
             ),
+            failed_rollouts: metrics.add(
+                "controller_rollout_failed",
+                "1 while a failed revision of the settings or the pods stops its rollout",
+                Gauges::default(),
+            ),
             gateway_ports: metrics.add(
                 "controller_gateway_ports",
                 "Gateway ports that a node hosts",
@@ -144,6 +157,7 @@ impl ControllerMetrics {
         self.nodes.clear();
         self.phase_start.clear();
         self.failed_drains.clear();
+        self.failed_rollouts.clear();
         self.gateway_ports.clear();
         self.ports_without_standby.clear();
         self.database_connected.clear();
@@ -175,6 +189,19 @@ impl ControllerMetrics {
                 ("reason", &condition.reason),
             ];
             with_labels(&self.conditions, &labels).set((condition.status == "True").into());
+        }
+        for failure in status.rollout.iter().flat_map(RolloutStatus::failures) {
+            let change = label_text(&failure.change);
+            let symptom = label_text(&failure.symptom);
+            let labels = [
+                namespace,
+                name,
+                ("revision", &failure.revision),
+                ("change", &change),
+                ("failed_node", &failure.node),
+                ("symptom", &symptom),
+            ];
+            with_labels(&self.failed_rollouts, &labels).set(1);
         }
         for node in &status.departed {
             self.recreated_registrations

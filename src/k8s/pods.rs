@@ -8,7 +8,9 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS, DEFAULT_CONTAINER_ANNOTATION};
+use crate::model::names::{
+    COMPONENT_LABEL, COMPONENT_OVS, DEFAULT_CONTAINER_ANNOTATION, TEMPLATE_HASH_ANNOTATION,
+};
 
 /// How long a pod may be unready before its agent counts as unreachable. Daemon restarts fit into
 /// this period, and the agent reports those in more detail.
@@ -32,10 +34,13 @@ pub struct PodView {
     pub created: Option<Timestamp>,
     /// The `controller-revision-hash` of the pod template.
     pub revision: String,
+    /// The hash of the template as the controller rendered it.
+    pub template: String,
 }
 
 impl PodView {
     pub fn from_pod(pod: &Pod) -> Self {
+        let template = pod.annotations().get(TEMPLATE_HASH_ANNOTATION);
         Self {
             uid: pod.uid().unwrap_or_default(),
             component: label(pod, COMPONENT_LABEL).to_owned(),
@@ -44,6 +49,7 @@ impl PodView {
             terminating: is_terminating(pod),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
             revision: label(pod, "controller-revision-hash").to_owned(),
+            template: template.cloned().unwrap_or_default(),
         }
     }
 

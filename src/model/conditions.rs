@@ -14,10 +14,14 @@ pub mod chassis {
     pub const UPLINKS_READY: &str = super::node::UPLINKS_READY;
     pub const TUNNELS_READY: &str = super::node::TUNNELS_READY;
     pub const MAINTENANCE_READY: &str = "MaintenanceReady";
+    pub const ROLLOUT_READY: &str = "RolloutReady";
     /// True if all of the conditions above are true.
     pub const READY: &str = "Ready";
     /// Summarizes the node condition of the same type. Not part of `Ready`.
     pub const VERSIONS_COMPATIBLE: &str = super::node::VERSIONS_COMPATIBLE;
+
+    /// Reason of `CentralReady`: the OVNCentral is changing its image.
+    pub const CENTRAL_UPGRADING: &str = "CentralUpgrading";
 }
 
 /// Condition types of an OVNChassisNode, written by the agent.
@@ -57,6 +61,15 @@ pub mod versions {
     pub const DOWNGRADE: &str = "DowngradePending";
     pub const OLDER_THAN_NORTHD: &str = "OlderThanNorthd";
     pub const PINNED: &str = "PausedByVersionPin";
+}
+
+/// Reasons of `RolloutReady`.
+pub mod rollout {
+    pub const COMPLETE: &str = "RolloutComplete";
+    pub const PROGRESSING: &str = "RolloutProgressing";
+    pub const SETTINGS_FAILED: &str = "SettingsFailed";
+    pub const PODS_FAILED: &str = "PodsFailed";
+    pub const NETWORK_IN_USE: &str = "NetworkInUse";
 }
 
 /// Reasons of `MaintenanceReady`.

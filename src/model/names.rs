@@ -29,6 +29,12 @@ pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving"
 pub const CONFIRM_SPEC_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
 /// OVNChassis annotation by which an administrator passes on the held certificate with this hash.
 pub const FORCE_CERTIFICATE_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-certificate";
+/// OVNChassis annotation by which an administrator applies one revision without verification.
+pub const FORCE_REVISION_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-revision";
+/// OVNChassis annotation by which an administrator retries a failed revision.
+pub const RETRY_REVISION_ANNOTATION: &str = "ovn.openstack.c5c3.io/retry-revision";
+/// Pod annotation with the hash of the template as the controller rendered it.
+pub const TEMPLATE_HASH_ANNOTATION: &str = "ovn.openstack.c5c3.io/template-hash";
 /// Pod annotation that names the main container, which may not be first after sidecar injection.
 pub const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
 /// Node annotation that allows overwriting the settings of a previous installation.

@@ -25,7 +25,7 @@ pub enum Reason {
     UpToDate,
     /// Gateway ports are moving to other chassis.
     MovingTraffic,
-    /// The gateway's traffic has been moved away while its pods are replaced.
+    /// The gateway's traffic has been moved away while a rollout updates it.
     RollingGateway,
     /// The gateway's traffic has been moved away because it is cordoned or parked.
     Parked,

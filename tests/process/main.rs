@@ -46,6 +46,7 @@ mod pod_status;
 mod raft;
 mod reinstall;
 mod rendered_objects;
+mod rollout_failures;
 mod rollout_order;
 mod scale;
 mod service_names;

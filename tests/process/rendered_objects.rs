@@ -54,21 +54,18 @@ fn create_chassis(api: &KubeApi, namespace: &str, mut spec: Value) -> OVNChassis
 
 fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode {
     let mut object = node::chassis_node(chassis, name, Role::None, Some("machine".to_owned()));
+    object.spec.settings.ovn_remote = Some("ssl:192.0.2.1:6642".to_owned());
     let spec = OVNChassisNodeSpec {
         node_ip: Some("192.0.2.11".to_owned()),
         overwrite_settings: true,
         system_id: Some("id-1".to_owned()),
         gateway: true,
-        settings: ovn_chassis::api::SharedSettings {
-            ovn_remote: Some("ssl:192.0.2.1:6642".to_owned()),
-            ..Default::default()
-        },
         ..object.spec
     };
     object.spec = node::with_settings(chassis, spec);
     object.spec.handover = Some(Handover {
         grants: vec!["0c1d".to_owned()],
-        prior_failures: Vec::new(),
+        ..Handover::default()
     });
     object
 }

@@ -63,7 +63,7 @@ fn assert_never_granted(world: &World, node: &str) {
 
 /// Waits until `chassis` has the highest priority among the port's gateways.
 #[track_caller]
-fn wait_for_top_priority(world: &World, port: &str, chassis: &str) {
+pub fn wait_for_top_priority(world: &World, port: &str, chassis: &str) {
     poll_until(
         &format!("{port} to prefer {chassis}"),
         DEFAULT_TIMEOUT,

@@ -1,6 +1,7 @@
 //! Measures the controller with N nodes, whose agents are simulated by one task.
 //!
-//! `make scale` runs this benchmark, which writes its results to `target/scale.json`.
+//! `make scale` runs this benchmark, which writes its results to `target/scale.json`. With
+//! `ROLLOUT=1`, it also measures a rollout of settings, which takes minutes.
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,6 +13,7 @@ use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::{Value, json};
 
+use ovn_chassis::api::SharedSettings;
 use test_support::central::Topology;
 use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::runtime;
@@ -40,6 +42,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(60);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(180);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(3600);
+const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a real agent verifies a revision.
+const VERIFICATION_PERIOD: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -106,25 +112,50 @@ pub async fn simulate_agents(kube: KubeApi, namespace: String) {
     }
 }
 
-/// Writes the status of a healthy agent that has applied the spec of `object`.
-async fn report_applied(kube: KubeApi, collection_path: String, object: Value) {
+/// Returns the status of a healthy agent that has applied the spec of `object`.
+pub fn applied_status(object: &Value) -> Value {
     let spec = &object["spec"];
     let mut observed = json!({"gateway": spec["gateway"]});
     if spec["systemID"].is_string() {
         observed["systemID"] = spec["systemID"].clone();
     }
     let conditions = ["Applied", "OVSReady", "ControllerReady", "ChecksPassed"].map(true_condition);
-    let patch = json!({"status": {
+    json!({
         "appliedHash": spec["configHash"],
         "observedGeneration": object["metadata"]["generation"],
         "observed": observed,
         "conditions": conditions,
-    }});
+    })
+}
 
+/// Returns the name of the settings revision in the spec of `object`.
+pub fn revision_of(object: &Value) -> String {
+    let settings: SharedSettings = serde_json::from_value(object["spec"].clone()).unwrap();
+    settings.revision()
+}
+
+/// Reports the spec of `object` as applied, and later a new revision as verified.
+async fn report_applied(kube: KubeApi, collection_path: String, object: Value) {
     let name = object["metadata"]["name"].as_str().unwrap();
     let path = format!("{collection_path}/{name}/status");
+    let revision = revision_of(&object);
+    let previous = &object["status"]["revision"]["name"];
+    let is_new = *previous != revision;
+    let must_verify = is_new && previous.is_string() && object["spec"]["skipVerification"] != true;
+
+    let mut patch = json!({"status": applied_status(&object)});
+    if is_new {
+        let state = if must_verify { "Verifying" } else { "Verified" };
+        patch["status"]["revision"] = json!({"name": revision, "state": state});
+    }
     // The object may have been deleted in the meantime.
     let _ = kube.send("PATCH", &path, MERGE_PATCH, Some(&patch)).await;
+
+    if must_verify {
+        tokio::time::sleep(VERIFICATION_PERIOD).await;
+        let patch = json!({"status": {"revision": {"state": "Verified"}}});
+        let _ = kube.send("PATCH", &path, MERGE_PATCH, Some(&patch)).await;
+    }
 }
 
 fn true_condition(kind: &str) -> Value {
@@ -287,6 +318,28 @@ fn measure_drain(world: &World, node: &str) -> Duration {
     started.elapsed()
 }
 
+/// Returns the time until all nodes have verified a setting for which gateways are parked.
+fn measure_rollout(world: &World) -> Duration {
+    let patch = json!({"spec": {"ovs": {"otherConfig": {"max-idle": "20000"}}}});
+    let started = Instant::now();
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+    poll_with_interval(
+        "the rollout",
+        ROLLOUT_TIMEOUT,
+        ROLLOUT_POLL_INTERVAL,
+        || {
+            let chassis = world.chassis_object();
+            chassis["status"]["rollout"]["stableSettings"]["otherConfig"].is_object()
+        },
+    );
+    let elapsed = started.elapsed();
+
+    world.wait_condition("RolloutReady", "True", "RolloutComplete");
+    elapsed
+}
+
 /// Returns the time that it takes to remove a fifth of the nodes at once.
 fn measure_removal(world: &World, nodes: usize) -> Duration {
     let leaving = nodes / 5;
@@ -355,6 +408,8 @@ fn measure(nodes: usize, ports: usize) -> Value {
     let write = measure_write(&world);
 
     seed_routers(&world, ports);
+    let has_rollout = std::env::var("ROLLOUT").is_ok_and(|value| value == "1");
+    let rollout = has_rollout.then(|| measure_rollout(&world));
     std::thread::sleep(DRAIN_SETTLE_DELAY);
     let cpu_before = read_cpu_seconds(pid);
     let mut drains: Vec<_> = (0..GATEWAYS)
@@ -377,6 +432,7 @@ fn measure(nodes: usize, ports: usize) -> Value {
         "evacuated_p50_s": seconds(drains[GATEWAYS / 2 - 1]),
         "evacuated_p99_s": seconds(drains[GATEWAYS - 1]),
         "drain_cpu_s": round(cpu_per_drain),
+        "rollout_s": rollout.map(seconds),
         "leave_s": seconds(removal),
         "idle_cpu": round(idle_cpu),
         "takeover_s": seconds(takeover),

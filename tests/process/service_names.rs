@@ -124,9 +124,10 @@ fn dns_changes_and_outage() {
     let sorted = ["127.0.0.1", "127.0.0.9", "127.0.0.10", "[::1]"];
     wait_for_remote(&world, "dns-a", &sorted);
 
-    // Neither an unknown name nor one that the certificate lacks reaches the node.
+    // An unknown name does not reach the node. One that the certificate lacks is reported.
     set_southbound(&world, &["missing"]);
     world.wait_condition_message("CentralReady", "False", "AddressNotResolved", &["missing"]);
+    wait_for_remote(&world, "dns-a", &sorted);
     set_southbound(&world, &["other"]);
     world.wait_condition_message(
         "CentralReady",
@@ -134,7 +135,6 @@ fn dns_changes_and_outage() {
         "DatabaseNotReachable",
         &["is not valid for other"],
     );
-    wait_for_remote(&world, "dns-a", &sorted);
 
     // One member without a record does not block the others.
     write_records(&world, &["127.0.0.1"]);

@@ -144,7 +144,9 @@ pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
         let zones = join_zones(spec.settings.availability_zones.iter().map(String::as_str));
         settings.insert(Setting::AvailabilityZones, zones);
     }
-    for token in &spec.settings.cms_options {
+    let gateway_options = spec.settings.gateway_cms_options.iter();
+    let gateway_options = gateway_options.filter(|_| spec.gateway);
+    for token in spec.settings.cms_options.iter().chain(gateway_options) {
         let name = option_name(token).to_owned();
         settings.insert(Setting::CmsOption(name), token.clone());
     }

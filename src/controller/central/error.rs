@@ -2,6 +2,7 @@
 
 use crate::controller::chassis::status::Explanation;
 use crate::controller::dns::Unresolved;
+use crate::model::conditions::chassis::CENTRAL_UPGRADING;
 use crate::ovsdb::ClientError;
 use crate::ovsdb::endpoint::ParseEndpointError;
 
@@ -16,8 +17,8 @@ pub enum CentralError {
     )]
     NotFound { name: String },
     #[error(
-        "OVNCentral {name} is upgrading from {installed} to {desired}: the nodes are updated \
-         once it has finished"
+        "OVNCentral {name} is upgrading from {installed} to {desired}: the nodes get a new \
+         image once it has finished"
     )]
     Upgrading {
         name: String,
@@ -56,7 +57,7 @@ impl CentralError {
         match self {
             Self::Forbidden { .. } => "CentralReadError",
             Self::NotFound { .. } => "CentralNotFound",
-            Self::Upgrading { .. } => "CentralUpgrading",
+            Self::Upgrading { .. } => CENTRAL_UPGRADING,
             Self::NotReady { .. } => "CentralNotReady",
             Self::InvalidAddress { .. }
             | Self::TlsRequired { .. }

@@ -1,5 +1,5 @@
 //! The disruption budget: decides which nodes may leave, which may give up the gateway role, and
-//! whose pods are replaced next. Pure.
+//! whose pods or settings are updated next. Pure.
 //!
 //! The chassis reconciler calls [`plan`] and writes the decisions to the specs of the
 //! OVNChassisNodes. Each node then proceeds on its own (see [`crate::controller::node::phase`]).
@@ -8,13 +8,16 @@
 
 use std::collections::BTreeSet;
 
-use super::rollout::Stage;
+use super::rollout::{Change, Stage};
 use crate::api::Role;
 use crate::controller::node::gateway_ports::FailoverPlan;
 use crate::model::ids::SystemId;
 
 /// This many nodes may always leave within an hour, however small the cluster is.
 const MIN_DEPARTURES_PER_HOUR: usize = 3;
+
+/// In order of precedence, for a node that waits for both.
+const CHANGES: [Change; 2] = [Change::Pods, Change::Settings];
 
 /// The budget's view of one node.
 #[derive(Clone, Debug, Default)]
@@ -37,13 +40,35 @@ pub struct Node {
     pub is_forced: bool,
     /// It loses a role because a selector was edited, which nobody has confirmed.
     pub has_unconfirmed_edit: bool,
-    /// Its gateway traffic must move before its new pods take over.
+    /// Its gateway traffic must move before it is updated.
     pub must_park_first: bool,
     pub is_healthy: bool,
+    /// It does not respond, so a rollout slot that it holds for pods may never be released.
+    pub is_down: bool,
+    /// The stage of its pods.
     pub stage: Stage,
+    pub settings_stage: Stage,
 }
 
 impl Node {
+    fn stage_of(&self, change: Change) -> Stage {
+        match change {
+            Change::Pods => self.stage,
+            Change::Settings => self.settings_stage,
+        }
+    }
+
+    fn held_slot(&self) -> Option<Change> {
+        CHANGES
+            .into_iter()
+            .find(|change| self.stage_of(*change) == Stage::TakingOver)
+    }
+
+    /// Whether no other gateway may be updated at the same time.
+    fn goes_alone(&self, change: Change) -> bool {
+        self.must_park_first || (change == Change::Settings && self.role == Role::Gateway)
+    }
+
     fn gives_up_gateway_role(&self) -> bool {
         self.role == Role::Gateway && self.desired_role < Role::Gateway && !self.is_deleted
     }
@@ -90,8 +115,8 @@ pub struct Decision {
     pub role: Role,
     /// Its gateway traffic must move to other gateways.
     pub must_park: bool,
-    /// Its new pods may take over. On a gateway they do so once it is parked.
-    pub has_rollout_slot: bool,
+    /// What it may update. A gateway does so once it is parked.
+    pub slot: Option<Change>,
     pub hold: Option<Hold>,
 }
 
@@ -103,7 +128,16 @@ pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<FailoverPlan>;
 /// `lookup` is called only for the few gateways whose decision depends on it.
 pub fn plan(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Decision> {
     let mut budget = Budget::new(nodes, limits, lookup);
-    nodes.iter().map(|node| budget.decide(node)).collect()
+    let mut decisions: Vec<_> = nodes.iter().map(|node| budget.decide_role(node)).collect();
+
+    let mut queue: Vec<_> = nodes.iter().zip(&mut decisions).collect();
+    queue.sort_by_cached_key(|(node, _)| budget.rank(node));
+    for (node, decision) in queue {
+        decision.slot = node.held_slot().or_else(|| budget.reserve_slot(node));
+        decision.must_park |=
+            decision.slot.is_some() && node.must_park_first && !limits.gateways_paused;
+    }
+    decisions
 }
 
 /// What is left of the budget after the decisions so far.
@@ -112,7 +146,8 @@ struct Budget<'a> {
     lookup: PortLookup<'a>,
     remaining_departures: usize,
     is_only_evacuation: bool,
-    slots: RolloutSlots,
+    pod_slots: RolloutSlots,
+    settings_slots: RolloutSlots,
     /// Chassis that cannot take over gateway ports now.
     busy: BTreeSet<&'a SystemId>,
     /// Chassis that have a rollout slot.
@@ -131,13 +166,14 @@ impl<'a> Budget<'a> {
             lookup,
             remaining_departures: remaining_departures(nodes, limits),
             is_only_evacuation: evacuations <= 1,
-            slots: RolloutSlots::new(nodes, limits),
+            pod_slots: RolloutSlots::new(nodes, limits, Change::Pods),
+            settings_slots: RolloutSlots::new(nodes, limits, Change::Settings),
             busy: system_ids(nodes, |node| node.is_busy),
-            rolling: system_ids(nodes, |node| node.stage == Stage::TakingOver),
+            rolling: system_ids(nodes, |node| node.held_slot().is_some()),
         }
     }
 
-    fn decide(&mut self, node: &'a Node) -> Decision {
+    fn decide_role(&mut self, node: &'a Node) -> Decision {
         let hold = self
             .check_evacuation(node)
             .or_else(|| self.reserve_departure(node));
@@ -145,22 +181,14 @@ impl<'a> Budget<'a> {
             Some(_) => node.role,
             None => node.desired_role,
         };
-        let has_rollout_slot = self.reserve_rollout_slot(node);
-
         if role < node.role {
             self.busy.extend(&node.id);
         }
-        if has_rollout_slot {
-            self.rolling.extend(&node.id);
-        }
 
-        let stays_parked = role == Role::Gateway && node.stays_parked;
-        let parks_for_rollout =
-            has_rollout_slot && node.must_park_first && !self.limits.gateways_paused;
         Decision {
             role,
-            must_park: stays_parked || parks_for_rollout,
-            has_rollout_slot,
+            must_park: role == Role::Gateway && node.stays_parked,
+            slot: None,
             hold,
         }
     }
@@ -196,26 +224,46 @@ impl<'a> Budget<'a> {
         None
     }
 
-    /// Returns whether the node keeps its rollout slot or gets one now.
-    fn reserve_rollout_slot(&mut self, node: &Node) -> bool {
-        if node.stage != Stage::Waiting {
-            return node.stage == Stage::TakingOver;
+    /// Orders the nodes for a rollout slot. Gateways get settings first: they take longest, and
+    /// they use every physical network. One that cannot move its ports is the last choice for the
+    /// first node.
+    fn rank(&self, node: &Node) -> Rank {
+        if node.settings_stage != Stage::Waiting || node.role != Role::Gateway {
+            return Rank::Normal;
         }
-        if !self.slots.is_available_for(node) {
-            return false;
+        let picks_first_node = self.settings_slots.updated == 0 && self.settings_slots.wave > 0;
+        let ports = picks_first_node.then(|| self.gateway_ports(node)).flatten();
+        match ports {
+            Some(ports) if !ports.stranded.is_empty() => Rank::Late,
+            _ => Rank::Early,
         }
-        // A gateway and its only successors would otherwise wait for each other.
-        if node.must_park_first && !self.has_idle_successors(node) {
-            return false;
-        }
-        self.slots.reserve(node);
-        true
     }
 
-    fn has_idle_successors(&self, node: &Node) -> bool {
-        let Some(ports) = self.gateway_ports(node) else {
-            return true;
+    /// Gives the node a rollout slot if it waits for one that is available.
+    fn reserve_slot(&mut self, node: &'a Node) -> Option<Change> {
+        let change = CHANGES
+            .into_iter()
+            .find(|change| node.stage_of(*change) == Stage::Waiting)?;
+        let slots = match change {
+            Change::Pods => &self.pod_slots,
+            Change::Settings => &self.settings_slots,
         };
+        if !slots.is_available_for(node) || (node.must_park_first && !self.may_park(node, change)) {
+            return None;
+        }
+
+        self.pod_slots.reserve(node, change);
+        self.settings_slots.reserve(node, change);
+        self.rolling.extend(&node.id);
+        Some(change)
+    }
+
+    fn may_park(&self, node: &Node, change: Change) -> bool {
+        let Some(ports) = self.gateway_ports(node) else {
+            // The new settings may be why the databases cannot be read. Other nodes find that out.
+            return change == Change::Pods;
+        };
+        // A gateway and its only successors would otherwise wait for each other.
         let unavailable = &self.busy | &self.rolling;
         check_successors(&ports, &unavailable).is_none()
     }
@@ -265,41 +313,65 @@ fn remaining_departures(nodes: &[Node], limits: &Limits) -> usize {
     allowed.saturating_sub(limits.recent_departures + leaving)
 }
 
-/// Limits how many nodes hand over at the same time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Early,
+    Normal,
+    Late,
+}
+
+/// Limits how many nodes get one [`Change`] at the same time.
 ///
-/// A rollout starts with one node. After that there are as many slots as there are updated nodes,
-/// up to `maxUnavailable`. A node that does not become healthy keeps its slot. Gateways go one at
-/// a time, and nodes that were already unhealthy go last.
+/// A rollout starts with one node. After that there are as many slots as there are updated nodes.
+/// Both changes together get at most `maxUnavailable`. A node that does not become healthy keeps
+/// its slot. Gateways go one at a time, and nodes that were already unhealthy go last.
 struct RolloutSlots {
+    change: Change,
+    updated: usize,
+    /// The slots that are left in the current wave.
+    wave: usize,
+    /// The slots that are left of `maxUnavailable`.
     free: usize,
     gateway_has_slot: bool,
     healthy_node_is_waiting: bool,
 }
 
 impl RolloutSlots {
-    fn new(nodes: &[Node], limits: &Limits) -> Self {
-        let updated = nodes.iter().filter(|node| node.stage == Stage::New).count();
-        let total = updated.clamp(1, limits.max_unavailable.max(1));
-        let mut holders = nodes.iter().filter(|node| node.stage == Stage::TakingOver);
-
-        Self {
-            free: total.saturating_sub(holders.clone().count()),
-            gateway_has_slot: holders.any(|node| node.must_park_first),
+    fn new(nodes: &[Node], limits: &Limits, change: Change) -> Self {
+        let stages = nodes.iter().map(|node| node.stage_of(change));
+        let updated = stages.filter(|stage| *stage == Stage::New).count();
+        let mut slots = Self {
+            change,
+            updated,
+            wave: updated.max(1),
+            free: limits.max_unavailable.max(1),
+            gateway_has_slot: false,
             healthy_node_is_waiting: nodes
                 .iter()
-                .any(|node| node.stage == Stage::Waiting && node.is_healthy),
+                .any(|node| node.stage_of(change) == Stage::Waiting && node.is_healthy),
+        };
+
+        for node in nodes {
+            match node.held_slot() {
+                Some(held) if held == change || !node.is_down => slots.reserve(node, held),
+                _ => {}
+            }
         }
+        slots
     }
 
     fn is_available_for(&self, node: &Node) -> bool {
         let yields_to_healthy_node = !node.is_healthy && self.healthy_node_is_waiting;
-        let yields_to_gateway = node.must_park_first && self.gateway_has_slot;
-        self.free > 0 && !yields_to_healthy_node && !yields_to_gateway
+        let yields_to_gateway = node.goes_alone(self.change) && self.gateway_has_slot;
+        self.wave.min(self.free) > 0 && !yields_to_healthy_node && !yields_to_gateway
     }
 
-    fn reserve(&mut self, node: &Node) {
-        self.free -= 1;
-        self.gateway_has_slot |= node.must_park_first;
+    fn reserve(&mut self, node: &Node, change: Change) {
+        if change == self.change {
+            self.wave = self.wave.saturating_sub(1);
+        }
+        self.free = self.free.saturating_sub(1);
+        self.gateway_has_slot |= node.goes_alone(change);
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use super::hold_down::{HoldDown, UNPARK_DELAY};
 use super::rollout::{self, Health, RollingNode};
-use super::versions;
+use super::{settings, versions};
 use crate::api::{OVNChassis, OVNChassisNode, Role};
 use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
 use crate::controller::context::Context;
@@ -91,13 +91,28 @@ impl<'a> Membership<'a> {
         self.members.iter().map(|member| &member.rolling)
     }
 
+    /// Iterates over the members as the rollouts of settings and templates see them.
+    pub fn settings_nodes(&self) -> impl Iterator<Item = settings::Node<'_>> {
+        self.members.iter().map(|member| settings::Node {
+            object: &member.chassis_node,
+            rolling: &member.rolling,
+            awaits_pods: false,
+        })
+    }
+
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub fn max_unavailable(&self) -> usize {
         daemon_sets::max_handovers(self.chassis, self.members.len() + self.new_nodes.len())
     }
 
-    /// Reads the members and updates `timers`.
-    pub fn read_members(&mut self, pods: &[Arc<Pod>], timers: &mut HealthTimers) {
+    /// Reads the members and updates `timers`. `unreachable` has an entry for each node whose
+    /// agent's pod is not ready.
+    pub fn read_members(
+        &mut self,
+        pods: &[Arc<Pod>],
+        unreachable: &BTreeMap<String, String>,
+        timers: &mut HealthTimers,
+    ) {
         let now = call::now();
         let is_synced = self
             .ctx
@@ -117,7 +132,9 @@ impl<'a> Membership<'a> {
 
         for chassis_node in chassis_nodes {
             let name = chassis_node.spec.node_name.as_str();
+            let node = self.ctx.node_of(&chassis_node);
             let mut rolling = RollingNode {
+                is_down: node.is_none() || unreachable.contains_key(name),
                 pods: pods_by_node.remove(name).unwrap_or_default(),
                 gateways_paused,
                 ..rolling_node(&chassis_node, southbound_since, now)
@@ -139,10 +156,15 @@ impl<'a> Membership<'a> {
                 self.requeue_within(NOT_READY_POLL_INTERVAL);
             }
 
+            if rolling.has_settings_slot && rolling.parked_for_rollout {
+                let age = rolling.slot_age.unsigned_abs();
+                self.requeue_within(UNPARK_DELAY.checked_sub(age).unwrap_or(Duration::MAX));
+            }
+
             let hold_down = self.update_hold_down(&chassis_node, &previous, timers);
             self.check_tunnel_address(&chassis_node);
             self.members.push(Member {
-                node: self.ctx.node_of(&chassis_node),
+                node,
                 chassis_node,
                 rolling,
                 hold_down,
@@ -337,7 +359,12 @@ fn rolling_node(
         None => failure == TUNNELS_READY,
     });
 
+    let slot = spec.handover.as_ref();
+    let changed_at = slot.and_then(|slot| slot.last_change_time.as_ref());
+
     RollingNode {
+        has_settings_slot: slot.is_some_and(|slot| slot.revision.is_some()),
+        slot_age: changed_at.map_or(SignedDuration::ZERO, |time| now.duration_since(time.0)),
         name: spec.node_name.clone(),
         phase: node.phase(),
         is_gateway: spec.gateway,

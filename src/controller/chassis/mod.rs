@@ -1,5 +1,5 @@
 //! Reconciles one OVNChassis: which nodes belong to it, which role each may have now, and whose
-//! pods are replaced next.
+//! pods or settings are updated next.
 
 pub mod acceptance;
 pub mod budget;
@@ -8,11 +8,14 @@ mod membership;
 pub mod output;
 mod ownership;
 pub mod pod_failures;
+mod revisions;
 pub mod rollout;
 mod selector_edit;
+pub mod settings;
 mod specs;
 pub mod status;
 pub mod suspension;
+mod templates;
 pub mod versions;
 
 use std::sync::Arc;
@@ -24,13 +27,14 @@ use serde_json::json;
 
 use self::membership::{HealthTimers, Membership};
 use self::pod_failures::PodFailures;
+use self::revisions::Revisions;
 use self::status::ChassisFacts;
 use crate::api::{NodePhase, OVNChassis};
-use crate::controller::central::{Central, Connection};
+use crate::controller::central::Connection;
 use crate::controller::context::Context;
-use crate::controller::resources::RenderContext;
 use crate::k8s::{ObjectKey, Result, call, earliest, pods};
-use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, FINALIZER};
+use crate::model::conditions::chassis::CENTRAL_UPGRADING;
+use crate::model::names::FINALIZER;
 use crate::ops::fail_point;
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
@@ -122,13 +126,20 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
     let key = ObjectKey::from_object(chassis);
     let (central, central_error) = state.central.connect(ctx, chassis).await;
     let pods = ctx.pods_of(&key);
+    let unready_pods = pods::unreachable_agents(pods.iter().map(Arc::as_ref), call::now());
 
     let mut membership = Membership::new(ctx, chassis, RESYNC_INTERVAL);
-    membership.read_members(&pods, &mut state.health);
+    membership.read_members(&pods, &unready_pods, &mut state.health);
     let owned_elsewhere = membership.find_new_nodes();
     let waiting_for_southbound = membership.probe_southbound();
 
-    let written = specs::write(&mut membership).await;
+    let is_upgrading = matches!(central_error, Some((CENTRAL_UPGRADING, _)));
+    let revisions = Revisions::plan(&mut membership, &pods, central.as_ref(), is_upgrading);
+    if !chassis.orphans_nodes() && revisions.store(ctx, chassis).await? {
+        return Ok(Action::requeue(Duration::ZERO));
+    }
+
+    let written = specs::write(&mut membership, &revisions).await;
     state.output.errors.chassis_nodes = output::rejection_message(written)?;
     // The node reconciles that were just triggered may be queued on this thread. Let them run
     // before the rendering.
@@ -147,7 +158,8 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
             .and_then(|central| central.databases.client_secret.clone()),
         node_list_error: ctx.nodes.access_error(),
         pod_failures: state.pod_failures.publish(ctx, &key),
-        unready_pods: pods::unreachable_agents(pods.iter().map(Arc::as_ref), call::now()),
+        unready_pods,
+        rollout: Some(revisions.condition),
         nodes,
         gone,
         pods,
@@ -155,9 +167,7 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
         waiting_for_southbound,
     };
 
-    // The DaemonSets are not applied until the central is resolved. Pods created without the name
-    // of its Secret would need a rollout immediately.
-    let daemon_sets = central.map(|central| render_context(&membership, central));
+    let daemon_sets = revisions.daemon_sets;
     let output_delay = output::write(ctx, chassis, &facts, daemon_sets, &mut state.output).await?;
     if state.pod_failures.fetch_events(ctx, &facts.pods).await {
         membership.requeue_within(Duration::ZERO);
@@ -167,22 +177,6 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
     let central_delay = state.central.refresh(ctx, chassis).await;
     membership.requeue_within(earliest(central_delay, output_delay));
     Ok(Action::requeue(membership.requeue_after))
-}
-
-fn render_context(membership: &Membership<'_>, central: Central) -> RenderContext {
-    let ctx = membership.ctx;
-    let nodes: Vec<_> = membership.rolling_nodes().collect();
-    let blocked_standbys = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER]
-        .map(|name| (name, rollout::count_blocked_standbys(&nodes, name)));
-    let api_server_host = ctx.settings.agent_api_server_host.clone();
-
-    RenderContext {
-        image: ctx.image.clone(),
-        node_client_secret: central.node_secret,
-        max_handovers: membership.max_unavailable(),
-        blocked_standbys: blocked_standbys.into(),
-        api_server: api_server_host.zip(ctx.settings.agent_api_server_port),
-    }
 }
 
 /// Adds or removes our finalizer, and keeps those of other controllers.

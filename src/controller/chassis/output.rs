@@ -15,7 +15,7 @@ use super::status::{self, ChassisFacts, DrainState, WriteErrors};
 use crate::api::{OVNChassis, OVNChassisStatus, Role};
 use crate::controller::context::Context;
 use crate::controller::node::facts::is_replaced;
-use crate::controller::resources::{RenderContext, config_map, daemon_sets, rbac};
+use crate::controller::resources::{config_map, rbac};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{
     Cache, IndexKey, KubeError, Namespaced, ObjectKey, Result, call, earliest, merge_patch,
@@ -67,12 +67,12 @@ struct StatusWrite {
 
 /// Writes whatever has changed, and returns when to requeue the OVNChassis, if at all.
 ///
-/// The DaemonSets are skipped if `render_context` is `None`.
+/// `daemon_sets` holds those of `ovs` and `ovn-controller`, if they are to be applied.
 pub async fn write(
     ctx: &Context,
     chassis: &OVNChassis,
     facts: &ChassisFacts,
-    render_context: Option<RenderContext>,
+    daemon_sets: Option<[DaemonSet; 2]>,
     state: &mut State,
 ) -> Result<Option<Duration>> {
     let previous_errors = state.errors.clone();
@@ -91,10 +91,8 @@ pub async fn write(
     }
 
     writer.apply_rbac().await?;
-    if let Some(context) = render_context {
-        let ovs = daemon_sets::ovs_daemon_set(chassis, &context);
+    if let Some([ovs, controller]) = daemon_sets {
         writer.apply_daemon_set(OVS_READY, ovs).await?;
-        let controller = daemon_sets::ovn_controller_daemon_set(chassis, &context);
         writer
             .apply_daemon_set(CONTROLLER_READY, controller)
             .await?;

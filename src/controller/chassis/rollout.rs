@@ -1,15 +1,18 @@
 //! Decides how far a node is in a rollout, and which of its new pods may take over. Pure.
 //!
+//! A node gets new pods or new settings while it holds a *rollout slot* (`spec.handover`), which
+//! [`super::budget`] assigns. A slot is for one of the two, so that a failure has one cause.
+//!
 //! A *standby* is a new pod that runs beside the old one. Kubernetes deletes the old pod as soon
 //! as the standby is Ready, so a standby only becomes Ready with a *grant*: its UID in
-//! `spec.handover.grants`. A node gets grants while it holds a *rollout slot*, which
-//! [`super::budget`] assigns. On each node, the DaemonSets hand over one at a time, `ovs` first.
+//! `spec.handover.grants`. On each node, the DaemonSets hand over one at a time, `ovs` first.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
+use super::hold_down::UNPARK_DELAY;
 use crate::api::NodePhase;
 use crate::k8s::pods::{PodView, older_than, standbys};
 use crate::model::conditions::node::FLOW_RESTORE_OVERDUE;
@@ -21,18 +24,66 @@ pub const UNHEALTHY_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(15)
 /// Limit for the length of `spec.handover.grants`.
 const MAX_GRANTS: usize = 8;
 
-/// How far a node is in a rollout.
+/// What a rollout slot is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    Pods,
+    Settings,
+}
+
+/// How far a node is in the rollout of one [`Change`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// No new pod can take over now. Outside a rollout, every node is in this stage.
+    /// The node cannot be updated now, or need not be.
     #[default]
     Old,
-    /// Standbys are running and wait for a rollout slot.
+    /// The node waits for a rollout slot: standbys are running, or its settings are outdated.
     Waiting,
     /// The node holds a rollout slot and has not yet become healthy again.
     TakingOver,
-    /// The new pods are running, and the node is healthy.
+    /// The node is updated and healthy.
     New,
+}
+
+/// The settings that a node gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Desired,
+    /// The desired settings, which the node must not verify.
+    Forced,
+    /// The last good settings.
+    Stable,
+}
+
+/// What is next for the shared settings of a node. [`super::settings`] decides it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Update {
+    /// Nothing, and the node proves nothing about the desired revision.
+    #[default]
+    None,
+    /// It is outdated, but must not get a rollout slot yet.
+    Deferred,
+    /// It gets the desired revision once it has a rollout slot for that revision.
+    Outdated {
+        affects_traffic: bool,
+        has_slot: bool,
+    },
+    /// It gets these settings now, without a rollout slot.
+    Apply(Target),
+    /// The result for the revision in its spec is awaited.
+    Verifying,
+    /// The desired revision works on it.
+    Verified,
+}
+
+impl Update {
+    /// Whether the node has yet to get the settings that it should have.
+    pub fn is_pending(self) -> bool {
+        matches!(
+            self,
+            Self::Deferred | Self::Outdated { .. } | Self::Apply(_)
+        )
+    }
 }
 
 /// The health of the datapath or of ovn-controller, as the agent reports it.
@@ -102,10 +153,17 @@ pub struct RollingNode {
     pub granted: Vec<String>,
     /// See [`super::budget::Limits::gateways_paused`].
     pub gateways_paused: bool,
+    /// Its Node is deleted, or its agent's pod has not been ready for a while.
+    pub is_down: bool,
+    /// It holds a rollout slot for settings.
+    pub has_settings_slot: bool,
+    /// The time since it last got a grant or settings with its rollout slot.
+    pub slot_age: SignedDuration,
+    pub update: Update,
 }
 
 impl RollingNode {
-    /// Returns the node's stage. `new_revisions` comes from [`standby_revisions`].
+    /// Returns the stage of the node's pods. `new_revisions` comes from [`standby_revisions`].
     pub fn stage(&self, southbound_available: bool, new_revisions: &BTreeSet<&str>) -> Stage {
         if self.has_slot() && !(self.is_settled() && self.may_unpark) {
             return Stage::TakingOver;
@@ -123,6 +181,36 @@ impl RollingNode {
             Stage::New
         } else {
             Stage::Old
+        }
+    }
+
+    /// Returns the stage of the node's settings.
+    pub fn settings_stage(&self) -> Stage {
+        // The unpark delay runs during the verification. An unhealthy gateway stays parked without
+        // a slot.
+        let has_rested = self.may_unpark && self.slot_age.unsigned_abs() >= UNPARK_DELAY;
+        let was_updated = !self.slot_age.is_zero();
+        let awaits_unpark = self.parked_for_rollout && was_updated && !has_rested;
+        let keeps_slot = match self.update {
+            Update::Apply(_) | Update::Verifying | Update::Outdated { has_slot: true, .. } => true,
+            _ => awaits_unpark && self.is_settled(),
+        };
+
+        match self.update {
+            _ if self.has_settings_slot && keeps_slot => Stage::TakingOver,
+            Update::Outdated { .. } if self.may_get_slot() && !self.has_slot() => Stage::Waiting,
+            Update::Verified => Stage::New,
+            _ => Stage::Old,
+        }
+    }
+
+    /// Returns the settings that the node gets now, given what its rollout slot is for.
+    pub fn target(&self, slot: Option<Change>) -> Option<Target> {
+        let is_due = slot == Some(Change::Settings) && !self.is_waiting_for_parking();
+        match self.update {
+            Update::Apply(target) => Some(target),
+            Update::Outdated { .. } if is_due => Some(Target::Desired),
+            _ => None,
         }
     }
 
@@ -154,7 +242,10 @@ impl RollingNode {
     pub fn needs_parking(&self) -> bool {
         // A gateway that cannot be parked still counts, so that gateways go one at a time.
         let in_progress = self.parked_for_rollout || (self.gateways_paused && self.has_slot());
-        self.is_gateway && (in_progress || self.has_standby(COMPONENT_OVS))
+        let for_pods = !self.has_settings_slot && self.has_standby(COMPONENT_OVS);
+        let for_settings = !self.has_slot()
+            && matches!(self.update, Update::Outdated { affects_traffic, .. } if affects_traffic);
+        self.is_gateway && (in_progress || for_pods || for_settings)
     }
 
     /// Whether the agent reports no failure at all.
@@ -162,7 +253,8 @@ impl RollingNode {
         self.has_ready_daemons() && !self.has_failures
     }
 
-    fn has_ready_daemons(&self) -> bool {
+    /// Whether the datapath runs and ovn-controller is connected.
+    pub fn has_ready_daemons(&self) -> bool {
         self.ovs == Health::Ready && self.controller == Health::Ready
     }
 
@@ -173,12 +265,17 @@ impl RollingNode {
             .pods
             .iter()
             .all(|pod| self.is_waiting_for_slot(pod) || self.has_taken_over(pod));
-        let has_recovered = self.has_ready_daemons() && !self.has_blocking_failure;
-        self.report_is_current() && has_recovered && pods_are_settled
+        self.has_recovered() && pods_are_settled
     }
 
+    /// Whether the node is as healthy as before its handover.
+    pub fn has_recovered(&self) -> bool {
+        self.report_is_current() && self.has_ready_daemons() && !self.has_blocking_failure
+    }
+
+    /// Whether it holds a rollout slot for pods.
     fn has_slot(&self) -> bool {
-        !self.granted.is_empty() || self.parked_for_rollout
+        !self.has_settings_slot && (!self.granted.is_empty() || self.parked_for_rollout)
     }
 
     /// A node that is changing its role gets no rollout slot.
@@ -202,7 +299,8 @@ impl RollingNode {
         self.standbys().any(|pod| pod.component == component)
     }
 
-    fn is_granted(&self, pod: &PodView) -> bool {
+    /// Whether the pod may take over.
+    pub fn is_granted(&self, pod: &PodView) -> bool {
         self.granted.contains(&pod.uid)
     }
 
@@ -214,7 +312,8 @@ impl RollingNode {
         older_than(&self.pods, pod).next().is_some()
     }
 
-    fn has_taken_over(&self, pod: &PodView) -> bool {
+    /// Whether the pod is ready and its predecessor is gone.
+    pub fn has_taken_over(&self, pod: &PodView) -> bool {
         pod.ready && !pod.terminating && !self.has_predecessor(pod)
     }
 

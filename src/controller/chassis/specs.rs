@@ -5,20 +5,23 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use serde_json::Value;
 
 use super::budget::{self, Decision, Limits};
 use super::membership::{Member, Membership};
-use super::rollout::{self, Stage};
+use super::revisions::Revisions;
+use super::rollout::{self, Change, Stage, Target};
 use super::selector_edit::{self, Edit};
 use crate::api::{
     Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
+    SharedSettings,
 };
 use crate::controller::context::Context;
-use crate::controller::node::{facts, health};
-use crate::controller::resources::node::chassis_node;
+use crate::controller::node::{facts, health, hostname};
+use crate::controller::resources::node::{chassis_node, with_settings};
 use crate::k8s::nodes::{is_annotated, system_uuid};
 use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
 use crate::model::ids::NodeName;
@@ -32,12 +35,13 @@ const BUDGET_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 const MAX_WRITES_PER_RECONCILE: usize = 200;
 const MAX_CONCURRENT_WRITES: usize = 16;
 
-/// Writes `role`, `park` and `handover` of each member, and creates the missing OVNChassisNodes.
+/// Writes `role`, `park`, `handover` and the shared settings of each member, and creates the
+/// missing OVNChassisNodes.
 ///
 /// # Errors
 ///
 /// Returns the first error in node order, so that every reconcile reports the same one.
-pub async fn write(membership: &mut Membership<'_>) -> Result<()> {
+pub async fn write(membership: &mut Membership<'_>, revisions: &Revisions) -> Result<()> {
     let ctx = membership.ctx;
     let chassis = membership.chassis;
     if chassis.orphans_nodes() {
@@ -55,14 +59,15 @@ pub async fn write(membership: &mut Membership<'_>) -> Result<()> {
         .iter()
         .zip(decisions)
         .filter_map(|(member, decision)| {
-            let spec = desired_spec(member, &decision, membership.southbound_available);
+            let spec = desired_spec(membership, revisions, member, &decision)?;
             let patch = merge_patch(&member.chassis_node.spec, &spec)?;
             Some(patch_spec(ctx, &member.chassis_node, patch).boxed())
         });
+    let stable = revisions.settings(Target::Stable);
     let creations = membership
         .new_nodes
         .iter()
-        .map(|node| create_chassis_node(ctx, chassis, node).boxed());
+        .map(|node| create_chassis_node(ctx, chassis, node, stable).boxed());
     let writes: Vec<_> = patches
         .chain(creations)
         .take(MAX_WRITES_PER_RECONCILE)
@@ -80,29 +85,77 @@ pub async fn write(membership: &mut Membership<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Returns the new spec of a member, or `None` if it does not change.
 fn desired_spec(
+    membership: &Membership<'_>,
+    revisions: &Revisions,
     member: &Member,
     decision: &Decision,
-    southbound_available: bool,
-) -> OVNChassisNodeSpec {
+) -> Option<OVNChassisNodeSpec> {
     let current = &member.chassis_node.spec;
     let machine = member.node.as_deref().and_then(system_uuid);
-    // A gateway's handover starts without grants, because its traffic must move first.
-    let handover = decision.has_rollout_slot.then(|| Handover {
-        grants: member.rolling.grants(southbound_available),
-        prior_failures: match &current.handover {
-            Some(handover) => handover.prior_failures.clone(),
-            None => health::list_failures(&member.chassis_node),
-        },
-    });
+    let machine = machine.or_else(|| current.machine.clone());
+    let target = member.rolling.target(decision.slot);
+    let handover = decision
+        .slot
+        .map(|change| desired_slot(membership, revisions, member, change));
 
-    OVNChassisNodeSpec {
+    let is_unchanged = current.role == decision.role
+        && current.park == decision.must_park
+        && current.handover == handover
+        && current.machine == machine;
+    if is_unchanged && target.is_none() {
+        return None;
+    }
+
+    let mut spec = OVNChassisNodeSpec {
         role: decision.role,
         park: decision.must_park,
         handover,
-        machine: machine.or_else(|| current.machine.clone()),
+        machine,
         ..current.clone()
+    };
+    if let Some(target) = target {
+        spec.settings = revisions.settings(target).clone();
+        spec.skip_verification = target == Target::Forced;
+        if let Some(node) = &member.node {
+            spec.hostname = hostname::configured(&spec.settings, node);
+        }
+        spec = with_settings(membership.chassis, spec);
     }
+    Some(spec)
+}
+
+/// Returns `spec.handover` of a member that keeps its rollout slot or gets one now.
+///
+/// A gateway's slot starts without grants or new settings, because its traffic must move first.
+fn desired_slot(
+    membership: &Membership<'_>,
+    revisions: &Revisions,
+    member: &Member,
+    change: Change,
+) -> Handover {
+    let node = &member.chassis_node;
+    let rolling = &member.rolling;
+    let is_kept = match change {
+        Change::Pods => !rolling.has_settings_slot,
+        Change::Settings => rolling.settings_stage() == Stage::TakingOver,
+    };
+    let kept = node.spec.handover.clone().filter(|_| is_kept);
+    let mut slot = kept.unwrap_or_else(|| Handover {
+        revision: (change == Change::Settings).then(|| revisions.status.revision.clone()),
+        prior_failures: health::list_prior_failures(node),
+        ..Handover::default()
+    });
+
+    if change == Change::Pods {
+        slot.grants = rolling.grants(membership.southbound_available);
+    }
+    let has_new_grant = slot.grants.iter().any(|uid| !rolling.granted.contains(uid));
+    if has_new_grant || rolling.target(Some(change)).is_some() {
+        slot.last_change_time = Some(Time(call::now()));
+    }
+    slot
 }
 
 async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Result<()> {
@@ -124,7 +177,12 @@ async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Resul
 ///
 /// If an earlier one was deleted by hand, the node starts with its previous role and system-id.
 /// Only the disruption budget removes a role.
-async fn create_chassis_node(ctx: &Context, chassis: &OVNChassis, node: &Node) -> Result<()> {
+async fn create_chassis_node(
+    ctx: &Context,
+    chassis: &OVNChassis,
+    node: &Node,
+    settings: &SharedSettings,
+) -> Result<()> {
     let name = node.name_any();
     let previous = chassis.node_record(&name).cloned().unwrap_or_default();
     let previous_role = if previous.gateway {
@@ -137,6 +195,8 @@ async fn create_chassis_node(ctx: &Context, chassis: &OVNChassis, node: &Node) -
     let mut desired = chassis_node(chassis, &NodeName::new(name), role, system_uuid(node));
     let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
     desired.spec.system_id = previous.system_id.filter(|id| annotated_id == Some(id));
+    desired.spec.settings = settings.clone();
+    desired.spec = with_settings(chassis, desired.spec);
 
     match ctx.api.create(&desired).await {
         Ok(created) => ctx.chassis_nodes.put(created),
@@ -191,7 +251,8 @@ fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decisio
 
     let is_rolling_out = nodes
         .iter()
-        .any(|node| matches!(node.stage, Stage::Waiting | Stage::TakingOver));
+        .flat_map(|node| [node.stage, node.settings_stage])
+        .any(|stage| matches!(stage, Stage::Waiting | Stage::TakingOver));
     ctx.update_shared_state(key, |shared| {
         shared.depends_on_databases = is_rolling_out || !holds.is_empty();
         shared.held = Some(holds);
@@ -240,6 +301,8 @@ fn budget_node(
         must_park_first: rolling.needs_parking(),
         is_healthy: rolling.is_healthy(),
         stage: rolling.stage(membership.southbound_available, new_revisions),
+        settings_stage: rolling.settings_stage(),
+        is_down: rolling.is_down,
     }
 }
 

@@ -26,7 +26,7 @@ const MAX_DEPARTED_RESULT_BYTES: usize = 256;
 /// The reason and the message of a condition.
 pub type Explanation = (&'static str, String);
 /// `Ok` if the condition is True.
-type Outcome = Result<Explanation, Explanation>;
+pub type Outcome = Result<Explanation, Explanation>;
 
 /// The observations that the status is rendered from.
 #[derive(Default)]
@@ -52,6 +52,8 @@ pub struct ChassisFacts {
     pub waiting_for_southbound: Vec<String>,
     /// A message for each node whose agent's pod is not ready, so that its report may be stale.
     pub unready_pods: BTreeMap<String, String>,
+    /// The condition `RolloutReady`.
+    pub rollout: Option<Outcome>,
 }
 
 /// Why objects cannot be written or created, as messages for the status.
@@ -236,6 +238,7 @@ pub fn render(
         conditions,
         departed,
         allow_leaving: selector_edit::track_annotation(chassis),
+        rollout: stored.rollout.clone(),
         schema_marker: stored.schema_marker,
     }
 }
@@ -263,6 +266,8 @@ impl ChassisFacts {
             self.health_condition(chassis::TUNNELS_READY),
             condition(chassis::MAINTENANCE_READY, maintenance),
         ];
+        let rollout = self.rollout.clone();
+        conditions.extend(rollout.map(|outcome| condition(chassis::ROLLOUT_READY, outcome)));
         conditions.push(condition(chassis::READY, all_ready(&conditions)));
         conditions
     }
@@ -485,7 +490,8 @@ fn maintenance_state(node: &OVNChassisNode) -> Option<Explanation> {
 }
 
 fn describe_unready_handover(node: &OVNChassisNode) -> Option<String> {
-    node.spec.handover.as_ref()?;
+    let slot = node.spec.handover.as_ref();
+    slot.filter(|slot| slot.revision.is_none())?;
     let condition = node.health_failures().next()?;
     let message = truncate_text(&condition.message, MAX_MESSAGE_BYTES);
     Some(format!("the new pods are not ready yet: {message}"))

@@ -12,7 +12,7 @@ use super::health::{self, Faults};
 use super::hostname;
 use super::identity::{self, Holder, IdentityError};
 use super::jobs::{self, Jobs};
-use crate::api::{GatewayPorts, NodePhase, OVNChassis, OVNChassisNode, Role};
+use crate::api::{GatewayPorts, NodePhase, OVNChassis, OVNChassisNode, RevisionState, Role};
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
 use crate::k8s::nodes::{is_annotated, is_unschedulable, system_uuid};
@@ -114,7 +114,6 @@ pub fn owned_system_id(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<S
 /// Fails if the node cannot be assigned one yet: see [`identity::choose_system_id`].
 pub fn resolve_system_id(
     ctx: &Context,
-    chassis: &OVNChassis,
     chassis_node: &OVNChassisNode,
     node: Option<&Node>,
 ) -> Result<SystemId, IdentityError> {
@@ -127,18 +126,12 @@ pub fn resolve_system_id(
     };
 
     identity::choose_system_id(node, chassis_node.observed(), |id| {
-        find_holder(ctx, chassis, chassis_node, node, id)
+        find_holder(ctx, chassis_node, node, id)
     })
 }
 
 /// Finds out what else uses a system-id that `node` claims.
-fn find_holder(
-    ctx: &Context,
-    chassis: &OVNChassis,
-    chassis_node: &OVNChassisNode,
-    node: &Node,
-    id: &SystemId,
-) -> Holder {
+fn find_holder(ctx: &Context, chassis_node: &OVNChassisNode, node: &Node, id: &SystemId) -> Holder {
     let others = ctx.chassis_nodes_with_id(id);
     if !others.is_empty() {
         let machine = system_uuid(node);
@@ -163,7 +156,7 @@ fn find_holder(
     };
 
     // A registration under the hostname that an administrator gave the node is the node's own.
-    let own_hostname = hostname::configured(chassis, node);
+    let own_hostname = hostname::configured(&chassis_node.spec.settings, node);
     match registration {
         Some(row) if own_hostname.as_ref() != Some(&row.hostname) => Holder::Host(row.hostname),
         _ => Holder::Unused,
@@ -242,13 +235,20 @@ fn availability(ctx: &Context, id: &SystemId, must_yield: bool) -> Availability 
     let phase = peer.phase();
     let is_losing_role = spec.gateway && spec.role < Role::Gateway;
     let is_changing = spec.park || spec.handover.is_some() || is_losing_role;
-    // A cordon or an uplink failure may last for days, so ports do not wait for it to end.
+    // A cordon, an uplink failure or an inconclusive revision may last for days, so ports do not
+    // wait for it to end.
     let has_lost_uplink = !failed_over_networks(ctx, &peer).is_empty();
+    let is_inconclusive = peer
+        .revision_status()
+        .is_some_and(|revision| revision.state == RevisionState::Inconclusive);
     let wants_parking =
         spec.handover.is_none() && (gateway_wants_parking(ctx, &peer) || has_lost_uplink);
 
     match phase {
         NodePhase::MovingTraffic | NodePhase::Parked if wants_parking && !is_losing_role => {
+            Availability::LastResort
+        }
+        NodePhase::Active | NodePhase::Parked if is_inconclusive && !is_losing_role => {
             Availability::LastResort
         }
         NodePhase::MovingTraffic if must_yield => Availability::LastResort,

@@ -15,7 +15,7 @@ use crate::model::lists::truncate_text;
 
 /// How long a failure counts as part of a handover. The agent waits up to a minute for the flows,
 /// and BFD and LACP sessions come up after that.
-const HANDOVER_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(90);
+pub const HANDOVER_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(90);
 /// Limit for a condition message that is quoted in another message.
 const MAX_CAUSE_BYTES: usize = 256;
 
@@ -71,7 +71,8 @@ pub fn find_faults(node: &OVNChassisNode, southbound_since: Timestamp, now: Time
     faults
 }
 
-fn has_run_datapath(node: &OVNChassisNode) -> bool {
+/// Returns whether ovs-vswitchd has ever run on the node.
+pub fn has_run_datapath(node: &OVNChassisNode) -> bool {
     node.condition(TUNNELS_READY)
         .is_some_and(|condition| condition.reason != NOT_OBSERVED)
 }
@@ -104,7 +105,7 @@ pub fn describe_uplinks(node: &OVNChassisNode) -> String {
     }
 }
 
-/// Lists the failures that a handover may have caused, as in `spec.handover.priorFailures`.
+/// Lists the uplink and tunnel failures, as in `spec.handover.priorFailures`.
 pub fn list_failures(node: &OVNChassisNode) -> Vec<String> {
     let mut failures: Vec<_> = node
         .health_failures()
@@ -115,6 +116,12 @@ pub fn list_failures(node: &OVNChassisNode) -> Vec<String> {
         failures.push(format!("{UPLINKS_READY}/{network}"));
     }
     failures
+}
+
+/// Lists all failures, including those of the daemons, for `spec.handover.priorFailures`.
+pub fn list_prior_failures(node: &OVNChassisNode) -> Vec<String> {
+    let types = node.health_failures().map(|failure| failure.type_.clone());
+    Vec::from_iter(BTreeSet::from_iter(types.chain(list_failures(node))))
 }
 
 /// Returns whether a node that is not a gateway yet has to wait for its declared uplinks.

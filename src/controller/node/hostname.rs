@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use crate::api::{NodePhase, OVNChassis, OVNChassisNode};
+use crate::api::{NodePhase, OVNChassisNode, SharedSettings};
 use crate::model::ids::is_hostname;
 use crate::model::lists::truncate_text;
 use crate::model::names::HOSTNAME_ANNOTATION;
@@ -13,12 +13,12 @@ const MAX_ANNOTATION_BYTES: usize = 300;
 
 /// Returns the hostname from the Node's annotation, or else from `spec.hostnameTemplate`. Only an
 /// administrator can set either.
-pub fn configured(chassis: &OVNChassis, node: &Node) -> Option<String> {
+pub fn configured(settings: &SharedSettings, node: &Node) -> Option<String> {
     if let Some(name) = node.annotations().get(HOSTNAME_ANNOTATION) {
         return Some(truncate_text(name, MAX_ANNOTATION_BYTES));
     }
 
-    let template = chassis.spec.hostname_template.as_ref()?;
+    let template = settings.hostname_template.as_ref()?;
     let name = node.name_any();
     let short_name = name.split('.').next().unwrap_or_default();
     Some(

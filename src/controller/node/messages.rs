@@ -90,8 +90,7 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
         }
         Parked if observed.wants_parking => return explain_parked_by_user(observed, &last_error),
         Parked if observed.facts.must_park && observed.chassis_node.spec.handover.is_some() => {
-            "its pods are being replaced; the gateway priority is restored once it has settled"
-                .into()
+            "a rollout is updating it; the gateway priority is restored once it has settled".into()
         }
         Parked if observed.facts.must_park => {
             let message = "gateway traffic returns once the node has been healthy for a while";

@@ -242,21 +242,12 @@ impl Iteration<'_> {
             spec.system_id = Some(id.to_string());
             spec.gateway = phase::announces_gateway(observed.phase, &observed.facts);
 
-            // A node keeps its `ovn-remote` until the controller has read the Southbound database
-            // of the new central.
-            let initial_remote = central
-                .ovn_remote
-                .filter(|_| spec.settings.ovn_remote.is_none());
-            if let Some(remote) = central.verified_remote.or(initial_remote) {
-                spec.settings.ovn_remote = Some(remote.resolved);
-                spec.settings.unresolved_remote = remote.unresolved;
-            }
             if central.authority.is_some() {
                 spec.certificate.get_or_insert_default().authority = central.authority;
             }
             if let Some(node) = &observed.node {
                 spec.node_ip = internal_ip(node).or(spec.node_ip);
-                spec.hostname = hostname::configured(&observed.chassis, node);
+                spec.hostname = hostname::configured(&spec.settings, node);
                 spec.uplink_overrides = node.annotations().get(UPLINKS_ANNOTATION).cloned();
                 spec.overwrite_settings = is_annotated(node, OVERWRITE_ANNOTATION);
             }

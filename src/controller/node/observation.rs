@@ -118,7 +118,7 @@ impl Observation {
             pod_failure: shared.pod_failures.get(node_name).cloned(),
             phase: chassis_node.phase(),
             phase_age: state.phase.sync(&chassis_node, now),
-            identity: facts::resolve_system_id(ctx, &chassis, &chassis_node, node.as_deref()),
+            identity: facts::resolve_system_id(ctx, &chassis_node, node.as_deref()),
             id: facts::owned_system_id(ctx, &chassis_node),
             databases: shared.databases.clone(),
             failover: None,

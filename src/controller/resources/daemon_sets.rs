@@ -13,7 +13,7 @@
 )]
 
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::ResourceRequirements;
+use k8s_openapi::api::core::v1::{PodTemplateSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
@@ -135,6 +135,12 @@ pub fn ovn_controller_daemon_set(chassis: &OVNChassis, context: &RenderContext) 
         certificate = Some(json!({ "name": "node-client-tls", "secret": secret }));
     }
     pods.daemon_set(COMPONENT_OVN_CONTROLLER, None, &[container], certificate)
+}
+
+/// Returns the name of the Secret with the nodes' client certificate that a template mounts.
+pub fn client_secret(template: &PodTemplateSpec) -> Option<String> {
+    let mut volumes = template.spec.as_ref()?.volumes.iter().flatten();
+    volumes.find_map(|volume| volume.secret.as_ref()?.secret_name.clone())
 }
 
 /// Returns how many of `nodes` nodes may be in a handover at once. The result is at least one.

@@ -9,19 +9,39 @@ use crate::model::ids::NodeName;
 use crate::model::names::FINALIZER;
 use kube::ResourceExt;
 
-/// Returns `spec` updated with the current settings of the OVNChassis.
+/// Returns the settings that all nodes share, without the Southbound address.
 ///
 /// Bridge mappings and availability zones are sorted. OVN ignores their order, so reordering them
 /// must not count as a change.
-pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChassisNodeSpec {
-    let mut settings = chassis.spec.clone();
-    settings.bridge_mappings.sort();
-    settings.availability_zones.sort();
-    if let Some(gateway) = settings.gateway.filter(|_| spec.gateway) {
-        settings.cms_options.extend(gateway.cms_options);
+pub fn shared_settings(chassis: &OVNChassis) -> SharedSettings {
+    let mut spec = chassis.spec.clone();
+    spec.bridge_mappings.sort();
+    spec.availability_zones.sort();
+    let gateway_options = spec.gateway.map(|gateway| gateway.cms_options);
+    let ovs = spec.ovs.unwrap_or_default();
+
+    SharedSettings {
+        bridge_mappings: spec.bridge_mappings,
+        generate_chassis_macs: spec.generate_chassis_macs,
+        encap_type: spec.encap_type,
+        encap_cidrs: spec.encap_cidrs,
+        availability_zones: spec.availability_zones,
+        cms_options: spec.cms_options,
+        gateway_cms_options: gateway_options.unwrap_or_default(),
+        hostname_template: spec.hostname_template,
+        external_ids: ovs.external_ids,
+        other_config: ovs.other_config,
+        revalidator_threads: ovs.revalidator_threads,
+        remote_probe_interval_ms: spec.remote_probe_interval_ms,
+        ovn_remote: None,
+        unresolved_remote: None,
     }
-    let ovs = settings.ovs.unwrap_or_default();
-    let certificate = settings.node_certificates.map(|config| {
+}
+
+/// Returns `spec` with its `configHash`, and with the fields of the OVNChassis that every node gets
+/// at once. Its shared settings are kept.
+pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChassisNodeSpec {
+    let certificate = chassis.spec.node_certificates.as_ref().map(|config| {
         let issuer = config.issuer_ref.to_string();
         let previous = spec.certificate.unwrap_or_default();
         // A new issuer has to sign a new certificate.
@@ -34,21 +54,8 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     });
 
     let mut spec = OVNChassisNodeSpec {
-        datapath_type: settings.datapath_type,
+        datapath_type: chassis.spec.datapath_type,
         certificate,
-        settings: SharedSettings {
-            bridge_mappings: settings.bridge_mappings,
-            generate_chassis_macs: settings.generate_chassis_macs,
-            encap_type: settings.encap_type,
-            encap_cidrs: settings.encap_cidrs,
-            availability_zones: settings.availability_zones,
-            cms_options: settings.cms_options,
-            external_ids: ovs.external_ids,
-            other_config: ovs.other_config,
-            revalidator_threads: ovs.revalidator_threads,
-            remote_probe_interval_ms: settings.remote_probe_interval_ms,
-            ..spec.settings
-        },
         ..spec
     };
     spec.config_hash = config_hash(&spec);
@@ -94,6 +101,7 @@ pub fn chassis_node(
         node_name: node.to_string(),
         role,
         machine,
+        settings: shared_settings(chassis),
         ..OVNChassisNodeSpec::default()
     };
     let mut metadata = metadata(chassis, node.to_string(), "node");
@@ -113,7 +121,12 @@ mod tests {
     use serde_json::json;
 
     fn hash(spec: serde_json::Value, before: &OVNChassisNodeSpec) -> String {
-        with_settings(&chassis(spec), before.clone()).config_hash
+        let chassis = chassis(spec);
+        let spec = OVNChassisNodeSpec {
+            settings: shared_settings(&chassis),
+            ..before.clone()
+        };
+        with_settings(&chassis, spec).config_hash
     }
 
     #[test]

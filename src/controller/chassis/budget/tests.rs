@@ -189,7 +189,7 @@ fn rollout_waits_for_busy_successor() {
 
     for successor in [draining, rolling] {
         let decisions = plan(&[successor, waiting.clone()], &limits(), &mutual_successors);
-        assert!(!decisions[1].has_rollout_slot);
+        assert!(!decisions[1].slot.is_some());
     }
 }
 
@@ -233,14 +233,14 @@ fn wave_sizes(mut nodes: Vec<Node>) -> Vec<usize> {
     while nodes.iter().any(|node| node.stage == Waiting) {
         let decisions = plan(&nodes, &limits(), &no_ports);
         let wave: Vec<_> = (0..nodes.len())
-            .filter(|&index| decisions[index].has_rollout_slot)
+            .filter(|&index| decisions[index].slot.is_some())
             .collect();
         for &index in &wave {
             nodes[index].stage = TakingOver;
         }
 
         let repeated = plan(&nodes, &limits(), &no_ports);
-        let slots = repeated.iter().filter(|decision| decision.has_rollout_slot);
+        let slots = repeated.iter().filter(|decision| decision.slot.is_some());
         assert_eq!(slots.count(), wave.len(), "planning again adds no node");
 
         for &index in &wave {
@@ -275,7 +275,7 @@ fn assigns_slots_around_failures(
     nodes[0].is_healthy = first_is_healthy;
 
     let decisions = plan(&nodes, &limits(), &no_ports);
-    let slots = [0, 1].map(|index| decisions[index].has_rollout_slot);
+    let slots = [0, 1].map(|index| decisions[index].slot.is_some());
     assert_eq!(slots, expected);
 }
 
@@ -300,4 +300,46 @@ fn mass_unlabeling_keeps_a_gateway() {
 
     let gateways = nodes.iter().filter(|node| node.role == Role::Gateway);
     assert_eq!(gateways.count(), 1);
+}
+
+fn outdated(role: Role) -> Node {
+    Node {
+        settings_stage: Waiting,
+        ..node(role)
+    }
+}
+
+fn slots(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Option<Change>> {
+    let decisions = plan(nodes, limits, lookup);
+    decisions.iter().map(|decision| decision.slot).collect()
+}
+
+#[rstest]
+#[case::with_successor(port_with(vec!["b".into()]), 1)]
+#[case::without_successor(port_with(Vec::new()), 0)]
+#[case::ports_unknown(None, 0)]
+fn settings_start_on_a_gateway(#[case] ports: Option<FailoverPlan>, #[case] first: usize) {
+    let mut nodes = [outdated(Role::Chassis), outdated(Role::Gateway)];
+    nodes[1].id = Some("a".into());
+    let mut expected = [None; 2];
+    expected[first] = Some(Change::Settings);
+    assert_eq!(slots(&nodes, &limits(), &|_| ports.clone()), expected);
+}
+
+#[test]
+fn changes_share_max_unavailable() {
+    let mut nodes = vec![outdated(Role::Chassis); 3];
+    nodes[0].stage = TakingOver;
+    let both = [Some(Change::Pods), Some(Change::Settings), None];
+    assert_eq!(slots(&nodes, &limits(), &no_ports), both);
+
+    let limits = Limits {
+        max_unavailable: 1,
+        ..limits()
+    };
+    let only_pods = [Some(Change::Pods), None, None];
+    assert_eq!(slots(&nodes, &limits, &no_ports), only_pods);
+
+    nodes[0].is_down = true;
+    assert_eq!(slots(&nodes, &limits, &no_ports), both);
 }

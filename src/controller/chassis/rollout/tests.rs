@@ -15,6 +15,7 @@ fn pod(uid: &str, component: &str, ready: bool, created: i64) -> PodView {
         terminating: false,
         created: Timestamp::new(created, 0).ok(),
         revision: String::new(),
+        template: String::new(),
     }
 }
 
@@ -88,7 +89,7 @@ fn plan_grants(nodes: &[RollingNode], southbound_available: bool) -> String {
     let mut entries = Vec::new();
     for (node, decision) in nodes.iter().zip(decisions) {
         let grants = node.grants(southbound_available);
-        if decision.has_rollout_slot && !grants.is_empty() {
+        if decision.slot.is_some() && !grants.is_empty() {
             entries.push(format!("{}: {}", node.name, grants.join(" ")));
         }
     }

@@ -1,0 +1,336 @@
+//! Keeps `status.rollout` up to date, and derives from it what the nodes and the DaemonSets get.
+//!
+//! A change of that record is stored before anything acts on it, so a new leader never repeats a
+//! failed revision.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::membership::Membership;
+use super::rollout::{self, Target, Update};
+use super::settings::{self, Override};
+use super::status::Outcome;
+use super::templates::{self, Templates};
+use crate::api::{OVNChassis, RolloutFailure, RolloutStatus, SharedSettings};
+use crate::controller::central::Central;
+use crate::controller::context::Context;
+use crate::controller::resources::node::shared_settings;
+use crate::controller::resources::{RenderContext, daemon_sets};
+use crate::k8s::events::{reference, warning};
+use crate::k8s::{ObjectKey, Result, call, merge_patch};
+use crate::model::conditions::rollout::{
+    COMPLETE, NETWORK_IN_USE, PODS_FAILED, PROGRESSING, SETTINGS_FAILED,
+};
+use crate::model::lists::{format_count, format_name_list};
+use crate::model::names::{
+    COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, FORCE_REVISION_ANNOTATION,
+    RETRY_REVISION_ANNOTATION,
+};
+
+const COMPONENTS: [&str; 2] = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER];
+
+/// The revisions of an OVNChassis during one reconcile.
+pub struct Revisions {
+    pub status: RolloutStatus,
+    desired: SharedSettings,
+    /// The DaemonSets to apply, `ovs` first.
+    pub daemon_sets: Option<[DaemonSet; 2]>,
+    /// The condition `RolloutReady`.
+    pub condition: Outcome,
+}
+
+impl Revisions {
+    /// Decides on the revisions, and records each member's next [`Update`].
+    ///
+    /// While `holds_new_images`, a template with an image that is not in use yet is not applied.
+    pub fn plan(
+        membership: &mut Membership<'_>,
+        pods: &[Arc<Pod>],
+        central: Option<&Central>,
+        holds_new_images: bool,
+    ) -> Self {
+        let Membership { ctx, chassis, .. } = *membership;
+        let now = call::now();
+        let stored = chassis.status_or_default().rollout.as_ref();
+        let mut pod_status = stored.map(|status| status.pods.clone()).unwrap_or_default();
+
+        let live_sets = COMPONENTS.map(|component| {
+            let name = membership.key.resource_name(component);
+            let key = ObjectKey::new(&membership.key.namespace, name);
+            ctx.daemon_sets.get(&key)
+        });
+        let live = templates::from_sets(live_sets.iter().flatten().map(Arc::as_ref));
+        let mut sets = render_daemon_sets(membership, central, &live);
+        let wanted = templates::from_sets(sets.iter().flatten());
+        let is_held = holds_new_images
+            && templates::has_new_image(&wanted, [&live, &templates::stable(&pod_status)], pods);
+
+        let mut nodes: Vec<_> = membership.settings_nodes().collect();
+        if sets.is_some() && !is_held {
+            let rollout = templates::Rollout {
+                desired: &wanted,
+                live: &live,
+                nodes: &nodes,
+                pods,
+                request: read_override(chassis, &templates::revision(&wanted)),
+                southbound_since: ctx.shared_state(&membership.key).southbound_since,
+                now,
+            };
+            pod_status = rollout.advance(pod_status);
+            if templates::is_advancing(&pod_status, pods, now) {
+                for node in &mut nodes {
+                    let mut pods = node.rolling.pods.iter();
+                    node.awaits_pods = pods.any(|pod| !templates::is_from(pod, &wanted));
+                }
+            }
+        }
+
+        let desired = desired_settings(chassis, central, &nodes);
+        let name = desired.revision();
+        let request = read_override(chassis, &name);
+        let rollout = settings::Rollout::new(&desired, &name, &nodes, request);
+        let mut status = rollout.advance(stored);
+        status.pods = pod_status;
+        let updates = rollout.plan(&status, now);
+        let condition = describe(
+            chassis, &status, &desired, &rollout, &updates, &nodes, &wanted,
+        );
+
+        for (member, update) in membership.members.iter_mut().zip(updates) {
+            member.rolling.update = update;
+        }
+        if is_held || status.pods.failure.is_some() {
+            let stable = templates::stable(&status.pods);
+            sets = sets.and_then(|sets| with_templates(sets, &stable));
+            // Kubernetes is about to delete these standbys, so they must not get a grant.
+            for member in &mut membership.members {
+                for pod in &mut member.rolling.pods {
+                    pod.running &= stable.is_empty() || templates::is_from(pod, &stable);
+                }
+            }
+        }
+
+        Self {
+            status,
+            desired,
+            daemon_sets: sets,
+            condition,
+        }
+    }
+
+    /// Returns the settings that `target` refers to.
+    pub fn settings(&self, target: Target) -> &SharedSettings {
+        match target {
+            Target::Desired | Target::Forced => &self.desired,
+            Target::Stable => &self.status.stable_settings,
+        }
+    }
+
+    /// Stores the status and removes used annotations. Returns whether the OVNChassis changed.
+    pub async fn store(&self, ctx: &Context, chassis: &OVNChassis) -> Result<bool> {
+        let stored = &chassis.status_or_default().rollout;
+        // An override must not apply again if the spec returns to its revision.
+        let forced = chassis.annotations().get(FORCE_REVISION_ANNOTATION);
+        let was_forced = stored.as_ref().is_some_and(|old| is_named(old, forced));
+        if was_forced && !is_named(&self.status, forced) {
+            return remove_annotation(ctx, chassis, FORCE_REVISION_ANNOTATION).await;
+        }
+
+        if let Some(patch) = merge_patch(stored, &Some(self.status.clone())) {
+            let patch = json!({ "status": { "rollout": patch } });
+            ctx.api.patch(&ctx.chassis, chassis, patch).await?;
+            for failure in self.status.failures() {
+                let mut known = stored.iter().flat_map(RolloutStatus::failures);
+                if !known.any(|old| old == failure) {
+                    let note = format_failure(failure);
+                    tracing::warn!(chassis = %ObjectKey::from_object(chassis), "{note}");
+                    let event = warning("RolloutFailed", &note);
+                    ctx.events.publish_later(reference(chassis), event);
+                }
+            }
+            return Ok(true);
+        }
+
+        if chassis
+            .annotations()
+            .contains_key(RETRY_REVISION_ANNOTATION)
+        {
+            return remove_annotation(ctx, chassis, RETRY_REVISION_ANNOTATION).await;
+        }
+        Ok(false)
+    }
+}
+
+fn is_named(status: &RolloutStatus, name: Option<&String>) -> bool {
+    name.is_some() && [Some(&status.revision), status.pods.revision.as_ref()].contains(&name)
+}
+
+async fn remove_annotation(ctx: &Context, chassis: &OVNChassis, key: &str) -> Result<bool> {
+    let patch = json!({ "metadata": { "annotations": { key: null } } });
+    ctx.api.patch(&ctx.chassis, chassis, patch).await?;
+    Ok(true)
+}
+
+fn read_override(chassis: &OVNChassis, revision: &str) -> Override {
+    let [force, retry] = [FORCE_REVISION_ANNOTATION, RETRY_REVISION_ANNOTATION]
+        .map(|key| chassis.annotations().get(key).map(String::as_str));
+    if force == Some(revision) {
+        Override::Force
+    } else if retry == Some(revision) {
+        Override::Retry
+    } else {
+        Override::None
+    }
+}
+
+/// Returns the settings in the spec. Without a central, the last Southbound address stays.
+fn desired_settings(
+    chassis: &OVNChassis,
+    central: Option<&Central>,
+    nodes: &[settings::Node<'_>],
+) -> SharedSettings {
+    let mut settings = shared_settings(chassis);
+    let mut current = nodes.iter().map(|node| &node.object.spec.settings);
+    if let Some(central) = central {
+        settings.ovn_remote = Some(central.ovn_remote.to_string());
+        settings.unresolved_remote = central.unresolved_remote.clone();
+    } else if let Some(stored) = &chassis.status_or_default().rollout {
+        settings.ovn_remote = stored.ovn_remote.clone();
+        settings.unresolved_remote = stored.unresolved_remote.clone();
+    } else if let Some(current) = current.find(|settings| settings.ovn_remote.is_some()) {
+        settings.ovn_remote = current.ovn_remote.clone();
+        settings.unresolved_remote = current.unresolved_remote.clone();
+    }
+    settings
+}
+
+/// Renders the DaemonSets. Without a central, they keep the Secret that they have. They are not
+/// created without one, because their pods would need a rollout as soon as the Secret is known.
+fn render_daemon_sets(
+    membership: &Membership<'_>,
+    central: Option<&Central>,
+    live: &Templates,
+) -> Option<[DaemonSet; 2]> {
+    let ctx = membership.ctx;
+    let node_client_secret = match central {
+        Some(central) => central.node_secret.clone(),
+        None => daemon_sets::client_secret(live.get(COMPONENT_OVN_CONTROLLER)?),
+    };
+    let nodes: Vec<_> = membership.rolling_nodes().collect();
+    let blocked_standbys =
+        COMPONENTS.map(|name| (name, rollout::count_blocked_standbys(&nodes, name)));
+    let api_server_host = ctx.settings.agent_api_server_host.clone();
+
+    let context = RenderContext {
+        image: ctx.image.clone(),
+        node_client_secret,
+        max_handovers: membership.max_unavailable(),
+        blocked_standbys: blocked_standbys.into(),
+        api_server: api_server_host.zip(ctx.settings.agent_api_server_port),
+    };
+    let mut sets = [
+        daemon_sets::ovs_daemon_set(membership.chassis, &context),
+        daemon_sets::ovn_controller_daemon_set(membership.chassis, &context),
+    ];
+    sets.iter_mut().for_each(templates::annotate);
+    Some(sets)
+}
+
+fn with_templates(mut sets: [DaemonSet; 2], templates: &Templates) -> Option<[DaemonSet; 2]> {
+    for set in &mut sets {
+        let template = templates.get(set.labels().get(COMPONENT_LABEL)?)?;
+        set.spec.as_mut()?.template = template.clone();
+    }
+    Some(sets)
+}
+
+fn format_failure(failure: &RolloutFailure) -> String {
+    format!(
+        "revision {}, which changes {}, failed on node {}: {}",
+        failure.revision, failure.change, failure.node, failure.symptom
+    )
+}
+
+/// Builds the condition `RolloutReady`.
+fn describe(
+    chassis: &OVNChassis,
+    status: &RolloutStatus,
+    desired: &SharedSettings,
+    rollout: &settings::Rollout<'_>,
+    updates: &[Update],
+    nodes: &[settings::Node<'_>],
+    wanted: &Templates,
+) -> Outcome {
+    let name = &status.revision;
+    let key = ObjectKey::from_object(chassis);
+    let annotate = format!(
+        "kubectl annotate --overwrite ovnchassis {} -n {}",
+        key.name, key.namespace
+    );
+
+    if let Some(failure) = &status.failure {
+        let message = format!(
+            "{}. No further node gets it. Correct the spec, or try again with: {annotate} \
+             {RETRY_REVISION_ANNOTATION}={name}. If the disruption is intended, set \
+             {FORCE_REVISION_ANNOTATION}={name} instead",
+            format_failure(failure)
+        );
+        return Err((SETTINGS_FAILED, message));
+    }
+    if let Some(failure) = &status.pods.failure {
+        let message = format!(
+            "{}. The previous pod templates are restored. Correct the spec, or try again with: \
+             {annotate} {RETRY_REVISION_ANNOTATION}={}",
+            format_failure(failure),
+            failure.revision
+        );
+        return Err((PODS_FAILED, message));
+    }
+    if let Some((network, users)) = rollout.networks_in_use.first_key_value() {
+        let message = format!(
+            "revision {name} removes physical network {network} from spec.bridgeMappings, but \
+             ports use it on {}. No node gets it. Correct the spec, remove these ports, or \
+             disconnect them with: {annotate} {FORCE_REVISION_ANNOTATION}={name}",
+            format_name_list(users)
+        );
+        return Err((NETWORK_IN_USE, message));
+    }
+
+    let mut parts = Vec::new();
+    let outdated = updates.iter().filter(|update| update.is_pending()).count();
+    let is_verifying = nodes.iter().any(|node| node.rolling.has_settings_slot);
+    if outdated > 0 || is_verifying || *name != status.stable_revision {
+        let changes = settings::changed_fields(&status.stable_settings, desired).join(", ");
+        let changes = match changes.as_str() {
+            "" => changes,
+            _ => format!(", which changes {changes},"),
+        };
+        let left = format_count(outdated, "node");
+        parts.push(format!(
+            "revision {name}{changes} is rolling out: {left} left"
+        ));
+    }
+    if updates.contains(&Update::Deferred) {
+        parts.push("some nodes wait for their new pods, or for their daemons to be ready".into());
+    }
+    let inconclusive = rollout.describe_inconclusive();
+    if !inconclusive.is_empty() {
+        let details = format_name_list(&inconclusive);
+        parts.push(format!(
+            "the result is inconclusive, and is retried on {details}"
+        ));
+    }
+    let mut pods = nodes.iter().flat_map(|node| &node.rolling.pods);
+    if !wanted.is_empty() && pods.any(|pod| !templates::is_from(pod, wanted)) {
+        parts.push("some nodes run outdated pods".into());
+    }
+
+    if parts.is_empty() {
+        return Ok((COMPLETE, format!("revision {name}")));
+    }
+    Ok((PROGRESSING, parts.join("; ")))
+}

@@ -1,0 +1,380 @@
+//! Decides which revision of the shared settings each node should have, and whether a revision has
+//! failed or has become the last good one. Pure.
+//!
+//! A node normally gets a revision with a rollout slot (see [`super::rollout`]). This runs for
+//! every node on every reconcile, so it compares settings and avoids hashing or cloning them.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+use super::rollout::{Health, RollingNode, Target, UNHEALTHY_GRACE_PERIOD, Update};
+use crate::api::{
+    NodePhase, OVNChassisNode, RevisionState, Role, RolloutFailure, RolloutStatus, SharedSettings,
+};
+use crate::controller::node::health;
+use crate::model::conditions::node::{APPLIED, CONTROLLER_READY, OVS_READY, TUNNELS_READY};
+use crate::model::lists::truncate_text;
+
+/// How long a node that reports no result keeps its rollout slot.
+const VERIFICATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
+/// Limit for a symptom that is copied from a node.
+pub const MAX_SYMPTOM_BYTES: usize = 1024;
+
+const MAPPINGS: &str = "spec.bridgeMappings";
+const ENCAP_TYPE: &str = "spec.encapType";
+const ENCAP_CIDRS: &str = "spec.encapCIDRs";
+const REMOTE: &str = "the Southbound address";
+const ZONES: &str = "spec.availabilityZones";
+const CMS_OPTIONS: &str = "spec.cmsOptions";
+const GATEWAY_CMS_OPTIONS: &str = "spec.gateway.cmsOptions";
+const PROBE_INTERVAL: &str = "spec.remoteProbeIntervalMs";
+/// The changes for which a gateway is not parked, because forwarding does not depend on them.
+const HARMLESS: [&str; 4] = [ZONES, CMS_OPTIONS, GATEWAY_CMS_OPTIONS, PROBE_INTERVAL];
+
+/// What an administrator's annotations request for the desired revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Override {
+    #[default]
+    None,
+    /// Forget its failure.
+    Retry,
+    /// Accept it as good.
+    Force,
+}
+
+/// One node, as its OVNChassisNode and its pods show it.
+#[derive(Clone, Copy)]
+pub struct Node<'a> {
+    pub object: &'a OVNChassisNode,
+    pub rolling: &'a RollingNode,
+    /// Its pods are about to be replaced. The new settings may depend on the new pods.
+    pub awaits_pods: bool,
+}
+
+impl Node<'_> {
+    fn settings(&self) -> &SharedSettings {
+        &self.object.spec.settings
+    }
+
+    /// Whether it has never forwarded with our settings, so that it can verify nothing.
+    fn is_new(&self) -> bool {
+        let has_run = self.rolling.ovs == Health::Ready || health::has_run_datapath(self.object);
+        !has_run || self.rolling.phase == NodePhase::Pending || self.settings().ovn_remote.is_none()
+    }
+
+    /// Whether it is giving up a role, which must not wait for a rollout.
+    fn is_draining(&self) -> bool {
+        let spec = &self.object.spec;
+        spec.role == Role::None || (spec.gateway && spec.role < Role::Gateway)
+    }
+
+    /// The result for the revision in its spec. `name` is that revision's name, if it is known.
+    fn state(&self, name: Option<&str>) -> RevisionState {
+        let is_applied = self.object.has_current_settings();
+        let Some(report) = self.object.revision_status() else {
+            // An agent of an earlier version applies the settings without verifying them.
+            return if is_applied {
+                RevisionState::Verified
+            } else {
+                RevisionState::Verifying
+            };
+        };
+        let is_current = match name {
+            Some(name) => report.name == name,
+            None => is_applied || report.name == self.settings().revision(),
+        };
+        if is_current {
+            report.state
+        } else {
+            RevisionState::Verifying
+        }
+    }
+
+    /// Whether a condition has been false for longer than a restart or a leader election takes.
+    fn has_lasting_failure(&self, type_: &str, now: Timestamp) -> bool {
+        self.object.condition(type_).is_some_and(|condition| {
+            let age = now.duration_since(condition.last_transition_time.0);
+            condition.status != "True" && age >= UNHEALTHY_GRACE_PERIOD
+        })
+    }
+
+    /// Whether the node is broken in a way that `desired` may fix.
+    fn is_corrected_by(&self, desired: &SharedSettings, changes: &[&str], now: Timestamp) -> bool {
+        if self.is_new() {
+            return self.has_lasting_failure(APPLIED, now);
+        }
+        let has_handover = self.object.spec.handover.is_some();
+        let changes_tunnels = changes.contains(&ENCAP_TYPE) || changes.contains(&ENCAP_CIDRS);
+
+        (!has_handover && self.has_lasting_failure(OVS_READY, now))
+            || (changes.contains(&REMOTE) && self.has_lasting_failure(CONTROLLER_READY, now))
+            || (changes_tunnels && self.has_lasting_failure(TUNNELS_READY, now))
+            || (changes == [MAPPINGS] && self.changes_only_failed_networks(desired))
+    }
+
+    fn changes_only_failed_networks(&self, desired: &SharedSettings) -> bool {
+        let failed = self.object.failed_networks();
+        let mappings = self.settings().bridge_mappings.iter();
+        let mut changed = mappings
+            .filter(|mapping| !desired.bridge_mappings.contains(mapping))
+            .peekable();
+        changed.peek().is_some() && changed.all(|old| failed.contains(&old.physical_network))
+    }
+}
+
+/// Names the fields that differ between two revisions.
+pub fn changed_fields(old: &SharedSettings, new: &SharedSettings) -> Vec<&'static str> {
+    let macs = old.generate_chassis_macs != new.generate_chassis_macs;
+    let gateway_options = old.gateway_cms_options != new.gateway_cms_options;
+    let hostname = old.hostname_template != new.hostname_template;
+    let threads = old.revalidator_threads != new.revalidator_threads;
+    let probe_interval = old.remote_probe_interval_ms != new.remote_probe_interval_ms;
+    [
+        (MAPPINGS, old.bridge_mappings != new.bridge_mappings),
+        ("spec.generateChassisMACs", macs),
+        (ENCAP_TYPE, old.encap_type != new.encap_type),
+        (ENCAP_CIDRS, old.encap_cidrs != new.encap_cidrs),
+        (ZONES, old.availability_zones != new.availability_zones),
+        (CMS_OPTIONS, old.cms_options != new.cms_options),
+        (GATEWAY_CMS_OPTIONS, gateway_options),
+        ("spec.hostnameTemplate", hostname),
+        ("spec.ovs.externalIDs", old.external_ids != new.external_ids),
+        ("spec.ovs.otherConfig", old.other_config != new.other_config),
+        ("spec.ovs.revalidatorThreads", threads),
+        (REMOTE, old.ovn_remote != new.ovn_remote),
+        (PROBE_INTERVAL, probe_interval),
+    ]
+    .into_iter()
+    .filter_map(|(field, differs)| differs.then_some(field))
+    .collect()
+}
+
+/// The rollout of the desired settings during one reconcile.
+pub struct Rollout<'a> {
+    desired: &'a SharedSettings,
+    name: &'a str,
+    nodes: &'a [Node<'a>],
+    request: Override,
+    /// The physical networks that `desired` removes, with the nodes that still use them.
+    pub networks_in_use: BTreeMap<&'a str, Vec<String>>,
+}
+
+impl<'a> Rollout<'a> {
+    /// `name` is the revision name of `desired`.
+    pub fn new(
+        desired: &'a SharedSettings,
+        name: &'a str,
+        nodes: &'a [Node<'a>],
+        request: Override,
+    ) -> Self {
+        let mut networks_in_use: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for node in nodes.iter().filter(|_| request != Override::Force) {
+            for network in node.object.used_networks() {
+                let is_removed = node.settings().maps(network) && !desired.maps(network);
+                if is_removed && node.object.spec.role != Role::None {
+                    let users = networks_in_use.entry(network.as_str()).or_default();
+                    users.push(node.rolling.name.clone());
+                }
+            }
+        }
+        Self {
+            desired,
+            name,
+            nodes,
+            request,
+            networks_in_use,
+        }
+    }
+
+    /// Returns the status that follows `stored`. Its `pods` are unchanged.
+    pub fn advance(&self, stored: Option<&RolloutStatus>) -> RolloutStatus {
+        let mut status = stored.cloned().unwrap_or_else(|| self.initial_status());
+        if status.revision != self.name || self.request != Override::None {
+            status.failure = None;
+        }
+        self.name.clone_into(&mut status.revision);
+        status.ovn_remote.clone_from(&self.desired.ovn_remote);
+        status
+            .unresolved_remote
+            .clone_from(&self.desired.unresolved_remote);
+        if status.stable_revision == self.name || self.is_halted(&status) {
+            return status;
+        }
+
+        match self.request {
+            Override::None => status.failure = self.find_failure(&status.stable_settings),
+            // The failed node may not have seen its previous revision yet.
+            Override::Retry => return status,
+            Override::Force => {}
+        }
+        if self.request == Override::Force || (status.failure.is_none() && self.is_complete()) {
+            self.name.clone_into(&mut status.stable_revision);
+            status.stable_settings.clone_from(self.desired);
+        }
+        status
+    }
+
+    /// Without a record, the settings that most nodes have are the last good ones.
+    fn initial_status(&self) -> RolloutStatus {
+        let mut counts: BTreeMap<String, (usize, &SharedSettings)> = BTreeMap::new();
+        for node in self.nodes {
+            let settings = node.settings();
+            counts.entry(settings.revision()).or_insert((0, settings)).0 += 1;
+        }
+        let most_common = counts.into_values().max_by_key(|(count, _)| *count);
+        let stable = most_common.map_or(self.desired, |(_, settings)| settings);
+        RolloutStatus {
+            stable_revision: stable.revision(),
+            stable_settings: stable.clone(),
+            ..RolloutStatus::default()
+        }
+    }
+
+    fn is_halted(&self, status: &RolloutStatus) -> bool {
+        status.failure.is_some() || !self.networks_in_use.is_empty()
+    }
+
+    /// Iterates over the nodes that have the desired revision and report `state` for it.
+    fn nodes_in(&self, state: RevisionState) -> impl Iterator<Item = &Node<'a>> {
+        self.nodes.iter().filter(move |node| {
+            node.settings() == self.desired && node.state(Some(self.name)) == state
+        })
+    }
+
+    fn find_failure(&self, stable: &SharedSettings) -> Option<RolloutFailure> {
+        let (node, symptom) = match self.nodes_in(RevisionState::Failed).next() {
+            Some(node) => (node, symptom(node)),
+            None => (self.find_silenced()?, "it went down".to_owned()),
+        };
+        Some(RolloutFailure {
+            revision: self.name.to_owned(),
+            change: changed_fields(stable, self.desired).join(", "),
+            node: node.rolling.name.clone(),
+            symptom,
+        })
+    }
+
+    /// Returns a node that went down with the revision, unless that may be a coincidence.
+    fn find_silenced(&self) -> Option<&Node<'a>> {
+        let verifying = self.nodes_in(RevisionState::Verifying);
+        let down: Vec<_> = verifying.filter(|node| node.rolling.is_down).collect();
+        let verified = self.nodes_in(RevisionState::Verified).count();
+        let first = down.first().copied();
+        first.filter(|_| down.len() > verified.max(1))
+    }
+
+    /// Describes the nodes on which the result is inconclusive.
+    pub fn describe_inconclusive(&self) -> Vec<String> {
+        self.nodes_in(RevisionState::Inconclusive)
+            .map(|node| format!("{}: {}", node.rolling.name, symptom(node)))
+            .collect()
+    }
+
+    /// Whether every node that can verify the revision has had its turn.
+    fn is_complete(&self) -> bool {
+        if self.nodes.iter().all(Node::is_new) {
+            return true;
+        }
+        let is_pending = self.nodes.iter().any(|node| {
+            let is_skipped = node.is_new() || node.is_draining() || node.rolling.is_down;
+            let is_verifying = node.rolling.has_settings_slot
+                && node.state(Some(self.name)) != RevisionState::Verified;
+            !is_skipped && (node.settings() != self.desired || is_verifying)
+        });
+        let mut verified = self.nodes_in(RevisionState::Verified);
+        !is_pending && verified.any(|node| !node.is_new())
+    }
+
+    /// Returns one update per node. `status` is a result of [`Self::advance`].
+    pub fn plan(&self, status: &RolloutStatus, now: Timestamp) -> Vec<Update> {
+        let nodes = self.nodes.iter();
+        let mut updates: Vec<_> = nodes.map(|node| self.decide(node, status, now)).collect();
+
+        // During a Southbound outage, every node would verify a revision that breaks it.
+        let is_proven = updates.contains(&Update::Verified);
+        for (node, update) in self.nodes.iter().zip(&mut updates) {
+            let is_blind = [node.rolling.ovs, node.rolling.controller].contains(&Health::NotReady);
+            let must_wait = node.awaits_pods || (is_blind && !is_proven);
+            if must_wait && matches!(update, Update::Outdated { .. }) {
+                *update = Update::Deferred;
+            }
+        }
+        updates
+    }
+
+    fn decide(&self, node: &Node<'_>, status: &RolloutStatus, now: Timestamp) -> Update {
+        if node.rolling.phase >= NodePhase::Stopping {
+            return Update::None;
+        }
+        let spec = &node.object.spec;
+        let has_desired = spec.settings == *self.desired;
+        let has_stable = spec.settings == status.stable_settings;
+        let name = match (has_desired, has_stable) {
+            (true, _) => Some(self.name),
+            (_, true) => Some(status.stable_revision.as_str()),
+            _ => None,
+        };
+        let state = node.state(name);
+        let is_verified = state == RevisionState::Verified;
+
+        if self.request == Override::Force && !(has_desired && is_verified) {
+            if has_desired && spec.skip_verification {
+                return Update::None;
+            }
+            return Update::Apply(Target::Forced);
+        }
+        let is_halted = self.is_halted(status);
+        if has_desired && !is_halted {
+            return verification(node, state);
+        }
+
+        let changes = changed_fields(&spec.settings, self.desired);
+        let is_down = node.rolling.is_down;
+        if !is_halted && !is_down && node.is_corrected_by(self.desired, &changes, now) {
+            return Update::Apply(Target::Desired);
+        }
+        // A node keeps an abandoned revision only if it works there. Otherwise one node's report
+        // could reconfigure all others at once.
+        let takes_no_turn = node.is_new() || is_down;
+        if !has_stable && (takes_no_turn || !is_verified) {
+            return Update::Apply(Target::Stable);
+        }
+        if node.rolling.has_settings_slot && verification(node, state) == Update::Verifying {
+            return Update::Verifying;
+        }
+        if is_halted || takes_no_turn || node.is_draining() {
+            return Update::None;
+        }
+
+        let slot = spec.handover.as_ref();
+        Update::Outdated {
+            affects_traffic: changes.iter().any(|field| !HARMLESS.contains(field)),
+            has_slot: slot.is_some_and(|slot| slot.revision.as_deref() == Some(self.name)),
+        }
+    }
+}
+
+/// Returns the update of a node that keeps the revision in its spec.
+fn verification(node: &Node<'_>, state: RevisionState) -> Update {
+    let rolling = node.rolling;
+    let is_overdue = rolling.slot_age >= VERIFICATION_TIMEOUT;
+    match state {
+        _ if rolling.is_down => Update::None,
+        RevisionState::Verified if rolling.has_ready_daemons() && !node.is_new() => {
+            Update::Verified
+        }
+        RevisionState::Inconclusive => Update::Verifying,
+        RevisionState::Verifying if !is_overdue => Update::Verifying,
+        RevisionState::Verifying | RevisionState::Verified | RevisionState::Failed => Update::None,
+    }
+}
+
+fn symptom(node: &Node<'_>) -> String {
+    let report = node.object.revision_status();
+    let message = report.and_then(|report| report.message.as_deref());
+    truncate_text(message.unwrap_or("no details"), MAX_SYMPTOM_BYTES)
+}
+
+#[cfg(test)]
+mod tests;

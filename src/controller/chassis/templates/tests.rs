@@ -1,0 +1,139 @@
+use rstest::rstest;
+
+use super::*;
+use crate::api::{Handover, OVNChassisNode};
+
+fn templates(hash: &str) -> Templates {
+    let template = json!({
+        "metadata": {"annotations": {TEMPLATE_HASH_ANNOTATION: hash}},
+        "spec": {"containers": [{"name": "main", "image": hash}]},
+    });
+    [("ovs".to_owned(), serde_json::from_value(template).unwrap())].into()
+}
+
+/// A pod that was created at time 0. `state` is `Ready`, `Running`, or the reason why it waits.
+fn pod(hash: &str, state: &str) -> Arc<Pod> {
+    let container = match state {
+        "Ready" | "Running" => json!({"running": {}}),
+        reason => json!({"waiting": {"reason": reason}}),
+    };
+    let ready = if state == "Ready" { "True" } else { "False" };
+    let pod = json!({
+        "metadata": {
+            "uid": hash,
+            "creationTimestamp": "1970-01-01T00:00:00Z",
+            "labels": {COMPONENT_LABEL: "ovs"},
+            "annotations": {TEMPLATE_HASH_ANNOTATION: hash},
+        },
+        "spec": {"nodeName": "a", "containers": [{"name": "main", "image": hash}]},
+        "status": {
+            "conditions": [{"type": "Ready", "status": ready}],
+            "containerStatuses": [{"name": "main", "state": container}],
+        },
+    });
+    Arc::new(serde_json::from_value(pod).unwrap())
+}
+
+/// The rollout from `old` to `new`, with one node.
+struct Case {
+    object: OVNChassisNode,
+    rolling: RollingNode,
+    pods: Vec<Arc<Pod>>,
+    southbound_since: Option<Timestamp>,
+}
+
+impl Case {
+    fn new(states: &[&str]) -> Self {
+        let pods: Vec<_> = states.iter().map(|state| pod("new", state)).collect();
+        let rolling = RollingNode {
+            name: "a".into(),
+            pods: pods.iter().map(|pod| PodView::from_pod(pod)).collect(),
+            ovs: Health::Ready,
+            controller: Health::Ready,
+            ..RollingNode::default()
+        };
+        Self {
+            object: OVNChassisNode::default(),
+            rolling,
+            pods,
+            southbound_since: Some(Timestamp::UNIX_EPOCH),
+        }
+    }
+
+    fn advance(&self, seconds: i64) -> PodRollout {
+        let mut status = PodRollout::default();
+        set_stable(&mut status, &templates("old"));
+        let node = Node {
+            object: &self.object,
+            rolling: &self.rolling,
+            awaits_pods: false,
+        };
+        let rollout = Rollout {
+            desired: &templates("new"),
+            live: &templates("new"),
+            nodes: &[node],
+            pods: &self.pods,
+            request: Override::None,
+            southbound_since: self.southbound_since,
+            now: Timestamp::new(seconds, 0).unwrap(),
+        };
+        rollout.advance(status)
+    }
+}
+
+#[rstest]
+#[case::unpullable(&["ImagePullBackOff"], 0, true)]
+#[case::crashing(&["CrashLoopBackOff"], 0, true)]
+#[case::slow(&["ContainerCreating"], 599, false)]
+#[case::never_runs(&["ContainerCreating"], 600, true)]
+#[case::waits_for_grant(&["Running"], 9000, false)]
+#[case::one_of_many(&["ImagePullBackOff", "Running", "Running"], 0, false)]
+fn fails_if_pods_cannot_start(#[case] states: &[&str], #[case] now: i64, #[case] fails: bool) {
+    let status = Case::new(states).advance(now);
+    let change = status.failure.as_ref().map(|failure| &*failure.change);
+    assert_eq!(change, fails.then_some("image new"));
+    assert_eq!(stable(&status), templates("old"));
+}
+
+#[test]
+fn healthy_node_proves_template() {
+    assert_eq!(stable(&Case::new(&["Ready"]).advance(0)), templates("new"));
+}
+
+#[rstest]
+#[case::broke(90, true, &[], true)]
+#[case::may_recover(89, true, &[], false)]
+#[case::southbound_outage(90, false, &[], false)]
+#[case::was_broken(90, true, &[OVS_READY], false)]
+fn fails_if_node_does_not_recover(
+    #[case] age: i64,
+    #[case] has_southbound: bool,
+    #[case] prior: &[&str],
+    #[case] fails: bool,
+) {
+    let mut case = Case::new(&["Ready"]);
+    case.rolling.ovs = Health::Unhealthy;
+    case.rolling.granted = vec!["new".into()];
+    case.rolling.slot_age = SignedDuration::from_secs(age);
+    case.southbound_since = case.southbound_since.filter(|_| has_southbound);
+    case.object.spec.handover = Some(Handover {
+        prior_failures: prior.iter().map(ToString::to_string).collect(),
+        ..Handover::default()
+    });
+
+    let status = case.advance(1000);
+    assert_eq!(status.failure.is_some(), fails);
+    assert_eq!(stable(&status), templates("old"));
+}
+
+#[test]
+fn running_image_is_not_new() {
+    let current = templates("new");
+    let known = [&current, &current];
+    assert!(has_new_image(&templates("old"), known, &[]));
+    assert!(!has_new_image(
+        &templates("old"),
+        known,
+        &[pod("old", "Ready")]
+    ));
+}

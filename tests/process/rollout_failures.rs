@@ -1,0 +1,241 @@
+//! Bad settings and bad images stop at the first node. The tests report in place of the agents, so
+//! that they choose the result of each verification.
+
+use serde_json::{Value, json};
+
+use crate::gateways::bind_port;
+use crate::scale::{applied_status, revision_of};
+use test_support::central::Topology;
+use test_support::kube_api::{DAEMON_SET, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::{poll_until, poll_until_true};
+
+const FORCE: &str = "ovn.openstack.c5c3.io/force-revision";
+const RETRY: &str = "ovn.openstack.c5c3.io/retry-revision";
+const GOOD_IMAGE: &str = "registry.example/ovn-chassis:test";
+
+fn mapping(network: &str, bridge: &str) -> Value {
+    json!({"bridgeMappings": [{"physicalNetwork": network, "bridge": bridge}]})
+}
+
+fn patch_chassis(world: &World, patch: Value) {
+    world
+        .kube
+        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
+}
+
+fn annotate(world: &World, key: &str, value: &Value) {
+    patch_chassis(world, json!({"metadata": {"annotations": {key: value}}}));
+}
+
+fn spec(world: &World, node: &str) -> Value {
+    world.chassis_node(node).unwrap_or_default()["spec"].take()
+}
+
+fn rollout(world: &World) -> Value {
+    world.chassis_object()["status"]["rollout"].take()
+}
+
+/// Reports a healthy node with this result for the revision in its spec.
+fn report(world: &World, node: &str, state: &str) {
+    let object = world.chassis_node(node).unwrap();
+    let mut status = applied_status(&object);
+    let name = revision_of(&object);
+    status["revision"] = json!({"name": name, "state": state, "message": "no patch port"});
+    status["usedNetworks"] = json!(["ext"]);
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+}
+
+/// Starts a controller with active nodes that map the network `ext` to `br-ex`.
+fn start(test: &str, nodes: &[&str], gateways: &[&str]) -> World {
+    let mut world = World::new(test, Topology::default().without_northd());
+    world.create_chassis(mapping("ext", "br-ex"));
+    world.start_controller(&[], &[]);
+    for node in nodes {
+        world.create_node_object(node, true, gateways.contains(node));
+        poll_until_true("an active node", DEFAULT_TIMEOUT, || {
+            let Some(object) = world.chassis_node(node) else {
+                return false;
+            };
+            report(&world, node, "Verified");
+            object["status"]["drain"]["reason"] == "UpToDate"
+        });
+    }
+    world
+}
+
+#[track_caller]
+fn wait_for_bridge(world: &World, node: &str, bridge: &str) {
+    poll_until_true(&format!("{bridge} on {node}"), DEFAULT_TIMEOUT, || {
+        spec(world, node)["bridgeMappings"][0]["bridge"] == bridge
+    });
+}
+
+#[track_caller]
+fn assert_never_had(world: &World, node: &str, text: &str) {
+    for version in world.recorder.object_history(OVN_CHASSIS_NODE, node) {
+        let mappings = version.object["spec"]["bridgeMappings"].to_string();
+        assert!(!mappings.contains(text), "{node} had {mappings}");
+    }
+}
+
+#[test]
+fn bad_settings_stop_at_first_node() {
+    let [first, second, late] = ["typo-a", "typo-b", "typo-c"];
+    let mut world = start("typo", &[first, second], &[]);
+
+    patch_chassis(&world, json!({"spec": mapping("ext", "br-typo")}));
+    wait_for_bridge(&world, first, "br-typo");
+    report(&world, first, "Failed");
+    let fragments = ["spec.bridgeMappings", first, "no patch port"];
+    world.wait_condition_message("RolloutReady", "False", "SettingsFailed", &fragments);
+    world.wait_condition("Ready", "False", "NotAllReady");
+    poll_until_true("the event", DEFAULT_TIMEOUT, || {
+        !world.events("RolloutFailed").is_empty()
+    });
+    wait_for_bridge(&world, first, "br-ex");
+    report(&world, first, "Verified");
+
+    // A new leader knows the last good revision.
+    world.restart_controller();
+    world.create_node_object(late, true, false);
+    wait_for_bridge(&world, late, "br-ex");
+
+    annotate(&world, RETRY, &rollout(&world)["revision"]);
+    wait_for_bridge(&world, first, "br-typo");
+    assert!(world.chassis_object()["metadata"]["annotations"][RETRY].is_null());
+    report(&world, first, "Failed");
+    wait_for_bridge(&world, first, "br-ex");
+    report(&world, first, "Verified");
+
+    patch_chassis(&world, json!({"spec": mapping("ext", "br-new")}));
+    for node in [first, second] {
+        wait_for_bridge(&world, node, "br-new");
+        report(&world, node, "Verified");
+    }
+    wait_for_bridge(&world, late, "br-new");
+    world.wait_condition("RolloutReady", "True", "RolloutComplete");
+    assert_never_had(&world, second, "br-typo");
+    assert_never_had(&world, late, "br-typo");
+}
+
+#[test]
+fn used_network_is_removed_only_by_force() {
+    let nodes = ["used-a", "used-b"];
+    let world = start("used", &nodes, &[]);
+
+    patch_chassis(&world, json!({"spec": mapping("other", "br-other")}));
+    world.wait_condition_message("RolloutReady", "False", "NetworkInUse", &nodes);
+    assert_never_had(&world, nodes[0], "other");
+
+    annotate(&world, FORCE, &rollout(&world)["revision"]);
+    for node in nodes {
+        wait_for_bridge(&world, node, "br-other");
+        assert_eq!(spec(&world, node)["skipVerification"], true);
+        report(&world, node, "Verified");
+    }
+
+    patch_chassis(&world, json!({"spec": mapping("other", "br-next")}));
+    wait_for_bridge(&world, nodes[0], "br-next");
+    assert!(spec(&world, nodes[0])["skipVerification"].is_null());
+    assert!(world.chassis_object()["metadata"]["annotations"][FORCE].is_null());
+    assert_never_had(&world, nodes[1], "br-next");
+}
+
+#[test]
+fn gateway_is_parked_for_settings() {
+    let [compute, gateway] = ["parked-a", "parked-b"];
+    let world = start("parked", &[compute, gateway], &[gateway]);
+    let id = world.recorded_system_id(gateway);
+    world.central.seed_chassis(&[&id, "other"]);
+    world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
+    bind_port(&world, "lr0-p0", &id);
+    poll_until_true("the successor", DEFAULT_TIMEOUT, || {
+        let object = world.chassis_node(gateway).unwrap();
+        object["status"]["drain"]["gatewayPorts"][0]["next"] == "other"
+    });
+
+    patch_chassis(&world, json!({"spec": mapping("ext", "br-new")}));
+    crate::rollout_order::wait_for_top_priority(&world, "lr0-p0", "other");
+    assert_never_had(&world, gateway, "br-new");
+    bind_port(&world, "lr0-p0", "other");
+    wait_for_bridge(&world, gateway, "br-new");
+    assert_never_had(&world, compute, "br-new");
+
+    report(&world, gateway, "Verified");
+    crate::rollout_order::wait_for_top_priority(&world, "lr0-p0", &id);
+    wait_for_bridge(&world, compute, "br-new");
+}
+
+fn set_image(world: &World, tag: Option<&str>) {
+    let image = tag.map(|tag| json!({"repository": "ovn", "tag": tag}));
+    patch_chassis(world, json!({"spec": {"image": image}}));
+}
+
+fn template(world: &World, component: &str) -> Value {
+    let name = format!("{}-{component}", world.chassis);
+    let set = world.kube.get(DAEMON_SET, &world.namespace, &name);
+    set.unwrap_or_default()["spec"]["template"].take()
+}
+
+#[track_caller]
+fn wait_for_image(world: &World, expected: &str) {
+    for component in ["ovs", "ovn-controller"] {
+        poll_until(&format!("image {expected}"), DEFAULT_TIMEOUT, || {
+            let image = template(world, component)["spec"]["containers"][0]["image"].take();
+            (image == expected).then_some(()).ok_or(image)
+        });
+    }
+}
+
+#[test]
+fn bad_image_is_withdrawn() {
+    let node = "image-a";
+    let mut world = start("image", &[node], &[]);
+    world.add_daemon_pod(node, "ovs");
+    world.add_daemon_pod(node, "ovn-controller");
+    poll_until_true("a stable pod revision", DEFAULT_TIMEOUT, || {
+        rollout(&world)["pods"]["stableRevision"].is_string()
+    });
+    let original = template(&world, "ovs");
+
+    set_image(&world, Some("bad"));
+    wait_for_image(&world, "ovn:bad");
+    let waiting = json!({"waiting": {"reason": "ImagePullBackOff"}});
+    let standby = world.add_pod(node, "ovs", "False", waiting);
+    let fragments = ["ovn:bad", node, "cannot be pulled"];
+    world.wait_condition_message("RolloutReady", "False", "PodsFailed", &fragments);
+    wait_for_image(&world, GOOD_IMAGE);
+    assert_eq!(template(&world, "ovs"), original);
+    world.force_delete_pod(&standby);
+
+    // The failure outlives its pod and the leader.
+    world.restart_controller();
+    world.create_node_object("image-b", true, false);
+    wait_for_bridge(&world, "image-b", "br-ex");
+    assert!(rollout(&world)["pods"]["failure"].is_object());
+
+    annotate(&world, RETRY, &rollout(&world)["pods"]["revision"]);
+    wait_for_image(&world, "ovn:bad");
+}
+
+#[test]
+fn revert_works_without_central() {
+    let mut world = start("revert", &[], &[]);
+    wait_for_image(&world, GOOD_IMAGE);
+    let original = template(&world, "ovn-controller");
+    set_image(&world, Some("bad"));
+    wait_for_image(&world, "ovn:bad");
+
+    world
+        .kube
+        .delete(OVN_CENTRAL, &world.namespace, &world.central_name);
+    world.wait_condition("CentralReady", "False", "CentralNotFound");
+    world.restart_controller();
+    set_image(&world, None);
+
+    wait_for_image(&world, GOOD_IMAGE);
+    assert_eq!(template(&world, "ovn-controller"), original);
+}
