@@ -62,6 +62,9 @@ fn start(test: &str, nodes: &[&str], gateways: &[&str]) -> World {
             report(&world, node, "Verified");
             object["status"]["drain"]["reason"] == "UpToDate"
         });
+        poll_until_true("its entry in the status", DEFAULT_TIMEOUT, || {
+            world.node_status(node).unwrap_or_default()["systemID"].is_string()
+        });
     }
     world
 }
@@ -184,7 +187,7 @@ fn template(world: &World, component: &str) -> Value {
 fn wait_for_image(world: &World, expected: &str) {
     for component in ["ovs", "ovn-controller"] {
         poll_until(&format!("image {expected}"), DEFAULT_TIMEOUT, || {
-            let image = template(world, component)["spec"]["containers"][0]["image"].take();
+            let image = template(world, component)["spec"]["containers"][0]["image"].clone();
             (image == expected).then_some(()).ok_or(image)
         });
     }
