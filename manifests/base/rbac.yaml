@@ -98,44 +98,6 @@ rules:
   resources: [secrets]
   verbs: [get, create, update]
 ---
-# RBAC can restrict neither the names nor the type of the Secrets that the controller writes.
-# Without this policy, it could overwrite any Secret, or get a token for any ServiceAccount.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: ovn-chassis-secrets
-  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - apiGroups: [""]
-      apiVersions: [v1]
-      operations: [CREATE, UPDATE]
-      resources: [secrets]
-  matchConditions:
-  - name: is-controller
-    expression: >-
-      request.userInfo.?username.orValue('')
-      .matches('^system:serviceaccount:[^:]+:ovn-chassis-controller$')
-  validations:
-  - expression: >-
-      [object, oldObject].all(secret, secret == null || (secret.type == 'Opaque' &&
-      secret.metadata.name.matches('-(node|controller)-tls$') &&
-      secret.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') ==
-      'ovn-chassis-controller'))
-    reason: Forbidden
-    message: the controller may write only its own copies of the client certificates
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: ovn-chassis-secrets
-  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
-spec:
-  policyName: ovn-chassis-secrets
-  validationActions: [Deny]
----
 # Read access is aggregated into the default `view` role, and through it into `edit` and `admin`.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -201,3 +163,41 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ovn-chassis-leader}
 subjects:
 - {kind: ServiceAccount, name: ovn-chassis-controller, namespace: ovn-chassis-system}
+---
+# RBAC can restrict neither the names nor the type of the Secrets that the controller writes.
+# Without this policy, it could overwrite any Secret, or get a token for any ServiceAccount.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: ovn-chassis-secrets
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - apiGroups: [""]
+      apiVersions: [v1]
+      operations: [CREATE, UPDATE]
+      resources: [secrets]
+  matchConditions:
+  - name: is-controller
+    expression: >-
+      request.userInfo.?username.orValue('')
+      .matches('^system:serviceaccount:[^:]+:ovn-chassis-controller$')
+  validations:
+  - expression: >-
+      [object, oldObject].all(secret, secret == null || (secret.type == 'Opaque' &&
+      secret.metadata.name.matches('-(node|controller)-tls$') &&
+      secret.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') ==
+      'ovn-chassis-controller'))
+    reason: Forbidden
+    message: the controller may write only its own copies of the client certificates
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: ovn-chassis-secrets
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
+spec:
+  policyName: ovn-chassis-secrets
+  validationActions: [Deny]

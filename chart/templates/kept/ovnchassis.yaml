@@ -2,7 +2,9 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: ovnchassis.ovn.openstack.c5c3.io
 spec:
   group: ovn.openstack.c5c3.io
@@ -402,7 +404,8 @@ spec:
                 default: Orphan
                 description: |-
                   What happens when this object is deleted. `Orphan` leaves the rows in the OVN databases.
-                  `Drain` drains every node first. Defaults to `Orphan`.
+                  `Drain` drains every node first. Neither applies to `kubectl delete --cascade=orphan`, which
+                  keeps the daemons running. Defaults to `Orphan`.
                 enum:
                 - Orphan
                 - Drain
@@ -1003,7 +1006,7 @@ spec:
                 properties:
                   maxUnavailable:
                     description: |-
-                      Maximum number of nodes that hand over to new pods at the same time, as a number or a
+                      Maximum number of nodes that get new pods or settings at the same time, as a number or a
                       percentage. A rollout starts with one node and speeds up while the updated nodes stay
                       healthy. Gateways are updated one at a time. Defaults to 5%, and at least one node.
                     x-kubernetes-int-or-string: true
@@ -1046,16 +1049,35 @@ spec:
           status:
             description: The observed state of an OVNChassis.
             properties:
+              allowLeaving:
+                description: >-
+                  The annotation `ovn.openstack.c5c3.io/allow-leaving`, as the controller last
+                  saw it.
+                properties:
+                  nodes:
+                    description: The value of the annotation.
+                    format: int64
+                    type: integer
+                  selectors:
+                    description: |-
+                      Hash of the node selectors at the time when the annotation got this value. Unset once they
+                      have changed, because the annotation does not confirm later edits.
+                    type: string
+                required:
+                - nodes
+                type: object
               clientSecretName:
                 description: |-
                   Name of a Secret in the same namespace with a client certificate for the databases. Other
-                  pods may mount it.
+                  pods may mount it. This is the central's own Secret, so a new certificate appears in it
+                  before the controller has tested it.
                 type: string
               conditions:
                 description: |-
                   The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-                  `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, and `Ready`, which
-                  summarizes them. `VersionsCompatible` is a warning and does not affect `Ready`.
+                  `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`, and
+                  `Ready`, which summarizes them. `VersionsCompatible` is a warning and does not affect
+                  `Ready`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1206,6 +1228,214 @@ spec:
                 description: |-
                   Last known IP addresses of each DNS name in the database addresses. They stay in use while
                   the name cannot be resolved.
+                type: object
+              rollout:
+                description: >-
+                  The desired, the last good and any failed revision of the settings and of the
+                  pods.
+                properties:
+                  failure:
+                    description: Set if `revision` has failed. No further node gets it.
+                    properties:
+                      change:
+                        description: Human-readable list of what the revision changes.
+                        type: string
+                      node:
+                        description: Name of the first node on which it failed.
+                        type: string
+                      revision:
+                        description: Name of the failed revision.
+                        type: string
+                      symptom:
+                        description: Human-readable description of what stopped working.
+                        type: string
+                    required:
+                    - change
+                    - node
+                    - revision
+                    - symptom
+                    type: object
+                  ovnRemote:
+                    description: >-
+                      The Southbound address of `revision`. It stays in use while the central is not
+                      ready.
+                    type: string
+                  pods:
+                    description: The revisions of the pod templates.
+                    properties:
+                      failure:
+                        description: Set if `revision` has failed. The DaemonSets then have `stableTemplates`.
+                        properties:
+                          change:
+                            description: Human-readable list of what the revision changes.
+                            type: string
+                          node:
+                            description: Name of the first node on which it failed.
+                            type: string
+                          revision:
+                            description: Name of the failed revision.
+                            type: string
+                          symptom:
+                            description: Human-readable description of what stopped working.
+                            type: string
+                        required:
+                        - change
+                        - node
+                        - revision
+                        - symptom
+                        type: object
+                      revision:
+                        description: Name of the pod revision that the spec describes.
+                        type: string
+                      stableRevision:
+                        description: Name of the last pod revision with which a node became healthy.
+                        type: string
+                      stableTemplates:
+                        additionalProperties:
+                          type: string
+                        description: The pod templates of `stableRevision` as JSON, by component.
+                        type: object
+                      startTime:
+                        description: When `revision` last changed.
+                        format: date-time
+                        type: string
+                    type: object
+                  revision:
+                    description: Name of the settings revision that the spec describes.
+                    type: string
+                  stableRevision:
+                    description: Name of the last good settings revision, which new nodes get.
+                    type: string
+                  stableSettings:
+                    description: The contents of `stableRevision`.
+                    properties:
+                      availabilityZones:
+                        description: Availability zones, sorted alphabetically.
+                        items:
+                          type: string
+                        maxItems: 16
+                        type: array
+                      bridgeMappings:
+                        description: Physical networks and their bridges.
+                        items:
+                          description: Maps a physical network to a bridge.
+                          properties:
+                            bridge:
+                              description: Name of the bridge. At most 15 characters. `br-int` is reserved for OVN.
+                              maxLength: 64
+                              type: string
+                              x-kubernetes-validations:
+                              - message: >-
+                                  spec.bridgeMappings[].bridge must be 1 to 15 letters, digits, '_', '.' and '-',
+                                  not start with '.' or '-', and not be br-int, which is reserved for OVN
+                                rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && self != 'br-int'
+                            interface:
+                              description: |-
+                                Name of the host interface that connects the bridge to the physical network: a NIC, a kernel
+                                bond or a VLAN device. The node adds it to the bridge and sets it up, unless it has a host
+                                address or belongs to another bridge or bond. The Node annotation
+                                `ovn.openstack.c5c3.io/uplinks` takes precedence. If unset, add the uplink yourself.
+                              maxLength: 64
+                              type: string
+                              x-kubernetes-validations:
+                              - message: "spec.bridgeMappings[].interface must be the name of a NIC, bond or VLAN device: 1 to 15 letters, digits, '_', '.' and '-', and not br-int, lo or ovs-system"
+                                rule: >-
+                                  self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && !(self in ['br-int',
+                                  'lo', 'ovs-system'])
+                            physicalNetwork:
+                              description: >-
+                                Name of the physical network, as in the `network_name` option of a localnet
+                                port.
+                              maxLength: 256
+                              type: string
+                              x-kubernetes-validations:
+                              - message: >-
+                                  spec.bridgeMappings[].physicalNetwork must be 1 to 64 letters, digits, '_', '.'
+                                  and '-', and not start with '.' or '-'
+                                rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$')
+                          required:
+                          - bridge
+                          - physicalNetwork
+                          type: object
+                        maxItems: 64
+                        type: array
+                      cmsOptions:
+                        description: >-
+                          Additional entries for `ovn-cms-options`. If two have the same name, the later
+                          one wins.
+                        items:
+                          type: string
+                        maxItems: 32
+                        type: array
+                      encapCIDRs:
+                        description: >-
+                          CIDRs from which the node's tunnel address is selected. If empty, `nodeIP` is
+                          used.
+                        items:
+                          type: string
+                        maxItems: 16
+                        type: array
+                      encapType:
+                        default: geneve
+                        description: Tunnel protocol.
+                        enum:
+                        - geneve
+                        - vxlan
+                        type: string
+                      externalIDs:
+                        additionalProperties:
+                          type: string
+                        description: Additional `external_ids`.
+                        type: object
+                      gatewayCMSOptions:
+                        description: |-
+                          Further entries for `ovn-cms-options` while the node is a gateway. They override
+                          `cmsOptions`.
+                        items:
+                          type: string
+                        maxItems: 16
+                        type: array
+                      generateChassisMACs:
+                        description: Whether to derive `ovn-chassis-mac-mappings` from the system-id.
+                        type: boolean
+                      hostnameTemplate:
+                        description: The template from which the controller derives the node's `hostname`.
+                        type: string
+                      otherConfig:
+                        additionalProperties:
+                          type: string
+                        description: Additional `other_config`.
+                        type: object
+                      ovnRemote:
+                        description: >-
+                          Address of the Southbound database for ovn-controller. Unset while the central
+                          is not ready.
+                        type: string
+                      remoteProbeIntervalMs:
+                        default: 0
+                        description: Inactivity probe interval of the Southbound connection, in milliseconds.
+                        format: int64
+                        type: integer
+                      revalidatorThreads:
+                        description: |-
+                          Number of revalidator threads. If unset, an existing value on the node is preserved, and
+                          other nodes use 2.
+                        format: int64
+                        type: integer
+                      unresolvedRemote:
+                        description: |-
+                          `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
+                          count as a differing setting.
+                        type: string
+                    type: object
+                  unresolvedRemote:
+                    description: "`ovnRemote` before its DNS names were resolved."
+                    type: string
+                required:
+                - pods
+                - revision
+                - stableRevision
+                - stableSettings
                 type: object
               schemaMarker:
                 description: |-

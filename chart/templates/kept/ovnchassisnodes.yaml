@@ -2,7 +2,9 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: ovnchassisnodes.ovn.openstack.c5c3.io
 spec:
   group: ovn.openstack.c5c3.io
@@ -185,13 +187,19 @@ spec:
                 default: false
                 description: Whether to set `enable-chassis-as-gw`.
                 type: boolean
+              gatewayCMSOptions:
+                description: |-
+                  Further entries for `ovn-cms-options` while the node is a gateway. They override
+                  `cmsOptions`.
+                items:
+                  type: string
+                maxItems: 16
+                type: array
               generateChassisMACs:
                 description: Whether to derive `ovn-chassis-mac-mappings` from the system-id.
                 type: boolean
               handover:
-                description: >-
-                  Set while the node has a rollout slot. Lists the standby pods that may take
-                  over.
+                description: Set while the node has a rollout slot.
                 properties:
                   grants:
                     description: UIDs of the pods that may become ready and take over.
@@ -199,19 +207,29 @@ spec:
                       type: string
                     maxItems: 8
                     type: array
+                  lastChangeTime:
+                    description: When the node last got a grant or new settings.
+                    format: date-time
+                    type: string
                   priorFailures:
                     description: |-
-                      The uplink and tunnel failures that the node had before the handover, such as `TunnelsReady`
-                      or `UplinksReady/physnet1`. Any other such failure stops the rollout.
+                      The failures that the node had before the handover, such as `TunnelsReady` or
+                      `UplinksReady/physnet1`. Any other failure stops the rollout.
                     items:
                       type: string
-                    maxItems: 66
+                    maxItems: 68
                     type: array
+                  revision:
+                    description: Name of the settings revision that the slot is for. Unset if it is for pods.
+                    type: string
                 type: object
               hostname:
                 description: |-
                   Hostname of the chassis. If unset, a migrated chassis keeps its hostname and any other uses
                   `nodeName`.
+                type: string
+              hostnameTemplate:
+                description: The template from which the controller derives the node's `hostname`.
                 type: string
               machine:
                 description: |-
@@ -266,6 +284,9 @@ spec:
                 - Gateway
                 - None
                 type: string
+              skipVerification:
+                description: Whether to apply this revision without verifying it, and never to revert it.
+                type: boolean
               systemID:
                 description: |-
                   The system-id under which the node registers. Unset until the agent has reported whether the
@@ -540,6 +561,38 @@ spec:
                   status is stale.
                 maxLength: 4096
                 type: string
+              revision:
+                description: The result of verifying the latest revision of the shared settings.
+                properties:
+                  message:
+                    description: Human-readable description of what stopped working.
+                    maxLength: 4096
+                    type: string
+                  name:
+                    description: Name of the revision.
+                    maxLength: 4096
+                    type: string
+                  state:
+                    description: How far the verification has come.
+                    enum:
+                    - Verifying
+                    - Verified
+                    - Failed
+                    - Inconclusive
+                    type: string
+                required:
+                - name
+                - state
+                type: object
+              usedNetworks:
+                description: |-
+                  The physical networks that OVN has connected on this node, because a local workload or
+                  gateway port uses them.
+                items:
+                  maxLength: 4096
+                  type: string
+                maxItems: 64
+                type: array
               versions:
                 description: Versions of the daemons.
                 properties:
@@ -568,7 +621,7 @@ spec:
               workloads:
                 description: |-
                   Number of virtual machines on the node. They lose connectivity if the node stops being a
-                  chassis. Updated at most twice a minute.
+                  chassis. Updated at most twice a minute, except that the first one is reported promptly.
                 format: int32
                 type: integer
             type: object
