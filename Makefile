@@ -12,8 +12,8 @@ LAB_BINARY = $(shell source tests/lab/settings.bash && lab_binary)
 RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
 
-.PHONY: help demo test test-unit test-integration test-e2e test-neutron bench bench-packet-loss \
-	scale lint golden packages tools image lab-up lab-down lab-kubectl
+.PHONY: help demo test test-unit test-integration test-e2e test-neutron chaos bench \
+	bench-packet-loss scale lint golden packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -35,6 +35,9 @@ test-e2e: ## Test on three nodes with a kernel datapath (ONLY=regex, KEEP=1, RUN
 
 test-neutron: ## Test with Neutron writing to the Northbound database (not part of `test`)
 	@tests/run neutron
+
+chaos: packages tools ## Run random sequences of changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
+	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::
 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
 	tests/lab/cargo bench --bench database

@@ -1,0 +1,205 @@
+//! Random sequences of changes and faults violate no invariant, and the cluster converges once the
+//! faults are lifted. A seed determines the sequence, but not the timing of the processes.
+
+mod actions;
+mod cluster;
+mod invariants;
+mod snapshot;
+mod topology;
+
+use std::panic::catch_unwind;
+use std::time::{Duration, Instant, SystemTime};
+
+use serde_json::json;
+
+use crate::gateways::patch_spec;
+use crate::history;
+use actions::{Action, Labels};
+use cluster::Cluster;
+use invariants::Invariants;
+use snapshot::Snapshot;
+use topology::NODES;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Allows for a rollout to all gateways after the longest hold-down that a sequence can cause.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(240);
+/// How long [`Action::AwaitRollout`] waits at most. This is enough for one gateway.
+const ROLLOUT_WAIT_PERIOD: Duration = Duration::from_secs(35);
+const DEFAULT_DURATION: Duration = Duration::from_secs(300);
+
+/// What a run has done so far. It is printed if the run fails.
+struct Journal {
+    seed: u64,
+    started_at: Instant,
+    lines: Vec<String>,
+}
+
+impl Journal {
+    fn record(&mut self, text: &str) {
+        let seconds = self.started_at.elapsed().as_secs_f64();
+        self.lines.push(format!("{seconds:6.1} s  {text}"));
+    }
+}
+
+impl Drop for Journal {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.record("failed");
+            let seed = self.seed;
+            eprintln!("--- seed {seed} failed:\n{}", self.lines.join("\n"));
+            eprintln!("to repeat it, run: make chaos SEED={seed}");
+        }
+    }
+}
+
+// The journal is dropped last, so that it follows the diagnostics of the cluster.
+struct Run {
+    cluster: Cluster,
+    invariants: Invariants,
+    journal: Journal,
+}
+
+impl Run {
+    fn start(seed: u64) -> Self {
+        let journal = Journal {
+            seed,
+            started_at: Instant::now(),
+            lines: Vec::new(),
+        };
+        Self {
+            cluster: Cluster::start(),
+            invariants: Invariants::default(),
+            journal,
+        }
+    }
+
+    /// Keeps the cluster running and checks the invariants until `goal` succeeds. Returns its last
+    /// error after `timeout`.
+    fn watch(
+        &mut self,
+        timeout: Duration,
+        goal: impl Fn(&Snapshot) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let deadline = Instant::now() + timeout;
+        let mut result = Err("a database has no leader".to_owned());
+        loop {
+            self.cluster.supervise();
+            if let Some(snapshot) = Snapshot::read(&self.cluster) {
+                self.invariants.check(&snapshot);
+                topology::schedule_gateways(&self.cluster.world, &snapshot);
+                result = goal(&snapshot);
+            }
+
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if result.is_ok() || remaining.is_zero() {
+                return result;
+            }
+            std::thread::sleep(remaining.min(SAMPLE_INTERVAL));
+        }
+    }
+
+    fn wait_for(&mut self, description: &str, goal: impl Fn(&Snapshot) -> Result<(), String>) {
+        self.journal.record(&format!("waiting for {description}"));
+        if let Err(error) = self.watch(CONVERGENCE_TIMEOUT, goal) {
+            panic!("timed out waiting for {description}: {error}");
+        }
+    }
+
+    fn perform(&mut self, action: Action) {
+        self.journal.record(&format!("{action:?}"));
+        match action {
+            Action::AwaitRollout => {
+                let _ = self.watch(ROLLOUT_WAIT_PERIOD, invariants::check_rollout_has_ended);
+            }
+            _ => self.cluster.perform(action),
+        }
+    }
+
+    /// Makes all nodes healthy gateways with good settings. Killed processes restart by themselves.
+    fn lift_faults(&mut self) {
+        self.journal.record("lifting all faults");
+        for node in NODES {
+            self.cluster.perform(Action::Label(node, Labels::Both));
+            self.cluster.perform(Action::Unpark(node));
+            self.cluster.perform(Action::RestoreUplink(node));
+        }
+        self.cluster.restore_good_settings();
+    }
+
+    fn remove_nodes(&mut self) {
+        self.invariants.allow_ports_without_gateway();
+        let policy = json!({"drain": {"lastGateway": "Proceed"}});
+        patch_spec(&self.cluster.world, policy);
+        for node in NODES {
+            self.perform(Action::Label(node, Labels::Neither));
+        }
+    }
+}
+
+fn run_sequence(seed: u64) {
+    let mut run = Run::start(seed);
+    run.wait_for("the cluster to start", invariants::check_converged);
+
+    for (action, delay) in actions::generate(seed) {
+        run.perform(action);
+        let _ = run.watch(delay, |_| Err(String::new()));
+    }
+
+    run.lift_faults();
+    run.wait_for("convergence", invariants::check_converged);
+    run.remove_nodes();
+    run.wait_for("the nodes to leave", invariants::check_nothing_is_left);
+    history::assert_invariants(&run.cluster.world);
+}
+
+// These two seeds give short sequences that do what the names say. Choose new ones when the
+// generator changes.
+#[test]
+fn bad_bridge_then_park_and_crashes() {
+    run_sequence(12521);
+}
+
+#[test]
+fn uplink_loss_then_crashes_and_flapping() {
+    run_sequence(696);
+}
+
+/// Parses an environment variable that holds numbers, separated by spaces.
+fn read_numbers(name: &str) -> Vec<u64> {
+    let text = std::env::var(name).unwrap_or_default();
+    text.split_whitespace()
+        .map(|word| word.parse().ok())
+        .collect::<Option<_>>()
+        .unwrap_or_else(|| panic!("{name} must consist of whole numbers, but is {text:?}"))
+}
+
+/// Returns the seeds in `SEED` and `SEEDS`, or else new ones for `DURATION` seconds.
+fn select_seeds() -> Box<dyn Iterator<Item = u64>> {
+    let listed = [read_numbers("SEED"), read_numbers("SEEDS")].concat();
+    if !listed.is_empty() {
+        return Box::new(listed.into_iter());
+    }
+
+    let seconds = read_numbers("DURATION").pop();
+    let deadline = Instant::now() + seconds.map_or(DEFAULT_DURATION, Duration::from_secs);
+    let first = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    Box::new((first..).take_while(move |_| Instant::now() < deadline))
+}
+
+#[test]
+#[ignore = "takes minutes: run `make chaos`"]
+fn selected_sequences() {
+    let mut failed = Vec::new();
+    for seed in select_seeds() {
+        let started_at = Instant::now();
+        match catch_unwind(|| run_sequence(seed)) {
+            Ok(()) => println!("seed {seed} passed in {:.0?}", started_at.elapsed()),
+            Err(_) => failed.push(seed.to_string()),
+        }
+    }
+    assert!(
+        failed.is_empty(),
+        "to repeat the failed sequences, run: make chaos SEEDS='{}'",
+        failed.join(" ")
+    );
+}

@@ -1,0 +1,245 @@
+//! What must hold throughout a sequence, and what must hold after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use test_support::kube_api::{condition, format_condition};
+
+use super::cluster::REVISION_KEY;
+use super::snapshot::{NodeState, Snapshot, parse_revision};
+use super::topology::PORTS;
+
+/// How long a node must have been in a state before the controller is expected to act on it.
+const REACTION_PERIOD: Duration = Duration::from_secs(3);
+/// How long after the deletion of a Node its ports may lose their gateway, even if it is back.
+const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// How long a port may stay away from all working gateways. This allows for a revert, and for
+/// killed processes.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Since when something has been true of each node or port.
+#[derive(Default)]
+struct Timers(BTreeMap<&'static str, Instant>);
+
+impl Timers {
+    fn update(&mut self, name: &'static str, is_true: bool, now: Instant) {
+        if is_true {
+            self.0.entry(name).or_insert(now);
+        } else {
+            self.0.remove(name);
+        }
+    }
+
+    fn has_lasted(&self, name: &str, period: Duration, now: Instant) -> bool {
+        self.0.get(name).is_some_and(|since| now - *since >= period)
+    }
+}
+
+/// Compares each snapshot with the earlier ones.
+#[derive(Default)]
+pub struct Invariants {
+    foreign_data: Option<BTreeSet<String>>,
+    allows_ports_without_gateway: bool,
+    /// The preferred gateway of each port in the previous snapshot, if it could forward.
+    working_gateways: BTreeMap<&'static str, &'static str>,
+    /// The bad revision that each node had in the previous snapshot.
+    bad_revisions: BTreeMap<&'static str, Option<usize>>,
+    /// The healthy node that received each bad revision.
+    canaries: BTreeMap<usize, &'static str>,
+    healthy: Timers,
+    available: Timers,
+    without_uplink: Timers,
+    outages: Timers,
+}
+
+impl Invariants {
+    pub fn allow_ports_without_gateway(&mut self) {
+        self.allows_ports_without_gateway = true;
+    }
+
+    /// Panics if an invariant is violated.
+    pub fn check(&mut self, snapshot: &Snapshot) {
+        self.check_foreign_data(snapshot);
+        for port in PORTS {
+            self.check_last_gateway(snapshot, port.name);
+            self.check_outage(snapshot, port.name);
+        }
+
+        // A canary that has lost its uplink or its pods no longer shows whether a revision is bad.
+        self.canaries
+            .retain(|_, node| snapshot.nodes[node].is_connected);
+        for (name, node) in &snapshot.nodes {
+            let previous = self.bad_revisions.insert(name, node.bad_revision).flatten();
+            if let Some(revision) = node.bad_revision
+                && previous != Some(revision)
+                && node.is_connected
+                && self.healthy.has_lasted(name, REACTION_PERIOD, snapshot.at)
+            {
+                self.check_only_canary(name, revision);
+                self.check_ports_moved_first(snapshot, name);
+            }
+        }
+
+        let now = snapshot.at;
+        for (name, node) in &snapshot.nodes {
+            self.healthy.update(name, node.is_healthy(), now);
+            self.available.update(name, node.is_available(), now);
+            self.without_uplink
+                .update(name, node.reports_lost_uplink(), now);
+        }
+    }
+
+    fn check_foreign_data(&mut self, snapshot: &Snapshot) {
+        let current = &snapshot.foreign_data;
+        let initial = self.foreign_data.get_or_insert_with(|| current.clone());
+        let changes: Vec<_> = initial.symmetric_difference(current).collect();
+        assert!(changes.is_empty(), "foreign rows changed: {changes:#?}");
+    }
+
+    /// A port is never taken from a working gateway, unless another one can forward for it.
+    fn check_last_gateway(&mut self, snapshot: &Snapshot, port: &'static str) {
+        let preferred = snapshot.preferred_gateway(port);
+        let previous = self.working_gateways.remove(port);
+        if let Some(node) = preferred
+            && snapshot.nodes[node].can_forward
+        {
+            self.working_gateways.insert(port, node);
+            return;
+        }
+        let Some(previous) = previous else {
+            return;
+        };
+
+        let node = &snapshot.nodes[previous];
+        let was_deleted = node
+            .deleted_at
+            .is_some_and(|at| snapshot.at - at < DELETION_GRACE_PERIOD);
+        let was_requested = was_deleted || self.allows_ports_without_gateway;
+        let is_known_loss = preferred.is_none_or(|next| {
+            self.without_uplink
+                .has_lasted(next, REACTION_PERIOD, snapshot.at)
+        });
+        assert!(
+            !node.can_forward || was_requested || !is_known_loss,
+            "{port} lost its last healthy gateway {previous}: {:?}",
+            snapshot.ports[port]
+        );
+    }
+
+    /// A port that has a working gateway is bound to one.
+    fn check_outage(&mut self, snapshot: &Snapshot, port: &'static str) {
+        let state = &snapshot.ports[port];
+        let mut working = state.priorities.keys().copied().collect::<Vec<_>>();
+        working.retain(|node| snapshot.nodes[node].can_forward);
+        let is_served = state.bound_to.is_some_and(|node| working.contains(&node));
+
+        self.outages
+            .update(port, !is_served && !working.is_empty(), snapshot.at);
+        assert!(
+            !self.outages.has_lasted(port, OUTAGE_TIMEOUT, snapshot.at),
+            "{port} has been down for {OUTAGE_TIMEOUT:?}, although {working:?} work: {state:?}"
+        );
+    }
+
+    fn check_only_canary(&mut self, node: &'static str, revision: usize) {
+        let canary = *self.canaries.entry(revision).or_insert(node);
+        assert!(
+            canary == node,
+            "bad revision {revision} reached two healthy nodes: {canary} and {node}"
+        );
+    }
+
+    /// A gateway gets a bad revision only after its ports have moved, if they can.
+    fn check_ports_moved_first(&self, snapshot: &Snapshot, node: &str) {
+        for (port, state) in &snapshot.ports {
+            let has_successor = state.priorities.keys().any(|other| {
+                *other != node
+                    && self
+                        .available
+                        .has_lasted(other, REACTION_PERIOD, snapshot.at)
+            });
+            let is_host =
+                state.bound_to == Some(node) && snapshot.preferred_gateway(port) == Some(node);
+            assert!(
+                !(is_host && has_successor),
+                "{node} received a bad revision while it hosted {port}: {state:?}"
+            );
+        }
+    }
+}
+
+fn require(is_true: bool, error: impl FnOnce() -> String) -> Result<(), String> {
+    is_true.then_some(()).ok_or_else(error)
+}
+
+fn check_condition(snapshot: &Snapshot, type_: &str, reason: &str) -> Result<(), String> {
+    let found = condition(&snapshot.chassis, type_);
+    require(found.is_some_and(|found| found["reason"] == reason), || {
+        format_condition(&snapshot.chassis, type_)
+    })
+}
+
+/// Succeeds if the rollout of the current spec has completed, has failed or is held.
+pub fn check_rollout_has_ended(snapshot: &Snapshot) -> Result<(), String> {
+    let chassis = &snapshot.chassis;
+    let is_current = chassis["status"]["observedGeneration"] == chassis["metadata"]["generation"];
+    let is_progressing = check_condition(snapshot, "RolloutReady", "RolloutProgressing").is_ok();
+    require(is_current && !is_progressing, || {
+        format_condition(chassis, "RolloutReady")
+    })
+}
+
+/// Succeeds if all nodes are healthy gateways with the settings of the spec, no priority is
+/// lowered, and each port is on its preferred gateway.
+pub fn check_converged(snapshot: &Snapshot) -> Result<(), String> {
+    let external_ids = &snapshot.chassis["spec"]["ovs"]["externalIDs"];
+    let revision = parse_revision(external_ids[REVISION_KEY].as_str());
+    for (name, node) in &snapshot.nodes {
+        require(
+            node.is_available() && node.applied_revision == revision,
+            || describe_node(name, node),
+        )?;
+    }
+
+    for port in PORTS {
+        let state = &snapshot.ports[port.name];
+        for (node, assigned) in port.gateways {
+            // A successor keeps a raised priority after a drain.
+            require(state.priorities.get(node) >= Some(assigned), || {
+                format!("{node} is left lowered on {}: {state:?}", port.name)
+            })?;
+        }
+        let highest = state.priorities.values().max();
+        let bound = state.bound_to.and_then(|node| state.priorities.get(node));
+        require(bound == highest, || {
+            format!("{} is not on its preferred gateway: {state:?}", port.name)
+        })?;
+    }
+    for row in &snapshot.own_rows {
+        let has_marker = row["external_ids"].to_string().contains("ovn-chassis");
+        require(!has_marker, || format!("a priority is still saved: {row}"))?;
+    }
+
+    check_condition(snapshot, "RolloutReady", "RolloutComplete")?;
+    check_condition(snapshot, "MaintenanceReady", "MaintenanceIdle")?;
+    check_condition(snapshot, "Ready", "AllReady")
+}
+
+/// Succeeds if no object and no database row of any node is left.
+pub fn check_nothing_is_left(snapshot: &Snapshot) -> Result<(), String> {
+    for (name, node) in &snapshot.nodes {
+        require(node.object.is_null() && !node.is_registered, || {
+            describe_node(name, node)
+        })?;
+    }
+    let rows = &snapshot.own_rows;
+    require(rows.is_empty(), || format!("rows are left: {rows:?}"))?;
+    check_condition(snapshot, "MaintenanceReady", "MaintenanceIdle")
+}
+
+fn describe_node(name: &str, node: &NodeState) -> String {
+    format!(
+        "{name} has revision {:?}, registered: {}, spec {}, status {}",
+        node.applied_revision, node.is_registered, node.object["spec"], node.object["status"]
+    )
+}
