@@ -184,7 +184,7 @@ create_vlan_network() {
   assert_matches "one node has received the address: $canary" '^node-[abc]$' "$canary"
   assert_output 'it has reverted' "$remote" ovn_remote "$canary"
   assert_output_matches 'Ready is False' '^False' chassis_condition Ready
-  cause="$canary.*(flows|BFD|patch port)"
+  cause="$canary.*(OpenFlow rules|BFD|patch port)"
   assert_output_matches 'the condition names the node and the symptom' "$cause" \
     chassis_condition RolloutReady
   assert_output_matches 'so does the status command' "$cause" failing_status
