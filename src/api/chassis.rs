@@ -13,7 +13,9 @@ use serde_with::skip_serializing_none;
 
 use super::chassis_daemons::{ControllerSettings, ImageRef, OvsSettings};
 use super::chassis_databases::{CentralEndpoints, CentralRef, NodeCertificates};
-use super::chassis_status::{NodeRecord, OVNChassisStatus, Role, is_false};
+use super::chassis_networks::{BridgeMapping, EncapType};
+use super::chassis_status::{NodeRecord, OVNChassisStatus, Role};
+use super::serialization::is_false;
 use super::validation::{
     CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, DATABASE_DIRECTORY_UNCHANGED,
     HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, string_map,
@@ -385,48 +387,6 @@ pub struct GatewayRole {
     #[x_kube(validation = Rule::new(CMS_OPTIONS_UNIQUE)
         .message("spec.gateway.cmsOptions must contain each option name only once"))]
     pub cms_options: Vec<String>,
-}
-
-/// Maps a physical network to a bridge.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct BridgeMapping {
-    /// Name of the physical network, as in the `network_name` option of a localnet port.
-    #[schemars(length(max = 256))]
-    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$')")
-        .message("spec.bridgeMappings[].physicalNetwork must be 1 to 64 letters, digits, '_', '.' \
-            and '-', and not start with '.' or '-'"))]
-    pub physical_network: String,
-    /// Name of the bridge. At most 15 characters. `br-int` is reserved for OVN.
-    #[schemars(length(max = 64))]
-    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && self != \
-        'br-int'")
-        .message("spec.bridgeMappings[].bridge must be 1 to 15 letters, digits, '_', '.' and '-', \
-            not start with '.' or '-', and not be br-int, which is reserved for OVN"))]
-    pub bridge: String,
-    /// Name of the host interface that connects the bridge to the physical network: a NIC, a kernel
-    /// bond or a VLAN device. The node adds it to the bridge and sets it up, unless it has a host
-    /// address or belongs to another bridge or bond. The Node annotation
-    /// `ovn.openstack.c5c3.io/uplinks` takes precedence. If unset, add the uplink yourself.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 64))]
-    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$') && \
-        !(self in ['br-int', 'lo', 'ovs-system'])")
-        .message("spec.bridgeMappings[].interface must be the name of a NIC, bond or VLAN device: \
-            1 to 15 letters, digits, '_', '.' and '-', and not br-int, lo or ovs-system"))]
-    pub interface: Option<String>,
-}
-
-/// Tunnel protocol between chassis.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display,
-)]
-#[serde(rename_all = "lowercase")]
-#[display(rename_all = "lowercase")]
-pub enum EncapType {
-    #[default]
-    Geneve,
-    Vxlan,
 }
 
 /// Datapath of the bridges.

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::chassis::DatapathType;
-use super::chassis_status::{NodePhase, Role, is_false};
+use super::chassis_status::{NodePhase, Role};
 use super::revision::{RevisionStatus, SharedSettings};
+use super::serialization::is_false;
 use crate::model::conditions::node::{CONTROLLER_READY, HEALTH, OVS_READY};
 use crate::model::lists::{format_count, truncate_text};
 use crate::model::names::{FINALIZER, ObjectKey};

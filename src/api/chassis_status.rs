@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::rollout::RolloutStatus;
+use super::serialization::is_false;
 
 /// The observed state of an OVNChassis.
 #[skip_serializing_none]
@@ -192,9 +193,4 @@ pub struct DepartedNode {
     /// may belong to another host.
     #[serde(default, skip_serializing_if = "is_false")]
     pub returned: bool,
-}
-
-/// `skip_serializing_if` for booleans. False is omitted, so that a JSONPath query prints nothing.
-pub(crate) fn is_false(value: &bool) -> bool {
-    !*value
 }

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use super::chassis::{BridgeMapping, EncapType};
-use super::chassis_status::is_false;
+use super::chassis_networks::{BridgeMapping, EncapType};
+use super::serialization::is_false;
 use crate::model::hash::sha256_hex;
 
 /// The settings that are rolled out to the nodes as one revision.
