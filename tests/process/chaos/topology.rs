@@ -145,8 +145,9 @@ impl Switch {
 
         node.encap_ip = format!("198.51.100.{number}");
         let command = format!(
-            "add-br br-tunnels -- set bridge br-tunnels other_config:hwaddr=02:00:00:00:02:0{number} \
-             -- add-port br-tunnels eth0 -- set interface eth0 type=dummy \
+            "add-br br-tunnels -- \
+             set bridge br-tunnels other_config:hwaddr=02:00:00:00:02:0{number} -- \
+             add-port br-tunnels eth0 -- set interface eth0 type=dummy \
              options:stream=unix:{socket} -- \
              add-br br-ex -- add-port br-ex eth1 -- set interface eth1 type=dummy -- \
              add-br br-int -- set bridge br-int fail_mode=secure -- \
