@@ -66,7 +66,9 @@ impl Cluster {
             switch.connect(world.node_mut(name), index + 1);
         }
         let directory = world.dir.join("empty");
-        let empty_southbound = Server::standalone(&directory, SOUTHBOUND, Transport::Tcp);
+        // A `tcp:` address would change the pod template, and nothing replaces pods here.
+        let transport = Transport::Tls(&world.central.authority);
+        let empty_southbound = Server::standalone(&directory, SOUTHBOUND, transport);
         empty_southbound.ctl(&["init"]);
 
         // With this policy, only the deletion of a Node asks for a port to lose its last gateway.
