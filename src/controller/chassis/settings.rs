@@ -224,9 +224,15 @@ impl<'a> Rollout<'a> {
         }
         let most_common = counts.into_values().max_by_key(|(count, _)| *count);
         let stable = most_common.map_or(self.desired, |(_, settings)| settings);
+        // Earlier versions applied these two at once, without recording them in the node's spec.
+        let stable = SharedSettings {
+            hostname_template: self.desired.hostname_template.clone(),
+            gateway_cms_options: self.desired.gateway_cms_options.clone(),
+            ..stable.clone()
+        };
         RolloutStatus {
             stable_revision: stable.revision(),
-            stable_settings: stable.clone(),
+            stable_settings: stable,
             ..RolloutStatus::default()
         }
     }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use crate::api::{NodePhase, OVNChassisNode, SharedSettings};
+use crate::api::{NodePhase, OVNChassisNode, OVNChassisNodeSpec, SharedSettings};
 use crate::model::ids::is_hostname;
 use crate::model::lists::truncate_text;
 use crate::model::names::HOSTNAME_ANNOTATION;
@@ -18,14 +18,27 @@ pub fn configured(settings: &SharedSettings, node: &Node) -> Option<String> {
         return Some(truncate_text(name, MAX_ANNOTATION_BYTES));
     }
 
-    let template = settings.hostname_template.as_ref()?;
+    Some(render(settings.hostname_template.as_deref()?, node))
+}
+
+/// Returns `spec.hostname` for a node that keeps its revision. `template` is that of the
+/// OVNChassis.
+///
+/// Earlier versions wrote the hostname without its template. Such a hostname stays until the
+/// template has been rolled out.
+pub fn refresh(spec: &OVNChassisNodeSpec, template: Option<&str>, node: &Node) -> Option<String> {
+    configured(&spec.settings, node).or_else(|| {
+        let name = render(template?, node);
+        spec.hostname.clone().filter(|current| *current == name)
+    })
+}
+
+fn render(template: &str, node: &Node) -> String {
     let name = node.name_any();
     let short_name = name.split('.').next().unwrap_or_default();
-    Some(
-        template
-            .replace("{nodeName}", &name)
-            .replace("{shortName}", short_name),
-    )
+    template
+        .replace("{nodeName}", &name)
+        .replace("{shortName}", short_name)
 }
 
 /// Returns the hostname that the controller must maintain in the Southbound `Chassis` row, if any.
@@ -42,4 +55,22 @@ pub fn to_register(chassis_node: &OVNChassisNode) -> Option<&str> {
     let applied = chassis_node.observed()?.hostname.as_deref();
     let hostname = chassis_node.spec.hostname.as_deref().or(applied)?;
     is_hostname(hostname).then_some(hostname)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_hostname_of_earlier_version() {
+        let mut node = Node::default();
+        node.metadata.name = Some("a".into());
+        let template = Some("{nodeName}.example");
+        let mut spec = OVNChassisNodeSpec::default();
+        assert_eq!(refresh(&spec, template, &node), None);
+
+        spec.hostname = Some("a.example".into());
+        assert_eq!(refresh(&spec, template, &node), spec.hostname);
+        assert_eq!(refresh(&spec, None, &node), None);
+    }
 }

@@ -247,7 +247,8 @@ impl Iteration<'_> {
             }
             if let Some(node) = &observed.node {
                 spec.node_ip = internal_ip(node).or(spec.node_ip);
-                spec.hostname = hostname::configured(&spec.settings, node);
+                let template = observed.chassis.spec.hostname_template.as_deref();
+                spec.hostname = hostname::refresh(&spec, template, node);
                 spec.uplink_overrides = node.annotations().get(UPLINKS_ANNOTATION).cloned();
                 spec.overwrite_settings = is_annotated(node, OVERWRITE_ANNOTATION);
             }

@@ -229,3 +229,13 @@ fn adopts_settings_of_most_nodes() {
     let (status, _) = run_from(None, &new_remote(), &nodes, Override::None);
     assert_eq!(status.stable_settings, old());
 }
+
+#[test]
+fn upgrade_keeps_hostname_template() {
+    let desired = SharedSettings {
+        hostname_template: Some("{shortName}".into()),
+        ..old()
+    };
+    let (status, _) = run_from(None, &desired, &[node(old(), Verified)], Override::None);
+    assert_eq!(status.stable_settings, desired);
+}
