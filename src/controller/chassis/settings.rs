@@ -346,7 +346,10 @@ impl<'a> Rollout<'a> {
         if !has_stable && (takes_no_turn || !is_verified) {
             return Update::Apply(Target::Stable);
         }
-        if node.rolling.has_settings_slot && verification(node, state) == Update::Verifying {
+        // Only settings that came with the slot are awaited. An inconclusive result may be final.
+        let was_updated = node.rolling.has_settings_slot && !node.rolling.slot_age.is_zero();
+        let is_returning = was_updated && state == RevisionState::Verifying;
+        if is_returning && verification(node, state) == Update::Verifying {
             return Update::Verifying;
         }
         if is_halted || takes_no_turn || node.is_draining() {

@@ -136,6 +136,9 @@ fn run(desired: &SharedSettings, nodes: &[TestNode]) -> (RolloutStatus, Vec<Upda
 #[case::verified(node(new(), Verified), Update::Verified)]
 #[case::new_node_proves_nothing(node(new(), Verified).pending(), Update::None)]
 #[case::new_node_stays_stable(node(old(), Verified).pending(), Update::None)]
+#[case::returns(node(old(), Verifying).with_slot(1), Update::Verifying)]
+#[case::parks(node(old(), Verifying).with_slot(0), OUTDATED)]
+#[case::rejects_stable(node(old(), Inconclusive).with_slot(1), OUTDATED)]
 #[case::down(node(old(), Verified).down(), Update::None)]
 #[case::superseded(node(new_remote(), Verifying).with_slot(1), Update::Apply(Target::Stable))]
 fn plans_next_update(#[case] first: TestNode, #[case] expected: Update) {
