@@ -18,6 +18,8 @@ use crate::model::lists::truncate_text;
 
 /// How long a node that reports no result keeps its rollout slot.
 const VERIFICATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
+/// The same for a node that is reverting. It exceeds the sum of the agent's timeouts.
+const REVERT_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
 /// Limit for a symptom that is copied from a node.
 pub const MAX_SYMPTOM_BYTES: usize = 1024;
 
@@ -89,6 +91,12 @@ impl Node<'_> {
         } else {
             RevisionState::Verifying
         }
+    }
+
+    /// Whether it has reported a symptom, but no result yet.
+    fn is_reverting(&self) -> bool {
+        let report = self.object.revision_status();
+        report.is_some_and(|r| r.state == RevisionState::Verifying && r.message.is_some())
     }
 
     /// Whether a condition has been false for longer than a restart or a leader election takes.
@@ -368,7 +376,10 @@ impl<'a> Rollout<'a> {
 fn verification(node: &Node<'_>, state: RevisionState) -> Update {
     let rolling = node.rolling;
     let is_overdue = rolling.slot_age >= VERIFICATION_TIMEOUT;
+    // A revision that crashes a daemon makes the node look down until the kubelet restarts it.
+    let is_reverting = node.is_reverting() && rolling.slot_age < REVERT_TIMEOUT;
     match state {
+        RevisionState::Verifying if is_reverting => Update::Verifying,
         _ if rolling.is_down => Update::None,
         RevisionState::Verified if rolling.has_ready_daemons() && !node.is_new() => {
             Update::Verified

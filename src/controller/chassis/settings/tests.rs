@@ -48,7 +48,7 @@ fn node(settings: SharedSettings, state: RevisionState) -> TestNode {
     object.status.get_or_insert_default().revision = Some(RevisionStatus {
         name: settings.revision(),
         state,
-        message: Some("no patch port".into()),
+        message: (state == Failed).then(|| "no patch port".to_owned()),
     });
     object.spec.settings = settings;
     let rolling = RollingNode {
@@ -70,6 +70,12 @@ impl TestNode {
 
     fn down(mut self) -> Self {
         self.rolling.is_down = true;
+        self
+    }
+
+    fn reverting(mut self) -> Self {
+        let status = self.object.status.as_mut().unwrap();
+        status.revision.as_mut().unwrap().message = Some("crashed".into());
         self
     }
 
@@ -132,6 +138,8 @@ fn run(desired: &SharedSettings, nodes: &[TestNode]) -> (RolloutStatus, Vec<Upda
 #[case::waits(node(old(), Verified), OUTDATED)]
 #[case::verifies(node(new(), Verifying).with_slot(119), Update::Verifying)]
 #[case::silent(node(new(), Verifying).with_slot(120), Update::None)]
+#[case::reverts(node(new(), Verifying).reverting().down().with_slot(599), Update::Verifying)]
+#[case::never_recovers(node(new(), Verifying).reverting().with_slot(600), Update::None)]
 #[case::inconclusive(node(new(), Inconclusive).with_slot(900), Update::Verifying)]
 #[case::verified(node(new(), Verified), Update::Verified)]
 #[case::new_node_proves_nothing(node(new(), Verified).pending(), Update::None)]
