@@ -107,18 +107,20 @@ impl Node<'_> {
         })
     }
 
-    /// Whether the node is broken in a way that `desired` may fix.
-    fn is_corrected_by(&self, desired: &SharedSettings, changes: &[&str], now: Timestamp) -> bool {
+    /// Whether the node is broken in a way that the desired revision may fix.
+    fn is_corrected_by(&self, rollout: &Rollout<'_>, changes: &[&str], now: Timestamp) -> bool {
         if self.is_new() {
             return self.has_lasting_failure(APPLIED, now);
         }
         let has_handover = self.object.spec.handover.is_some();
         let changes_tunnels = changes.contains(&ENCAP_TYPE) || changes.contains(&ENCAP_CIDRS);
+        // A tunnel has two ends, so the revision itself may have broken it on another node.
+        let may_fix_tunnels = changes_tunnels && !rollout.is_being_tried;
 
         (!has_handover && self.has_lasting_failure(OVS_READY, now))
             || (changes.contains(&REMOTE) && self.has_lasting_failure(CONTROLLER_READY, now))
-            || (changes_tunnels && self.has_lasting_failure(TUNNELS_READY, now))
-            || (changes == [MAPPINGS] && self.changes_only_failed_networks(desired))
+            || (may_fix_tunnels && self.has_lasting_failure(TUNNELS_READY, now))
+            || (changes == [MAPPINGS] && self.changes_only_failed_networks(rollout.desired))
     }
 
     fn changes_only_failed_networks(&self, desired: &SharedSettings) -> bool {
@@ -164,6 +166,8 @@ pub struct Rollout<'a> {
     name: &'a str,
     nodes: &'a [Node<'a>],
     request: Override,
+    /// A node has got `desired` with a rollout slot, and has not verified it.
+    is_being_tried: bool,
     /// The physical networks that `desired` removes, with the nodes that still use them.
     pub networks_in_use: BTreeMap<&'a str, Vec<String>>,
 }
@@ -186,11 +190,17 @@ impl<'a> Rollout<'a> {
                 }
             }
         }
+        let is_being_tried = nodes.iter().any(|node| {
+            node.rolling.has_settings_slot
+                && node.settings() == desired
+                && node.state(Some(name)) != RevisionState::Verified
+        });
         Self {
             desired,
             name,
             nodes,
             request,
+            is_being_tried,
             networks_in_use,
         }
     }
@@ -345,7 +355,7 @@ impl<'a> Rollout<'a> {
 
         let changes = changed_fields(&spec.settings, self.desired);
         let is_down = node.rolling.is_down;
-        if !is_halted && !is_down && node.is_corrected_by(self.desired, &changes, now) {
+        if !is_halted && !is_down && node.is_corrected_by(self, &changes, now) {
             return Update::Apply(Target::Desired);
         }
         // A node keeps an abandoned revision only if it works there. Otherwise one node's report

@@ -222,6 +222,22 @@ fn dead_uplink_takes_only_a_fix() {
 }
 
 #[test]
+fn peer_of_first_node_waits() {
+    let desired = SharedSettings {
+        encap_cidrs: vec!["192.0.2.0/24".into()],
+        ..old()
+    };
+    let mut peer = node(old(), Verified).disconnected(15);
+    peer.object.status.as_mut().unwrap().conditions[0].type_ = TUNNELS_READY.into();
+    peer.rolling.controller = Health::Ready;
+    let nodes = [peer, node(desired.clone(), Verifying).with_slot(20)];
+
+    assert_eq!(run(&desired, &nodes).1, [OUTDATED, Update::Verifying]);
+    let (_, updates) = run(&desired, &nodes[..1]);
+    assert_eq!(updates, [Update::Apply(Target::Desired)]);
+}
+
+#[test]
 fn holds_removal_of_used_network() {
     let mut user = node(old(), Verified);
     user.object.status.as_mut().unwrap().used_networks = vec!["ext".into()];
