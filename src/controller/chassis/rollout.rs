@@ -172,7 +172,8 @@ impl RollingNode {
         let has_eligible_standby = self
             .standbys()
             .any(|pod| self.is_granted(pod) || self.can_take_over(pod, southbound_available));
-        if self.may_get_slot() && has_eligible_standby {
+        // A slot for settings is released first, because it hides that the pods need parking.
+        if self.may_get_slot() && has_eligible_standby && !self.has_settings_slot {
             return Stage::Waiting;
         }
 

@@ -347,3 +347,14 @@ fn node_with_failures_goes_last() {
     assert_grants_with_next(&failed, "b: b-new");
     assert_grants(&failed, "a: a-new");
 }
+
+#[test]
+fn settings_slot_is_released_before_pods() {
+    let mut node = gateway(with_ovs_standby("a"), NodePhase::Active, false);
+    node.has_settings_slot = true;
+    assert_eq!(node.stage(true, &BTreeSet::new()), Stage::Old);
+
+    node.has_settings_slot = false;
+    assert_eq!(node.stage(true, &BTreeSet::new()), Stage::Waiting);
+    assert!(node.needs_parking());
+}
