@@ -37,6 +37,7 @@ const COMPONENTS: [&str; 2] = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER];
 pub struct Revisions {
     pub status: RolloutStatus,
     desired: SharedSettings,
+    readdressed: SharedSettings,
     /// The DaemonSets to apply, `ovs` first.
     pub daemon_sets: Option<[DaemonSet; 2]>,
     /// The condition `RolloutReady`.
@@ -115,6 +116,7 @@ impl Revisions {
         }
 
         Self {
+            readdressed: settings::with_address(&status.stable_settings, &desired),
             status,
             desired,
             daemon_sets: sets,
@@ -127,6 +129,7 @@ impl Revisions {
         match target {
             Target::Desired | Target::Forced => &self.desired,
             Target::Stable => &self.status.stable_settings,
+            Target::Readdressed => &self.readdressed,
         }
     }
 

@@ -53,6 +53,8 @@ pub enum Target {
     Forced,
     /// The last good settings.
     Stable,
+    /// The last good settings with the desired Southbound address.
+    Readdressed,
 }
 
 /// What is next for the shared settings of a node. [`super::settings`] decides it.

@@ -160,6 +160,15 @@ pub fn changed_fields(old: &SharedSettings, new: &SharedSettings) -> Vec<&'stati
     .collect()
 }
 
+/// Returns `stable` with the Southbound address of `desired`.
+pub fn with_address(stable: &SharedSettings, desired: &SharedSettings) -> SharedSettings {
+    SharedSettings {
+        ovn_remote: desired.ovn_remote.clone(),
+        unresolved_remote: desired.unresolved_remote.clone(),
+        ..stable.clone()
+    }
+}
+
 /// The rollout of the desired settings during one reconcile.
 pub struct Rollout<'a> {
     desired: &'a SharedSettings,
@@ -216,6 +225,7 @@ impl<'a> Rollout<'a> {
         status
             .unresolved_remote
             .clone_from(&self.desired.unresolved_remote);
+        self.adopt_address(&mut status);
         if status.stable_revision == self.name || self.is_halted(&status) {
             return status;
         }
@@ -231,6 +241,29 @@ impl<'a> Rollout<'a> {
             status.stable_settings.clone_from(self.desired);
         }
         status
+    }
+
+    /// Returns the settings of [`Target::Readdressed`], unless they are the desired ones.
+    fn readdressed(&self, status: &RolloutStatus) -> Option<SharedSettings> {
+        let settings = with_address(&status.stable_settings, self.desired);
+        (settings != *self.desired).then_some(settings)
+    }
+
+    /// Adds a new address to the last good revision once a node works with the two together.
+    fn adopt_address(&self, status: &mut RolloutStatus) {
+        let Some(settings) = self.readdressed(status) else {
+            return;
+        };
+        let name = settings.revision();
+        let is_proven = self.nodes.iter().any(|node| {
+            *node.settings() == settings
+                && node.state(Some(name.as_str())) == RevisionState::Verified
+                && node.rolling.has_ready_daemons()
+        });
+        if is_proven {
+            status.stable_revision = name;
+            status.stable_settings = settings;
+        }
     }
 
     /// Without a record, the settings that most nodes have are the last good ones.
@@ -312,8 +345,11 @@ impl<'a> Rollout<'a> {
 
     /// Returns one update per node. `status` is a result of [`Self::advance`].
     pub fn plan(&self, status: &RolloutStatus, now: Timestamp) -> Vec<Update> {
+        let readdressed = self.readdressed(status);
         let nodes = self.nodes.iter();
-        let mut updates: Vec<_> = nodes.map(|node| self.decide(node, status, now)).collect();
+        let mut updates: Vec<_> = nodes
+            .map(|node| self.decide(node, status, readdressed.as_ref(), now))
+            .collect();
 
         // During a Southbound outage, every node would verify a revision that breaks it.
         let is_proven = updates.contains(&Update::Verified);
@@ -327,7 +363,13 @@ impl<'a> Rollout<'a> {
         updates
     }
 
-    fn decide(&self, node: &Node<'_>, status: &RolloutStatus, now: Timestamp) -> Update {
+    fn decide(
+        &self,
+        node: &Node<'_>,
+        status: &RolloutStatus,
+        readdressed: Option<&SharedSettings>,
+        now: Timestamp,
+    ) -> Update {
         if node.rolling.phase >= NodePhase::Stopping {
             return Update::None;
         }
@@ -355,13 +397,20 @@ impl<'a> Rollout<'a> {
 
         let changes = changed_fields(&spec.settings, self.desired);
         let is_down = node.rolling.is_down;
+        // The other changes may be bad, and a disconnected node cannot verify them.
+        let needs_address =
+            changes.contains(&REMOTE) && node.has_lasting_failure(CONTROLLER_READY, now);
+        if needs_address && readdressed.is_some() && !is_down && !node.is_new() {
+            return Update::Apply(Target::Readdressed);
+        }
         if !is_halted && !is_down && node.is_corrected_by(self, &changes, now) {
             return Update::Apply(Target::Desired);
         }
         // A node keeps an abandoned revision only if it works there. Otherwise one node's report
         // could reconfigure all others at once.
         let takes_no_turn = node.is_new() || is_down;
-        if !has_stable && (takes_no_turn || !is_verified) {
+        let is_readdressed = readdressed == Some(&spec.settings) && state != RevisionState::Failed;
+        if !has_stable && !is_readdressed && (takes_no_turn || !is_verified) {
             return Update::Apply(Target::Stable);
         }
         // Only settings that came with the slot are awaited. An inconclusive result may be final.
@@ -372,6 +421,12 @@ impl<'a> Rollout<'a> {
         }
         if is_halted || takes_no_turn || node.is_draining() {
             return Update::None;
+        }
+        // Until it has verified a new address, a revert would restore the previous one.
+        let report = node.object.revision_status();
+        let is_busy = report.is_some_and(|report| report.state == RevisionState::Verifying);
+        if is_busy && !node.rolling.has_settings_slot {
+            return Update::Deferred;
         }
 
         let slot = spec.handover.as_ref();

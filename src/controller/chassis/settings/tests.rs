@@ -266,3 +266,22 @@ fn upgrade_keeps_hostname_template() {
     let (status, _) = run_from(None, &desired, &[node(old(), Verified)], Override::None);
     assert_eq!(status.stable_settings, desired);
 }
+
+#[rstest]
+#[case::held("typo", Update::None)]
+#[case::untested("ext", OUTDATED)]
+fn address_arrives_without_other_changes(#[case] network: &str, #[case] next: Update) {
+    let desired = with_address(&settings(network, "br-new"), &new_remote());
+    let mut user = node(old(), Verified).disconnected(15);
+    user.object.status.as_mut().unwrap().used_networks = vec!["ext".into()];
+    let mut nodes = [user, node(new_remote(), Verifying)];
+    let (status, updates) = run(&desired, &nodes);
+    assert_eq!(updates[0], Update::Apply(Target::Readdressed));
+    assert!(matches!(updates[1], Update::None | Update::Deferred));
+    assert_eq!(status.stable_settings, old());
+
+    nodes[1] = node(new_remote(), Verified);
+    let (status, updates) = run(&desired, &nodes);
+    assert_eq!(updates, [Update::Apply(Target::Readdressed), next]);
+    assert_eq!(status.stable_settings, new_remote());
+}
