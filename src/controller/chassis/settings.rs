@@ -31,6 +31,9 @@ const ZONES: &str = "spec.availabilityZones";
 const CMS_OPTIONS: &str = "spec.cmsOptions";
 const GATEWAY_CMS_OPTIONS: &str = "spec.gateway.cmsOptions";
 const PROBE_INTERVAL: &str = "spec.remoteProbeIntervalMs";
+const EXTERNAL_IDS: &str = "spec.ovs.externalIDs";
+/// The changes that may restore a connection to the same Southbound address.
+const MAY_RECONNECT: [&str; 2] = [EXTERNAL_IDS, PROBE_INTERVAL];
 /// The changes for which a gateway is not parked, because forwarding does not depend on them.
 const HARMLESS: [&str; 4] = [ZONES, CMS_OPTIONS, GATEWAY_CMS_OPTIONS, PROBE_INTERVAL];
 
@@ -149,7 +152,7 @@ pub fn changed_fields(old: &SharedSettings, new: &SharedSettings) -> Vec<&'stati
         (CMS_OPTIONS, old.cms_options != new.cms_options),
         (GATEWAY_CMS_OPTIONS, gateway_options),
         ("spec.hostnameTemplate", hostname),
-        ("spec.ovs.externalIDs", old.external_ids != new.external_ids),
+        (EXTERNAL_IDS, old.external_ids != new.external_ids),
         ("spec.ovs.otherConfig", old.other_config != new.other_config),
         ("spec.ovs.revalidatorThreads", threads),
         (REMOTE, old.ovn_remote != new.ovn_remote),
@@ -354,13 +357,25 @@ impl<'a> Rollout<'a> {
         // During a Southbound outage, every node would verify a revision that breaks it.
         let is_proven = updates.contains(&Update::Verified);
         for (node, update) in self.nodes.iter().zip(&mut updates) {
-            let is_blind = [node.rolling.ovs, node.rolling.controller].contains(&Health::NotReady);
-            let must_wait = node.awaits_pods || (is_blind && !is_proven);
+            let must_wait = node.awaits_pods || (!is_proven && self.is_blind(node, status));
             if must_wait && matches!(update, Update::Outdated { .. }) {
                 *update = Update::Deferred;
             }
         }
         updates
+    }
+
+    /// Whether the node cannot verify the desired revision, and is unlikely to be fixed by it.
+    fn is_blind(&self, node: &Node<'_>, status: &RolloutStatus) -> bool {
+        match (node.rolling.ovs, node.rolling.controller) {
+            (Health::NotReady, _) | (_, Health::NotReady) => true,
+            // The Southbound database is readable, but the nodes may connect to a relay.
+            (_, Health::Unhealthy) if status.stable_revision != self.name => {
+                let changes = changed_fields(node.settings(), self.desired);
+                changes.iter().any(|field| !MAY_RECONNECT.contains(field))
+            }
+            _ => false,
+        }
     }
 
     fn decide(

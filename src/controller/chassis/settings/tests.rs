@@ -285,3 +285,18 @@ fn address_arrives_without_other_changes(#[case] network: &str, #[case] next: Up
     assert_eq!(updates, [Update::Apply(Target::Readdressed), next]);
     assert_eq!(status.stable_settings, new_remote());
 }
+
+#[test]
+fn relay_outage_admits_only_a_fix() {
+    let mut nodes = [old(), new()].map(|settings| node(settings, Verified).disconnected(900));
+    for node in &mut nodes {
+        node.rolling.controller = Health::Unhealthy;
+    }
+    assert_eq!(run(&new(), &nodes).1, [Update::Deferred, Update::None]);
+    assert_eq!(run(&old(), &nodes).1, [Update::None, OUTDATED]);
+
+    let mut fix = old();
+    fix.external_ids
+        .insert("ovn-monitor-all".into(), "true".into());
+    assert_eq!(run(&fix, &nodes[..1]).1, [OUTDATED]);
+}
