@@ -43,8 +43,9 @@ pub struct Node {
     /// Its gateway traffic must move before it is updated.
     pub must_park_first: bool,
     pub is_healthy: bool,
-    /// It does not respond, so a rollout slot that it holds for pods may never be released.
-    pub is_down: bool,
+    /// It does not respond, or its settings have no result in time. Its rollout slot may never be
+    /// released, so it does not count against the other [`Change`].
+    pub is_stuck: bool,
     /// The stage of its pods.
     pub stage: Stage,
     pub settings_stage: Stage,
@@ -353,7 +354,7 @@ impl RolloutSlots {
 
         for node in nodes {
             match node.held_slot() {
-                Some(held) if held == change || !node.is_down => slots.reserve(node, held),
+                Some(held) if held == change || !node.is_stuck => slots.reserve(node, held),
                 _ => {}
             }
         }

@@ -18,8 +18,9 @@ use crate::model::lists::truncate_text;
 
 /// How long a node that reports no result keeps its rollout slot.
 const VERIFICATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-/// The same for a node that is reverting. It exceeds the sum of the agent's timeouts.
-const REVERT_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
+/// The same for a node that is reverting or inconclusive. It exceeds the sum of the agent's
+/// timeouts for one trial.
+pub const REVERT_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
 /// Limit for a symptom that is copied from a node.
 pub const MAX_SYMPTOM_BYTES: usize = 1024;
 
@@ -360,6 +361,11 @@ impl<'a> Rollout<'a> {
             let must_wait = node.awaits_pods || (!is_proven && self.is_blind(node, status));
             if must_wait && matches!(update, Update::Outdated { .. }) {
                 *update = Update::Deferred;
+            }
+            // An inconclusive first node keeps its slot: the revision may have broken it for good.
+            let is_overdue = node.rolling.slot_age >= REVERT_TIMEOUT;
+            if is_proven && is_overdue && *update == Update::Verifying {
+                *update = Update::None;
             }
         }
         updates

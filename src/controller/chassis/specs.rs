@@ -15,6 +15,7 @@ use super::membership::{Member, Membership};
 use super::revisions::Revisions;
 use super::rollout::{self, Change, Stage, Target};
 use super::selector_edit::{self, Edit};
+use super::settings::REVERT_TIMEOUT;
 use crate::api::{
     Handover, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
     SharedSettings,
@@ -287,6 +288,7 @@ fn budget_node(
     let parking_requested = node.is_some_and(|node| facts::wants_parking(chassis, node));
     let is_recovering =
         spec.role == Role::Gateway && (!rolling.may_unpark || member.hold_down.is_some());
+    let is_overdue = rolling.has_settings_slot && rolling.slot_age >= REVERT_TIMEOUT;
 
     budget::Node {
         id: facts::owned_system_id(membership.ctx, &member.chassis_node),
@@ -302,7 +304,7 @@ fn budget_node(
         is_healthy: rolling.is_healthy(),
         stage: rolling.stage(membership.southbound_available, new_revisions),
         settings_stage: rolling.settings_stage(),
-        is_down: rolling.is_down,
+        is_stuck: rolling.is_down || is_overdue,
     }
 }
 

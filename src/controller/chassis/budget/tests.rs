@@ -340,6 +340,6 @@ fn changes_share_max_unavailable() {
     let only_pods = [Some(Change::Pods), None, None];
     assert_eq!(slots(&nodes, &limits, &no_ports), only_pods);
 
-    nodes[0].is_down = true;
+    nodes[0].is_stuck = true;
     assert_eq!(slots(&nodes, &limits, &no_ports), both);
 }

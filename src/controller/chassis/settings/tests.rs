@@ -300,3 +300,14 @@ fn relay_outage_admits_only_a_fix() {
         .insert("ovn-monitor-all".into(), "true".into());
     assert_eq!(run(&fix, &nodes[..1]).1, [OUTDATED]);
 }
+
+#[rstest]
+#[case(599, Update::Verifying)]
+#[case(600, Update::None)]
+fn proven_revision_passes_inconclusive_node(#[case] seconds: i64, #[case] expected: Update) {
+    let nodes = [
+        node(new(), Inconclusive).with_slot(seconds),
+        node(new(), Verified),
+    ];
+    assert_eq!(run(&new(), &nodes).1, [expected, Update::Verified]);
+}
