@@ -206,9 +206,10 @@ fn bad_image_is_withdrawn() {
 
     set_image(&world, Some("bad"));
     wait_for_image(&world, "ovn:bad");
-    let waiting = json!({"waiting": {"reason": "ImagePullBackOff"}});
+    // Unlike a failed pull, this has no grace period.
+    let waiting = json!({"waiting": {"reason": "InvalidImageName"}});
     let standby = world.add_pod(node, "ovs", "False", waiting);
-    let fragments = ["ovn:bad", node, "cannot be pulled"];
+    let fragments = ["ovn:bad", node, "InvalidImageName"];
     world.wait_condition_message("RolloutReady", "False", "PodsFailed", &fragments);
     wait_for_image(&world, GOOD_IMAGE);
     assert_eq!(template(&world, "ovs"), original);

@@ -26,6 +26,8 @@ use crate::model::names::{COMPONENT_LABEL, TEMPLATE_HASH_ANNOTATION};
 
 /// How long a pod may take to start. This is the default progress deadline of a Deployment.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
+/// How long a pod may fail to pull its image. The kubelet first retries after ten seconds.
+const PULL_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
 /// New settings stop waiting for a rollout that has created no pod for this long.
 const PROGRESS_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
@@ -212,7 +214,11 @@ impl Rollout<'_> {
 
     fn start_failure(&self, pod: &Pod, is_down: bool) -> Option<String> {
         let created = pod.creation_timestamp().map_or(self.now, |time| time.0);
-        let is_overdue = self.now.duration_since(created) >= START_TIMEOUT;
+        let age = self.now.duration_since(created);
+        if age < PULL_GRACE_PERIOD && has_failed_pull(pod) {
+            return None;
+        }
+        let is_overdue = age >= START_TIMEOUT;
         let cause = match pods::start_failure(pod) {
             // The scheduler may be preempting other pods.
             Some(cause) if pods::node_name(pod).is_some() || is_overdue => cause,
@@ -255,6 +261,25 @@ impl Rollout<'_> {
         let symptom = symptom.unwrap_or_else(|| "its new pod has not taken over".to_owned());
         Some((node.rolling.name.clone(), symptom))
     }
+}
+
+fn has_failed_pull(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else {
+        return false;
+    };
+    let init_containers = status.init_container_statuses.iter().flatten();
+    init_containers
+        .chain(status.container_statuses.iter().flatten())
+        .filter_map(|container| {
+            container
+                .state
+                .as_ref()?
+                .waiting
+                .as_ref()?
+                .reason
+                .as_deref()
+        })
+        .any(|reason| matches!(reason, "ErrImagePull" | "ImagePullBackOff"))
 }
 
 fn set_stable(status: &mut PodRollout, templates: &Templates) {

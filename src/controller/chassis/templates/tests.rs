@@ -82,12 +82,13 @@ impl Case {
 }
 
 #[rstest]
-#[case::unpullable(&["ImagePullBackOff"], 0, true)]
+#[case::first_pull(&["ErrImagePull"], 19, false)]
+#[case::unpullable(&["ImagePullBackOff"], 20, true)]
 #[case::crashing(&["CrashLoopBackOff"], 0, true)]
 #[case::slow(&["ContainerCreating"], 599, false)]
 #[case::never_runs(&["ContainerCreating"], 600, true)]
 #[case::waits_for_grant(&["Running"], 9000, false)]
-#[case::one_of_many(&["ImagePullBackOff", "Running", "Running"], 0, false)]
+#[case::one_of_many(&["ImagePullBackOff", "Running", "Running"], 20, false)]
 fn fails_if_pods_cannot_start(#[case] states: &[&str], #[case] now: i64, #[case] fails: bool) {
     let status = Case::new(states).advance(now);
     let change = status.failure.as_ref().map(|failure| &*failure.change);
