@@ -10,7 +10,7 @@ use serde_with::skip_serializing_none;
 
 use super::chassis::DatapathType;
 use super::chassis_status::{NodePhase, Role};
-use super::revision::{RevisionStatus, SharedSettings};
+use super::revision::{RevisionState, RevisionStatus, SharedSettings};
 use super::serialization::is_false;
 use crate::model::conditions::node::{CONTROLLER_READY, HEALTH, OVS_READY};
 use crate::model::lists::{format_count, truncate_text};
@@ -215,7 +215,12 @@ impl OVNChassisNode {
 
     /// Whether the agent reports the node as healthy with the current settings.
     pub fn is_ready(&self) -> bool {
-        self.has_current_settings() && self.is_healthy()
+        let state = self.revision_status().map(|revision| revision.state);
+        let is_reverted = matches!(
+            state,
+            Some(RevisionState::Failed | RevisionState::Inconclusive)
+        );
+        self.has_current_settings() && !is_reverted && self.is_healthy()
     }
 
     /// Whether the daemons run, and the agent reports no failed uplinks or tunnels.

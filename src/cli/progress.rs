@@ -165,7 +165,9 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
                 NodePhase::Evacuated => role == Role::Chassis,
                 _ => false,
             };
-            has_role && chassis_node.is_ready() && is_final_phase
+            // A node that has reverted a revision still takes its role.
+            let is_working = chassis_node.has_current_settings() && chassis_node.is_healthy();
+            has_role && is_working && is_final_phase
         }
         Goal::Parked => {
             // The controller reports the remaining ports shortly after the phase.

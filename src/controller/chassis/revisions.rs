@@ -15,7 +15,7 @@ use super::rollout::{self, Target, Update};
 use super::settings::{self, Override};
 use super::status::Outcome;
 use super::templates::{self, Templates};
-use crate::api::{OVNChassis, RolloutFailure, RolloutStatus, SharedSettings};
+use crate::api::{OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings};
 use crate::controller::central::Central;
 use crate::controller::context::Context;
 use crate::controller::resources::node::shared_settings;
@@ -302,6 +302,15 @@ fn describe(
         );
         return Err((NETWORK_IN_USE, message));
     }
+    let failed = rollout.describe_nodes(RevisionState::Failed);
+    if *name == status.stable_revision && !failed.is_empty() {
+        let message = format!(
+            "revision {name} is the last good one, but was reverted on {}. Fix the cause, then \
+             apply it there without verification: {annotate} {FORCE_REVISION_ANNOTATION}={name}",
+            format_name_list(&failed)
+        );
+        return Err((SETTINGS_FAILED, message));
+    }
 
     let mut parts = Vec::new();
     let outdated = updates.iter().filter(|update| update.is_pending()).count();
@@ -320,7 +329,7 @@ fn describe(
     if updates.contains(&Update::Deferred) {
         parts.push("some nodes wait for their new pods, or for their daemons to be ready".into());
     }
-    let inconclusive = rollout.describe_inconclusive();
+    let inconclusive = rollout.describe_nodes(RevisionState::Inconclusive);
     if !inconclusive.is_empty() {
         let details = format_name_list(&inconclusive);
         parts.push(format!(

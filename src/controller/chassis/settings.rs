@@ -325,9 +325,9 @@ impl<'a> Rollout<'a> {
         first.filter(|_| down.len() > verified.max(1))
     }
 
-    /// Describes the nodes on which the result is inconclusive.
-    pub fn describe_inconclusive(&self) -> Vec<String> {
-        self.nodes_in(RevisionState::Inconclusive)
+    /// Describes the nodes that report `state` for the desired revision, with their symptoms.
+    pub fn describe_nodes(&self, state: RevisionState) -> Vec<String> {
+        self.nodes_in(state)
             .map(|node| format!("{}: {}", node.rolling.name, symptom(node)))
             .collect()
     }

@@ -311,3 +311,10 @@ fn proven_revision_passes_inconclusive_node(#[case] seconds: i64, #[case] expect
     ];
     assert_eq!(run(&new(), &nodes).1, [expected, Update::Verified]);
 }
+
+#[test]
+fn force_reaches_only_the_late_failure() {
+    let nodes = [node(old(), Failed), node(old(), Verified)];
+    let (_, updates) = run_from(Some(&stored()), &old(), &nodes, Override::Force);
+    assert_eq!(updates, [Update::Apply(Target::Forced), Update::Verified]);
+}

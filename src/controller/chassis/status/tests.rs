@@ -158,3 +158,15 @@ fn rollout_names_unready_node() {
     let (_, message) = outcome.unwrap();
     assert_eq!(message, "a: the new pods are not ready yet: not connected");
 }
+
+#[rstest]
+#[case("Verified", true)]
+#[case("Failed", false)]
+#[case("Inconclusive", false)]
+fn reverted_node_is_not_ready(#[case] state: &str, #[case] is_ready: bool) {
+    let mut node = chassis_node(Reason::UpToDate);
+    let status = node.status.as_mut().unwrap();
+    status.applied_hash = Some(node.spec.config_hash.clone());
+    status.revision = serde_json::from_value(json!({"name": "r", "state": state})).unwrap();
+    assert_eq!(node.is_ready(), is_ready);
+}
