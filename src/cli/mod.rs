@@ -53,7 +53,7 @@ pub enum Command {
     Ports(ports::PortsArgs),
     /// Show the chassis nodes, with the cause and a hint for each problem.
     ///
-    /// Exits with status 1 if a node is not ready.
+    /// Exits with status 1 if a node is not ready or a rollout has stopped.
     Status(status::StatusArgs),
     /// Print a shell completion script: `source <(ovn-chassis completion bash)`.
     Completion { shell: clap_complete::Shell },
