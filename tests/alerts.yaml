@@ -221,7 +221,7 @@ tests:
 - name: gateway ports without a standby
   interval: 1m
   input_series:
-  - {series: 'ovn_chassis_gateway_ports_without_standby{namespace="n", chassis="c"}', values: 0x10 2x5 0x10 2x20}
+  - {series: 'ovn_chassis_controller_gateway_ports_without_standby{namespace="n", chassis="c"}', values: 0x10 2x5 0x10 2x20}
   alert_rule_test:
   - {alertname: OVNChassisGatewayWithoutStandby, eval_time: 16m}
   - alertname: OVNChassisGatewayWithoutStandby

@@ -121,7 +121,7 @@ groups:
       summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} is suspended because its CRD was replaced
       runbook: docs/cobaltcore.md#if-the-crd-is-replaced
   - alert: OVNChassisGatewayWithoutStandby
-    expr: max by (namespace, chassis) (ovn_chassis_gateway_ports_without_standby) > 0
+    expr: max by (namespace, chassis) (ovn_chassis_controller_gateway_ports_without_standby) > 0
     for: 10m
     labels: {severity: warning}
     annotations:

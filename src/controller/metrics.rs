@@ -114,7 +114,7 @@ impl ControllerMetrics {
                 Gauges::default(),
             ),
             ports_without_standby: metrics.add(
-                "gateway_ports_without_standby",
+                "controller_gateway_ports_without_standby",
                 "Gateway ports that no healthy gateway could take over",
                 Gauges::default(),
             ),
