@@ -347,10 +347,14 @@ fn explain(
         User::Controller(_) => "The controller keeps",
         User::Nodes(_) => "The nodes keep",
     };
+    let hint = match source.user {
+        User::Controller(_) => "",
+        User::Nodes(_) => " A move to another central only needs the force-revision annotation.",
+    };
     let ObjectKey { namespace, name } = ObjectKey::from_object(chassis);
     let message = format!(
         "the new certificate in Secret {} {problem}: {cause}. {user} the previous one until it \
-         expires or is rejected. Fix the cause or, to use the new one anyway, run: kubectl \
+         expires or is rejected.{hint} Fix the cause or, to use the new one anyway, run: kubectl \
          annotate --overwrite ovnchassis {name} -n {namespace} {FORCE_CERTIFICATE_ANNOTATION}={}",
         source.secret,
         fingerprint(candidate)
