@@ -11,19 +11,22 @@ use test_support::{poll_until, poll_until_true};
 
 const NODE: &str = "node-a";
 
+/// Creates the ResourceQuota `name`, which allows no new objects of `resource`.
+pub fn forbid_creation(world: &World, namespace: &str, name: &str, resource: &str) {
+    let none = json!({format!("count/{resource}"): "0"});
+    let quota = json!({"metadata": {"name": name}, "spec": {"hard": none}});
+    world.kube.create(RESOURCE_QUOTA, namespace, quota);
+    let status = json!({"hard": none, "used": none});
+    world
+        .kube
+        .merge_status(RESOURCE_QUOTA, namespace, name, status);
+}
+
 #[test]
 fn runs_when_jobs_are_rejected() {
     let mut world = World::new("no-jobs", Topology::default().without_northd());
-    let no_jobs = json!({"count/jobs.batch": "0"});
     for namespace in [SYSTEM_NAMESPACE, &world.namespace] {
-        let quota = json!({"metadata": {"name": "no-jobs"}, "spec": {"hard": no_jobs}});
-        world.kube.create(RESOURCE_QUOTA, namespace, quota);
-        world.kube.merge_status(
-            RESOURCE_QUOTA,
-            namespace,
-            "no-jobs",
-            json!({"hard": no_jobs, "used": no_jobs}),
-        );
+        forbid_creation(&world, namespace, "no-jobs", "jobs.batch");
     }
 
     world.create_chassis(json!({}));

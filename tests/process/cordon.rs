@@ -6,12 +6,13 @@ use std::time::Duration;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
+use crate::cluster_policies::forbid_creation;
 use crate::controller_crashes::delete_lease;
 use crate::gateways::bind_port;
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
 use crate::rollout_order::{add_surge_pods, set_ready};
 use test_support::central::Topology;
-use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
+use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, RESOURCE_QUOTA};
 use test_support::proxy::ProxyMode;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
@@ -360,11 +361,17 @@ fn last_gateway_is_held_indefinitely() {
     world.wait_evacuated("held-a");
     wait_for_reason(&world, "held-b", "Active", "LastGateway");
 
-    // Deleting the OVNChassisNode does not release the hold.
+    // Deleting the OVNChassisNode does not release the hold, even if it cannot be recreated at once.
     let deleted = world.chassis_node("held-b").unwrap();
+    let resource = "ovnchassisnodes.ovn.openstack.c5c3.io";
+    forbid_creation(&world, &world.namespace, "no-nodes", resource);
     world
         .kube
         .delete(OVN_CHASSIS_NODE, &world.namespace, "held-b");
+    world.wait_condition_message("NodesReady", "False", "", &["exceeded quota"]);
+    world
+        .kube
+        .delete(RESOURCE_QUOTA, &world.namespace, "no-nodes");
     poll_until_true(
         "the OVNChassisNode to be recreated",
         DEFAULT_TIMEOUT,

@@ -1,6 +1,6 @@
 //! Reads which nodes belong to an OVNChassis, and their rollout state, from the caches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use super::hold_down::{HoldDown, UNPARK_DELAY};
 use super::rollout::{self, Health, RollingNode};
 use super::{settings, versions};
-use crate::api::{OVNChassis, OVNChassisNode, Role};
+use crate::api::{NodeRecord, OVNChassis, OVNChassisNode, Role};
 use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
 use crate::controller::context::Context;
 use crate::controller::node::{facts, health};
@@ -268,6 +268,22 @@ impl<'a> Membership<'a> {
         }
         owned_elsewhere.sort();
         owned_elsewhere
+    }
+
+    /// Returns the stored entries of the nodes that still belong to the OVNChassis, but are missing
+    /// from `current`, which is sorted by name. A new OVNChassisNode inherits its role and
+    /// system-id from that entry.
+    pub fn retained_records(&self, current: &[Arc<OVNChassisNode>]) -> Vec<NodeRecord> {
+        let new_nodes: BTreeSet<_> = self.new_nodes.iter().map(|node| node.name_any()).collect();
+        let mut retained = Vec::new();
+        for record in &self.chassis.status_or_default().nodes {
+            let name = &record.name;
+            let position = current.binary_search_by(|node| node.spec.node_name.cmp(name));
+            if position.is_err() && (self.contains(name) || new_nodes.contains(name)) {
+                retained.push(record.clone());
+            }
+        }
+        retained
     }
 
     fn needs_chassis_node(&self, node: &Node, owner_label: &String) -> bool {

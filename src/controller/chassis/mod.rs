@@ -145,8 +145,9 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
     // before the rendering.
     tokio::task::yield_now().await;
 
-    let (gone, nodes) = ctx
-        .chassis_nodes_of(&key)
+    let chassis_nodes = ctx.chassis_nodes_of(&key);
+    let retained_records = membership.retained_records(&chassis_nodes);
+    let (gone, nodes) = chassis_nodes
         .into_iter()
         .partition(|node| node.phase() == NodePhase::Gone);
     let facts = ChassisFacts {
@@ -162,6 +163,7 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
         rollout: Some(revisions.condition),
         nodes,
         gone,
+        retained_records,
         pods,
         owned_elsewhere,
         waiting_for_southbound,

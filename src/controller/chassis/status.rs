@@ -35,6 +35,8 @@ pub struct ChassisFacts {
     pub nodes: Vec<Arc<OVNChassisNode>>,
     /// The OVNChassisNodes in the phase `Gone`.
     pub gone: Vec<Arc<OVNChassisNode>>,
+    /// The stored entries of nodes whose OVNChassisNode was deleted and has yet to be recreated.
+    pub retained_records: Vec<NodeRecord>,
     pub pods: Vec<Arc<Pod>>,
     /// Why pods cannot start, by node name.
     pub pod_failures: BTreeMap<String, String>,
@@ -230,11 +232,7 @@ pub fn render(
             .or(stored.client_secret_name.as_ref())
             .cloned(),
         resolved_addresses: addresses.unwrap_or(&stored.resolved_addresses).clone(),
-        nodes: facts
-            .nodes
-            .iter()
-            .filter_map(|node| render_record(node, chassis.node_record(&node.spec.node_name)))
-            .collect(),
+        nodes: facts.records(chassis),
         conditions,
         departed,
         allow_leaving: selector_edit::track_annotation(chassis),
@@ -244,6 +242,18 @@ pub fn render(
 }
 
 impl ChassisFacts {
+    /// Renders `status.nodes`, sorted by name.
+    fn records(&self, chassis: &OVNChassis) -> Vec<NodeRecord> {
+        let mut records: Vec<_> = self
+            .nodes
+            .iter()
+            .filter_map(|node| render_record(node, chassis.node_record(&node.spec.node_name)))
+            .chain(self.retained_records.iter().cloned())
+            .collect();
+        records.sort_by(|a, b| a.name.cmp(&b.name));
+        records
+    }
+
     /// The nodes that are not leaving.
     fn desired_nodes(&self) -> impl Iterator<Item = &OVNChassisNode> {
         self.nodes
