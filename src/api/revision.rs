@@ -82,6 +82,12 @@ impl SharedSettings {
         mappings.any(|mapping| mapping.physical_network == network)
     }
 
+    /// Whether the Southbound address needs a client certificate.
+    pub fn uses_tls(&self) -> bool {
+        let remote = self.ovn_remote.as_deref();
+        remote.is_some_and(|remote| remote.contains("ssl:"))
+    }
+
     /// Returns the name of this revision: 10 hexadecimal digits of a hash of its contents.
     pub fn revision(&self) -> String {
         // Serializing strings, numbers, booleans and lists cannot fail.

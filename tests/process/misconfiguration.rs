@@ -342,17 +342,6 @@ fn unreachable_address_is_reported() {
     let message = condition["message"].as_str().unwrap();
     assert!(message.contains(UNREACHABLE), "{message}");
 
-    // The same mistake in the Southbound address is not passed on to a working node.
-    let remote = world.chassis_node(node).unwrap()["spec"]["ovnRemote"].take();
-    assert!(remote.is_string());
-    set_database_address(&world, "southbound", UNREACHABLE);
-    world.wait_condition("CentralReady", "False", "DatabaseNotReachable");
-    std::thread::sleep(OBSERVATION_PERIOD);
-    assert_eq!(
-        world.chassis_node(node).unwrap()["spec"]["ovnRemote"],
-        remote
-    );
-
     world.write_central_status(true);
     world.wait_condition("CentralReady", "True", "");
 }

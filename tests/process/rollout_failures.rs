@@ -194,6 +194,30 @@ fn wait_for_image(world: &World, expected: &str) {
 }
 
 #[test]
+fn certificate_stays_until_no_node_uses_tls() {
+    const PLAINTEXT: &str = "tcp:192.0.2.1:6642";
+    let node = "plaintext-a";
+    let world = start("plaintext", &[node], &[]);
+    let mounts_certificate = || {
+        let template = template(&world, "ovn-controller");
+        template.to_string().contains("secretName")
+    };
+
+    let central = json!({"southboundForNodes": PLAINTEXT});
+    patch_chassis(&world, json!({"spec": {"centralRef": central}}));
+    world.wait_condition_message("RolloutReady", "True", "", &["Southbound address"]);
+    assert!(mounts_certificate());
+
+    poll_until_true("the new address", DEFAULT_TIMEOUT, || {
+        spec(&world, node)["ovnRemote"] == PLAINTEXT
+    });
+    report(&world, node, "Verified");
+    poll_until_true("the mount to be removed", DEFAULT_TIMEOUT, || {
+        !mounts_certificate()
+    });
+}
+
+#[test]
 fn bad_image_is_withdrawn() {
     let node = "image-a";
     let mut world = start("image", &[node], &[]);

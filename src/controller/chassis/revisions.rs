@@ -219,9 +219,12 @@ fn render_daemon_sets(
     live: &Templates,
 ) -> Option<[DaemonSet; 2]> {
     let ctx = membership.ctx;
+    let live_template = live.get(COMPONENT_OVN_CONTROLLER);
     let node_client_secret = match central {
-        Some(central) => central.node_secret.clone(),
-        None => daemon_sets::client_secret(live.get(COMPONENT_OVN_CONTROLLER)?),
+        Some(central) if central.node_secret.is_some() => central.node_secret.clone(),
+        Some(_) if !is_tls_in_use(membership) => None,
+        Some(_) => live_template.and_then(daemon_sets::client_secret),
+        None => daemon_sets::client_secret(live_template?),
     };
     let nodes: Vec<_> = membership.rolling_nodes().collect();
     let blocked_standbys =
@@ -241,6 +244,17 @@ fn render_daemon_sets(
     ];
     sets.iter_mut().for_each(templates::annotate);
     Some(sets)
+}
+
+/// Whether a node has an `ssl:` address or may return to one, so that it needs its certificate.
+fn is_tls_in_use(membership: &Membership<'_>) -> bool {
+    let rollout = membership.chassis.status_or_default().rollout.as_ref();
+    let stable = rollout.map(|rollout| &rollout.stable_settings);
+    let members = membership.members.iter();
+    members
+        .map(|member| &member.chassis_node.spec.settings)
+        .chain(stable)
+        .any(SharedSettings::uses_tls)
 }
 
 fn with_templates(mut sets: [DaemonSet; 2], templates: &Templates) -> Option<[DaemonSet; 2]> {
