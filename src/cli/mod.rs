@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn say_accepts_a_leading_dash() {
+    fn echo_accepts_a_leading_dash() {
         let message = "--evil $(x)\nsecond line";
         let cli = Cli::try_parse_from(["ovn-chassis", "echo", "--", message]).unwrap();
         assert!(matches!(cli.command, Command::Echo { text } if text == [message]));
