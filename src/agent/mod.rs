@@ -1,7 +1,7 @@
 //! The node agent: applies the OVNChassisNode to the local database and reports the node's state.
 //!
 //! ```text
-//! observe   watch the OVNChassisNode, monitor the local database and the uplinks, probe the daemons
+//! observe   watch the OVNChassisNode, the local database and the uplinks, probe the daemons
 //! decide    compute the change and the status (pure, see `decide`)
 //! act       run one ovs-vsctl and set uplinks up, only while this pod holds the claim
 //! report    update the status with server-side apply if it has changed

@@ -27,8 +27,8 @@ const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const UNHEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two workload counts.
 const WORKLOAD_COUNT_INTERVAL: Duration = Duration::from_secs(30);
-/// The same while there are no virtual machines. The controller removes a node that reports none
-/// without asking, so the first one must be reported promptly.
+/// Minimum time between two counts while there are no virtual machines. The controller removes an
+/// empty node without confirmation, so the first one must be reported promptly.
 const EMPTY_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay between a change and the count, so that `ovs-vswitchd` can write a new interface's MTU.
 const WORKLOAD_COUNT_DELAY: Duration = Duration::from_secs(1);

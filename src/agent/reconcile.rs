@@ -240,8 +240,8 @@ impl Reconciler<'_> {
         Ok(requeue_times.into_iter().flatten().min())
     }
 
-    /// Returns the OVNChassisNode, and updates the files that follow it. Until the API server has
-    /// responded, returns the object of an interrupted trial.
+    /// Returns the OVNChassisNode, and writes its grants and certificate to disk. Until the API
+    /// server has responded, returns the copy that an interrupted verification saved.
     fn observe_object(&mut self, holds_claim: bool) -> Result<Option<OVNChassisNode>, LockError> {
         let Some(object) = self.cache.get(&self.key) else {
             if self.cache.is_synced() {

@@ -40,7 +40,7 @@ pub enum UplinkProblemKind {
 
 /// Why an interface is not used. The message continues "uplink eth1 of physnet1 ".
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+enum UplinkError {
     #[error(
         "does not exist on this node: create it, or name another interface in the Node annotation \
          {UPLINKS_ANNOTATION}"
@@ -106,17 +106,17 @@ impl Uplink<'_> {
         port.is_some_and(|port| port.bridge == self.bridge)
     }
 
-    fn problem(&self, obstacle: &Obstacle) -> UplinkProblem {
+    fn problem(&self, error: &UplinkError) -> UplinkProblem {
         let Self {
             network, interface, ..
         } = *self;
         UplinkProblem {
             network: Some(network.to_owned()),
-            kind: match obstacle {
-                Obstacle::NotFound => UplinkProblemKind::NotFound,
+            kind: match error {
+                UplinkError::NotFound => UplinkProblemKind::NotFound,
                 _ => UplinkProblemKind::Refused,
             },
-            message: format!("uplink {interface} of {network} {obstacle}"),
+            message: format!("uplink {interface} of {network} {error}"),
         }
     }
 }
@@ -193,33 +193,33 @@ impl Planner<'_> {
             Err(error) => return (UplinkChange::default(), vec![invalid_annotation(&error)]),
         };
 
-        let mut obstacles = self.find_obstacles(&uplinks);
-        let mut change = self.plan_change(&uplinks, &obstacles);
+        let mut errors = self.find_errors(&uplinks);
+        let mut change = self.plan_change(&uplinks, &errors);
         if let Some((failed, error)) = &self.inputs.uplinks.failed_change
             && *failed == change
         {
             for bridge in failed.add_ports.values() {
-                obstacles.insert(bridge, Obstacle::WriteFailed(error.clone()));
+                errors.insert(bridge, UplinkError::WriteFailed(error.clone()));
             }
             change = UplinkChange::default();
         }
 
         let mut problems = Vec::new();
         for uplink in &uplinks {
-            let obstacle = obstacles
+            let error = errors
                 .remove(uplink.bridge)
                 .or_else(|| self.check_plugged(uplink).err());
-            problems.extend(obstacle.map(|obstacle| uplink.problem(&obstacle)));
+            problems.extend(error.map(|error| uplink.problem(&error)));
         }
         (change, problems)
     }
 
     /// Returns the bridges whose ports must stay as they are, each with the reason.
-    fn find_obstacles<'a>(&self, uplinks: &[Uplink<'a>]) -> BTreeMap<&'a str, Obstacle> {
-        let mut obstacles = BTreeMap::new();
+    fn find_errors<'a>(&self, uplinks: &[Uplink<'a>]) -> BTreeMap<&'a str, UplinkError> {
+        let mut errors = BTreeMap::new();
         for uplink in uplinks {
-            if let Err(obstacle) = self.check(uplink) {
-                obstacles.insert(uplink.bridge, obstacle);
+            if let Err(error) = self.check(uplink) {
+                errors.insert(uplink.bridge, error);
             }
         }
 
@@ -227,22 +227,22 @@ impl Planner<'_> {
         while let Some((bridge, holder)) = uplinks.iter().find_map(|uplink| {
             let holder = &self.database.all_ports.get(uplink.interface)?.bridge;
             let is_blocked =
-                obstacles.contains_key(holder.as_str()) && !obstacles.contains_key(uplink.bridge);
+                errors.contains_key(holder.as_str()) && !errors.contains_key(uplink.bridge);
             is_blocked.then_some((uplink.bridge, holder))
         }) {
-            obstacles.insert(bridge, Obstacle::StillNeeded(holder.clone()));
+            errors.insert(bridge, UplinkError::StillNeeded(holder.clone()));
         }
-        obstacles
+        errors
     }
 
     fn plan_change(
         &self,
         uplinks: &[Uplink],
-        obstacles: &BTreeMap<&str, Obstacle>,
+        errors: &BTreeMap<&str, UplinkError>,
     ) -> UplinkChange {
         let mut change = UplinkChange::default();
         for uplink in uplinks {
-            if !obstacles.contains_key(uplink.bridge) && !uplink.is_plugged(self.database) {
+            if !errors.contains_key(uplink.bridge) && !uplink.is_plugged(self.database) {
                 let bridge = uplink.bridge.to_owned();
                 change.add_ports.insert(uplink.interface.to_owned(), bridge);
             }
@@ -253,8 +253,7 @@ impl Planner<'_> {
             let is_declared = uplinks
                 .iter()
                 .any(|uplink| uplink.interface == name && uplink.bridge == bridge);
-            if !is_declared && !obstacles.contains_key(bridge) && self.protection(bridge).is_none()
-            {
+            if !is_declared && !errors.contains_key(bridge) && self.protection(bridge).is_none() {
                 change.remove_ports.insert(name.to_owned());
             }
         }
@@ -268,7 +267,7 @@ impl Planner<'_> {
     }
 
     /// Checks that the uplink can become the only one of its bridge.
-    fn check(&self, uplink: &Uplink) -> Result<(), Obstacle> {
+    fn check(&self, uplink: &Uplink) -> Result<(), UplinkError> {
         if !uplink.is_plugged(self.database) {
             self.check_other_ports(uplink)?;
             self.check_device(uplink.interface)?;
@@ -279,7 +278,7 @@ impl Planner<'_> {
             if (is_replaced || is_moved)
                 && let Some(reason) = self.protection(&port.bridge)
             {
-                return Err(Obstacle::Protected {
+                return Err(UplinkError::Protected {
                     port: name.to_owned(),
                     bridge: port.bridge.clone(),
                     reason,
@@ -290,18 +289,18 @@ impl Planner<'_> {
     }
 
     /// Checks the uplink against the bridges and against the ports of other clients.
-    fn check_other_ports(&self, uplink: &Uplink) -> Result<(), Obstacle> {
+    fn check_other_ports(&self, uplink: &Uplink) -> Result<(), UplinkError> {
         let interface = uplink.interface;
         if self.database.bridges.contains_key(interface)
             || desired_bridges(&self.inputs.object.spec).contains(interface)
         {
-            return Err(Obstacle::WrongKind);
+            return Err(UplinkError::WrongKind);
         }
 
         for (name, port) in &self.database.all_ports {
             let has_interface = name == interface || port.members.iter().any(|m| m == interface);
             if has_interface && port.origin != PortOrigin::Agent {
-                return Err(Obstacle::OtherPort {
+                return Err(UplinkError::OtherPort {
                     port: name.clone(),
                     bridge: port.bridge.clone(),
                 });
@@ -309,7 +308,7 @@ impl Planner<'_> {
         }
         for (name, port) in self.database.ports_from(PortOrigin::Foreign) {
             if port.bridge == uplink.bridge && port.may_be_uplink {
-                return Err(Obstacle::SecondUplink {
+                return Err(UplinkError::SecondUplink {
                     port: name.to_owned(),
                     bridge: port.bridge.clone(),
                 });
@@ -319,39 +318,39 @@ impl Planner<'_> {
     }
 
     /// Checks that the host can do without the device, and that Open vSwitch can use it.
-    fn check_device(&self, name: &str) -> Result<(), Obstacle> {
+    fn check_device(&self, name: &str) -> Result<(), UplinkError> {
         let device = self.device(name)?;
         if let Some(host_use) = &device.host_use {
-            return Err(Obstacle::UsedByHost(host_use.clone()));
+            return Err(UplinkError::UsedByHost(host_use.clone()));
         }
         if !device.link.is_ethernet || device.link.kind == OVS_KIND {
-            return Err(Obstacle::WrongKind);
+            return Err(UplinkError::WrongKind);
         }
         if device.link.name != name {
-            return Err(Obstacle::AlternativeName(device.link.name.clone()));
+            return Err(UplinkError::AlternativeName(device.link.name.clone()));
         }
         // The kernel datapath may still hold a port that the database has lost.
         if let Some(master) = &device.master
             && master.kind != OVS_KIND
         {
-            return Err(Obstacle::Enslaved(master.name.clone()));
+            return Err(UplinkError::Enslaved(master.name.clone()));
         }
         if let Some(upper) = device.exclusive_upper() {
-            return Err(Obstacle::HasExclusiveUpper {
+            return Err(UplinkError::HasExclusiveUpper {
                 kind: upper.kind.clone(),
                 name: upper.name.clone(),
             });
         }
         match device.down_parent() {
-            Some(parent) => Err(Obstacle::ParentDown(parent.name.clone())),
+            Some(parent) => Err(UplinkError::ParentDown(parent.name.clone())),
             None => Ok(()),
         }
     }
 
     /// Checks an uplink that is already a port. A finding is only reported.
-    fn check_plugged(&self, uplink: &Uplink) -> Result<(), Obstacle> {
+    fn check_plugged(&self, uplink: &Uplink) -> Result<(), UplinkError> {
         if let Some(error) = self.inputs.uplinks.set_up_errors.get(uplink.interface) {
-            return Err(Obstacle::SetUpFailed(error.clone()));
+            return Err(UplinkError::SetUpFailed(error.clone()));
         }
         let port = self.database.all_ports.get(uplink.interface);
         if port.is_none_or(|port| port.origin != PortOrigin::Agent) {
@@ -359,12 +358,12 @@ impl Planner<'_> {
         }
 
         let device = match self.device(uplink.interface) {
-            Err(Obstacle::Unreadable) => return Ok(()),
+            Err(UplinkError::Unreadable) => return Ok(()),
             device => device?,
         };
         // After a boot, a device may autoconfigure an IPv6 address before `ovs-vswitchd` takes it.
         match device.link.host_addresses().find(IpAddr::is_ipv4) {
-            Some(ip) => Err(Obstacle::GainedAddress(ip)),
+            Some(ip) => Err(UplinkError::GainedAddress(ip)),
             None => Ok(()),
         }
     }
@@ -381,7 +380,7 @@ impl Planner<'_> {
             Ok(device) if [OVS_KIND, "tun"].contains(&device.link.kind.as_str()) => {
                 device.host_use.as_ref().map(HostUse::to_string)
             }
-            Err(Obstacle::Unreadable) => Some("the host's addresses are unreadable".to_owned()),
+            Err(UplinkError::Unreadable) => Some("the host's addresses are unreadable".to_owned()),
             // After a boot, the host assigns the address only once the device exists.
             Err(_) if self.inputs.probes.vswitchd.is_err() => {
                 Some("its addresses are unknown until ovs-vswitchd runs".to_owned())
@@ -390,10 +389,10 @@ impl Planner<'_> {
         }
     }
 
-    fn device(&self, name: &str) -> Result<&Device, Obstacle> {
+    fn device(&self, name: &str) -> Result<&Device, UplinkError> {
         let lookup = self.inputs.uplinks.devices.get(name);
-        let device = lookup.ok_or(Obstacle::Unreadable)?;
-        device.as_ref().ok_or(Obstacle::NotFound)
+        let device = lookup.ok_or(UplinkError::Unreadable)?;
+        device.as_ref().ok_or(UplinkError::NotFound)
     }
 }
 
@@ -417,8 +416,8 @@ pub struct ActivationPlan {
     pub activated: BTreeMap<String, u32>,
 }
 
-/// Plans to set each uplink that is a port up once. An uplink that goes down later was
-/// set down on purpose. A recreated device has a new index, and is set up again.
+/// Plans to bring up each uplink once, after it has been added to its bridge. An uplink that goes
+/// down later was set down on purpose. A recreated device has a new index, and is set up again.
 pub fn plan_activation(inputs: &Inputs, activated: &BTreeMap<String, u32>) -> ActivationPlan {
     let mut plan = ActivationPlan {
         activated: activated.clone(),

@@ -94,7 +94,7 @@ impl<'a> Membership<'a> {
     /// Iterates over the members as the rollouts of settings and templates see them.
     pub fn settings_nodes(&self) -> impl Iterator<Item = settings::Node<'_>> {
         self.members.iter().map(|member| settings::Node {
-            object: &member.chassis_node,
+            chassis_node: &member.chassis_node,
             rolling: &member.rolling,
             awaits_pods: false,
         })

@@ -37,7 +37,7 @@ const COMPONENTS: [&str; 2] = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER];
 pub struct Revisions {
     pub status: RolloutStatus,
     desired: SharedSettings,
-    readdressed: SharedSettings,
+    stable_with_new_remote: SharedSettings,
     /// The DaemonSets to apply, `ovs` first.
     pub daemon_sets: Option<[DaemonSet; 2]>,
     /// The condition `RolloutReady`.
@@ -116,7 +116,7 @@ impl Revisions {
         }
 
         Self {
-            readdressed: settings::with_address(&status.stable_settings, &desired),
+            stable_with_new_remote: settings::with_address(&status.stable_settings, &desired),
             status,
             desired,
             daemon_sets: sets,
@@ -129,7 +129,7 @@ impl Revisions {
         match target {
             Target::Desired | Target::Forced => &self.desired,
             Target::Stable => &self.status.stable_settings,
-            Target::Readdressed => &self.readdressed,
+            Target::StableWithNewRemote => &self.stable_with_new_remote,
         }
     }
 
@@ -197,7 +197,7 @@ fn desired_settings(
     nodes: &[settings::Node<'_>],
 ) -> SharedSettings {
     let mut settings = shared_settings(chassis);
-    let mut current = nodes.iter().map(|node| &node.object.spec.settings);
+    let mut current = nodes.iter().map(|node| &node.chassis_node.spec.settings);
     if let Some(central) = central {
         settings.ovn_remote = Some(central.ovn_remote.to_string());
         settings.unresolved_remote = central.unresolved_remote.clone();

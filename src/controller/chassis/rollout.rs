@@ -54,13 +54,13 @@ pub enum Target {
     /// The last good settings.
     Stable,
     /// The last good settings with the desired Southbound address.
-    Readdressed,
+    StableWithNewRemote,
 }
 
 /// What is next for the shared settings of a node. [`super::settings`] decides it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Update {
-    /// Nothing, and the node proves nothing about the desired revision.
+    /// No update is due, and the node does not count towards verifying the desired revision.
     #[default]
     None,
     /// It is outdated, but must not get a rollout slot yet.

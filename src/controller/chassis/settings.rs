@@ -52,7 +52,7 @@ pub enum Override {
 /// One node, as its OVNChassisNode and its pods show it.
 #[derive(Clone, Copy)]
 pub struct Node<'a> {
-    pub object: &'a OVNChassisNode,
+    pub chassis_node: &'a OVNChassisNode,
     pub rolling: &'a RollingNode,
     /// Its pods are about to be replaced. The new settings may depend on the new pods.
     pub awaits_pods: bool,
@@ -60,25 +60,26 @@ pub struct Node<'a> {
 
 impl Node<'_> {
     fn settings(&self) -> &SharedSettings {
-        &self.object.spec.settings
+        &self.chassis_node.spec.settings
     }
 
     /// Whether it has never forwarded with our settings, so that it can verify nothing.
     fn is_new(&self) -> bool {
-        let has_run = self.rolling.ovs == Health::Ready || health::has_run_datapath(self.object);
+        let has_run =
+            self.rolling.ovs == Health::Ready || health::has_run_datapath(self.chassis_node);
         !has_run || self.rolling.phase == NodePhase::Pending || self.settings().ovn_remote.is_none()
     }
 
     /// Whether it is giving up a role, which must not wait for a rollout.
     fn is_draining(&self) -> bool {
-        let spec = &self.object.spec;
+        let spec = &self.chassis_node.spec;
         spec.role == Role::None || (spec.gateway && spec.role < Role::Gateway)
     }
 
     /// The result for the revision in its spec. `name` is that revision's name, if it is known.
     fn state(&self, name: Option<&str>) -> RevisionState {
-        let is_applied = self.object.has_current_settings();
-        let Some(report) = self.object.revision_status() else {
+        let is_applied = self.chassis_node.has_current_settings();
+        let Some(report) = self.chassis_node.revision_status() else {
             // An agent of an earlier version applies the settings without verifying them.
             return if is_applied {
                 RevisionState::Verified
@@ -99,13 +100,13 @@ impl Node<'_> {
 
     /// Whether it has reported a symptom, but no result yet.
     fn is_reverting(&self) -> bool {
-        let report = self.object.revision_status();
+        let report = self.chassis_node.revision_status();
         report.is_some_and(|r| r.state == RevisionState::Verifying && r.message.is_some())
     }
 
     /// Whether a condition has been false for longer than a restart or a leader election takes.
     fn has_lasting_failure(&self, type_: &str, now: Timestamp) -> bool {
-        self.object.condition(type_).is_some_and(|condition| {
+        self.chassis_node.condition(type_).is_some_and(|condition| {
             let age = now.duration_since(condition.last_transition_time.0);
             condition.status != "True" && age >= UNHEALTHY_GRACE_PERIOD
         })
@@ -116,7 +117,7 @@ impl Node<'_> {
         if self.is_new() {
             return self.has_lasting_failure(APPLIED, now);
         }
-        let has_handover = self.object.spec.handover.is_some();
+        let has_handover = self.chassis_node.spec.handover.is_some();
         let changes_tunnels = changes.contains(&ENCAP_TYPE) || changes.contains(&ENCAP_CIDRS);
         // A tunnel has two ends, so the revision itself may have broken it on another node.
         let may_fix_tunnels = changes_tunnels && !rollout.is_being_tried;
@@ -128,7 +129,7 @@ impl Node<'_> {
     }
 
     fn changes_only_failed_networks(&self, desired: &SharedSettings) -> bool {
-        let failed = self.object.failed_networks();
+        let failed = self.chassis_node.failed_networks();
         let mappings = self.settings().bridge_mappings.iter();
         let mut changed = mappings
             .filter(|mapping| !desired.bridge_mappings.contains(mapping))
@@ -195,9 +196,9 @@ impl<'a> Rollout<'a> {
     ) -> Self {
         let mut networks_in_use: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for node in nodes.iter().filter(|_| request != Override::Force) {
-            for network in node.object.used_networks() {
+            for network in node.chassis_node.used_networks() {
                 let is_removed = node.settings().maps(network) && !desired.maps(network);
-                if is_removed && node.object.spec.role != Role::None {
+                if is_removed && node.chassis_node.spec.role != Role::None {
                     let users = networks_in_use.entry(network.as_str()).or_default();
                     users.push(node.rolling.name.clone());
                 }
@@ -247,15 +248,15 @@ impl<'a> Rollout<'a> {
         status
     }
 
-    /// Returns the settings of [`Target::Readdressed`], unless they are the desired ones.
-    fn readdressed(&self, status: &RolloutStatus) -> Option<SharedSettings> {
+    /// Returns the settings of [`Target::StableWithNewRemote`], unless they are the desired ones.
+    fn stable_with_new_remote(&self, status: &RolloutStatus) -> Option<SharedSettings> {
         let settings = with_address(&status.stable_settings, self.desired);
         (settings != *self.desired).then_some(settings)
     }
 
     /// Adds a new address to the last good revision once a node works with the two together.
     fn adopt_address(&self, status: &mut RolloutStatus) {
-        let Some(settings) = self.readdressed(status) else {
+        let Some(settings) = self.stable_with_new_remote(status) else {
             return;
         };
         let name = settings.revision();
@@ -349,16 +350,16 @@ impl<'a> Rollout<'a> {
 
     /// Returns one update per node. `status` is a result of [`Self::advance`].
     pub fn plan(&self, status: &RolloutStatus, now: Timestamp) -> Vec<Update> {
-        let readdressed = self.readdressed(status);
+        let stable_with_new_remote = self.stable_with_new_remote(status);
         let nodes = self.nodes.iter();
         let mut updates: Vec<_> = nodes
-            .map(|node| self.decide(node, status, readdressed.as_ref(), now))
+            .map(|node| self.decide(node, status, stable_with_new_remote.as_ref(), now))
             .collect();
 
         // During a Southbound outage, every node would verify a revision that breaks it.
         let is_proven = updates.contains(&Update::Verified);
         for (node, update) in self.nodes.iter().zip(&mut updates) {
-            let must_wait = node.awaits_pods || (!is_proven && self.is_blind(node, status));
+            let must_wait = node.awaits_pods || (!is_proven && self.cannot_verify(node, status));
             if must_wait && matches!(update, Update::Outdated { .. }) {
                 *update = Update::Deferred;
             }
@@ -372,7 +373,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Whether the node cannot verify the desired revision, and is unlikely to be fixed by it.
-    fn is_blind(&self, node: &Node<'_>, status: &RolloutStatus) -> bool {
+    fn cannot_verify(&self, node: &Node<'_>, status: &RolloutStatus) -> bool {
         match (node.rolling.ovs, node.rolling.controller) {
             (Health::NotReady, _) | (_, Health::NotReady) => true,
             // The Southbound database is readable, but the nodes may connect to a relay.
@@ -388,13 +389,13 @@ impl<'a> Rollout<'a> {
         &self,
         node: &Node<'_>,
         status: &RolloutStatus,
-        readdressed: Option<&SharedSettings>,
+        stable_with_new_remote: Option<&SharedSettings>,
         now: Timestamp,
     ) -> Update {
         if node.rolling.phase >= NodePhase::Stopping {
             return Update::None;
         }
-        let spec = &node.object.spec;
+        let spec = &node.chassis_node.spec;
         let has_desired = spec.settings == *self.desired;
         let has_stable = spec.settings == status.stable_settings;
         let name = match (has_desired, has_stable) {
@@ -421,17 +422,18 @@ impl<'a> Rollout<'a> {
         // The other changes may be bad, and a disconnected node cannot verify them.
         let needs_address =
             changes.contains(&REMOTE) && node.has_lasting_failure(CONTROLLER_READY, now);
-        if needs_address && readdressed.is_some() && !is_down && !node.is_new() {
-            return Update::Apply(Target::Readdressed);
+        if needs_address && stable_with_new_remote.is_some() && !is_down && !node.is_new() {
+            return Update::Apply(Target::StableWithNewRemote);
         }
         if !is_halted && !is_down && node.is_corrected_by(self, &changes, now) {
             return Update::Apply(Target::Desired);
         }
         // A node keeps an abandoned revision only if it works there. Otherwise one node's report
         // could reconfigure all others at once.
-        let takes_no_turn = node.is_new() || is_down;
-        let is_readdressed = readdressed == Some(&spec.settings) && state != RevisionState::Failed;
-        if !has_stable && !is_readdressed && (takes_no_turn || !is_verified) {
+        let is_skipped = node.is_new() || is_down;
+        let has_new_remote =
+            stable_with_new_remote == Some(&spec.settings) && state != RevisionState::Failed;
+        if !has_stable && !has_new_remote && (is_skipped || !is_verified) {
             return Update::Apply(Target::Stable);
         }
         // Only settings that came with the slot are awaited. An inconclusive result may be final.
@@ -440,11 +442,11 @@ impl<'a> Rollout<'a> {
         if is_returning && verification(node, state) == Update::Verifying {
             return Update::Verifying;
         }
-        if is_halted || takes_no_turn || node.is_draining() {
+        if is_halted || is_skipped || node.is_draining() {
             return Update::None;
         }
         // Until it has verified a new address, a revert would restore the previous one.
-        let report = node.object.revision_status();
+        let report = node.chassis_node.revision_status();
         let is_busy = report.is_some_and(|report| report.state == RevisionState::Verifying);
         if is_busy && !node.rolling.has_settings_slot {
             return Update::Deferred;
@@ -477,7 +479,7 @@ fn verification(node: &Node<'_>, state: RevisionState) -> Update {
 }
 
 fn symptom(node: &Node<'_>) -> String {
-    let report = node.object.revision_status();
+    let report = node.chassis_node.revision_status();
     let message = report.and_then(|report| report.message.as_deref());
     truncate_text(message.unwrap_or("no details"), MAX_SYMPTOM_BYTES)
 }

@@ -244,7 +244,7 @@ impl Rollout<'_> {
 
         let node = self.nodes.iter().find(|node| {
             let mut prior = node
-                .object
+                .chassis_node
                 .spec
                 .handover
                 .iter()
@@ -257,7 +257,11 @@ impl Rollout<'_> {
             });
             has_failed && !was_broken && rolling.slot_age >= HANDOVER_GRACE_PERIOD
         })?;
-        let symptom = node.object.health_failures().next().map(health::quote);
+        let symptom = node
+            .chassis_node
+            .health_failures()
+            .next()
+            .map(health::quote);
         let symptom = symptom.unwrap_or_else(|| "its new pod has not taken over".to_owned());
         Some((node.rolling.name.clone(), symptom))
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use super::gateway_ports::{Availability, FailoverPlan, Motive, Peer, plan_failover};
+use super::gateway_ports::{Availability, FailoverCause, FailoverPlan, Peer, plan_failover};
 use super::health::{self, Faults};
 use super::hostname;
 use super::identity::{self, Holder, IdentityError};
@@ -284,10 +284,10 @@ fn read_faults(ctx: &Context, id: &SystemId) -> Faults {
 /// the common failover, between gateways with the same networks, should not wait for.
 fn needs_networks(
     own: &BTreeSet<String>,
-    motive: &Motive,
+    cause: &FailoverCause,
     peers: &BTreeMap<SystemId, Peer>,
 ) -> bool {
-    let has_partial_loss = is_partial_loss(&motive.failed_networks, own);
+    let has_partial_loss = is_partial_loss(&cause.failed_networks, own);
     peers
         .values()
         .any(|peer| match peer.effective_availability() {
@@ -370,18 +370,18 @@ pub fn read_failover_plan(
     }
 
     let own = ctx.chassis_nodes_with_id(chassis).into_iter().next();
-    let motive = Motive {
+    let cause = FailoverCause {
         wants_parking,
         failed_networks: own.map_or_else(BTreeSet::new, |own| failed_over_networks(ctx, &own)),
     };
     let own_networks = read_networks(databases, chassis).unwrap_or_default();
-    let networks = if needs_networks(&own_networks, &motive, &peers) {
+    let networks = if needs_networks(&own_networks, &cause, &peers) {
         databases.networks().ok_or(PlanError::NetworksPending)?
     } else {
         Arc::default()
     };
 
-    Ok(plan_failover(&view, &networks, &bound, &peers, &motive))
+    Ok(plan_failover(&view, &networks, &bound, &peers, &cause))
 }
 
 /// The gateway ports that a chassis hosts.

@@ -55,7 +55,7 @@ impl Peer {
 
 /// Why the ports of a chassis move.
 #[derive(Clone, Debug, Default)]
-pub struct Motive {
+pub struct FailoverCause {
     /// The node is parked for an unknown time: on request, or because it lost an uplink.
     pub wants_parking: bool,
     /// The physical networks that it cannot reach. Their ports go to any chassis that can.
@@ -129,22 +129,22 @@ pub fn plan_failover(
     networks: &PhysicalNetworks,
     bound: &BTreeSet<String>,
     peers: &BTreeMap<SystemId, Peer>,
-    motive: &Motive,
+    cause: &FailoverCause,
 ) -> FailoverPlan {
     let mut planner = Planner {
         chassis: &northbound.chassis,
         bound,
         peers,
-        wants_parking: motive.wants_parking,
+        wants_parking: cause.wants_parking,
         missing_networks: find_missing_networks(northbound, networks, peers),
         failed_rows: BTreeSet::new(),
         urgent_rows: BTreeSet::new(),
         best_availability: BTreeMap::new(),
         plan: FailoverPlan::default(),
     };
-    planner.plan.is_urgent = !motive.failed_networks.is_empty();
+    planner.plan.is_urgent = !cause.failed_networks.is_empty();
     for port in &northbound.ports {
-        planner.add_uplink_failures(port, networks.get(port), &motive.failed_networks);
+        planner.add_uplink_failures(port, networks.get(port), &cause.failed_networks);
     }
     for port in &northbound.ports {
         planner.add_port(port);

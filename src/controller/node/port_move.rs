@@ -80,7 +80,7 @@ pub struct Input<'a> {
     pub stays_gateway: bool,
     /// The gateway priority of the chassis is known to be lowered.
     pub is_lowered: bool,
-    /// See [`super::gateway_ports::Motive::wants_parking`].
+    /// See [`super::gateway_ports::FailoverCause::wants_parking`].
     pub wants_parking: bool,
 }
 

@@ -15,7 +15,7 @@ pub(super) const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The state of the node at one moment.
 pub(super) struct Observation<'a> {
-    pub object: &'a OVNChassisNode,
+    pub chassis_node: &'a OVNChassisNode,
     /// `None` while the database is unreachable.
     pub database: Option<&'a LocalDatabase>,
     pub links: Option<&'a Links>,
@@ -47,7 +47,7 @@ impl HealthHistory {
         now: Instant,
     ) -> Option<Instant> {
         if !self.is_restored {
-            self.restore(observation.object);
+            self.restore(observation.chassis_node);
         }
 
         let is_restarting = observation.is_restarting;
@@ -72,7 +72,7 @@ impl HealthHistory {
             .map(|at| at + LACP_GRACE_PERIOD)
             .filter(|due_at| now < *due_at);
         let is_negotiating = lacp_due_at.is_some();
-        let spec = &observation.object.spec;
+        let spec = &observation.chassis_node.spec;
         let addresses = &observation.probes.addresses;
         let networks_due_at =
             self.networks
@@ -95,14 +95,14 @@ impl HealthHistory {
         self.networks.find_unused_missing()
     }
 
-    fn restore(&mut self, object: &OVNChassisNode) {
+    fn restore(&mut self, chassis_node: &OVNChassisNode) {
         self.is_restored = true;
-        self.is_observed = object
+        self.is_observed = chassis_node
             .condition(node::TUNNELS_READY)
             .is_some_and(|condition| condition.reason != NOT_OBSERVED);
         if self.is_observed {
-            self.networks = Networks::restore(object);
-            self.tunnels = Tunnels::restore(object);
+            self.networks = Networks::restore(chassis_node);
+            self.tunnels = Tunnels::restore(chassis_node);
         }
     }
 }

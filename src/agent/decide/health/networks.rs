@@ -86,18 +86,21 @@ impl Network {
 }
 
 impl Networks {
-    /// Continues with the verdict in the status.
-    pub(super) fn restore(object: &OVNChassisNode) -> Self {
-        let reason = object
+    /// Restores the state from the condition in the status.
+    pub(super) fn restore(chassis_node: &OVNChassisNode) -> Self {
+        let reason = chassis_node
             .condition(node::UPLINKS_READY)
             .map(|condition| condition.reason.as_str());
-        let mappings = object
+        let mappings = chassis_node
             .observed()
             .and_then(|observed| observed.bridge_mappings.as_deref());
 
         let mut networks = BTreeMap::new();
         for (name, bridge) in parse_bridge_mappings(mappings.unwrap_or_default()) {
-            let has_failed = object.failed_networks().iter().any(|failed| failed == name);
+            let has_failed = chassis_node
+                .failed_networks()
+                .iter()
+                .any(|failed| failed == name);
             let description = "the uplink had failed before the agent restarted".to_owned();
             let state = match reason {
                 Some(UPLINK_MISSING) if has_failed => UplinkState::Missing(description),

@@ -18,7 +18,7 @@ use crate::model::conditions::set_condition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
-const MOMENT: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 fn port(name: &str, kind: InterfaceKind, link: Link) -> Port {
     let interface = Interface {
@@ -192,7 +192,7 @@ impl Node {
 fn judges_uplink(#[case] ports: Vec<Port>, #[case] prefix: &str, #[case] fragment: &str) {
     let mut node = Node::gateway(ports);
     node.bridge("br-ex").has_localnet_port = true;
-    let found = node.uplinks(MOMENT);
+    let found = node.uplinks(TICK_INTERVAL);
     assert!(found.starts_with(prefix), "{found}");
     assert!(found.contains(fragment), "{found}");
 }
@@ -202,7 +202,7 @@ fn declared_interface_decides_alone() {
     let mut node = Node::gateway(vec![nic(Link::Up), veth(Link::NoCarrier)]);
     node.declare("veth0");
     node.add_port_row("veth0", PortOrigin::Foreign);
-    node.assert_uplinks(MOMENT, "UplinkDown [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkDown [ext]");
 }
 
 #[rstest]
@@ -228,64 +228,64 @@ fn bad_declaration_fails_no_network(
     node.inputs.object.spec.role = role;
     node.inputs.object.spec.uplink_overrides = Some(annotation.into());
     node.inputs.uplinks.devices.insert("eth9".into(), None);
-    node.assert_uplinks(MOMENT, expected);
+    node.assert_uplinks(TICK_INTERVAL, expected);
 }
 
 #[test]
 fn follows_patch_ports() {
     let mut node = Node::gateway(vec![patch("a", "b")]);
     node.bridge("br-trunk").ports = vec![patch("b", "a"), nic(Link::Up)];
-    node.assert_uplinks(MOMENT, "UplinksUp");
+    node.assert_uplinks(TICK_INTERVAL, "UplinksUp");
     node.bridge("br-trunk").ports[1] = nic(Link::NoCarrier);
-    node.assert_uplinks(MOMENT, "UplinkDown [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkDown [ext]");
 }
 
 #[test]
 fn deleted_bridge_fails() {
     let mut node = Node::gateway(vec![nic(Link::Up)]);
-    node.run(MOMENT);
+    node.run(TICK_INTERVAL);
     node.links().bridges.clear();
-    node.assert_uplinks(MOMENT, "UplinkMissing [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkMissing [ext]");
 }
 
 #[test]
 fn routing_host_needs_no_port() {
     let mut node = Node::gateway(vec![local(Link::Up)]);
     node.add_bridge_address();
-    node.assert_uplinks(MOMENT, "UplinksUp");
+    node.assert_uplinks(TICK_INTERVAL, "UplinksUp");
     node.bridge("br-ex").ports = vec![local(Link::AdminDown)];
-    node.assert_uplinks(MOMENT, "UplinkDown [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkDown [ext]");
 }
 
 #[test]
 fn address_does_not_hide_removed_port() {
     let mut node = Node::gateway(vec![local(Link::Up), nic(Link::Up)]);
     node.add_bridge_address();
-    node.assert_uplinks(MOMENT, "UplinksUp");
+    node.assert_uplinks(TICK_INTERVAL, "UplinksUp");
     node.bridge("br-ex").ports.pop();
-    node.assert_uplinks(MOMENT, "UplinkMissing [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkMissing [ext]");
 }
 
 #[test]
 fn compute_node_needs_only_used_networks() {
     let mut node = Node::gateway(vec![deleted()]);
     node.inputs.object.spec.role = Role::Chassis;
-    node.assert_uplinks(MOMENT, "NoUplinksNeeded []");
+    node.assert_uplinks(TICK_INTERVAL, "NoUplinksNeeded []");
     assert_eq!(node.inputs.health.find_unused_missing_uplinks().len(), 1);
 
     node.bridge("br-ex").has_localnet_port = true;
-    node.assert_uplinks(MOMENT, "UplinkMissing [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkMissing [ext]");
     assert!(node.inputs.health.find_unused_missing_uplinks().is_empty());
 }
 
 #[test]
 fn unused_mapping_fails_no_gateway() {
     let mut node = Node::gateway(vec![local(Link::Up)]);
-    node.assert_uplinks(MOMENT, "NoUplinksNeeded []");
+    node.assert_uplinks(TICK_INTERVAL, "NoUplinksNeeded []");
     assert_eq!(node.inputs.health.find_unused_missing_uplinks().len(), 1);
 
     node.bridge("br-ex").has_localnet_port = true;
-    node.assert_uplinks(MOMENT, "UplinkMissing [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkMissing [ext]");
 }
 
 #[test]
@@ -294,14 +294,14 @@ fn follows_chassis_specific_mappings() {
     node.inputs.set("system-id", "id-a");
     node.inputs.set("ovn-bridge-mappings-id-a", "ext:br-other");
     node.bridge("br-other").ports = vec![veth(Link::NoCarrier)];
-    node.assert_uplinks(MOMENT, "UplinkDown [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkDown [ext]");
 }
 
 #[test]
 fn lone_gateway_is_healthy() {
     let mut node = Node::gateway(vec![]);
     node.inputs.last_database = Some(database(&[]));
-    node.assert_uplinks(MOMENT, "NoUplinksNeeded");
+    node.assert_uplinks(TICK_INTERVAL, "NoUplinksNeeded");
     assert_eq!(node.tunnels(GRACE_PERIOD + MAX_JITTER), "TunnelsUp");
 }
 
@@ -309,17 +309,17 @@ fn lone_gateway_is_healthy() {
 fn nothing_fails_without_vswitchd() {
     let mut node = Node::gateway(vec![]);
     node.inputs.probes.vswitchd = Err(ProbeError::NotProbed);
-    node.assert_uplinks(MOMENT, "NotObserved []");
-    assert_eq!(node.tunnels(MOMENT), NOT_OBSERVED);
+    node.assert_uplinks(TICK_INTERVAL, "NotObserved []");
+    assert_eq!(node.tunnels(TICK_INTERVAL), NOT_OBSERVED);
 }
 
 #[test]
 fn flapping_link_stays_failed() {
     let mut node = Node::gateway(vec![nic(Link::NoCarrier)]);
-    let failed = node.uplinks(MOMENT);
+    let failed = node.uplinks(TICK_INTERVAL);
     for link in [Link::Up, Link::AdminDown, Link::Up, Link::NoCarrier] {
         node.bridge("br-ex").ports = vec![nic(link)];
-        assert_eq!(node.uplinks(STABLE_PERIOD - MOMENT), failed);
+        assert_eq!(node.uplinks(STABLE_PERIOD - TICK_INTERVAL), failed);
     }
     node.bridge("br-ex").ports = vec![nic(Link::Up)];
     node.assert_uplinks(STABLE_PERIOD, "UplinksUp []");
@@ -353,7 +353,7 @@ fn verdicts_survive_restarts(
 #[test]
 fn protocols_get_time_after_restart() {
     let mut node = Node::gateway(vec![bond(Link::Up, Link::Up)]);
-    node.run(MOMENT);
+    node.run(TICK_INTERVAL);
 
     node.set_flow_restore_wait(true);
     node.bridge("br-ex").ports = vec![bond(Link::NoLacpPartner, Link::NoLacpPartner)];
@@ -361,8 +361,8 @@ fn protocols_get_time_after_restart() {
     node.assert_uplinks(Duration::from_secs(60), "UplinksUp");
 
     node.set_flow_restore_wait(false);
-    assert_eq!(node.tunnels(GRACE_PERIOD - MOMENT), "TunnelsUp");
-    node.assert_uplinks(MOMENT, "UplinksUp");
+    assert_eq!(node.tunnels(GRACE_PERIOD - TICK_INTERVAL), "TunnelsUp");
+    node.assert_uplinks(TICK_INTERVAL, "UplinksUp");
     node.assert_uplinks(LACP_GRACE_PERIOD - GRACE_PERIOD, "UplinkDown [ext]");
 }
 
@@ -370,17 +370,17 @@ fn protocols_get_time_after_restart() {
 fn carrier_loss_counts_during_restart() {
     let mut node = Node::gateway(vec![nic(Link::NoCarrier)]);
     node.set_flow_restore_wait(true);
-    node.assert_uplinks(MOMENT, "UplinkDown [ext]");
+    node.assert_uplinks(TICK_INTERVAL, "UplinkDown [ext]");
 }
 
 #[test]
 fn reports_when_all_sessions_are_down() {
     let mut node = Node::gateway(vec![]);
     node.set_sessions(&[("down", 1), ("init", 1)]);
-    assert_eq!(node.tunnels(GRACE_PERIOD - MOMENT), "TunnelsUp");
-    assert_eq!(node.tunnels(MAX_JITTER + MOMENT), "BFDSessionsDown");
+    assert_eq!(node.tunnels(GRACE_PERIOD - TICK_INTERVAL), "TunnelsUp");
+    assert_eq!(node.tunnels(MAX_JITTER + TICK_INTERVAL), "BFDSessionsDown");
     node.set_sessions(&[("down", 1), ("up", 1)]);
-    assert_eq!(node.tunnels(MOMENT), "TunnelsUp");
+    assert_eq!(node.tunnels(TICK_INTERVAL), "TunnelsUp");
 }
 
 #[rstest]
@@ -389,7 +389,7 @@ fn reports_when_all_sessions_are_down() {
 fn dead_peer_changes_no_condition(#[case] sessions: &[(&str, usize)]) {
     let mut node = Node::gateway(vec![nic(Link::Up)]);
     node.set_sessions(&[("up", sessions.len())]);
-    let before = node.run(MOMENT).conditions;
+    let before = node.run(TICK_INTERVAL).conditions;
     node.set_sessions(sessions);
     assert_eq!(node.run(GRACE_PERIOD + MAX_JITTER).conditions, before);
 }

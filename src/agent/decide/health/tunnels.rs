@@ -1,7 +1,7 @@
 //! Computes the `TunnelsReady` condition from the node's BFD sessions.
 //!
-//! A session that is down does not show which end has failed. A node therefore blames itself only
-//! if it has several sessions and none of them is up.
+//! A session that is down does not show which end has failed. A node therefore reports a failure
+//! only if it has several sessions and none of them is up.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,9 +25,9 @@ pub(super) struct Tunnels {
 }
 
 impl Tunnels {
-    /// Continues with the verdict in the status.
-    pub(super) fn restore(object: &OVNChassisNode) -> Self {
-        let condition = object.condition(node::TUNNELS_READY);
+    /// Restores the state from the condition in the status.
+    pub(super) fn restore(chassis_node: &OVNChassisNode) -> Self {
+        let condition = chassis_node.condition(node::TUNNELS_READY);
         Self {
             has_failed: condition.is_some_and(|condition| condition.status == "False"),
             down_since: None,
@@ -38,7 +38,7 @@ impl Tunnels {
         self.down_since = None;
     }
 
-    /// Records the number of sessions by state. Returns when a failure is due to be reported.
+    /// Records the number of sessions by state. Returns the time at which to report a failure.
     pub(super) fn update(
         &mut self,
         sessions: &BTreeMap<String, usize>,

@@ -66,9 +66,9 @@ enum Phase {
     Trying(Trial),
     Reverting(Trial, Symptom),
     Verified,
-    /// Has the symptom.
+    /// Reverting removed the symptom, which the string describes.
     Failed(String),
-    /// Has the symptom.
+    /// The revision may not have caused the symptom, which the string describes.
     Inconclusive(String),
 }
 
@@ -77,7 +77,7 @@ enum Phase {
 struct Trial {
     baseline: Signals,
     /// A workload or the gateway role has left the node.
-    has_departures: bool,
+    has_lost_workloads_or_role: bool,
     /// A daemon was restarted for another reason than a crash.
     has_restarted: bool,
 }
@@ -256,7 +256,7 @@ impl Verifier {
             let signals = &observed.signals;
             let workloads = trial.baseline.workloads.max(self.last.signals.workloads);
             let has_lost_role = trial.baseline.is_gateway && !signals.is_gateway;
-            trial.has_departures |=
+            trial.has_lost_workloads_or_role |=
                 signals.is_ovs_running && (signals.workloads < workloads || has_lost_role);
             trial.has_restarted |= observed.is_stopping;
         }
@@ -345,14 +345,14 @@ impl Verifier {
         })
     }
 
-    /// Whether a departure explains the symptom better than the revision does. If in doubt, the
-    /// revert tells.
+    /// Whether the removal of a workload or of the gateway role explains the symptom. If not, the
+    /// revision is reverted to find out.
     fn is_explained(&self, kind: SymptomKind, trial: &Trial, signals: &Signals) -> bool {
         let (Some(stable), Some(requested)) = (&self.stable, &self.requested) else {
             return false;
         };
         let is_unused = signals.workloads == 0 && !signals.is_gateway;
-        trial.has_departures
+        trial.has_lost_workloads_or_role
             && kind.follows_workloads()
             && (is_unused || !may_cause(kind, &stable.settings, requested))
     }

@@ -38,7 +38,7 @@ fn new_remote() -> SharedSettings {
 }
 
 struct TestNode {
-    object: OVNChassisNode,
+    chassis_node: OVNChassisNode,
     rolling: RollingNode,
 }
 
@@ -74,7 +74,7 @@ impl TestNode {
     }
 
     fn reverting(mut self) -> Self {
-        let status = self.object.status.as_mut().unwrap();
+        let status = self.chassis_node.status.as_mut().unwrap();
         status.revision.as_mut().unwrap().message = Some("crashed".into());
         self
     }
@@ -92,7 +92,7 @@ impl TestNode {
             "message": "",
             "lastTransitionTime": (now() - SignedDuration::from_secs(seconds)).to_string(),
         });
-        let status = self.object.status.as_mut().unwrap();
+        let status = self.chassis_node.status.as_mut().unwrap();
         status.conditions = vec![serde_json::from_value(condition).unwrap()];
         self.rolling.controller = Health::NotReady;
         self
@@ -118,7 +118,7 @@ fn run_from(
     request: Override,
 ) -> (RolloutStatus, Vec<Update>) {
     let nodes = nodes.iter().map(|node| Node {
-        object: &node.object,
+        chassis_node: &node.chassis_node,
         rolling: &node.rolling,
         awaits_pods: false,
     });
@@ -215,7 +215,7 @@ fn disconnected_node_takes_only_a_fix(
 #[test]
 fn dead_uplink_takes_only_a_fix() {
     let mut broken = node(old(), Verified);
-    broken.object.status.as_mut().unwrap().failed_networks = vec!["ext".into()];
+    broken.chassis_node.status.as_mut().unwrap().failed_networks = vec!["ext".into()];
     let nodes = [broken];
     assert_eq!(run(&new(), &nodes).1, [Update::Apply(Target::Desired)]);
     assert_eq!(run(&new_remote(), &nodes).1, [OUTDATED]);
@@ -228,7 +228,7 @@ fn peer_of_first_node_waits() {
         ..old()
     };
     let mut peer = node(old(), Verified).disconnected(15);
-    peer.object.status.as_mut().unwrap().conditions[0].type_ = TUNNELS_READY.into();
+    peer.chassis_node.status.as_mut().unwrap().conditions[0].type_ = TUNNELS_READY.into();
     peer.rolling.controller = Health::Ready;
     let nodes = [peer, node(desired.clone(), Verifying).with_slot(20)];
 
@@ -240,7 +240,7 @@ fn peer_of_first_node_waits() {
 #[test]
 fn holds_removal_of_used_network() {
     let mut user = node(old(), Verified);
-    user.object.status.as_mut().unwrap().used_networks = vec!["ext".into()];
+    user.chassis_node.status.as_mut().unwrap().used_networks = vec!["ext".into()];
     let nodes = [node(old(), Verified), user];
     let renamed = settings("typo", "br-ex");
 
@@ -273,16 +273,16 @@ fn upgrade_keeps_hostname_template() {
 fn address_arrives_without_other_changes(#[case] network: &str, #[case] next: Update) {
     let desired = with_address(&settings(network, "br-new"), &new_remote());
     let mut user = node(old(), Verified).disconnected(15);
-    user.object.status.as_mut().unwrap().used_networks = vec!["ext".into()];
+    user.chassis_node.status.as_mut().unwrap().used_networks = vec!["ext".into()];
     let mut nodes = [user, node(new_remote(), Verifying)];
     let (status, updates) = run(&desired, &nodes);
-    assert_eq!(updates[0], Update::Apply(Target::Readdressed));
+    assert_eq!(updates[0], Update::Apply(Target::StableWithNewRemote));
     assert!(matches!(updates[1], Update::None | Update::Deferred));
     assert_eq!(status.stable_settings, old());
 
     nodes[1] = node(new_remote(), Verified);
     let (status, updates) = run(&desired, &nodes);
-    assert_eq!(updates, [Update::Apply(Target::Readdressed), next]);
+    assert_eq!(updates, [Update::Apply(Target::StableWithNewRemote), next]);
     assert_eq!(status.stable_settings, new_remote());
 }
 

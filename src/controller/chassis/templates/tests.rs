@@ -36,7 +36,7 @@ fn pod(hash: &str, state: &str) -> Arc<Pod> {
 
 /// The rollout from `old` to `new`, with one node.
 struct Case {
-    object: OVNChassisNode,
+    chassis_node: OVNChassisNode,
     rolling: RollingNode,
     pods: Vec<Arc<Pod>>,
     southbound_since: Option<Timestamp>,
@@ -53,7 +53,7 @@ impl Case {
             ..RollingNode::default()
         };
         Self {
-            object: OVNChassisNode::default(),
+            chassis_node: OVNChassisNode::default(),
             rolling,
             pods,
             southbound_since: Some(Timestamp::UNIX_EPOCH),
@@ -64,7 +64,7 @@ impl Case {
         let mut status = PodRollout::default();
         set_stable(&mut status, &templates("old"));
         let node = Node {
-            object: &self.object,
+            chassis_node: &self.chassis_node,
             rolling: &self.rolling,
             awaits_pods: false,
         };
@@ -117,7 +117,7 @@ fn fails_if_node_does_not_recover(
     case.rolling.granted = vec!["new".into()];
     case.rolling.slot_age = SignedDuration::from_secs(age);
     case.southbound_since = case.southbound_since.filter(|_| has_southbound);
-    case.object.spec.handover = Some(Handover {
+    case.chassis_node.spec.handover = Some(Handover {
         prior_failures: prior.iter().map(ToString::to_string).collect(),
         ..Handover::default()
     });

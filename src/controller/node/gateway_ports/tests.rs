@@ -36,23 +36,23 @@ fn peer(id: &SystemId) -> Peer {
 /// Plans the failover of `gw1`. Each entry of `ports` lists the candidates of one port with their
 /// priorities. The ports are named `lrp-0`, `lrp-1` and so on.
 pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> FailoverPlan {
-    let motive = Motive {
+    let cause = FailoverCause {
         wants_parking,
-        ..Motive::default()
+        ..FailoverCause::default()
     };
-    plan_with(ports, bound, &motive)
+    plan_with(ports, bound, &cause)
 }
 
 /// Like [`plan_for`], for a gateway that has lost its uplink to `network`.
 pub fn plan_after_loss(network: &str, ports: &[&str], bound: &[&str]) -> FailoverPlan {
-    let motive = Motive {
+    let cause = FailoverCause {
         wants_parking: true,
         failed_networks: [network.to_owned()].into(),
     };
-    plan_with(ports, bound, &motive)
+    plan_with(ports, bound, &cause)
 }
 
-fn plan_with(ports: &[&str], bound: &[&str], motive: &Motive) -> FailoverPlan {
+fn plan_with(ports: &[&str], bound: &[&str], cause: &FailoverCause) -> FailoverPlan {
     let northbound = view(ports);
     let peers = northbound
         .other_chassis()
@@ -70,7 +70,7 @@ fn plan_with(ports: &[&str], bound: &[&str], motive: &Motive) -> FailoverPlan {
     };
     let bound = bound.iter().map(ToString::to_string).collect();
 
-    plan_failover(&northbound, &networks, &bound, &peers, motive)
+    plan_failover(&northbound, &networks, &bound, &peers, cause)
 }
 
 /// Summarizes a plan in one line.
@@ -214,7 +214,7 @@ fn unknown_network_avoids_any_failed_uplink() {
         &PhysicalNetworks::default(),
         &BTreeSet::new(),
         &peers,
-        &Motive::default(),
+        &FailoverCause::default(),
     );
     assert_eq!(plan.stranded_names(), ["lrp-0"]);
 }
