@@ -10,6 +10,9 @@ use test_support::daemon::run;
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
 
+/// How long to watch for a status write that must not happen.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
+
 #[test]
 fn reconnects_to_local_database() {
     let mut fixture = Fixture::applied("agent-db-restart");
@@ -21,7 +24,7 @@ fn reconnects_to_local_database() {
     poll_until("the database is back", DEFAULT_TIMEOUT, || {
         fixture.world.node(NODE).try_vsctl(&["show"])
     });
-    std::thread::sleep(Duration::from_secs(2));
+    std::thread::sleep(OBSERVATION_PERIOD);
     assert_eq!(
         fixture.object()["metadata"]["resourceVersion"],
         resource_version,

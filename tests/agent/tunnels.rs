@@ -37,7 +37,7 @@ fn waits_for_bfd_sessions() {
         if output.matches("Local Session State: up").count() == 2 {
             Ok(())
         } else {
-            Err(output)
+            anyhow::bail!(output)
         }
     });
 

@@ -8,6 +8,9 @@ use crate::fixture::{Fixture, NODE};
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
 
+/// How long to watch for a database write that must not happen.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(4);
+
 #[test]
 fn only_claim_holder_writes() {
     let mut fixture = Fixture::applied("agent-two");
@@ -30,7 +33,7 @@ fn only_claim_holder_writes() {
     let before = fixture.external_ids();
 
     fixture.patch_spec(json!({"gateway": true}));
-    std::thread::sleep(Duration::from_secs(4));
+    std::thread::sleep(OBSERVATION_PERIOD);
     assert_eq!(fixture.external_ids(), before);
     first.resume();
     fixture.wait_applied();

@@ -6,11 +6,11 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::daemon::run;
+use test_support::daemon::{CommandError, run};
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
 
-fn try_ip(command: &str) -> Result<String, String> {
+fn try_ip(command: &str) -> Result<String, CommandError> {
     let mut ip = Command::new("ip");
     run(ip.args(command.split_whitespace()), DEFAULT_TIMEOUT)
 }
@@ -68,7 +68,8 @@ fn wait_ports(fixture: &Fixture, bridge: &str, expected: &str) {
     poll_until(&format!("{expected} on {bridge}"), DEFAULT_TIMEOUT, || {
         let node = fixture.world.node(NODE);
         let ports = node.try_vsctl(&["list-ports", bridge])?;
-        (ports.trim() == expected).then_some(()).ok_or(ports)
+        anyhow::ensure!(ports.trim() == expected, ports);
+        Ok(())
     });
 }
 
@@ -86,7 +87,7 @@ fn uplink_follows_spec_and_device() {
     wait_ports(&fixture, "br-ex", "oct-late");
     assert_eq!(fixture.vsctl("list-br").trim(), "br-ex");
 
-    // Not even a new agent overrules the administrator.
+    // An uplink that was set down manually stays down, even after an agent restart.
     ip("link set oct-late down");
     let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
     agent.kill();
@@ -109,7 +110,7 @@ fn uplink_follows_spec_and_device() {
 }
 
 #[test]
-fn refuses_devices_of_the_host() {
+fn refuses_interfaces_in_use() {
     let _devices = ["oct-ok", "oct-addr", "oct-lower", "oct-bgp", "oct-slave"].map(Device::veth);
     let _upper = Device::create(
         "oct-vx",

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use test_support::daemon::{self, CommandError};
 
 pub const OVSDB: &str = "ovsdb-server";
 pub const VSWITCHD: &str = "ovs-vswitchd";
@@ -101,20 +102,15 @@ impl Node {
         std::fs::write(self.path("run/grants"), text).unwrap();
     }
 
-    /// Runs `ovs-vsctl` with whitespace-separated arguments. Returns stdout, or stderr on failure.
-    pub fn try_vsctl(&self, arguments: &str) -> Result<String, String> {
-        let output = Command::new("ovs-vsctl")
+    /// Runs `ovs-vsctl` with whitespace-separated arguments. Returns its trimmed stdout.
+    pub fn try_vsctl(&self, arguments: &str) -> Result<String, CommandError> {
+        let mut command = Command::new("ovs-vsctl");
+        command
             .arg(format!("--db=unix:{}", self.path("ovs/db.sock").display()))
             .arg("--timeout=10")
-            .args(arguments.split_whitespace())
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
-        if output.status.success() {
-            Ok(String::from_utf8(output.stdout).unwrap().trim().to_owned())
-        } else {
-            Err(String::from_utf8_lossy(&output.stderr).into_owned())
-        }
+            .args(arguments.split_whitespace());
+        let output = daemon::run(&mut command, Duration::from_secs(20))?;
+        Ok(output.trim().to_owned())
     }
 
     #[track_caller]

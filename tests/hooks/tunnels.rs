@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use test_support::daemon::CommandError;
+
 use super::node::{
     Container, Node, OVSDB, Pod, VSWITCHD, appctl, assert_stays, find_process, kill_process,
     wait_until,
@@ -40,7 +42,7 @@ fn forwards(node: &Node, tunnel: &str) -> Option<bool> {
     Some(value.starts_with("true"))
 }
 
-fn bfd_state(node: &Node) -> Result<String, String> {
+fn bfd_state(node: &Node) -> Result<String, CommandError> {
     node.try_vsctl("--if-exists get interface here bfd_status:state")
 }
 

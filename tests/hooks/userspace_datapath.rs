@@ -16,6 +16,8 @@ use super::node::{
 };
 use super::warm_restart::{flag, handover};
 
+const PING_SAMPLE_PERIOD: Duration = Duration::from_millis(300);
+
 /// A network namespace that is deleted on drop.
 pub struct Network(String);
 
@@ -103,7 +105,7 @@ impl<'a> Workloads<'a> {
     fn wait_for_connectivity(&self) {
         wait_until("the workloads reach each other", || {
             let ping = self.start_ping();
-            std::thread::sleep(Duration::from_millis(300));
+            std::thread::sleep(PING_SAMPLE_PERIOD);
             let (sent, lost) = Self::stop_ping(ping);
             sent > 10 && lost == 0
         });

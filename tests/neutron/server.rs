@@ -13,13 +13,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use test_support::central::Central;
-use test_support::daemon::{Daemon, DaemonCommand, run};
+use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
 use test_support::{poll_until, scratch};
 
 const PROJECT_ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Importing Neutron's Python modules is slow on a loaded machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+/// See EXIT CODES in curl(1).
+const CURL_COULDNT_CONNECT: i32 = 7;
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates the database and its tables. The only argument is the SQLAlchemy URL.
@@ -107,7 +109,10 @@ impl Neutron {
         loop {
             match try_request(self.port, method, path, body) {
                 Ok(response) => return response,
-                Err(error) if error.contains("curl: (7)") && start.elapsed() < STARTUP_TIMEOUT => {
+                Err(error)
+                    if error.exit_code() == Some(CURL_COULDNT_CONNECT)
+                        && start.elapsed() < STARTUP_TIMEOUT =>
+                {
                     std::thread::sleep(CONNECT_RETRY_INTERVAL);
                 }
                 Err(error) => panic!("{method} {path}: {error}; {}", self.api.log_tail(20)),
@@ -265,7 +270,12 @@ ovn_sb_connection = unix:{southbound}
     )
 }
 
-fn try_request(port: u16, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
+fn try_request(
+    port: u16,
+    method: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Value, CommandError> {
     let mut curl = Command::new("curl");
     curl.args(["-sS", "--fail-with-body", "--max-time", "150", "-X", method])
         .args(["-H", "X-Roles: admin"])
@@ -280,5 +290,5 @@ fn try_request(port: u16, method: &str, path: &str, body: Option<&Value>) -> Res
     if response.trim().is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_str(&response).map_err(|error| error.to_string())
+    Ok(serde_json::from_str(&response).expect("Neutron responds with JSON"))
 }

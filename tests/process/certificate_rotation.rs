@@ -11,7 +11,7 @@ use crate::controller_crashes::delete_lease;
 use crate::history;
 use test_support::central::{Topology, write_server_certificates};
 use test_support::control_plane::base64;
-use test_support::daemon::run;
+use test_support::daemon::{CommandError, run};
 use test_support::kube_api::{DAEMON_SET, OVN_CHASSIS, SECRET};
 use test_support::pki::{CertificateAuthority, TlsFiles};
 use test_support::proxy::ProxyMode;
@@ -23,7 +23,7 @@ const NODE: &str = "rotation-a";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Connects to the Northbound database with the given client certificate.
-fn try_connect(world: &World, files: &TlsFiles) -> Result<String, String> {
+fn try_connect(world: &World, files: &TlsFiles) -> Result<String, CommandError> {
     let mut command = Command::new("ovsdb-client");
     command
         .args(["--timeout=5", "list-dbs"])

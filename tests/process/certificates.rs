@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::host_options::annotate_hostname;
 use test_support::central::Topology;
 use test_support::control_plane::base64;
-use test_support::daemon::{Daemon, DaemonCommand, run};
+use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
 use test_support::kube_api::{self, DAEMON_SET, Kind, OVN_CHASSIS_NODE, SECRET};
 use test_support::node::SimNode;
 use test_support::pki::{CertificateAuthority, TlsFiles};
@@ -205,7 +205,7 @@ impl Fixture {
     }
 
     /// Runs `ovn-sbctl` on the nodes' listener with the given client certificate.
-    fn sbctl_as(&self, client: &TlsFiles, args: &[&str]) -> Result<String, String> {
+    fn sbctl_as(&self, client: &TlsFiles, args: &[&str]) -> Result<String, CommandError> {
         let mut command = Command::new("ovn-sbctl");
         command
             .arg(format!("--db=ssl:127.0.0.1:{}", self.rbac_port))
@@ -216,7 +216,7 @@ impl Fixture {
     }
 
     /// Lists the Northbound database's switches with the given client certificate.
-    fn read_northbound_as(&self, client: &TlsFiles) -> Result<String, String> {
+    fn read_northbound_as(&self, client: &TlsFiles) -> Result<String, CommandError> {
         let addresses = self.world.central.northbound.addresses();
         let mut command = Command::new("ovn-nbctl");
         command
@@ -293,9 +293,9 @@ fn generate_csr(common_name: &str) -> String {
 }
 
 #[track_caller]
-fn assert_rejected(result: Result<String, String>, expected: &str) {
+fn assert_rejected(result: Result<String, CommandError>, expected: &str) {
     let error = result.expect_err("the transaction should be rejected");
-    assert!(error.contains(expected), "{error}");
+    assert!(error.to_string().contains(expected), "{error}");
 }
 
 #[test]

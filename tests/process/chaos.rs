@@ -24,7 +24,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Allows for a rollout to all gateways after the longest hold-down that a sequence can cause.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(240);
 /// How long [`Action::AwaitRollout`] waits at most. This is enough for one gateway.
-const ROLLOUT_WAIT_PERIOD: Duration = Duration::from_secs(35);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(35);
 const DEFAULT_DURATION: Duration = Duration::from_secs(300);
 
 /// What a run has done so far. It is printed if the run fails.
@@ -78,10 +78,10 @@ impl Run {
     fn watch(
         &mut self,
         timeout: Duration,
-        goal: impl Fn(&Snapshot) -> Result<(), String>,
-    ) -> Result<(), String> {
+        goal: impl Fn(&Snapshot) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let deadline = Instant::now() + timeout;
-        let mut result = Err("a database has no leader".to_owned());
+        let mut result = Err(anyhow::anyhow!("a database has no leader"));
         loop {
             self.cluster.supervise();
             if let Some(snapshot) = Snapshot::read(&self.cluster) {
@@ -98,7 +98,7 @@ impl Run {
         }
     }
 
-    fn wait_for(&mut self, description: &str, goal: impl Fn(&Snapshot) -> Result<(), String>) {
+    fn wait_for(&mut self, description: &str, goal: impl Fn(&Snapshot) -> anyhow::Result<()>) {
         self.journal.record(&format!("waiting for {description}"));
         if let Err(error) = self.watch(CONVERGENCE_TIMEOUT, goal) {
             panic!("timed out waiting for {description}: {error}");
@@ -109,7 +109,7 @@ impl Run {
         self.journal.record(&format!("{action:?}"));
         match action {
             Action::AwaitRollout => {
-                let _ = self.watch(ROLLOUT_WAIT_PERIOD, invariants::check_rollout_has_ended);
+                let _ = self.watch(ROLLOUT_TIMEOUT, invariants::check_rollout_has_ended);
             }
             _ => self.cluster.perform(action),
         }
@@ -142,7 +142,7 @@ fn run_sequence(seed: u64) {
 
     for (action, delay) in actions::generate(seed) {
         run.perform(action);
-        let _ = run.watch(delay, |_| Err(String::new()));
+        let _ = run.watch(delay, |_| anyhow::bail!("no goal"));
     }
 
     run.lift_faults();

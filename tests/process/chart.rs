@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
-use test_support::daemon::run;
+use test_support::daemon::{CommandError, run};
 use test_support::kube_api::{CRD, DAEMON_SET, NAMESPACE, OVN_CHASSIS, POD};
 use test_support::proxy::ProxyMode;
 use test_support::scratch::ScratchDir;
@@ -26,7 +26,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a `helm` subcommand on the release `ovn-chassis` as an administrator.
-fn helm(plane: &ControlPlane, subcommand: &str, args: &[&str]) -> Result<String, String> {
+fn helm(plane: &ControlPlane, subcommand: &str, args: &[&str]) -> Result<String, CommandError> {
     let mut command = Command::new(binaries::tool("helm"));
     command
         .args([subcommand, "ovn-chassis", "--namespace", SYSTEM_NAMESPACE])
@@ -36,7 +36,7 @@ fn helm(plane: &ControlPlane, subcommand: &str, args: &[&str]) -> Result<String,
     run(&mut command, RELEASE_TIMEOUT)
 }
 
-fn helm_template(args: &[&str]) -> Result<String, String> {
+fn helm_template(args: &[&str]) -> Result<String, CommandError> {
     let mut command = Command::new(binaries::tool("helm"));
     command.args(["template", "ovn-chassis", CHART]).args(args);
     run(&mut command, COMMAND_TIMEOUT)
@@ -181,6 +181,7 @@ fn rejects_invalid_values() {
         ("ovsdbVerify=none", &["/ovsdbVerify", "'name'", "'chain'"]),
     ] {
         let error = helm_template(&["--set", value]).expect_err(value);
+        let error = error.to_string();
         for fragment in expected {
             assert!(error.contains(fragment), "{fragment:?} not in {error}");
         }

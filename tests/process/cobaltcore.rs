@@ -401,7 +401,7 @@ fn pruned_spec_needs_confirmation() {
     );
     world.wait_condition("Ready", "False", "NotAllReady");
     let error = run_script(&world, &format!("ovn-chassis drain {NODE}")).unwrap_err();
-    assert!(error.contains("CRDReplaced"), "{error}");
+    assert!(error.to_string().contains("CRDReplaced"), "{error}");
 
     // Neither a premature confirmation, nor a restart, nor our CRD ends the suspension.
     patch_chassis(

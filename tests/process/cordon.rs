@@ -361,7 +361,7 @@ fn last_gateway_is_held_indefinitely() {
     world.wait_evacuated("held-a");
     wait_for_reason(&world, "held-b", "Active", "LastGateway");
 
-    // Deleting the OVNChassisNode does not release the hold, even if it cannot be recreated at once.
+    // Deleting the OVNChassisNode keeps the hold, even if it cannot be recreated at once.
     let deleted = world.chassis_node("held-b").unwrap();
     let resource = "ovnchassisnodes.ovn.openstack.c5c3.io";
     forbid_creation(&world, &world.namespace, "no-nodes", resource);

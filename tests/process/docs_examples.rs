@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::control_plane::schemaless_crd;
-use test_support::daemon::run;
+use test_support::daemon::{CommandError, run};
 use test_support::kube_api::{CRD, DAEMON_SET, OVN_CHASSIS, POD};
 use test_support::world::World;
 use test_support::{binaries, repository_root, runtime};
@@ -98,7 +98,7 @@ pub fn prepare_home(world: &World) {
 }
 
 /// Runs `script` in the home directory from [`prepare_home`] and returns its output.
-pub fn run_script(world: &World, script: &str) -> Result<String, String> {
+pub fn run_script(world: &World, script: &str) -> Result<String, CommandError> {
     let mut command = Command::new("/bin/bash");
     command
         .args(["-e", "-o", "pipefail", "-c", script])

@@ -12,8 +12,6 @@ use test_support::{poll_until, poll_until_true};
 
 use crate::history;
 
-/// How long the proxy gets to close its stalled connections.
-const PROXY_CLOSE_DELAY: Duration = Duration::from_millis(200);
 /// How long to watch that a failed Job is not retried. No later event rules that out.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(1);
 
@@ -120,7 +118,6 @@ fn drain_during_northbound_outage(outage: ProxyMode) {
 
     // Cut the connections first, so that a transaction buffered in a stalled one is discarded.
     world.central.northbound.set_proxy_mode(ProxyMode::Cut);
-    std::thread::sleep(PROXY_CLOSE_DELAY);
     world.central.northbound.set_proxy_mode(ProxyMode::Open);
     world.wait_connected("OVN_Northbound", connections);
 

@@ -113,7 +113,7 @@ fn wait_for_chassis_config(world: &World, id: &str, entries: &[&str]) {
             if entries.iter().all(|entry| config.contains(entry)) {
                 Ok(())
             } else {
-                Err(config)
+                anyhow::bail!(config)
             }
         },
     );

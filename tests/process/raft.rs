@@ -13,9 +13,6 @@ use test_support::world::{
 
 const PORTS: usize = 200;
 
-/// How long the controller gets to send a request. A stalled proxy does not report its arrival.
-const REQUEST_DELAY: Duration = Duration::from_millis(300);
-
 /// How long to watch that the controller does not act on a stale follower's data.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
@@ -91,11 +88,12 @@ fn leader_dies_during_transaction() {
         database.members[leader].proxy.set_mode(ProxyMode::Stalled);
 
         world.label(node, &[(label, None)]);
-        poll_until_true("the Job to start", DEFAULT_TIMEOUT, || {
+        poll_until_true("the Job's first request", DEFAULT_TIMEOUT, || {
             let job = world.job(kind, node).unwrap_or_default();
-            job["status"]["startTime"].is_string() || job_has_condition(&job, "Complete")
+            let proxy = &job_database(&mut world, kind).members[leader].proxy;
+            let is_stalled = job["status"]["startTime"].is_string() && proxy.has_stalled_request();
+            is_stalled || job_has_condition(&job, "Complete")
         });
-        std::thread::sleep(REQUEST_DELAY);
 
         let member = &mut job_database(&mut world, kind).members[leader];
         member.daemon.kill();

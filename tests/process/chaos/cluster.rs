@@ -19,7 +19,7 @@ const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
 /// The key in `spec.ovs.externalIDs` whose value is an index into [`Cluster::revisions`].
 pub const REVISION_KEY: &str = "chaos-revision";
 /// Long enough for the other members to elect a leader.
-const MEMBER_DOWNTIME: Duration = Duration::from_secs(3);
+const MEMBER_RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// What the test has done to one node.
 #[derive(Default)]
@@ -263,7 +263,7 @@ impl Cluster {
         let mut members = database.members.iter();
         if members.all(|member| member.daemon.is_active()) {
             let leader = database.leader();
-            self.kill(Process::Member(schema, leader), MEMBER_DOWNTIME);
+            self.kill(Process::Member(schema, leader), MEMBER_RESTART_DELAY);
         }
     }
 }

@@ -168,11 +168,12 @@ impl Invariants {
     }
 }
 
-fn require(is_true: bool, error: impl FnOnce() -> String) -> Result<(), String> {
-    is_true.then_some(()).ok_or_else(error)
+fn require(is_true: bool, error: impl FnOnce() -> String) -> anyhow::Result<()> {
+    anyhow::ensure!(is_true, error());
+    Ok(())
 }
 
-fn check_condition(snapshot: &Snapshot, type_: &str, reason: &str) -> Result<(), String> {
+fn check_condition(snapshot: &Snapshot, type_: &str, reason: &str) -> anyhow::Result<()> {
     let found = condition(&snapshot.chassis, type_);
     require(found.is_some_and(|found| found["reason"] == reason), || {
         format_condition(&snapshot.chassis, type_)
@@ -180,7 +181,7 @@ fn check_condition(snapshot: &Snapshot, type_: &str, reason: &str) -> Result<(),
 }
 
 /// Succeeds if the rollout of the current spec has completed, has failed or is held.
-pub fn check_rollout_has_ended(snapshot: &Snapshot) -> Result<(), String> {
+pub fn check_rollout_has_ended(snapshot: &Snapshot) -> anyhow::Result<()> {
     let chassis = &snapshot.chassis;
     let is_current = chassis["status"]["observedGeneration"] == chassis["metadata"]["generation"];
     let is_progressing = check_condition(snapshot, "RolloutReady", "RolloutProgressing").is_ok();
@@ -191,7 +192,7 @@ pub fn check_rollout_has_ended(snapshot: &Snapshot) -> Result<(), String> {
 
 /// Succeeds if all nodes are healthy gateways with the settings of the spec, no priority is
 /// lowered, and each port is on its preferred gateway.
-pub fn check_converged(snapshot: &Snapshot) -> Result<(), String> {
+pub fn check_converged(snapshot: &Snapshot) -> anyhow::Result<()> {
     let external_ids = &snapshot.chassis["spec"]["ovs"]["externalIDs"];
     let revision = parse_revision(external_ids[REVISION_KEY].as_str());
     for (name, node) in &snapshot.nodes {
@@ -226,7 +227,7 @@ pub fn check_converged(snapshot: &Snapshot) -> Result<(), String> {
 }
 
 /// Succeeds if no object and no database row of any node is left.
-pub fn check_nothing_is_left(snapshot: &Snapshot) -> Result<(), String> {
+pub fn check_nothing_is_left(snapshot: &Snapshot) -> anyhow::Result<()> {
     for (name, node) in &snapshot.nodes {
         require(node.object.is_null() && !node.is_registered, || {
             describe_node(name, node)

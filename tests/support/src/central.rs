@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::daemon::{Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
+use crate::daemon::{CommandError, Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
 use crate::pki::{CertificateAuthority, TlsFiles};
 use crate::proxy::{Proxy, ProxyMode};
 use crate::{poll_until, scratch};
@@ -80,7 +80,7 @@ impl Member {
         format!("unix:{}", self.socket.display())
     }
 
-    fn cluster_status(&self, schema: Schema) -> Result<String, String> {
+    fn cluster_status(&self, schema: Schema) -> Result<String, CommandError> {
         let mut command = Command::new("ovs-appctl");
         command
             .args(["--timeout=1", "-t"])
@@ -143,11 +143,11 @@ impl Database {
         database
     }
 
-    fn check_ready(&self, member: &Member) -> Result<(), String> {
+    fn check_ready(&self, member: &Member) -> anyhow::Result<()> {
         if self.clustered {
             let status = member.cluster_status(self.schema)?;
             if !status.to_lowercase().contains("status: cluster member") {
-                return Err(status);
+                anyhow::bail!(status);
             }
         }
 
@@ -219,7 +219,7 @@ impl Database {
     }
 
     /// Runs `ovn-nbctl` or `ovn-sbctl` and returns its output.
-    fn try_ctl(&self, arguments: &[&str]) -> Result<String, String> {
+    fn try_ctl(&self, arguments: &[&str]) -> Result<String, CommandError> {
         let mut command = Command::new(format!("ovn-{}ctl", self.schema.abbreviation()));
         command
             .arg(format!("--db={}", self.sockets()))
@@ -354,7 +354,7 @@ impl Central {
     }
 
     /// Runs `ovn-sbctl` and returns its output, or a description of the failure.
-    pub fn try_sbctl(&self, arguments: &[&str]) -> Result<String, String> {
+    pub fn try_sbctl(&self, arguments: &[&str]) -> Result<String, CommandError> {
         self.southbound.try_ctl(arguments)
     }
 

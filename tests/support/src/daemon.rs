@@ -272,18 +272,47 @@ impl Drop for Daemon {
     }
 }
 
+/// Why [`run`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CommandError {
+    #[error("{command}: {source}")]
+    Io { command: String, source: io::Error },
+    /// `output` is stdout followed by stderr.
+    #[error("{command}: {status}: {output}")]
+    Failed {
+        command: String,
+        status: ExitStatus,
+        output: String,
+    },
+}
+
+impl CommandError {
+    /// Returns the exit code, unless the command did not start or was killed.
+    pub fn exit_code(&self) -> Option<i32> {
+        match self {
+            Self::Io { .. } => None,
+            Self::Failed { status, .. } => status.code(),
+        }
+    }
+}
+
 /// Runs a command to completion and returns its stdout. It is killed after `timeout`.
 ///
 /// # Errors
 ///
-/// Returns the command line, exit status, stdout and stderr if the command fails.
-pub fn run(command: &mut Command, timeout: Duration) -> Result<String, String> {
+/// Fails if the command cannot be started or does not exit with status 0.
+pub fn run(command: &mut Command, timeout: Duration) -> Result<String, CommandError> {
+    let command_line = format!("{command:?}");
+    let io_error = |source| CommandError::Io {
+        command: command_line.clone(),
+        source,
+    };
     let child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(|error| format!("{command:?}: {error}"))?;
+        .map_err(io_error)?;
 
     let pid = pid_of(&child);
     let (cancel_watchdog, cancelled) = mpsc::channel::<()>();
@@ -292,15 +321,17 @@ pub fn run(command: &mut Command, timeout: Duration) -> Result<String, String> {
             let _ = kill(pid, Signal::SIGKILL);
         }
     });
-    let output = child
-        .wait_with_output()
-        .map_err(|error| format!("{command:?}: {error}"))?;
+    let output = child.wait_with_output().map_err(io_error)?;
     drop(cancel_watchdog);
 
     let stdout = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{command:?}: {}: {stdout}{stderr}", output.status));
+        return Err(CommandError::Failed {
+            command: command_line,
+            status: output.status,
+            output: format!("{stdout}{stderr}"),
+        });
     }
     Ok(stdout.into_owned())
 }

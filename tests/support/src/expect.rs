@@ -1,5 +1,6 @@
 //! Reads the state of a [`World`] and waits for it to change.
 
+use anyhow::Context;
 use serde_json::Value;
 
 use crate::kube_api::{self, CONFIG_MAP, EVENT, JOB, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
@@ -70,9 +71,9 @@ impl World {
         );
     }
 
-    fn check_applied(&self, node: &str) -> Result<(), String> {
-        let object = self.chassis_node(node).ok_or("no OVNChassisNode")?;
-        let entry = self.node_status(node).ok_or("no entry in status.nodes")?;
+    fn check_applied(&self, node: &str) -> anyhow::Result<()> {
+        let object = self.chassis_node(node).context("no OVNChassisNode")?;
+        let entry = self.node_status(node).context("no entry in status.nodes")?;
         let spec = &object["spec"];
         let status = &object["status"];
         let hash = &spec["configHash"];
@@ -84,7 +85,7 @@ impl World {
         if is_configured && is_applied && entry["configHash"] == *hash {
             Ok(())
         } else {
-            Err(format!("spec {spec}, status {status}, entry {entry}"))
+            anyhow::bail!("spec {spec}, status {status}, entry {entry}")
         }
     }
 

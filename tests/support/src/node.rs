@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::central::Central;
-use crate::daemon::{Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
+use crate::daemon::{CommandError, Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
 use crate::pki::TlsFiles;
 use crate::world::DEFAULT_TIMEOUT;
 use crate::{binaries, poll_until};
@@ -135,7 +135,7 @@ impl SimNode {
     }
 
     /// Runs `ovs-vsctl --no-wait` and returns its output, or a description of the failure.
-    pub fn try_vsctl(&self, arguments: &[&str]) -> Result<String, String> {
+    pub fn try_vsctl(&self, arguments: &[&str]) -> Result<String, CommandError> {
         let mut command = Command::new("ovs-vsctl");
         command
             .arg(format!("--db={}", self.database_remote()))

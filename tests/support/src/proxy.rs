@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -38,6 +38,9 @@ pub struct Proxy {
 struct Shared {
     target: SocketAddr,
     mode: watch::Sender<ProxyMode>,
+    /// Closes the existing connections, even if the mode changes again before they notice.
+    cuts: watch::Sender<()>,
+    has_stalled_request: AtomicBool,
     bytes: AtomicU64,
     connections: AtomicU64,
     server_output: watch::Sender<Vec<u8>>,
@@ -75,6 +78,8 @@ impl Proxy {
         let shared = Arc::new(Shared {
             target,
             mode: watch::Sender::new(ProxyMode::Open),
+            cuts: watch::Sender::new(()),
+            has_stalled_request: AtomicBool::new(false),
             bytes: AtomicU64::new(0),
             connections: AtomicU64::new(0),
             server_output: watch::Sender::new(Vec::new()),
@@ -95,6 +100,14 @@ impl Proxy {
     /// Changes the mode of existing and future connections.
     pub fn set_mode(&self, mode: ProxyMode) {
         self.shared.mode.send_replace(mode);
+        if mode == ProxyMode::Cut {
+            self.shared.cuts.send_replace(());
+        }
+    }
+
+    /// Returns whether a client has sent data while the proxy was stalled.
+    pub fn has_stalled_request(&self) -> bool {
+        self.shared.has_stalled_request.load(Ordering::Relaxed)
     }
 
     /// Returns the number of connections forwarded so far.
@@ -123,15 +136,16 @@ impl Drop for Proxy {
 impl Shared {
     async fn accept_connections(self: Arc<Self>, listener: TcpListener) {
         while let Ok((client, _)) = listener.accept().await {
+            let cuts = self.cuts.subscribe();
             if *self.mode.borrow() == ProxyMode::Cut {
                 continue;
             }
             self.connections.fetch_add(1, Ordering::Relaxed);
-            tokio::spawn(self.clone().serve(client));
+            tokio::spawn(self.clone().serve(client, cuts));
         }
     }
 
-    async fn serve(self: Arc<Self>, client: TcpStream) {
+    async fn serve(self: Arc<Self>, client: TcpStream, mut cuts: watch::Receiver<()>) {
         let Ok(server) = TcpStream::connect(self.target).await else {
             return;
         };
@@ -141,6 +155,8 @@ impl Shared {
         let (client_reader, client_writer) = client.into_split();
         let (server_reader, server_writer) = server.into_split();
         tokio::select! {
+            biased;
+            _ = cuts.changed() => {}
             () = self.forward(client_reader, server_writer, Direction::ToServer) => {}
             () = self.forward(server_reader, client_writer, Direction::ToClient) => {}
         }
@@ -155,12 +171,13 @@ impl Shared {
         let mut mode = self.mode.subscribe();
         let mut buffer = vec![0; BUFFER_SIZE];
         loop {
-            let result = tokio::select! {
-                result = reader.read(&mut buffer) => result,
-                _ = mode.wait_for(|mode| *mode == ProxyMode::Cut) => return,
+            let Ok(length @ 1..) = reader.read(&mut buffer).await else {
+                return;
             };
-            let Ok(length @ 1..) = result else { return };
             let chunk = &buffer[..length];
+            if direction == Direction::ToServer && *mode.borrow() == ProxyMode::Stalled {
+                self.has_stalled_request.store(true, Ordering::Relaxed);
+            }
 
             let is_open = mode
                 .wait_for(|mode| *mode != ProxyMode::Stalled)

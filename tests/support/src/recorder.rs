@@ -166,14 +166,12 @@ impl Watcher {
     }
 
     /// Runs one watch request. Returns `Ok` if the watch can be resumed.
-    async fn watch(&mut self) -> Result<(), String> {
+    async fn watch(&mut self) -> anyhow::Result<()> {
         let uri = format!(
             "{}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={}",
             self.path, self.resource_version
         );
-        let request = Request::get(uri)
-            .body(Vec::new())
-            .map_err(|error| error.to_string())?;
+        let request = Request::get(uri).body(Vec::new())?;
         let client = self.client.clone();
         let Ok(events) = client.request_events::<Value>(request).await else {
             // Some tests restart the API server.
@@ -191,7 +189,7 @@ impl Watcher {
                 WatchEvent::Bookmark(bookmark) => {
                     self.resource_version = bookmark.metadata.resource_version;
                 }
-                WatchEvent::Error(status) => return Err(format!("{status:?}")),
+                WatchEvent::Error(status) => anyhow::bail!("{status:?}"),
             }
         }
         Ok(())

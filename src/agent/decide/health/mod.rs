@@ -52,7 +52,7 @@ impl Inputs {
     pub fn update_health(&mut self, now: Instant) -> Option<Instant> {
         let mut history = std::mem::take(&mut self.health);
         let observation = Observation {
-            object: &self.object,
+            chassis_node: &self.object,
             database: self.database(),
             links: self.links.as_ref(),
             probes: &self.probes,

@@ -12,7 +12,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 pub use self::pool::PooledControlPlane;
-use crate::daemon::{Daemon, DaemonCommand, run};
+use crate::daemon::{CommandError, Daemon, DaemonCommand, run};
 use crate::kube_api::{CRD, KubeApi, NAMESPACE};
 use crate::pki::{self, CertificateAuthority};
 use crate::{binaries, poll_until, repository_root, runtime, scratch};
@@ -96,7 +96,7 @@ impl ControlPlane {
     }
 
     /// Runs kubectl as the administrator.
-    pub fn kubectl(&self, arguments: &[&str]) -> Result<String, String> {
+    pub fn kubectl(&self, arguments: &[&str]) -> Result<String, CommandError> {
         let mut command = Command::new(binaries::tool("kubectl"));
         command
             .args(arguments)
@@ -193,7 +193,8 @@ fn api_server_command(
         .args(["--service-account-issuer", "https://kubernetes.default.svc"])
         .args(["--service-cluster-ip-range", "10.96.0.0/16"])
         .args(["--authorization-mode", "Node,RBAC"])
-        .args(["--enable-admission-plugins", "NodeRestriction"])
+        // OpenShift enables the second one, which requires more RBAC permissions.
+        .arg("--enable-admission-plugins=NodeRestriction,OwnerReferencesPermissionEnforcement")
         .arg("--allow-privileged=true")
         .arg("--endpoint-reconciler-type=none")
         .arg("--profiling=false")
