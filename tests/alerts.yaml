@@ -36,6 +36,7 @@ tests:
   - {alertname: OVNChassisRolloutStalled, eval_time: 80m}
   - {alertname: OVNChassisRolloutFailed, eval_time: 80m}
   - {alertname: OVNChassisRolloutHeld, eval_time: 80m}
+  - {alertname: OVNChassisSelectorChangeHeld, eval_time: 80m}
   - {alertname: OVNChassisDatabaseUnreachable, eval_time: 33m}
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
@@ -45,7 +46,15 @@ tests:
   input_series:
   - {series: 'ovn_chassis_controller_rollout_failed{namespace="n", chassis="c", revision="r", change="spec.encapType", failed_node="a", symptom="no tunnels"}', values: 1x10}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="d", condition="RolloutReady", reason="NetworkInUse"}', values: 0x10}
+  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="e", condition="NodesReady", reason="SelectorChanged"}', values: 0x10}
   alert_rule_test:
+  - alertname: OVNChassisSelectorChangeHeld
+    eval_time: 6m
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: "n", chassis: e}
+      exp_annotations:
+        summary: A selector of OVNChassis n/e no longer matches nodes with workloads
+        runbook: docs/drain.md#changing-a-selector
   - alertname: OVNChassisRolloutFailed
     eval_time: 1m
     exp_alerts:

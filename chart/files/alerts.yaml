@@ -73,6 +73,13 @@ groups:
     annotations:
       summary: The spec of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} removes a physical network that is in use
       runbook: docs/rollouts.md#removing-a-physical-network
+  - alert: OVNChassisSelectorChangeHeld
+    expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="NodesReady", reason="SelectorChanged"}) == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: A selector of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} no longer matches nodes with workloads
+      runbook: docs/drain.md#changing-a-selector
   - alert: OVNChassisDatabaseUnreachable
     expr: |
       max by (namespace, chassis, database) (ovn_chassis_controller_database_connected) == 0

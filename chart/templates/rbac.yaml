@@ -104,7 +104,8 @@ metadata:
 rules:
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create, update]
+  # With OwnerReferencesPermissionEnforcement, adopting an orphaned copy requires delete.
+  verbs: [get, create, update, delete]
 ---
 # RBAC can restrict neither the names nor the type of the Secrets that the controller writes.
 # Without this policy, it could overwrite any Secret, or get a token for any ServiceAccount.
@@ -119,7 +120,7 @@ spec:
     resourceRules:
     - apiGroups: [""]
       apiVersions: [v1]
-      operations: [CREATE, UPDATE]
+      operations: [CREATE, UPDATE, DELETE]
       resources: [secrets]
   matchConditions:
   - name: is-controller

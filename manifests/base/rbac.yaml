@@ -96,7 +96,8 @@ metadata:
 rules:
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create, update]
+  # With OwnerReferencesPermissionEnforcement, adopting an orphaned copy requires delete.
+  verbs: [get, create, update, delete]
 ---
 # Read access is aggregated into the default `view` role, and through it into `edit` and `admin`.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -177,7 +178,7 @@ spec:
     resourceRules:
     - apiGroups: [""]
       apiVersions: [v1]
-      operations: [CREATE, UPDATE]
+      operations: [CREATE, UPDATE, DELETE]
       resources: [secrets]
   matchConditions:
   - name: is-controller

@@ -18,7 +18,7 @@ use super::chassis_status::{NodeRecord, OVNChassisStatus, Role};
 use super::serialization::is_false;
 use super::validation::{
     CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, DATABASE_DIRECTORY_UNCHANGED,
-    HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, string_map,
+    DATAPATH_TYPE_UNCHANGED, HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, string_map,
 };
 use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
 
@@ -45,6 +45,9 @@ use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
     validation = Rule::new(DATABASE_DIRECTORY_UNCHANGED)
         .message("spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an \
             OVNChassis with the new directory"),
+    validation = Rule::new(DATAPATH_TYPE_UNCHANGED)
+        .message("spec.datapathType is immutable: drain the nodes and move them to an OVNChassis \
+            with the new datapath"),
     printcolumn(name = "Desired", type_ = "integer", json_path = ".status.desiredNumberScheduled"),
     printcolumn(name = "Ready", type_ = "integer", json_path = ".status.numberReady"),
     printcolumn(
@@ -239,7 +242,7 @@ pub struct OVNChassisSpec {
     pub node_certificates: Option<NodeCertificates>,
 
     /// Datapath of the bridges: `system` (kernel) or `netdev` (userspace). With `netdev`, a rollout
-    /// stops the old daemon before it starts the new one. Defaults to `system`.
+    /// stops the old daemon before it starts the new one. Immutable. Defaults to `system`.
     #[serde(default)]
     pub datapath_type: DatapathType,
 

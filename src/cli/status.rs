@@ -20,7 +20,7 @@ use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::k8s::call::now;
 use crate::k8s::{ObjectKey, pods};
 use crate::model::conditions::chassis::{
-    CENTRAL_READY, MAINTENANCE_READY, ROLLOUT_READY, SPEC_ACCEPTED,
+    CENTRAL_READY, MAINTENANCE_READY, NODES_READY, ROLLOUT_READY, SPEC_ACCEPTED,
 };
 use crate::model::conditions::rollout::COMPLETE;
 use crate::model::lists::format_count;
@@ -279,6 +279,9 @@ fn format_report(chassis: &[OVNChassis], rows: &[Row], columns: &[&str]) -> Vec<
     lines
 }
 
+/// The reasons of `NodesReady` that refer to nodes without an OVNChassisNode.
+const MISSING_NODE_REASONS: [&str; 3] = ["NodeListError", "NodesError", "NodeOwnedElsewhere"];
+
 fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
     let status = chassis.status_or_default();
     let mut lines = vec![format!(
@@ -297,7 +300,10 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
     ];
     for condition in &status.conditions {
         let is_notable = !condition.message.is_empty() && condition.reason != COMPLETE;
-        if types.contains(&condition.type_.as_str()) && is_notable {
+        // The table has no rows for nodes that could not be added.
+        let lacks_nodes = condition.type_ == NODES_READY
+            && MISSING_NODE_REASONS.contains(&condition.reason.as_str());
+        if lacks_nodes || (types.contains(&condition.type_.as_str()) && is_notable) {
             lines.push(format!("  {}: {}", condition.reason, condition.message));
         }
     }

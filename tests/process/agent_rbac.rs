@@ -397,6 +397,8 @@ fn controller_has_least_privilege() {
     assert_forbidden(controller.try_create(SECRET, namespace, token));
     assert_forbidden(controller.try_create(SECRET, namespace, named("a-node-tls")));
     controller.try_create(SECRET, namespace, copy).unwrap();
+    fixture.admin().create(SECRET, namespace, named("foreign"));
+    assert_forbidden(controller.try_delete(SECRET, namespace, "foreign"));
 
     // It may bind the agents' role, with the OVNChassis as the owner, and no other role.
     let admin_binding = json!({

@@ -564,6 +564,9 @@ fn immutable_fields_are_enforced() {
     let default = json!({"ovs": {"databaseDirectory": "/var/lib/openvswitch"}});
     update(&world, name, &default).expect("setting the default is no change");
 
+    let response = update(&world, name, &json!({"datapathType": "netdev"}));
+    assert_invalid("another datapath", response, "is immutable");
+
     let name = "by-address";
     create(&world, name, &to_addresses).unwrap();
     let response = update(&world, name, &to_reference);

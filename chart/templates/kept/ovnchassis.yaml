@@ -395,7 +395,7 @@ spec:
                 default: system
                 description: |-
                   Datapath of the bridges: `system` (kernel) or `netdev` (userspace). With `netdev`, a rollout
-                  stops the old daemon before it starts the new one. Defaults to `system`.
+                  stops the old daemon before it starts the new one. Immutable. Defaults to `system`.
                 enum:
                 - system
                 - netdev
@@ -1452,6 +1452,11 @@ spec:
           rule: size(self.metadata.name) <= 42
         - message: "spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"
           rule: "(has(self.spec.ovs) && has(self.spec.ovs.databaseDirectory) ? self.spec.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.spec.ovs) && has(oldSelf.spec.ovs.databaseDirectory) ? oldSelf.spec.ovs.databaseDirectory : '/var/lib/openvswitch') || has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.reason in ['CRDReplaced', 'ConfirmationRequired'])"
+        - message: "spec.datapathType is immutable: drain the nodes and move them to an OVNChassis with the new datapath"
+          rule: >-
+            self.spec.datapathType == oldSelf.spec.datapathType || has(oldSelf.status) &&
+            has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.reason in
+            ['CRDReplaced', 'ConfirmationRequired'])
     served: true
     storage: true
     subresources:

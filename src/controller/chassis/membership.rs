@@ -261,7 +261,11 @@ impl<'a> Membership<'a> {
             }
             match self.find_owner(&node, &oldest_first) {
                 Some(owner) if owner != self.key => {
-                    owned_elsewhere.push(format!("{name} (OVNChassis {owner})"));
+                    let hint = match self.ctx.chassis.get(&owner) {
+                        Some(_) => "",
+                        None => ", which was deleted: create it again under that name",
+                    };
+                    owned_elsewhere.push(format!("{name} (OVNChassis {owner}{hint})"));
                 }
                 _ => self.new_nodes.push(node),
             }

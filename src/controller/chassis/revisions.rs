@@ -15,7 +15,9 @@ use super::rollout::{self, Target, Update};
 use super::settings::{self, Override};
 use super::status::Outcome;
 use super::templates::{self, Templates};
-use crate::api::{OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings};
+use crate::api::{
+    OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings, UpdateStrategyType,
+};
 use crate::controller::central::Central;
 use crate::controller::context::Context;
 use crate::controller::resources::node::shared_settings;
@@ -299,9 +301,15 @@ fn describe(
         return Err((SETTINGS_FAILED, message));
     }
     if let Some(failure) = &status.pods.failure {
+        let strategy = chassis.spec.update_strategy.as_ref();
+        let hint = match strategy.map(|strategy| &strategy.type_) {
+            Some(UpdateStrategyType::OnDelete) => ", but you have to delete the failed pod",
+            _ => "",
+        };
         let message = format!(
-            "{}. The previous pod templates are restored. Correct the spec, or try again with: \
-             {annotate} {RETRY_REVISION_ANNOTATION}={}",
+            "{}. The previous pod templates are restored{hint}. Correct the spec, or try again \
+             with: {annotate} {RETRY_REVISION_ANNOTATION}={}. If the node is at fault, set \
+             {FORCE_REVISION_ANNOTATION} instead",
             format_failure(failure),
             failure.revision
         );

@@ -67,10 +67,13 @@ pub fn track_annotation(chassis: &OVNChassis) -> Option<AllowLeaving> {
     let nodes = annotation.parse().ok()?;
     let current = Selectors::from_spec(chassis).hash();
 
-    let selectors = match &chassis.status_or_default().allow_leaving {
+    let status = chassis.status_or_default();
+    let selectors = match &status.allow_leaving {
         Some(stored) if stored.nodes == nodes => {
             stored.selectors.clone().filter(|hash| *hash == current)
         }
+        // The OVNChassis was created with the annotation, for example from a saved manifest.
+        None if status.observed_generation.is_none() => None,
         _ => Some(current),
     };
     Some(AllowLeaving { nodes, selectors })

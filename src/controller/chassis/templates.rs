@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::rollout::{Health, RollingNode};
 use super::settings::{MAX_SYMPTOM_BYTES, Node, Override};
-use crate::api::{PodRollout, RolloutFailure};
+use crate::api::{DatapathType, PodRollout, RolloutFailure};
 use crate::controller::node::health::{self, HANDOVER_GRACE_PERIOD};
 use crate::k8s::pods::{self, PodView};
 use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
@@ -193,7 +193,8 @@ impl Rollout<'_> {
         let down: BTreeSet<_> = down.map(|node| node.name.as_str()).collect();
 
         unproven.iter().find_map(|(component, template)| {
-            let mut total = 0;
+            let mut others = 0;
+            let mut has_running_pod = false;
             let mut failures = Vec::new();
             for pod in self.pods {
                 let view = PodView::from_pod(pod);
@@ -203,11 +204,20 @@ impl Rollout<'_> {
                     continue;
                 };
                 let is_down = down.contains(node);
-                let cause = self.start_failure(pod, is_down);
-                total += usize::from(cause.is_some() || !is_down);
-                failures.extend(cause.map(|cause| (node.to_owned(), cause)));
+                match self.start_failure(pod, is_down) {
+                    Some(cause) => failures.push((node.to_owned(), cause)),
+                    None if is_down => {}
+                    None => {
+                        others += 1;
+                        has_running_pod |= view.running;
+                    }
+                }
             }
-            let is_widespread = failures.len() * 2 >= total;
+            if has_running_pod {
+                // Kubernetes replaces the pods of broken nodes first.
+                failures.retain(|(node, _)| !down.contains(node.as_str()));
+            }
+            let is_widespread = failures.len() >= others;
             failures.into_iter().min().filter(|_| is_widespread)
         })
     }
@@ -242,20 +252,10 @@ impl Rollout<'_> {
             return None;
         }
 
-        let node = self.nodes.iter().find(|node| {
-            let mut prior = node
-                .chassis_node
-                .spec
-                .handover
-                .iter()
-                .flat_map(|h| &h.prior_failures);
-            let was_broken = prior.any(|type_| type_ == OVS_READY || type_ == CONTROLLER_READY);
-            let rolling = node.rolling;
-            let has_failed = rolling.pods.iter().any(|pod| {
-                let has_recovered = rolling.has_taken_over(pod) && rolling.has_recovered();
-                rolling.is_granted(pod) && is_from(pod, unproven) && !has_recovered
-            });
-            has_failed && !was_broken && rolling.slot_age >= HANDOVER_GRACE_PERIOD
+        let mut nodes = self.nodes.iter();
+        let node = nodes.find(|node| match node.chassis_node.spec.datapath_type {
+            DatapathType::System => has_failed_handover(node, unproven),
+            DatapathType::Netdev => has_failed_restart(node.rolling, unproven, self.now),
         })?;
         let symptom = node
             .chassis_node
@@ -265,6 +265,28 @@ impl Rollout<'_> {
         let symptom = symptom.unwrap_or_else(|| "its new pod has not taken over".to_owned());
         Some((node.rolling.name.clone(), symptom))
     }
+}
+
+fn has_failed_handover(node: &Node<'_>, unproven: &Templates) -> bool {
+    let slot = node.chassis_node.spec.handover.iter();
+    let mut prior_failures = slot.flat_map(|slot| &slot.prior_failures);
+    let was_broken = prior_failures.any(|type_| type_ == OVS_READY || type_ == CONTROLLER_READY);
+
+    let rolling = node.rolling;
+    let has_failed = rolling.pods.iter().any(|pod| {
+        let has_recovered = rolling.has_taken_over(pod) && rolling.has_recovered();
+        rolling.is_granted(pod) && is_from(pod, unproven) && !has_recovered
+    });
+    has_failed && !was_broken && rolling.slot_age >= HANDOVER_GRACE_PERIOD
+}
+
+/// Whether a node whose pods are replaced without a handover has not recovered.
+fn has_failed_restart(node: &RollingNode, unproven: &Templates, now: Timestamp) -> bool {
+    let is_overdue = node.pods.iter().any(|pod| {
+        let age = now.duration_since(pod.created.unwrap_or(now));
+        pod.running && is_from(pod, unproven) && age >= HANDOVER_GRACE_PERIOD
+    });
+    is_overdue && !node.has_ready_daemons()
 }
 
 fn has_failed_pull(pod: &Pod) -> bool {

@@ -21,9 +21,13 @@ use serde_json::{Value, json};
 use super::pod_options::PodOptions;
 use super::{RenderContext, labels, manifest, metadata, selector_labels};
 use crate::api::{DEFAULT_SOCKET_GROUP, DatapathType, OVNChassis, UpdateStrategyType};
+use crate::controller::node::health::HANDOVER_GRACE_PERIOD;
 use crate::model::names::{
     COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_DATABASE_DIRECTORY, OWNER_LABEL, ObjectKey,
 };
+
+/// The time that the controller needs to notice a failed pod and restore the template.
+const WITHDRAWAL_MARGIN_SECONDS: i64 = 30;
 
 /// Where an init container installs our binary if `spec.image` is set, as that image may lack it.
 const BINARY_DIRECTORY: &str = "/opt/ovn-chassis";
@@ -226,6 +230,7 @@ impl PodBuilder<'_> {
             "metadata": metadata(chassis, key.resource_name(component), component),
             "spec": {
                 "selector": { "matchLabels": selector_labels(chassis, component) },
+                "minReadySeconds": self.min_ready_seconds(),
                 "updateStrategy": self.update_strategy(component),
                 "template": {
                     "metadata": {
@@ -249,6 +254,13 @@ impl PodBuilder<'_> {
         HOST_DIRECTORIES
             .into_iter()
             .chain(is_custom.then_some(("database", database)))
+    }
+
+    /// Without surge pods, no grant holds a rollout back. Kubernetes then has to wait long enough
+    /// for the controller to withdraw a template that does not work.
+    fn min_ready_seconds(&self) -> Option<i64> {
+        let has_surge = self.chassis.spec.datapath_type != DatapathType::Netdev;
+        (!has_surge).then_some(HANDOVER_GRACE_PERIOD.as_secs() + WITHDRAWAL_MARGIN_SECONDS)
     }
 
     fn update_strategy(&self, component: &str) -> Value {

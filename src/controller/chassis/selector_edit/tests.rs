@@ -8,7 +8,10 @@ use crate::model::names::SELECTORS_ANNOTATION;
 
 /// An OVNChassis that selects chassis by `n` and gateways by `g`, with these values.
 fn selecting(n: &str, g: &str) -> OVNChassis {
-    chassis(json!({"nodeSelector": {"n": n}, "gateway": {"nodeSelector": {"g": g}}}))
+    let spec = json!({"nodeSelector": {"n": n}, "gateway": {"nodeSelector": {"g": g}}});
+    let mut chassis = chassis(spec);
+    chassis.status.get_or_insert_default().observed_generation = Some(1);
+    chassis
 }
 
 /// Finds the edit for a gateway that was selected by `n=a` and `g=a`.
@@ -125,4 +128,12 @@ fn leftover_annotation_confirms_nothing() {
 
     annotate(&mut chassis, 4);
     assert!(held(&chassis, 0).is_empty());
+}
+
+#[test]
+fn annotation_of_new_object_confirms_nothing() {
+    let mut chassis = selecting("A", "a");
+    chassis.status = None;
+    annotate(&mut chassis, 3);
+    assert_eq!(held(&chassis, 0).len(), 3);
 }

@@ -44,13 +44,13 @@ struct TestNode {
 
 /// A healthy node that reports `state` for `settings`.
 fn node(settings: SharedSettings, state: RevisionState) -> TestNode {
-    let mut object = OVNChassisNode::default();
-    object.status.get_or_insert_default().revision = Some(RevisionStatus {
+    let mut chassis_node = OVNChassisNode::default();
+    chassis_node.status.get_or_insert_default().revision = Some(RevisionStatus {
         name: settings.revision(),
         state,
         message: (state == Failed).then(|| "no patch port".to_owned()),
     });
-    object.spec.settings = settings;
+    chassis_node.spec.settings = settings;
     let rolling = RollingNode {
         name: "a".into(),
         phase: NodePhase::Active,
@@ -58,7 +58,10 @@ fn node(settings: SharedSettings, state: RevisionState) -> TestNode {
         controller: Health::Ready,
         ..RollingNode::default()
     };
-    TestNode { object, rolling }
+    TestNode {
+        chassis_node,
+        rolling,
+    }
 }
 
 impl TestNode {

@@ -127,6 +127,29 @@ fn fails_if_node_does_not_recover(
     assert_eq!(stable(&status), templates("old"));
 }
 
+#[rstest]
+#[case::may_recover(89, false)]
+#[case::broke(90, true)]
+fn userspace_datapath_fails_without_grant(#[case] age: i64, #[case] fails: bool) {
+    let mut case = Case::new(&["Ready"]);
+    case.chassis_node.spec.datapath_type = DatapathType::Netdev;
+    case.rolling.ovs = Health::Unhealthy;
+    case.southbound_since = Some(Timestamp::new(-1000, 0).unwrap());
+    assert_eq!(case.advance(age).failure.is_some(), fails);
+}
+
+#[rstest]
+#[case::runs_elsewhere("Running", false)]
+#[case::runs_nowhere("ContainerCreating", true)]
+fn broken_node_does_not_fail_template(#[case] state: &str, #[case] fails: bool) {
+    let mut case = Case::new(&["CrashLoopBackOff"]);
+    case.rolling.is_down = true;
+    let mut other = Pod::clone(&pod("new", state));
+    other.spec.as_mut().unwrap().node_name = Some("b".into());
+    case.pods.push(other.into());
+    assert_eq!(case.advance(0).failure.is_some(), fails);
+}
+
 #[test]
 fn running_image_is_not_new() {
     let current = templates("new");
