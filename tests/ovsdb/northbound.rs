@@ -7,8 +7,8 @@ use ovn_chassis::model::ids::SystemId;
 use ovn_chassis::ovn::OvnError;
 use ovn_chassis::ovn::indexed::Indexed;
 use ovn_chassis::ovn::northbound::{
-    GatewayIndex, GatewayView, commit_evacuation, commit_lowering, commit_restoration, fetch_pins,
-    plan_lowering,
+    Candidate, GatewayIndex, GatewayView, commit_evacuation, commit_lowering, commit_restoration,
+    fetch_pins, plan_lowering,
 };
 use ovn_chassis::ovsdb::{Atom, Client, Datum, Row};
 use serde_json::Value;
@@ -218,6 +218,7 @@ async fn added_row_aborts_evacuation() {
         own: vec![],
         references: vec![],
         ports: vec![],
+        parked_successors: vec![],
     };
     let error = commit_evacuation(&client, &empty_view, &[], TIMEOUT)
         .await
@@ -326,6 +327,33 @@ async fn restores_raised_then_lowered() {
             .unwrap();
     }
     assert_eq!(server.ctl(&["lrp-get-gateway-chassis", "lrp2"]), before);
+    assert!(!server.dump().contains("ovn-chassis-"), "a marker remains");
+}
+
+#[tokio::test]
+async fn restores_parked_successor_after_evacuation() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, client) = start_seeded(dir.path()).await;
+    server.ctl(&["lrp-set-gateway-chassis", "lrp2", "gw1", "20"]);
+    server.ctl(&["lrp-set-gateway-chassis", "lrp2", "gw2", "30"]);
+
+    // gw2 is parked, and then has to take the port from gw1, which leaves.
+    for (leaving, successor) in [("gw2", "gw1"), ("gw1", "gw2")] {
+        let view = fetch_view(&client, &leaving.into()).await;
+        let is_successor = |_: &_, other: &Candidate| Some(other.chassis.as_str() == successor);
+        let lowering = plan_lowering(&view, is_successor, |_| true).unwrap();
+        commit_lowering(&client, &lowering, TIMEOUT).await.unwrap();
+    }
+    evacuate(&client, &gw1()).await.unwrap();
+
+    let parked = SystemId::from("gw2");
+    let index = synced_index(&client).await;
+    let originals = index.read(|index| index.originals(&parked)).unwrap();
+    commit_restoration(&client, &parked, &originals, TIMEOUT)
+        .await
+        .unwrap();
+    let priorities = server.ctl(&["lrp-get-gateway-chassis", "lrp2"]);
+    assert!(priorities.trim().ends_with(" 30"), "{priorities}");
     assert!(!server.dump().contains("ovn-chassis-"), "a marker remains");
 }
 

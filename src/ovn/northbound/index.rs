@@ -252,11 +252,18 @@ impl GatewayIndex {
             .collect();
         ports.sort_by(|a, b| a.name.cmp(&b.name).then(a.uuid.cmp(&b.uuid)));
 
+        let parked_successors = self
+            .linked_rows(&self.raised_for, chassis)
+            .filter(|row| row.original.is_some() && row.candidate.is_raised_from_minimum())
+            .map(|row| row.candidate.clone())
+            .collect();
+
         GatewayView {
             chassis: chassis.clone(),
             own,
             references,
             ports,
+            parked_successors,
         }
     }
 

@@ -12,7 +12,7 @@ pub use view::{Candidate, GatewayPort, GatewayView};
 
 use std::time::Duration;
 
-use priority::{conflict_message, plan_marker_removal};
+use priority::{conflict_message, plan_marker_removal, plan_marker_transfer};
 use view::CANDIDATE_TABLES;
 
 use super::{OvnError, commit};
@@ -62,6 +62,7 @@ pub async fn commit_evacuation(
             vec![Condition::equals("chassis_name", view.chassis.as_str())],
         ));
     }
+    plan.extend(plan_marker_transfer(view));
     plan.extend(plan_marker_removal(&view.chassis));
     plan.push(Operation::comment(format!(
         "ovn-chassis: evacuate {}",

@@ -381,6 +381,17 @@ pub async fn commit_restoration(
     Ok(())
 }
 
+/// Attributes the raise of each parked successor to that gateway itself. Without the markers, its
+/// restoration would take the raised priority for another client's change, and keep it.
+pub(super) fn plan_marker_transfer(view: &GatewayView) -> impl Iterator<Item = Operation> {
+    view.parked_successors.iter().map(|row| {
+        let mut conditions = row.as_condition();
+        conditions.push(has_marker(RAISED_FOR_KEY, view.chassis.as_str()));
+        let mutations = set_markers(&[(RAISED_FOR_KEY, row.chassis.as_str())]);
+        Operation::mutate(row.table(), conditions, mutations)
+    })
+}
+
 /// Removes the markers from rows that were raised on behalf of a chassis. The priorities are left
 /// as they are, so that ports do not move a second time after an evacuation.
 pub(super) fn plan_marker_removal(chassis: &SystemId) -> [Operation; 2] {

@@ -106,6 +106,8 @@ pub struct GatewayView {
     pub references: Vec<(Uuid, Candidate)>,
     /// The ports that list the chassis as a candidate or were requested by name, sorted by name.
     pub ports: Vec<GatewayPort>,
+    /// The lowered rows of parked gateways that were raised to take ports from the chassis.
+    pub parked_successors: Vec<Candidate>,
 }
 
 impl GatewayView {
@@ -185,6 +187,7 @@ pub(crate) mod tests {
             .collect();
 
         GatewayView {
+            parked_successors: Vec::new(),
             chassis: "gw1".into(),
             own: own.into_iter().collect(),
             references: vec![],

@@ -189,7 +189,7 @@ fn rollout_waits_for_busy_successor() {
 
     for successor in [draining, rolling] {
         let decisions = plan(&[successor, waiting.clone()], &limits(), &mutual_successors);
-        assert!(!decisions[1].slot.is_some());
+        assert!(decisions[1].slot.is_none());
     }
 }
 
