@@ -40,7 +40,7 @@ chaos: packages tools ## Run random sequences of changes and faults (DURATION=30
 	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::
 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
-	tests/lab/cargo bench --bench database
+	tests/lab/static-cargo bench --bench database
 	tests/lab/build-binary
 	$(RUN_BENCHMARK) drain_latency::
 
