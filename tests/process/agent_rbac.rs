@@ -124,8 +124,7 @@ impl Fixture {
             .kubeconfig(&self.directory.join(file_name), json!({"token": token}))
     }
 
-    /// Returns the agent's client once RBAC and the admission policy are in effect. Both reach the
-    /// API server's caches shortly after they are written.
+    /// Returns the agent's client once its RoleBinding has reached the API server's cache.
     fn wait_for_agent_client(&self) -> KubeApi {
         let agent = self.client(AGENT_ACCOUNT, Some(&self.node));
         let status = json!({"observedGeneration": 0});
@@ -133,14 +132,6 @@ impl Fixture {
         poll_until("the RoleBinding to take effect", DEFAULT_TIMEOUT, || {
             patch_status(&agent, &self.namespace, &self.node, &status)
         });
-        poll_until(
-            "the policy to take effect",
-            DEFAULT_TIMEOUT,
-            || match patch_status(&agent, &self.namespace, &self.other_node, &status) {
-                Err(error) if error.message.contains(POLICY) => Ok(()),
-                other => Err(format!("{other:?}")),
-            },
-        );
         agent
     }
 

@@ -6,9 +6,8 @@ use serde_json::{Map, Value, json};
 
 use test_support::control_plane::PooledControlPlane;
 use test_support::kube_api::{KubeApi, NODE, RequestError};
-use test_support::poll_until;
 use test_support::scratch::ScratchDir;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL};
+use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL};
 
 const POLICY: &str = "ovn-chassis-node-account";
 const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
@@ -50,28 +49,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(test: &str) -> Self {
-        let fixture = Self {
+        Self {
             lane: PooledControlPlane::acquire(),
             directory: ScratchDir::new(test),
-        };
-        fixture.wait_for_policy(&format!("{test}-probe"));
-        fixture
-    }
-
-    /// Waits until the API server, which loads policies asynchronously, rejects a dry run.
-    fn wait_for_policy(&self, node: &str) {
-        self.add_node(node, &[]);
-        let kubelet = self.kubelet(node);
-        let patch = json!({"metadata": {"labels": {CHASSIS_LABEL: "true"}}});
-
-        poll_until(
-            "the policy to be enforced",
-            DEFAULT_TIMEOUT,
-            || match kubelet.merge("?dryRun=All", &patch) {
-                Err(error) if error.message.contains(POLICY) => Ok(()),
-                other => Err(format!("{other:?}")),
-            },
-        );
+        }
     }
 
     fn kubelet(&self, node: &str) -> Kubelet {

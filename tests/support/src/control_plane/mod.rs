@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 pub use self::pool::PooledControlPlane;
 use crate::daemon::{CommandError, Daemon, DaemonCommand, run};
-use crate::kube_api::{CRD, KubeApi, NAMESPACE};
+use crate::kube_api::{CRD, JSON, KubeApi, NAMESPACE, SECRET};
 use crate::pki::{self, CertificateAuthority};
 use crate::{binaries, poll_until, repository_root, runtime, scratch};
 
@@ -123,7 +123,8 @@ impl ControlPlane {
         self.apply_file(&path);
     }
 
-    /// Installs our CRDs, roles and admission policies, and a schemaless OVNCentral CRD.
+    /// Installs our CRDs, roles and admission policies, and a schemaless OVNCentral CRD. Returns
+    /// once they are in effect.
     pub fn install_product(&self) {
         self.apply_crds(&Self::crds());
         let central = schemaless_crd("ovn.openstack.c5c3.io", "v1alpha1", "OVNCentral");
@@ -147,6 +148,32 @@ impl ControlPlane {
         ] {
             self.apply_file(&repository_root().join(file));
         }
+        self.wait_for_policies();
+    }
+
+    /// Waits until the admission policies are enforced.
+    ///
+    /// The API server loads them asynchronously, but in the order in which they were written. It is
+    /// therefore enough to probe the last one, which restricts the Secrets of the controller.
+    fn wait_for_policies(&self) {
+        let kubeconfig = self.dir.join("policy-probe.kubeconfig");
+        self.kubeconfig_as(
+            &kubeconfig,
+            "system:serviceaccount:ovn-chassis-system:ovn-chassis-controller",
+            &["system:masters"],
+        );
+        let controller = KubeApi::from_kubeconfig(&kubeconfig);
+
+        let path = format!("{}?dryRun=All", SECRET.path("ovn-chassis-system", ""));
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "probe"}});
+        poll_until(
+            "the admission policies to be enforced",
+            STARTUP_TIMEOUT,
+            || match controller.request("POST", &path, JSON, Some(&secret)) {
+                Err(error) if error.message.contains("ovn-chassis-secrets") => Ok(()),
+                other => Err(format!("{other:?}")),
+            },
+        );
     }
 }
 
