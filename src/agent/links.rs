@@ -17,7 +17,7 @@ use crate::ovsdb::{
 const LINK_TYPES: [&str; 8] = [
     "", "system", "internal", "patch", "tap", "afxdp", "dpdk", "dummy",
 ];
-/// Linux drivers of devices that end on this host (`status:driver_name`).
+/// Linux drivers of virtual devices, which have no physical link (`status:driver_name`).
 const VIRTUAL_DRIVERS: [&str; 3] = ["veth", "tun", "dummy"];
 /// The state under which a session is counted until `ovs-vswitchd` has written one.
 pub const UNKNOWN_BFD_STATE: &str = "unknown";
@@ -57,6 +57,7 @@ pub struct Port {
     pub interfaces: Vec<Interface>,
 }
 
+/// A row of the `Interface` table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interface {
     pub name: String,
@@ -64,6 +65,7 @@ pub struct Interface {
     pub link: Link,
 }
 
+/// The class of an interface, which determines whether it can be an uplink.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum InterfaceKind {
     /// A NIC, or a kernel bond or VLAN device.

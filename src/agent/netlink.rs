@@ -24,7 +24,7 @@ use super::devices::{Device, Devices, Link};
 
 /// The timeout of [`read_devices`] and of [`set_up`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often to start a dump that concurrent changes keep interrupting.
+/// How many times to try a dump that concurrent changes interrupt.
 const MAX_DUMP_ATTEMPTS: usize = 5;
 /// Kinds whose `IFLA_LINK` is a peer instead of a parent.
 const PAIRED_KINDS: [&str; 2] = ["veth", "netkit"];

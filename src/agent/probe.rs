@@ -147,7 +147,7 @@ pub async fn probe_daemons(
         let mut probes = publish.borrow().clone();
         probes.is_for_trial = *in_trial.borrow_and_update();
         query_daemons(node, &mut probes).await;
-        follow_remote(node, &view, &probes, &mut known_remote).await;
+        reset_cluster_state_if_needed(node, &view, &probes, &mut known_remote).await;
 
         if probes.is_disconnected() {
             let checked_at = *southbound_checked_at.get_or_insert_with(Instant::now);
@@ -246,7 +246,12 @@ async fn count_rules_for_trial(dirs: &RunDirs, probes: &Probes) -> Option<u64> {
 ///
 /// It remembers the highest Raft index that it has seen, even across remotes, and rejects a cluster
 /// with a lower one as stale. See `sb-cluster-state-reset` in ovn-controller(8).
-async fn follow_remote(node: &Node, view: &View, probes: &Probes, known: &mut Option<String>) {
+async fn reset_cluster_state_if_needed(
+    node: &Node,
+    view: &View,
+    probes: &Probes,
+    known: &mut Option<String>,
+) {
     let Some(remote) = read_remote(view) else {
         return;
     };
@@ -255,7 +260,7 @@ async fn follow_remote(node: &Node, view: &View, probes: &Probes, known: &mut Op
     }
 
     let may_be_other_cluster = match known {
-        Some(old) => !old.split(',').any(|a| remote.split(',').any(|b| a == b)),
+        Some(old) => !have_common_endpoint(old, &remote),
         // The previous agent may have been killed right after the change.
         None => probes.is_disconnected(),
     };
@@ -266,6 +271,13 @@ async fn follow_remote(node: &Node, view: &View, probes: &Probes, known: &mut Op
         return;
     }
     *known = Some(remote);
+}
+
+/// Whether two values of `ovn-remote` name at least one common server.
+fn have_common_endpoint(old: &str, new: &str) -> bool {
+    let new_endpoints: Vec<&str> = new.split(',').collect();
+    old.split(',')
+        .any(|endpoint| new_endpoints.contains(&endpoint))
 }
 
 fn read_remote(view: &View) -> Option<String> {

@@ -54,7 +54,10 @@ pub fn plan_status(
 /// Logs the conditions that have changed. Unlike the status, the log keeps their history, and does
 /// not depend on the API server.
 pub fn log_transitions(last: Option<&Report>, report: &Report) {
-    for condition in last.map_or_else(Vec::new, |last| find_transitions(last, report)) {
+    let Some(last) = last else {
+        return;
+    };
+    for condition in find_transitions(last, report) {
         let ConditionSpec {
             type_,
             reason,
@@ -71,17 +74,19 @@ pub fn log_transitions(last: Option<&Report>, report: &Report) {
 
 /// Returns the conditions that have become True, or are False for a new reason.
 fn find_transitions<'a>(last: &Report, report: &'a Report) -> Vec<&'a ConditionSpec> {
-    let conditions = report.conditions.iter();
-    conditions
-        .filter(|new| {
-            let old = last.conditions.iter().find(|old| old.type_ == new.type_);
-            if new.status {
-                old.is_some_and(|old| !old.status)
-            } else {
-                old.is_none_or(|old| old.status || old.reason != new.reason)
-            }
-        })
-        .collect()
+    let mut transitions = Vec::new();
+    for new in &report.conditions {
+        let old = last.conditions.iter().find(|old| old.type_ == new.type_);
+        let has_changed = if new.status {
+            old.is_some_and(|old| !old.status)
+        } else {
+            old.is_none_or(|old| old.status || old.reason != new.reason)
+        };
+        if has_changed {
+            transitions.push(new);
+        }
+    }
+    transitions
 }
 
 /// Keeps the status in sync with the latest report, retrying failed updates with backoff.
@@ -101,9 +106,10 @@ pub async fn sync_status(
 
         let mut retry_at = None;
         if let Some(report) = report
-            && let Some(object) = cache.get(&key)
-            && !is_stale(&report, &object)
-            && let Some(status) = plan_status(&report, pod, object.status.as_ref(), &Time(now()))
+            && let Some(chassis_node) = cache.get(&key)
+            && !is_stale(&report, &chassis_node)
+            && let Some(status) =
+                plan_status(&report, pod, chassis_node.status.as_ref(), &Time(now()))
         {
             match write_status(&api, &key, &status).await {
                 Ok(updated) => {
@@ -132,8 +138,8 @@ pub async fn sync_status(
 }
 
 /// Whether the report is for an older generation. The reconcile loop is about to replace it.
-fn is_stale(report: &Report, object: &OVNChassisNode) -> bool {
-    report.generation < object.metadata.generation.unwrap_or_default()
+fn is_stale(report: &Report, chassis_node: &OVNChassisNode) -> bool {
+    report.generation < chassis_node.metadata.generation.unwrap_or_default()
 }
 
 async fn write_status(

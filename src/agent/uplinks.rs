@@ -47,6 +47,7 @@ pub struct UplinkMonitor {
 }
 
 impl UplinkMonitor {
+    /// Creates a monitor, and loads from `run_dir` which uplinks have been up since the boot.
     pub fn new(run_dir: &Path) -> Self {
         let activated_file = run_dir.join("uplinks.json");
         Self {

@@ -16,20 +16,21 @@ use crate::hook::warm_restart::uptime;
 struct Contents {
     boot_id: String,
     /// The UID of the OVNChassisNode. It changes when a node leaves and joins again.
-    object: Option<String>,
+    #[serde(rename = "object")]
+    chassis_node_uid: Option<String>,
     /// The spec during a trial, for an agent that cannot reach the API server.
     spec: Option<OVNChassisNodeSpec>,
     verifier: Verifier,
 }
 
-/// The file of the [`Verifier`].
+/// Loads and saves the state of the [`Verifier`].
 pub struct VerifierStore {
     path: PathBuf,
     contents: Contents,
     /// What this agent last wrote.
     written: Vec<u8>,
     has_failed: bool,
-    /// The object of the trial that the previous agent did not finish.
+    /// The OVNChassisNode of the trial that the previous agent did not finish.
     interrupted: Option<OVNChassisNode>,
 }
 
@@ -44,9 +45,12 @@ impl VerifierStore {
         }
 
         let interrupted = contents.spec.clone().map(|spec| {
-            let mut object = OVNChassisNode::new(&spec.node_name.clone(), spec);
-            object.metadata.uid.clone_from(&contents.object);
-            object
+            let mut chassis_node = OVNChassisNode::new(&spec.node_name.clone(), spec);
+            chassis_node
+                .metadata
+                .uid
+                .clone_from(&contents.chassis_node_uid);
+            chassis_node
         });
         let verifier = contents.verifier.clone();
         let store = Self {
@@ -61,13 +65,13 @@ impl VerifierStore {
 
     /// A stand-in for the OVNChassisNode if a trial was interrupted. It has no generation, so no
     /// status that is derived from it is ever sent.
-    pub fn interrupted_object(&self) -> Option<OVNChassisNode> {
+    pub fn interrupted_chassis_node(&self) -> Option<OVNChassisNode> {
         self.interrupted.clone()
     }
 
-    /// Whether the state belongs to this object.
-    pub fn belongs_to(&self, object: &OVNChassisNode) -> bool {
-        self.contents.object == object.metadata.uid
+    /// Whether the state belongs to this OVNChassisNode, and not to a deleted predecessor.
+    pub fn belongs_to(&self, chassis_node: &OVNChassisNode) -> bool {
+        self.contents.chassis_node_uid == chassis_node.metadata.uid
     }
 
     /// Whether the last write failed.
@@ -76,10 +80,12 @@ impl VerifierStore {
     }
 
     /// Writes the file if it has changed. After a failure, the trial continues in memory.
-    pub fn save(&mut self, verifier: &Verifier, object: &OVNChassisNode) {
-        self.contents.object.clone_from(&object.metadata.uid);
+    pub fn save(&mut self, verifier: &Verifier, chassis_node: &OVNChassisNode) {
+        self.contents
+            .chassis_node_uid
+            .clone_from(&chassis_node.metadata.uid);
         if verifier.is_waiting() {
-            // The next agent reaches the same state from the previous one.
+            // The next agent derives this state again from the last saved one.
             return;
         }
         self.contents.verifier.clone_from(verifier);
@@ -87,7 +93,7 @@ impl VerifierStore {
             park: false,
             handover: None,
             certificate: None,
-            ..object.spec.clone()
+            ..chassis_node.spec.clone()
         });
 
         // Serializing strings, numbers, booleans and lists cannot fail.

@@ -114,7 +114,7 @@ impl Node {
 
     async fn take_snapshot(&self, time_limit: Duration) -> Snapshot {
         let deadline = Instant::now() + time_limit;
-        // An earlier attempt to stop this daemon may have saved what it no longer responds with.
+        // If the daemon no longer responds, fall back to the snapshot of an earlier stop attempt.
         let mut earlier = self
             .read_snapshot(SAVED_FILE)
             .unwrap_or_default()
@@ -157,7 +157,7 @@ impl Node {
         snapshot
     }
 
-    /// Retries while `ovsdb-server` restarts.
+    /// Lists the bridges. Retries until `deadline`, because `ovsdb-server` may be restarting.
     async fn fetch_bridges_until(&self, deadline: Instant) -> anyhow::Result<Vec<Bridge>> {
         loop {
             let result = timeout_at(deadline, fetch_bridges(&self.dirs))

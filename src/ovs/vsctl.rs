@@ -74,14 +74,18 @@ impl UplinkChange {
         *self == Self::default()
     }
 
-    fn names(&self) -> impl Iterator<Item = String> {
-        let ports = self.remove_ports.iter();
-        let bridges = self.remove_bridges.iter();
-        let added = self.add_ports.iter();
-        ports
-            .map(|port| format!("removal of port {port}"))
-            .chain(bridges.map(|bridge| format!("removal of bridge {bridge}")))
-            .chain(added.map(|(port, bridge)| format!("port {port} on {bridge}")))
+    fn names(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for port in &self.remove_ports {
+            names.push(format!("removal of port {port}"));
+        }
+        for bridge in &self.remove_bridges {
+            names.push(format!("removal of bridge {bridge}"));
+        }
+        for (port, bridge) in &self.add_ports {
+            names.push(format!("port {port} on {bridge}"));
+        }
+        names
     }
 }
 

@@ -42,8 +42,13 @@ impl SettingsPlan {
 }
 
 pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
-    let spec = &inputs.object.spec;
-    let uid = inputs.object.metadata.uid.as_deref().unwrap_or_default();
+    let spec = &inputs.chassis_node.spec;
+    let uid = inputs
+        .chassis_node
+        .metadata
+        .uid
+        .as_deref()
+        .unwrap_or_default();
     let is_leaving = spec.role == Role::None;
 
     let Some(database) = inputs.database() else {
@@ -136,7 +141,7 @@ fn plan_tunnel_bridges(inputs: &Inputs, database: &LocalDatabase) -> DatabaseCha
         uplinks = UplinkChange::default();
     }
     DatabaseChange {
-        bridges: plan_bridges(&inputs.object.spec, database),
+        bridges: plan_bridges(&inputs.chassis_node.spec, database),
         uplinks,
         ..DatabaseChange::default()
     }
@@ -149,7 +154,7 @@ fn plan_encap_ip(
     database: &LocalDatabase,
     is_draining: bool,
 ) -> Result<String, InvalidSetting> {
-    let spec = &inputs.object.spec;
+    let spec = &inputs.chassis_node.spec;
     let current = database.external_id("ovn-encap-ip");
     let chosen = choose_encap_ip(spec, &inputs.host_ip, &inputs.probes.addresses, current);
     match (chosen, current) {
@@ -165,9 +170,9 @@ fn check_migration(
     desired: &DesiredSettings,
     conflicts: &[String],
 ) -> Option<Verdict> {
-    let spec = &inputs.object.spec;
+    let spec = &inputs.chassis_node.spec;
     let remote = database.external_ids.get("ovn-remote");
-    let compared = without_equivalent_remote(desired, &inputs.object, remote);
+    let compared = without_equivalent_remote(desired, &inputs.chassis_node, remote);
     let mut differences = find_differences(&compared, database);
     differences.extend_from_slice(conflicts);
 
@@ -197,7 +202,7 @@ fn check_applied(
     record: &Record,
     conflicts: &[String],
 ) -> Verdict {
-    let spec = &inputs.object.spec;
+    let spec = &inputs.chassis_node.spec;
 
     let overrides = find_overrides(desired, database);
     if !overrides.is_empty() {

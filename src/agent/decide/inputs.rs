@@ -29,8 +29,8 @@ pub enum DatabaseError {
 /// The inputs of [`super::decide`].
 #[derive(Debug, Default)]
 pub struct Inputs {
-    /// Has the shared settings that `verifier` selects, which may not be those of the real spec.
-    pub object: OVNChassisNode,
+    /// Its shared settings are those that `verifier` selects, and may differ from the stored spec.
+    pub chassis_node: OVNChassisNode,
     pub verifier: Verifier,
     pub used_networks: UsedNetworks,
     /// The latest snapshot of the local database. It is stale while `database_error` is set.

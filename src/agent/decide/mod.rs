@@ -69,7 +69,7 @@ pub struct Decision {
 impl Inputs {
     /// Forgets the outcome of earlier writes, after the verifier has selected other settings.
     pub fn forget_writes(&mut self) {
-        let hash = &self.object.spec.config_hash;
+        let hash = &self.chassis_node.spec.config_hash;
         self.last_applied
             .take_if(|last| last.applied_hash.as_ref() == Some(hash));
         self.repairs = 0;
@@ -102,11 +102,11 @@ pub fn decide(inputs: &Inputs) -> Decision {
         let message = "waiting for the daemons to settle before new settings are applied";
         plan.applied = Verdict::new(false, "Applying", message);
     }
-    let generation = inputs.object.metadata.generation.unwrap_or_default();
+    let generation = inputs.chassis_node.metadata.generation.unwrap_or_default();
 
     let mut status = observed_status(inputs);
     if plan.applied.status {
-        status.applied_hash = Some(inputs.object.spec.config_hash.clone());
+        status.applied_hash = Some(inputs.chassis_node.spec.config_hash.clone());
         status.observed_generation = Some(generation);
     } else if inputs.database_error.is_some()
         && let Some(last) = &inputs.last_applied
@@ -157,7 +157,7 @@ fn is_repair(inputs: &Inputs, change: &DatabaseChange, status: &OVNChassisNodeSt
     let Some(last) = &inputs.last_applied else {
         return false;
     };
-    if last.applied_hash.as_ref() != Some(&inputs.object.spec.config_hash) {
+    if last.applied_hash.as_ref() != Some(&inputs.chassis_node.spec.config_hash) {
         return false;
     }
 
@@ -193,7 +193,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
     };
     if let Some(names) = &inputs.used_networks.names {
         status.used_networks = names.iter().cloned().collect();
-    } else if let Some(reported) = &inputs.object.status {
+    } else if let Some(reported) = &inputs.chassis_node.status {
         status.used_networks.clone_from(&reported.used_networks);
     }
     if let Some(certificate) = &inputs.certificate {
@@ -208,7 +208,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
 }
 
 fn ovn_versions(inputs: &Inputs) -> OvnVersions<'_> {
-    let spec = &inputs.object.spec;
+    let spec = &inputs.chassis_node.spec;
     let external_ids = match &inputs.last_database {
         Some(database) => &database.external_ids,
         None => &spec.settings.external_ids,

@@ -15,7 +15,7 @@ use crate::agent::ports::PortOrigin;
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::{node, versions};
 
-/// Observes the node under the settings in `inputs.object`.
+/// Observes the node under the settings in `inputs.chassis_node`.
 pub fn observe(inputs: &Inputs) -> Observation {
     let plan = plan_settings(inputs);
     let signals = match (inputs.database(), &inputs.links) {
@@ -26,7 +26,7 @@ pub fn observe(inputs: &Inputs) -> Observation {
     let is_stopping = restarts.contains(&Some(Phase::Stopping));
     let remote = inputs
         .database()
-        .and_then(|db| db.external_id("ovn-remote"));
+        .and_then(|database| database.external_id("ovn-remote"));
 
     Observation {
         signals,
@@ -35,7 +35,7 @@ pub fn observe(inputs: &Inputs) -> Observation {
         is_stopping,
         is_restarting: is_stopping || restarts.contains(&Some(Phase::Held)),
         is_ovs_restarting: matches!(inputs.vswitchd_restart, Some(Phase::Stopping | Phase::Held)),
-        is_reported_applied: inputs.object.has_current_settings(),
+        is_reported_applied: inputs.chassis_node.has_current_settings(),
         remote: remote.map(str::to_owned),
     }
 }

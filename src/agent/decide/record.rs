@@ -37,8 +37,8 @@ pub struct Record {
     /// The [`LocalDatabase::id`] of the managed database. Empty if it had no row yet.
     pub database: String,
     /// The UID of the OVNChassisNode. It changes when a node leaves and joins again.
-    #[serde(default)]
-    pub object: String,
+    #[serde(default, rename = "object")]
+    pub chassis_node_uid: String,
     /// The `ovn-*` keys of `external_ids` as last applied.
     #[serde(default)]
     pub applied: BTreeMap<String, Option<String>>,
@@ -133,8 +133,8 @@ impl Record {
 
     /// Whether the record still applies. Another installation may have used the host between the
     /// node leaving and joining again.
-    pub fn is_valid(&self, object_uid: &str, database: &LocalDatabase) -> bool {
-        self.object == object_uid
+    pub fn is_valid(&self, chassis_node_uid: &str, database: &LocalDatabase) -> bool {
+        self.chassis_node_uid == chassis_node_uid
             || self
                 .applied
                 .iter()
@@ -143,8 +143,8 @@ impl Record {
 
     /// Records the settings that are about to be applied. Skips `system-id` and `hostname`:
     /// `ovs-ctl` sets them too, so they do not show who used the host.
-    pub fn set_applied(&mut self, object_uid: &str, desired: &DesiredSettings) {
-        object_uid.clone_into(&mut self.object);
+    pub fn set_applied(&mut self, chassis_node_uid: &str, desired: &DesiredSettings) {
+        chassis_node_uid.clone_into(&mut self.chassis_node_uid);
         for (setting, value) in desired {
             if let Setting::ExternalId(key) = setting
                 && key.starts_with("ovn-")

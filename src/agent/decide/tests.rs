@@ -71,9 +71,9 @@ impl Inputs {
             database: "1".into(),
             ..Record::default()
         });
-        inputs.object = OVNChassisNode::new("node-a", spec());
-        inputs.object.metadata.uid = Some("uid-1".into());
-        inputs.object.metadata.generation = Some(7);
+        inputs.chassis_node = OVNChassisNode::new("node-a", spec());
+        inputs.chassis_node.metadata.uid = Some("uid-1".into());
+        inputs.chassis_node.metadata.generation = Some(7);
         inputs.probes.vswitchd = Ok("3.1.0".into());
         inputs.probes.ovn_controller = Ok("connected".into());
         inputs.probes.ovn_version = Some("23.03.1".into());
@@ -85,7 +85,7 @@ impl Inputs {
     }
 
     pub(super) fn spec_mut(&mut self) -> &mut OVNChassisNodeSpec {
-        &mut self.object.spec
+        &mut self.chassis_node.spec
     }
 
     pub(super) fn database_mut(&mut self) -> &mut LocalDatabase {
@@ -245,7 +245,7 @@ fn reports_existing_system_id() {
 fn outage_keeps_last_status() {
     let mut case = Inputs::applied();
     case.commit(&decide(&case));
-    case.object.metadata.generation = Some(8);
+    case.chassis_node.metadata.generation = Some(8);
     case.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
     assert_eq!(
         case.status().observed.unwrap().system_id.as_deref(),
@@ -403,7 +403,7 @@ fn rejoin_keeps_foreign_settings() {
     case.spec_mut().settings.remote_probe_interval_ms = 5000;
     // `ovs-ctl` does this when the host boots.
     case.set("hostname", "node-a.example");
-    case.object.metadata.uid = Some("uid-2".into());
+    case.chassis_node.metadata.uid = Some("uid-2".into());
     assert_eq!(
         case.writes(),
         ["hostname", "ovn-remote-probe-interval"],
@@ -414,7 +414,7 @@ fn rejoin_keeps_foreign_settings() {
     assert!(case.writes().is_empty());
     assert_eq!(decide(&case).record, None);
     case.assert_condition("Applied", "False/SettingsDiffer", "10.20.0.12");
-    case.object.metadata.uid = Some("uid-1".into());
+    case.chassis_node.metadata.uid = Some("uid-1".into());
     assert!(
         case.writes().contains(&"ovn-encap-ip".to_owned()),
         "drift on a node that never left"

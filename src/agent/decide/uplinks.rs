@@ -38,7 +38,7 @@ pub enum UplinkProblemKind {
     NotFound,
 }
 
-/// Why an interface is not used. The message continues "uplink eth1 of physnet1 ".
+/// Why an interface is not used. Each message follows a prefix like "uplink eth1 of physnet1".
 #[derive(Debug, thiserror::Error)]
 enum UplinkError {
     #[error(
@@ -101,7 +101,8 @@ struct Uplink<'a> {
 }
 
 impl Uplink<'_> {
-    fn is_plugged(&self, database: &LocalDatabase) -> bool {
+    /// Whether the interface is already a port of its bridge.
+    fn is_attached(&self, database: &LocalDatabase) -> bool {
         let port = database.all_ports.get(self.interface);
         port.is_some_and(|port| port.bridge == self.bridge)
     }
@@ -135,7 +136,7 @@ fn declared_uplinks(spec: &OVNChassisNodeSpec) -> Result<Vec<Uplink<'_>>, Invali
 
 /// Returns the names of the devices that the plans depend on.
 pub fn watched_devices(inputs: &Inputs) -> BTreeSet<String> {
-    let spec = &inputs.object.spec;
+    let spec = &inputs.chassis_node.spec;
     let mut names = BTreeSet::new();
     for uplink in declared_uplinks(spec).unwrap_or_default() {
         names.insert(uplink.interface);
@@ -166,15 +167,22 @@ fn unused_bridges<'a>(spec: &OVNChassisNodeSpec, database: &'a LocalDatabase) ->
 /// Returns the ports and bridges to add and remove, assuming that the mappings of the spec are
 /// applied in the same transaction.
 pub(super) fn plan_uplinks(inputs: &Inputs, database: &LocalDatabase) -> UplinkChange {
-    Planner { inputs, database }.plan().0
+    Planner { inputs, database }.plan().change
 }
 
 /// Returns at most one problem per declared uplink, or one for an invalid annotation.
 pub fn find_problems(inputs: &Inputs) -> Vec<UplinkProblem> {
     match &inputs.last_database {
-        Some(database) => Planner { inputs, database }.plan().1,
+        Some(database) => Planner { inputs, database }.plan().problems,
         None => Vec::new(),
     }
+}
+
+/// The result of [`Planner::plan`].
+#[derive(Default)]
+struct UplinkPlan {
+    change: UplinkChange,
+    problems: Vec<UplinkProblem>,
 }
 
 struct Planner<'a> {
@@ -183,14 +191,19 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn plan(&self) -> (UplinkChange, Vec<UplinkProblem>) {
-        let spec = &self.inputs.object.spec;
+    fn plan(&self) -> UplinkPlan {
+        let spec = &self.inputs.chassis_node.spec;
         if spec.role == Role::None {
-            return Default::default();
+            return UplinkPlan::default();
         }
         let uplinks = match declared_uplinks(spec) {
             Ok(uplinks) => uplinks,
-            Err(error) => return (UplinkChange::default(), vec![invalid_annotation(&error)]),
+            Err(error) => {
+                return UplinkPlan {
+                    change: UplinkChange::default(),
+                    problems: vec![invalid_annotation(&error)],
+                };
+            }
         };
 
         let mut errors = self.find_errors(&uplinks);
@@ -208,10 +221,10 @@ impl Planner<'_> {
         for uplink in &uplinks {
             let error = errors
                 .remove(uplink.bridge)
-                .or_else(|| self.check_plugged(uplink).err());
+                .or_else(|| self.check_attached(uplink).err());
             problems.extend(error.map(|error| uplink.problem(&error)));
         }
-        (change, problems)
+        UplinkPlan { change, problems }
     }
 
     /// Returns the bridges whose ports must stay as they are, each with the reason.
@@ -224,15 +237,27 @@ impl Planner<'_> {
         }
 
         // A bridge that keeps its old port blocks the one that wants that port, and so on.
-        while let Some((bridge, holder)) = uplinks.iter().find_map(|uplink| {
-            let holder = &self.database.all_ports.get(uplink.interface)?.bridge;
-            let is_blocked =
-                errors.contains_key(holder.as_str()) && !errors.contains_key(uplink.bridge);
-            is_blocked.then_some((uplink.bridge, holder))
-        }) {
-            errors.insert(bridge, UplinkError::StillNeeded(holder.clone()));
+        while let Some((bridge, error)) = self.find_blocked_bridge(uplinks, &errors) {
+            errors.insert(bridge, error);
         }
         errors
+    }
+
+    /// Finds a bridge that is not in `errors`, but whose uplink is a port of one that is.
+    fn find_blocked_bridge<'a>(
+        &self,
+        uplinks: &[Uplink<'a>],
+        errors: &BTreeMap<&str, UplinkError>,
+    ) -> Option<(&'a str, UplinkError)> {
+        for uplink in uplinks {
+            if let Some(port) = self.database.all_ports.get(uplink.interface)
+                && errors.contains_key(port.bridge.as_str())
+                && !errors.contains_key(uplink.bridge)
+            {
+                return Some((uplink.bridge, UplinkError::StillNeeded(port.bridge.clone())));
+            }
+        }
+        None
     }
 
     fn plan_change(
@@ -242,7 +267,7 @@ impl Planner<'_> {
     ) -> UplinkChange {
         let mut change = UplinkChange::default();
         for uplink in uplinks {
-            if !errors.contains_key(uplink.bridge) && !uplink.is_plugged(self.database) {
+            if !errors.contains_key(uplink.bridge) && !uplink.is_attached(self.database) {
                 let bridge = uplink.bridge.to_owned();
                 change.add_ports.insert(uplink.interface.to_owned(), bridge);
             }
@@ -253,13 +278,16 @@ impl Planner<'_> {
             let is_declared = uplinks
                 .iter()
                 .any(|uplink| uplink.interface == name && uplink.bridge == bridge);
-            if !is_declared && !errors.contains_key(bridge) && self.protection(bridge).is_none() {
+            if !is_declared
+                && !errors.contains_key(bridge)
+                && self.removal_blocker(bridge).is_none()
+            {
                 change.remove_ports.insert(name.to_owned());
             }
         }
 
-        for bridge in unused_bridges(&self.inputs.object.spec, self.database) {
-            if self.protection(bridge).is_none() {
+        for bridge in unused_bridges(&self.inputs.chassis_node.spec, self.database) {
+            if self.removal_blocker(bridge).is_none() {
                 change.remove_bridges.insert(bridge.to_owned());
             }
         }
@@ -268,7 +296,7 @@ impl Planner<'_> {
 
     /// Checks that the uplink can become the only one of its bridge.
     fn check(&self, uplink: &Uplink) -> Result<(), UplinkError> {
-        if !uplink.is_plugged(self.database) {
+        if !uplink.is_attached(self.database) {
             self.check_other_ports(uplink)?;
             self.check_device(uplink.interface)?;
         }
@@ -276,7 +304,7 @@ impl Planner<'_> {
             let is_replaced = port.bridge == uplink.bridge && name != uplink.interface;
             let is_moved = port.bridge != uplink.bridge && name == uplink.interface;
             if (is_replaced || is_moved)
-                && let Some(reason) = self.protection(&port.bridge)
+                && let Some(reason) = self.removal_blocker(&port.bridge)
             {
                 return Err(UplinkError::Protected {
                     port: name.to_owned(),
@@ -292,7 +320,7 @@ impl Planner<'_> {
     fn check_other_ports(&self, uplink: &Uplink) -> Result<(), UplinkError> {
         let interface = uplink.interface;
         if self.database.bridges.contains_key(interface)
-            || desired_bridges(&self.inputs.object.spec).contains(interface)
+            || desired_bridges(&self.inputs.chassis_node.spec).contains(interface)
         {
             return Err(UplinkError::WrongKind);
         }
@@ -347,8 +375,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Checks an uplink that is already a port. A finding is only reported.
-    fn check_plugged(&self, uplink: &Uplink) -> Result<(), UplinkError> {
+    /// Checks an uplink that is already a port. An error is reported, but the port stays.
+    fn check_attached(&self, uplink: &Uplink) -> Result<(), UplinkError> {
         if let Some(error) = self.inputs.uplinks.set_up_errors.get(uplink.interface) {
             return Err(UplinkError::SetUpFailed(error.clone()));
         }
@@ -369,7 +397,7 @@ impl Planner<'_> {
     }
 
     /// Returns the reason why neither the bridge nor its ports may be removed, if there is one.
-    fn protection(&self, bridge: &str) -> Option<String> {
+    fn removal_blocker(&self, bridge: &str) -> Option<String> {
         let mut foreign = self.database.ports_from(PortOrigin::Foreign);
         if let Some((name, _)) = foreign.find(|(_, port)| port.bridge == bridge) {
             return Some(format!("another client has added port {name} to it"));
@@ -407,7 +435,7 @@ fn invalid_annotation(error: &InvalidUplinks) -> UplinkProblem {
     }
 }
 
-/// The result of [`plan_activation`]. Both maps have the index of each device, by name.
+/// The result of [`plan_activation`]. Both fields map device names to their `ifindex`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ActivationPlan {
     /// The devices to set up now.
@@ -431,10 +459,10 @@ pub fn plan_activation(inputs: &Inputs, activated: &BTreeMap<String, u32>) -> Ac
         database.all_ports.contains_key(name) && !matches!(devices.get(name), Some(None))
     });
 
-    let uplinks = declared_uplinks(&inputs.object.spec).unwrap_or_default();
+    let uplinks = declared_uplinks(&inputs.chassis_node.spec).unwrap_or_default();
     let declared = uplinks
         .iter()
-        .filter(|uplink| uplink.is_plugged(database))
+        .filter(|uplink| uplink.is_attached(database))
         .map(|uplink| uplink.interface);
     let created = database.ports_from(PortOrigin::Agent).map(|(name, _)| name);
     for name in declared.chain(created) {

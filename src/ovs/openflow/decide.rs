@@ -34,7 +34,7 @@ const OPENFLOW_10_ACTIONS: [&str; 6] = [
     "enqueue",
 ];
 /// Instructions and actions that an OpenFlow 1.0 dump omits or rewrites.
-const LATER_ACTIONS: [&str; 6] = [
+const POST_OPENFLOW_10_ACTIONS: [&str; 6] = [
     "meter:",
     "clear_actions",
     "write_actions",
@@ -100,7 +100,7 @@ impl Tables {
 }
 
 fn may_be_openflow_10(flow: &str) -> bool {
-    flow.contains(OPENFLOW_10_FLAG) && !contains_any(flow, &LATER_ACTIONS)
+    flow.contains(OPENFLOW_10_FLAG) && !contains_any(flow, &POST_OPENFLOW_10_ACTIONS)
 }
 
 fn contains_any(flow: &str, actions: &[&str]) -> bool {

@@ -123,6 +123,7 @@ pub struct Switch<'a> {
 }
 
 impl<'a> Switch<'a> {
+    /// Creates a client for `bridge`. All of its calls time out at `deadline`.
     pub fn new(dirs: &'a RunDirs, bridge: &'a Bridge, deadline: Instant) -> Self {
         Self {
             dirs,

@@ -79,7 +79,7 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
     }
 
     if let Some(record) = record
-        && let Some(loss) = record.format_loss(&inputs.object.spec)
+        && let Some(loss) = record.format_loss(&inputs.chassis_node.spec)
     {
         let is_ready = !record.has_lost_port_or_bridge();
         return Verdict::new(is_ready, "DatabaseReplaced", format!("{running}; {loss}"));

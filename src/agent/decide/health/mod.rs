@@ -52,7 +52,7 @@ impl Inputs {
     pub fn update_health(&mut self, now: Instant) -> Option<Instant> {
         let mut history = std::mem::take(&mut self.health);
         let observation = Observation {
-            chassis_node: &self.object,
+            chassis_node: &self.chassis_node,
             database: self.database(),
             links: self.links.as_ref(),
             probes: &self.probes,
@@ -99,8 +99,8 @@ pub fn assess(inputs: &Inputs, record: Option<&Record>) -> NodeHealth {
     }
 }
 
-/// Puts the problems with the declared uplinks in front of `verdict`. An interface that does
-/// not exist counts only if the node needs its network.
+/// Makes `verdict` False if a declared uplink has a problem, and prepends the problems to its
+/// message. An interface that does not exist counts only if the node needs its network.
 fn add_problems(networks: &Networks, verdict: Verdict, problems: Vec<UplinkProblem>) -> Verdict {
     let mut reason = None;
     let mut messages = Vec::new();

@@ -77,9 +77,9 @@ impl Network {
 
     /// Whether the node needs the network.
     ///
-    /// A gateway can get a port on the network at any time, but a mapping that has no uplink and
-    /// that nothing uses must not park it.
-    fn find_need(&self, is_gateway: bool, is_declared: bool) -> bool {
+    /// A gateway port can be scheduled on a gateway at any time, so a gateway needs every network
+    /// that should have an uplink. An unused mapping without one must not get the gateway parked.
+    fn is_needed_by_node(&self, is_gateway: bool, is_declared: bool) -> bool {
         let expects_uplink = is_declared || self.had_port || !self.interfaces.is_empty();
         self.has_localnet_port || (is_gateway && expects_uplink)
     }
@@ -156,7 +156,7 @@ impl Networks {
 
             network.has_localnet_port = links.has_localnet_port(bridge);
             let is_declared = declared.contains_key(name);
-            network.is_needed = network.find_need(is_gateway, is_declared);
+            network.is_needed = network.is_needed_by_node(is_gateway, is_declared);
             self.0.entry(name.to_owned()).or_insert(network);
         }
         due_times.into_iter().min()
@@ -170,6 +170,7 @@ impl Networks {
         self.0.get(name).is_some_and(|network| network.is_needed)
     }
 
+    /// The names of the needed networks whose uplink has failed.
     pub(super) fn failed(&self) -> Vec<String> {
         self.needed()
             .filter(|(_, network)| network.state.is_failed())
@@ -205,12 +206,13 @@ impl Networks {
             .collect()
     }
 
+    /// Computes the `UplinksReady` condition from the needed networks.
     pub(super) fn verdict(&self) -> Verdict {
         let mut reason = None;
         let mut failures = Vec::new();
         let mut working = Vec::new();
         for (name, network) in self.needed() {
-            let (failure, fault) = match &network.state {
+            let (network_reason, fault) = match &network.state {
                 UplinkState::Up => {
                     working.push(name.clone());
                     continue;
@@ -224,7 +226,7 @@ impl Networks {
                 UplinkState::Down(fault) => (UPLINK_DOWN, fault.as_str()),
                 UplinkState::Missing(fault) => (UPLINK_MISSING, fault.as_str()),
             };
-            reason.get_or_insert(failure);
+            reason.get_or_insert(network_reason);
             failures.push(format!("physical network {name}: {fault}"));
         }
 

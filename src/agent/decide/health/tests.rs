@@ -70,12 +70,12 @@ struct Node {
 impl Node {
     fn gateway(ports: Vec<Port>) -> Self {
         let mut inputs = Inputs {
-            object: OVNChassisNode::new("node-a", spec()),
+            chassis_node: OVNChassisNode::new("node-a", spec()),
             last_database: Some(database(&[("ovn-bridge-mappings", "ext:br-ex")])),
             links: Some(Links::default()),
             ..Inputs::default()
         };
-        inputs.object.spec.role = Role::Gateway;
+        inputs.chassis_node.spec.role = Role::Gateway;
         inputs.probes.vswitchd = Ok("3.1.0".into());
         let now = Instant::now();
         let mut node = Self { inputs, now };
@@ -92,7 +92,7 @@ impl Node {
     }
 
     fn declare(&mut self, interface: &str) {
-        self.inputs.object.spec.settings.bridge_mappings = vec![BridgeMapping {
+        self.inputs.chassis_node.spec.settings.bridge_mappings = vec![BridgeMapping {
             physical_network: "ext".into(),
             bridge: "br-ex".into(),
             interface: Some(interface.into()),
@@ -166,7 +166,7 @@ impl Node {
         for condition in &report.conditions {
             set_condition(&mut status.conditions, condition, None, &time);
         }
-        self.inputs.object.status = Some(status);
+        self.inputs.chassis_node.status = Some(status);
         self.inputs.health = HealthHistory::default();
         self.inputs.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
     }
@@ -225,8 +225,8 @@ fn bad_declaration_fails_no_network(
 ) {
     let mut node = Node::gateway(vec![nic(Link::Up)]);
     node.declare("eth1");
-    node.inputs.object.spec.role = role;
-    node.inputs.object.spec.uplink_overrides = Some(annotation.into());
+    node.inputs.chassis_node.spec.role = role;
+    node.inputs.chassis_node.spec.uplink_overrides = Some(annotation.into());
     node.inputs.uplinks.devices.insert("eth9".into(), None);
     node.assert_uplinks(TICK_INTERVAL, expected);
 }
@@ -269,7 +269,7 @@ fn address_does_not_hide_removed_port() {
 #[test]
 fn compute_node_needs_only_used_networks() {
     let mut node = Node::gateway(vec![deleted()]);
-    node.inputs.object.spec.role = Role::Chassis;
+    node.inputs.chassis_node.spec.role = Role::Chassis;
     node.assert_uplinks(TICK_INTERVAL, "NoUplinksNeeded []");
     assert_eq!(node.inputs.health.find_unused_missing_uplinks().len(), 1);
 

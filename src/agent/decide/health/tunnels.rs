@@ -12,12 +12,14 @@ use crate::api::OVNChassisNode;
 use crate::model::conditions::node;
 use crate::model::hash::sha256_hex;
 
+/// With fewer sessions, a failure of this node cannot be told from a failure of its peer.
 const MIN_SESSIONS: usize = 2;
 /// How long all sessions may be down. New sessions start in that state.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Spreads the status updates when all gateways fail, which every other node sees at once.
 pub(super) const MAX_JITTER: Duration = Duration::from_secs(10);
 
+/// The debounced state of the node's tunnels.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tunnels {
     has_failed: bool,

@@ -1,6 +1,6 @@
 //! Finds the uplink of a provider bridge, and decides whether it can carry packets.
 //!
-//! The first of these that exists is the uplink. Of several ports, one that works is enough.
+//! The first of these that exists is the uplink. If it has several ports, one that works suffices.
 //!
 //! 1. The declared interface.
 //! 2. The NICs, bonds and VLAN devices of the bridge, or else those of the nearest bridge to which
@@ -48,8 +48,8 @@ pub(super) struct UplinkQuery<'a> {
     pub addresses: &'a [Address],
     pub bridge: &'a str,
     pub declared: Option<&'a str>,
-    /// Whether the uplink was a port before. An address on such a bridge was reached through that
-    /// port, and is no sign that the host routes.
+    /// Whether the uplink was a port before. If so, an address on the bridge does not mean that the
+    /// host routes the traffic, and rule 4 does not apply.
     pub had_port: bool,
     /// Whether bonds may still be looking for their LACP partners after a restart.
     pub is_negotiating: bool,
@@ -64,7 +64,7 @@ impl UplinkQuery<'_> {
 
         let ports = self.find_ports(bridge);
         if !ports.is_empty() {
-            return self.judge(&ports, true);
+            return self.evaluate(&ports, true);
         }
         if let Some(declared) = self.declared {
             return missing(format!("{declared} is not a port of bridge {name}"));
@@ -81,7 +81,7 @@ impl UplinkQuery<'_> {
                  ovs-vsctl add-port {name} DEVICE"
             ));
         }
-        self.judge(&routed, false)
+        self.evaluate(&routed, false)
     }
 
     fn has_address(&self, port: &Port) -> bool {
@@ -90,7 +90,7 @@ impl UplinkQuery<'_> {
             .any(|address| address.device == port.name)
     }
 
-    /// Applies the rules 1 to 3.
+    /// Finds the uplink ports by rules 1 to 3 of the module documentation.
     fn find_ports<'a>(&'a self, bridge: &'a Bridge) -> Vec<&'a Port> {
         if let Some(declared) = self.declared
             && let Some(port) = find_port(bridge, declared)
@@ -125,7 +125,8 @@ impl UplinkQuery<'_> {
         candidates.into_iter().map(|(port, _)| port).collect()
     }
 
-    fn judge(&self, ports: &[&Port], has_port: bool) -> Uplink {
+    /// Combines the link states of all interfaces of `ports` into the state of the uplink.
+    fn evaluate(&self, ports: &[&Port], has_port: bool) -> Uplink {
         let interfaces: Vec<&Interface> = ports.iter().flat_map(|port| &port.interfaces).collect();
         let links: Vec<&Link> = interfaces.iter().map(|member| &member.link).collect();
         let faults: Vec<String> = interfaces
@@ -149,7 +150,10 @@ impl UplinkQuery<'_> {
         };
         Uplink {
             state,
-            interfaces: interfaces.iter().map(|item| item.name.clone()).collect(),
+            interfaces: interfaces
+                .iter()
+                .map(|interface| interface.name.clone())
+                .collect(),
             has_port,
         }
     }
@@ -177,10 +181,13 @@ fn missing(description: String) -> Uplink {
 
 /// Finds the port that has this name, or an interface with this name.
 fn find_port<'a>(bridge: &'a Bridge, name: &str) -> Option<&'a Port> {
-    bridge
-        .ports
-        .iter()
-        .find(|port| port.name == name || port.interfaces.iter().any(|item| item.name == name))
+    bridge.ports.iter().find(|port| {
+        port.name == name
+            || port
+                .interfaces
+                .iter()
+                .any(|interface| interface.name == name)
+    })
 }
 
 fn find_bridge<'a>(links: &'a Links, interface: &str) -> Option<(&'a str, &'a Bridge)> {

@@ -7,6 +7,9 @@
 //!                 └── Inconclusive ◄──┘
 //! ```
 //!
+//! A trial records what works on the node (the baseline), applies the revision, and then watches
+//! for symptoms: things that worked in the baseline and no longer do.
+//!
 //! [`Verifier`] only selects the settings that [`super::decide`] works with. A revert therefore
 //! changes the same keys, bridges and ports as the revision did, and never the role or identity.
 //!
@@ -33,8 +36,9 @@ const TRIAL_TIMEOUT: Duration = Duration::from_secs(180);
 const ABANDONED_TRIAL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a symptom must be gone after a revert.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(3);
+/// If a symptom outlasts the revert by this long, the trial is inconclusive.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
-/// The kubelet restarts a crashing container after up to five minutes.
+/// Replaces [`RECOVERY_TIMEOUT`] if a daemon is down. `CrashLoopBackOff` lasts up to five minutes.
 const DAEMON_RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 /// How long a revision waits for a restart to end, so that the baseline is complete.
 const BASELINE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,11 +46,12 @@ const BASELINE_TIMEOUT: Duration = Duration::from_secs(30);
 const TRANSIENT_FAULT_PERIOD: Duration = Duration::from_secs(15);
 /// A shorter wait for the baseline is not reported.
 const WAIT_REPORT_DELAY: Duration = Duration::from_secs(2);
+/// The first delay before an inconclusive trial is repeated. It doubles with each attempt.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(15);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// How often [`Verifier::update`] must be called until there is a final result.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
-/// A longer gap between two updates counts only this much, as the node was not observed.
+/// Caps the time that one update adds to the timers, as the node is not observed between updates.
 const MAX_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The last verified revision.
@@ -72,13 +77,15 @@ enum Phase {
     Inconclusive(String),
 }
 
+/// One attempt to run the requested revision.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Trial {
+    /// What worked before the revision was applied.
     baseline: Signals,
     /// A workload or the gateway role has left the node.
     has_lost_workloads_or_role: bool,
-    /// A daemon was restarted for another reason than a crash.
+    /// A daemon was restarted for a reason other than a crash.
     has_restarted: bool,
 }
 
@@ -89,7 +96,7 @@ struct Timers {
     symptoms: BTreeMap<SymptomKind, Duration>,
     last_symptom: Option<Symptom>,
     /// The time since the last symptom.
-    quiet: Duration,
+    symptom_free: Duration,
 }
 
 /// The state machine. Its serialized form must be saved before the selected settings are written.
@@ -111,10 +118,10 @@ pub struct Verifier {
     #[serde(skip)]
     updated_at: Option<Duration>,
     #[serde(skip)]
-    last: Observation,
+    last_observation: Observation,
     /// When the node last stopped being steady.
     #[serde(skip)]
-    disturbed_at: Option<Duration>,
+    unsteady_at: Option<Duration>,
 }
 
 impl Verifier {
@@ -174,24 +181,24 @@ impl Verifier {
         now: Duration,
     ) -> bool {
         let previous = self.updated_at.replace(now);
-        let step = now.saturating_sub(previous.unwrap_or(now));
-        if previous.is_none() || step > TRIAL_TIMEOUT {
+        let elapsed = now.saturating_sub(previous.unwrap_or(now));
+        if previous.is_none() || elapsed > TRIAL_TIMEOUT {
             self.resume(&observed, now);
         }
-        if self.last.is_steady() && !observed.is_steady() {
-            self.disturbed_at = Some(now);
+        if self.last_observation.is_steady() && !observed.is_steady() {
+            self.unsteady_at = Some(now);
         }
 
         let next = if self.requested.as_ref() == Some(&spec.settings) {
-            self.advance(spec, &observed, step.min(MAX_UPDATE_INTERVAL), now)
+            self.advance(spec, &observed, elapsed.min(MAX_UPDATE_INTERVAL), now)
         } else {
-            Some(self.receive(spec, &observed))
+            Some(self.start_revision(spec, &observed))
         };
         let has_changed = next.is_some();
         if let Some(phase) = next {
             self.enter(phase, &observed, now);
         }
-        self.last = observed;
+        self.last_observation = observed;
         has_changed
     }
 
@@ -227,16 +234,19 @@ impl Verifier {
     }
 
     /// Returns the first phase of a new revision.
-    fn receive(&mut self, spec: &OVNChassisNodeSpec, observed: &Observation) -> Phase {
+    fn start_revision(&mut self, spec: &OVNChassisNodeSpec, observed: &Observation) -> Phase {
         self.requested = Some(spec.settings.clone());
         self.attempts = 0;
         self.was_connected = false;
 
         let name = spec.settings.revision();
-        let can_revert = self.stable.as_ref().is_some_and(|s| s.name != name);
+        let can_revert = self
+            .stable
+            .as_ref()
+            .is_some_and(|stable| stable.name != name);
         match &self.phase {
             _ if spec.skip_verification || !can_revert => Phase::Applying,
-            // An agent that does not verify has run in the meantime.
+            // An agent version without verification has already applied this revision.
             Phase::Verified if observed.is_reported_applied => Phase::Applying,
             // The current state may be the result of the previous revision.
             Phase::Trying(trial) | Phase::Reverting(trial, _) => Phase::Trying(trial.clone()),
@@ -249,12 +259,15 @@ impl Verifier {
         &mut self,
         spec: &OVNChassisNodeSpec,
         observed: &Observation,
-        step: Duration,
+        elapsed: Duration,
         now: Duration,
     ) -> Option<Phase> {
         if let Phase::Trying(trial) | Phase::Reverting(trial, _) = &mut self.phase {
             let signals = &observed.signals;
-            let workloads = trial.baseline.workloads.max(self.last.signals.workloads);
+            let workloads = trial
+                .baseline
+                .workloads
+                .max(self.last_observation.signals.workloads);
             let has_lost_role = trial.baseline.is_gateway && !signals.is_gateway;
             trial.has_lost_workloads_or_role |=
                 signals.is_ovs_running && (signals.workloads < workloads || has_lost_role);
@@ -267,8 +280,10 @@ impl Verifier {
             Phase::Applying => (observed.progress == Progress::Written).then_some(Phase::Verified),
             _ if spec.skip_verification => Some(Phase::Applying),
             Phase::Waiting => self.take_baseline(observed, age, now),
-            Phase::Trying(trial) => self.check_trial(trial, observed, step, age),
-            Phase::Reverting(trial, cause) => self.check_revert(&trial, cause, observed, step, age),
+            Phase::Trying(trial) => self.check_trial(trial, observed, elapsed, age),
+            Phase::Reverting(trial, cause) => {
+                self.check_revert(&trial, cause, observed, elapsed, age)
+            }
             Phase::Failed(_) => None,
             Phase::Inconclusive(_) => {
                 // Without Open vSwitch there is no baseline, and the revision would pass unchecked.
@@ -279,9 +294,10 @@ impl Verifier {
         }
     }
 
+    /// Starts the trial once the node is steady, or after [`BASELINE_TIMEOUT`].
     fn take_baseline(&self, observed: &Observation, age: Duration, now: Duration) -> Option<Phase> {
         let is_transient = self
-            .disturbed_at
+            .unsteady_at
             .is_some_and(|at| now < at + TRANSIENT_FAULT_PERIOD);
         let mut baseline = observed.signals.clone();
         // A new remote may be the fix for the lost connection, so it is tried without delay.
@@ -304,11 +320,13 @@ impl Verifier {
         }))
     }
 
+    /// Returns the next phase once the revision has passed or failed. `elapsed` is the time since
+    /// the last update, and `age` the time since the phase began.
     fn check_trial(
         &mut self,
         trial: Trial,
         observed: &Observation,
-        step: Duration,
+        elapsed: Duration,
         age: Duration,
     ) -> Option<Phase> {
         let is_written = observed.progress == Progress::Written;
@@ -319,14 +337,14 @@ impl Verifier {
         let mut symptoms = find_symptoms(&trial, observed);
         symptoms.retain(|symptom| !self.is_explained(symptom.kind, &trial, &observed.signals));
         if symptoms.is_empty() && is_written && !observed.is_restarting {
-            self.timers.quiet += step;
-            return (self.timers.quiet >= VERIFICATION_PERIOD).then_some(Phase::Verified);
+            self.timers.symptom_free += elapsed;
+            return (self.timers.symptom_free >= VERIFICATION_PERIOD).then_some(Phase::Verified);
         }
 
-        self.timers.quiet = Duration::ZERO;
+        self.timers.symptom_free = Duration::ZERO;
         for symptom in symptoms {
             let total = self.timers.symptoms.entry(symptom.kind).or_default();
-            *total += step;
+            *total += elapsed;
             if *total >= symptom.kind.tolerance(trial.has_restarted) {
                 return Some(Phase::Reverting(trial, symptom));
             }
@@ -353,16 +371,17 @@ impl Verifier {
         };
         let is_unused = signals.workloads == 0 && !signals.is_gateway;
         trial.has_lost_workloads_or_role
-            && kind.follows_workloads()
+            && kind.depends_on_workloads()
             && (is_unused || !may_cause(kind, &stable.settings, requested))
     }
 
+    /// Returns the result of a revert: the revision has failed only if reverting removed `cause`.
     fn check_revert(
         &mut self,
         trial: &Trial,
         cause: Symptom,
         observed: &Observation,
-        step: Duration,
+        elapsed: Duration,
         age: Duration,
     ) -> Option<Phase> {
         // A more fundamental symptom may hide the cause.
@@ -371,7 +390,7 @@ impl Verifier {
             symptom.kind == cause.kind || symptom.kind <= SymptomKind::ControllerDown
         });
         if persists || observed.is_restarting || observed.progress != Progress::Written {
-            self.timers.quiet = Duration::ZERO;
+            self.timers.symptom_free = Duration::ZERO;
             let timeout = match cause.kind {
                 SymptomKind::OvsDown | SymptomKind::ControllerDown => DAEMON_RECOVERY_TIMEOUT,
                 _ => RECOVERY_TIMEOUT,
@@ -380,8 +399,8 @@ impl Verifier {
             return (age >= timeout).then_some(Phase::Inconclusive(message));
         }
 
-        self.timers.quiet += step;
-        if self.timers.quiet < RECOVERY_PERIOD {
+        self.timers.symptom_free += elapsed;
+        if self.timers.symptom_free < RECOVERY_PERIOD {
             return None;
         }
         // An outage of the database may have ended by itself. A second trial costs no traffic.
@@ -425,7 +444,7 @@ impl Verifier {
     /// Returns `status.revision`, or `None` until the agent manages the node.
     pub fn status(&self) -> Option<RevisionStatus> {
         let mut message = self.describe_revert();
-        let state = match (&self.phase, &self.last.progress) {
+        let state = match (&self.phase, &self.last_observation.progress) {
             (Phase::Applying, Progress::Rejected(error)) => {
                 message = Some(error.clone());
                 RevisionState::Inconclusive
@@ -457,8 +476,9 @@ fn find_symptoms(trial: &Trial, observed: &Observation) -> Vec<Symptom> {
 
     symptoms.extend(baseline.find_stopped_daemon(&observed.signals));
     // If the revision has crashed `ovn-controller`, its successor may never finish starting.
-    let is_excused = observed.is_ovs_restarting || (observed.is_restarting && trial.has_restarted);
-    if observed.signals.is_ovs_running && !is_excused {
+    let are_losses_expected =
+        observed.is_ovs_restarting || (observed.is_restarting && trial.has_restarted);
+    if observed.signals.is_ovs_running && !are_losses_expected {
         symptoms.extend(baseline.find_losses(&observed.signals));
     }
     symptoms

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::SharedSettings;
 use crate::model::lists::{format_name_list, truncate_text};
 
-/// A smaller loss of OpenFlow rules is no collapse, however few there were.
+/// Losing fewer OpenFlow rules than this is not a symptom, even if it is more than half of them.
 const MIN_LOST_RULES: u64 = 50;
 
 /// How far the selected settings have been written.
@@ -113,9 +113,9 @@ impl SymptomKind {
     pub(super) fn tolerance(self, has_restarted: bool) -> Duration {
         Duration::from_secs(match self {
             Self::OvsDown | Self::ControllerDown if has_restarted => 60,
-            // It does not respond during a full recompute.
+            // `ovn-controller` does not respond during a full recompute.
             Self::ControllerDown => 30,
-            // An election, and the backoff of `ovn-controller`.
+            // A Raft leader election, and the reconnect backoff of `ovn-controller`.
             Self::Disconnected => 15,
             // The host may be about to release an interface, or to put an address on a new bridge.
             Self::NotApplied | Self::Fault => 12,
@@ -128,7 +128,7 @@ impl SymptomKind {
     }
 
     /// Whether the symptom also appears when a workload or a gateway port leaves the node.
-    pub(super) fn follows_workloads(self) -> bool {
+    pub(super) fn depends_on_workloads(self) -> bool {
         matches!(
             self,
             Self::FlowsLost | Self::PatchPortLost | Self::TunnelsLost
@@ -137,33 +137,35 @@ impl SymptomKind {
 }
 
 impl Signals {
-    /// Whether a revision could make anything worse.
+    /// Whether the node may be forwarding traffic. If not, a revision has nothing to break.
     pub(super) fn may_forward(&self) -> bool {
         let mut networks = self.networks.values();
         let uses_uplink = networks.any(|network| network.has_uplink && network.has_patch_port);
         self.is_ovs_running && (self.is_connected || uses_uplink)
     }
 
-    /// Finds the daemons that ran in `self` and do not `now`.
-    pub(super) fn find_stopped_daemon(&self, now: &Self) -> Option<Symptom> {
-        if self.is_ovs_running && !now.is_ovs_running {
+    /// Finds a daemon that ran in the baseline `self`, but not in `current`.
+    pub(super) fn find_stopped_daemon(&self, current: &Self) -> Option<Symptom> {
+        if self.is_ovs_running && !current.is_ovs_running {
             let message = "Open vSwitch stopped responding";
             return Some(Symptom::new(SymptomKind::OvsDown, message));
         }
-        let message = "ovn-controller stopped responding";
-        (self.is_controller_running && !now.is_controller_running)
-            .then(|| Symptom::new(SymptomKind::ControllerDown, message))
+        if self.is_controller_running && !current.is_controller_running {
+            let message = "ovn-controller stopped responding";
+            return Some(Symptom::new(SymptomKind::ControllerDown, message));
+        }
+        None
     }
 
-    /// Finds what worked in `self` and does not `now`, at most one symptom of each kind.
-    pub(super) fn find_losses(&self, now: &Self) -> Vec<Symptom> {
+    /// Finds what worked in the baseline `self`, but not in `current`: one symptom per kind.
+    pub(super) fn find_losses(&self, current: &Self) -> Vec<Symptom> {
         let mut symptoms = Vec::new();
-        if self.is_connected && now.is_controller_running && !now.is_connected {
+        if self.is_connected && current.is_controller_running && !current.is_connected {
             let message = "ovn-controller lost its connection to the Southbound database";
             symptoms.push(Symptom::new(SymptomKind::Disconnected, message));
         }
-        symptoms.extend(self.find_new_fault(now));
-        if let Some(name) = self.find_network(now, |network| network.has_uplink) {
+        symptoms.extend(self.find_new_fault(current));
+        if let Some(name) = self.find_degraded_network(current, |network| network.has_uplink) {
             let message = format!("the physical network {name} lost its uplink");
             symptoms.push(Symptom::new(SymptomKind::UplinkLost, message));
         }
@@ -172,43 +174,50 @@ impl Signals {
         if !self.is_connected {
             return symptoms;
         }
-        if let (Some(before), Some(after)) = (self.rules, now.rules)
+        if let (Some(before), Some(after)) = (self.rules, current.rules)
             && after < before / 2
             && before - after >= MIN_LOST_RULES
         {
             let message = format!("the number of OpenFlow rules fell from {before} to {after}");
             symptoms.push(Symptom::new(SymptomKind::FlowsLost, message));
         }
-        if let Some(name) = self.find_network(now, |network| network.has_patch_port) {
+        if let Some(name) = self.find_degraded_network(current, |network| network.has_patch_port) {
             let message = format!("OVN removed the patch port to the physical network {name}");
             symptoms.push(Symptom::new(SymptomKind::PatchPortLost, message));
         }
-        if self.has_bfd_session && !now.has_bfd_session {
+        if self.has_bfd_session && !current.has_bfd_session {
             let message = "no BFD session of the tunnels is up any more";
             symptoms.push(Symptom::new(SymptomKind::TunnelsLost, message));
         }
         symptoms
     }
 
-    fn find_new_fault(&self, now: &Self) -> Option<Symptom> {
-        if self.workloads > 0 && self.integration_bridge != now.integration_bridge {
+    fn find_new_fault(&self, current: &Self) -> Option<Symptom> {
+        if self.workloads > 0 && self.integration_bridge != current.integration_bridge {
             let message = format!(
                 "ovn-controller no longer manages {}, which has the ports of the workloads",
                 self.integration_bridge
             );
             return Some(Symptom::new(SymptomKind::Fault, message));
         }
-        let mut faults = now.faults.iter();
+        let mut faults = current.faults.iter();
         let (_, message) = faults.find(|(key, _)| !self.faults.contains_key(*key))?;
         Some(Symptom::new(SymptomKind::Fault, message))
     }
 
     /// Finds a network that has lost `property`. A network that is gone together with its bridge
     /// was removed on purpose. If only the name is gone, it may have been mistyped.
-    fn find_network(&self, now: &Self, property: fn(&Network) -> bool) -> Option<&str> {
+    fn find_degraded_network(
+        &self,
+        current: &Self,
+        property: fn(&Network) -> bool,
+    ) -> Option<&str> {
         for (name, before) in &self.networks {
-            let renamed = now.networks.values().find(|n| n.bridge == before.bridge);
-            let after = now.networks.get(name).or(renamed);
+            let renamed = current
+                .networks
+                .values()
+                .find(|network| network.bridge == before.bridge);
+            let after = current.networks.get(name).or(renamed);
             if property(before) && after.is_some_and(|after| !property(after)) {
                 return Some(name);
             }
@@ -218,7 +227,7 @@ impl Signals {
 }
 
 /// Whether the change from `old` to `new` is a likely cause of a symptom that
-/// [follows the workloads](SymptomKind::follows_workloads).
+/// [depends on the workloads](SymptomKind::depends_on_workloads).
 pub(super) fn may_cause(kind: SymptomKind, old: &SharedSettings, new: &SharedSettings) -> bool {
     if old.ovn_remote != new.ovn_remote {
         return true;

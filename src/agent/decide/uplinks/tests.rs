@@ -251,7 +251,7 @@ fn own_ports_are_never_lost() {
     let mut host = Host::plugged("a=eth1");
     let record = decide(host.observe()).record.unwrap();
     let empty = LocalDatabase::default();
-    let record = Record::next(Some(&record), &empty, &host.inputs.object.spec);
+    let record = Record::next(Some(&record), &empty, &host.inputs.chassis_node.spec);
     assert_eq!(record.lost, BTreeMap::new());
 }
 

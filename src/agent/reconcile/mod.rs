@@ -1,7 +1,8 @@
 //! The reconcile loop of the active agent: observe, decide, act, report.
 
+mod write;
+
 use std::convert::Infallible;
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -16,14 +17,14 @@ use super::database::{LocalDatabase, monitor_database, read_system_id_file};
 use super::decide::checks::find_problems;
 use super::decide::record::Record;
 use super::decide::trial::{self, Verifier};
-use super::decide::{DatabaseError, Decision, Inputs, Report, decide, observe};
+use super::decide::{DatabaseError, Inputs, Report, decide, observe};
 use super::host::{read_addresses, read_hostname};
 use super::links::{LinkMonitor, Links};
-use super::metrics::{AgentMetrics, count_outcome};
+use super::metrics::AgentMetrics;
 use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::report::{log_transitions, sync_status};
 use super::state_file::{read_state_file, write_state_file};
-use super::uplinks::{UplinkMonitor, set_up_new_ports};
+use super::uplinks::UplinkMonitor;
 use super::verification::VerifierStore;
 use super::warm_restart::{Restarts, complete_restarts};
 use super::write_backoff::WriteBackoff;
@@ -36,16 +37,11 @@ use crate::k8s::watch::{OnMissingKind, watch_into_cache};
 use crate::k8s::{Cache, ObjectKey, call};
 use crate::ops::Health;
 use crate::ops::one_thread::sleep_until;
-use crate::ovs::run::RunError;
-use crate::ovs::vsctl::{DatabaseChange, apply_change};
+use crate::ovs::vsctl::DatabaseChange;
 use crate::ovsdb::View;
 
-/// A shorter database outage counts as a restart of `ovsdb-server` and is not reported.
-const OUTAGE_REPORT_THRESHOLD: Duration = Duration::from_secs(5);
 /// How long the first reconcile waits for probe results.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a write may take to appear in the monitor before it is repeated.
-const WRITE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to check whether the user deleted the record, which dismisses the lost settings.
 const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -62,8 +58,8 @@ pub async fn run(
     let links = LinkMonitor::start(&database).await?;
     let api: Api<OVNChassisNode> = Api::namespaced(client, &args.namespace);
     let key = ObjectKey::new(&args.namespace, &args.node_name);
-    let (object_changes, object_changed) = watch::channel(());
-    let cache = Cache::<OVNChassisNode>::new(move |_, _| object_changes.send_replace(()));
+    let (chassis_node_changes, chassis_node_changed) = watch::channel(());
+    let cache = Cache::<OVNChassisNode>::new(move |_, _| chassis_node_changes.send_replace(()));
     let publish_probes = watch::Sender::new(Probes {
         addresses: read_addresses(),
         ..Probes::default()
@@ -81,7 +77,7 @@ pub async fn run(
         metrics,
         key: key.clone(),
         cache: &cache,
-        object_changed: object_changed.clone(),
+        chassis_node_changed: chassis_node_changed.clone(),
         view: view.clone(),
         links,
         probes: publish_probes.subscribe(),
@@ -112,7 +108,7 @@ pub async fn run(
         key,
         &args.pod_uid,
         &cache,
-        object_changed,
+        chassis_node_changed,
         reports,
         metrics,
     );
@@ -139,7 +135,7 @@ struct Reconciler<'a> {
     metrics: &'a AgentMetrics,
     key: ObjectKey,
     cache: &'a Cache<OVNChassisNode>,
-    object_changed: watch::Receiver<()>,
+    chassis_node_changed: watch::Receiver<()>,
     view: View,
     links: LinkMonitor,
     probes: watch::Receiver<Probes>,
@@ -182,7 +178,7 @@ impl Reconciler<'_> {
                     }
                 }
                 () = self.links.changed() => {}
-                _ = self.object_changed.changed() => {}
+                _ = self.chassis_node_changed.changed() => {}
                 _ = self.probes.changed() => {}
                 _ = self.restarts.changed() => {}
                 () = self.uplinks.changed(&self.inputs.uplinks.devices) => {}
@@ -194,21 +190,21 @@ impl Reconciler<'_> {
     /// Reconciles once. Returns when to requeue if nothing changes.
     async fn reconcile(&mut self) -> Result<Option<Instant>, LockError> {
         let now = Instant::now();
-        self.object_changed.mark_unchanged();
+        self.chassis_node_changed.mark_unchanged();
         self.restarts.mark_unchanged();
         self.observe_database(now);
 
         let holds_claim = self.claim.is_held()?;
-        let Some(object) = self.observe_object(holds_claim)? else {
+        let Some(chassis_node) = self.observe_chassis_node(holds_claim)? else {
             // After a boot, the API server may be reachable only through an uplink.
             self.sync_uplinks(holds_claim, now).await;
             return Ok(None);
         };
         self.dismiss_lost_if_record_deleted();
-        self.observe_node(&object);
+        self.update_inputs(&chassis_node);
         self.sync_uplinks(holds_claim, now).await;
         let health_due_at = self.inputs.update_health(now);
-        if holds_claim && self.verify(&object) {
+        if holds_claim && self.verify(&chassis_node) {
             // The observations refer to the previous settings.
             return Ok(Some(now));
         }
@@ -242,37 +238,40 @@ impl Reconciler<'_> {
 
     /// Returns the OVNChassisNode, and writes its grants and certificate to disk. Until the API
     /// server has responded, returns the copy that an interrupted verification saved.
-    fn observe_object(&mut self, holds_claim: bool) -> Result<Option<OVNChassisNode>, LockError> {
-        let Some(object) = self.cache.get(&self.key) else {
+    fn observe_chassis_node(
+        &mut self,
+        holds_claim: bool,
+    ) -> Result<Option<OVNChassisNode>, LockError> {
+        let Some(chassis_node) = self.cache.get(&self.key) else {
             if self.cache.is_synced() {
                 let reason = "there is no OVNChassisNode for this node";
                 self.health.set_not_ready("spec", reason);
                 return Ok(None);
             }
             self.health.set_not_ready("spec", "not synced yet");
-            return Ok(self.verifier_store.interrupted_object());
+            return Ok(self.verifier_store.interrupted_chassis_node());
         };
         self.health.set_ready("spec");
 
         if holds_claim {
-            self.write_grants(&object)?;
+            self.write_grants(&chassis_node)?;
         }
-        if !self.verifier_store.belongs_to(&object) {
+        if !self.verifier_store.belongs_to(&chassis_node) {
             self.inputs.verifier = Verifier::default();
         }
         let store = CertificateStore::new(self.args.run_dir.join("tls"));
-        self.inputs.certificate = store.reconcile(&object.spec, call::now());
-        Ok(Some(OVNChassisNode::clone(&object)))
+        self.inputs.certificate = store.reconcile(&chassis_node.spec, call::now());
+        Ok(Some(OVNChassisNode::clone(&chassis_node)))
     }
 
     /// Advances the verification of the shared settings, and saves its state. Returns whether the
     /// node must be observed again before anything is written.
-    fn verify(&mut self, object: &OVNChassisNode) -> bool {
+    fn verify(&mut self, chassis_node: &OVNChassisNode) -> bool {
         let observed = observe(&self.inputs);
         let verifier = &mut self.inputs.verifier;
         let before = verifier.status();
-        let has_changed = verifier.update(&object.spec, observed, uptime());
-        self.verifier_store.save(verifier, object);
+        let has_changed = verifier.update(&chassis_node.spec, observed, uptime());
+        self.verifier_store.save(verifier, chassis_node);
 
         let needs_probes = verifier.needs_probes();
         self.request_probes
@@ -288,8 +287,8 @@ impl Reconciler<'_> {
             }
         }
 
-        if verifier.settings() != Some(&self.inputs.object.spec.settings) {
-            // Neither a revert nor a retry is drift, or has to wait for earlier failures.
+        if verifier.settings() != Some(&self.inputs.chassis_node.spec.settings) {
+            // A revert or retry must not count as drift, or inherit the backoff of earlier writes.
             self.inputs.forget_writes();
             self.backoff = WriteBackoff::default();
         }
@@ -326,8 +325,8 @@ impl Reconciler<'_> {
 
     /// Copies the grants to the run directory, where the readiness probes of standby pods read
     /// them.
-    fn write_grants(&self, object: &OVNChassisNode) -> Result<(), LockError> {
-        let grants: Vec<&String> = object
+    fn write_grants(&self, chassis_node: &OVNChassisNode) -> Result<(), LockError> {
+        let grants: Vec<&String> = chassis_node
             .spec
             .handover
             .iter()
@@ -354,11 +353,12 @@ impl Reconciler<'_> {
         }
     }
 
-    fn observe_node(&mut self, object: &OVNChassisNode) {
+    /// Copies the OVNChassisNode, the probe results and the restart state into the inputs.
+    fn update_inputs(&mut self, chassis_node: &OVNChassisNode) {
         let inputs = &mut self.inputs;
-        inputs.object = object.clone();
+        inputs.chassis_node = chassis_node.clone();
         if let Some(settings) = inputs.verifier.settings() {
-            inputs.object.spec.settings = settings.clone();
+            inputs.chassis_node.spec.settings = settings.clone();
         }
         inputs.probes = self.probes.borrow_and_update().clone();
         if self.args.db_dir.is_some() {
@@ -386,7 +386,7 @@ impl Reconciler<'_> {
         found.extend(inputs.health.find_unused_missing_uplinks());
         inputs
             .problems
-            .update(found, inputs.object.conditions(), now)
+            .update(found, inputs.chassis_node.conditions(), now)
     }
 
     /// Writes the record if it has changed or if the last write failed.
@@ -412,127 +412,6 @@ impl Reconciler<'_> {
         !self.is_record_written
             || self.verifier_store.has_failed()
             || record.is_some_and(|record| !record.lost.is_empty())
-    }
-
-    /// Writes the change if there is one, and reports otherwise. Returns when to requeue.
-    async fn execute(&mut self, decision: Decision, now: Instant) -> Option<Instant> {
-        if decision.change.is_empty() {
-            return self.report_unchanged(decision, now);
-        }
-        if let Some(retry_at) = self.throttle(&decision, now) {
-            return Some(retry_at);
-        }
-        // The caller cancels this task when the claim is lost. An unreadable claim counts as lost.
-        if !self.claim.is_held().unwrap_or(false) {
-            return None;
-        }
-        Some(self.write_change(decision, now).await)
-    }
-
-    fn report_unchanged(&mut self, decision: Decision, now: Instant) -> Option<Instant> {
-        self.inputs.write_error = None;
-        self.pending_write = None;
-        self.inputs.commit(&decision);
-
-        if let Some(since) = self.unreachable_since {
-            let report_at = since + OUTAGE_REPORT_THRESHOLD;
-            if now < report_at {
-                return Some(report_at);
-            }
-        }
-        if !self.inputs.verifier.is_starting(uptime()) {
-            self.publish(decision.report);
-        }
-        None
-    }
-
-    /// Writes the change with `ovs-vsctl`. Returns when to requeue.
-    async fn write_change(&mut self, decision: Decision, started_at: Instant) -> Instant {
-        let change = &decision.change;
-        set_up_new_ports(&change.uplinks, &self.inputs.uplinks.devices).await;
-        let result = self.apply_while_watching_links(change).await;
-        let finished_at = Instant::now();
-
-        count_outcome(&self.metrics.writes, result.is_ok());
-        if let Err(error) = &result
-            && !change.uplinks.is_empty()
-        {
-            tracing::warn!("cannot write {change}: {error}");
-            let uplinks = decision.change.uplinks;
-            self.uplinks
-                .suspend(&mut self.inputs.uplinks, uplinks, error.to_string());
-            return finished_at;
-        }
-
-        self.backoff
-            .record(finished_at, result.is_ok(), decision.is_repair);
-        self.inputs.write_error = result.as_ref().err().map(ToString::to_string);
-        if let Err(error) = result {
-            tracing::warn!("cannot write {change}: {error}");
-            self.pending_write = None;
-            // Requeue immediately to report the error.
-            return finished_at;
-        }
-
-        let elapsed_ms = (finished_at - started_at).as_millis();
-        if decision.is_repair {
-            tracing::warn!("drift repaired: {change} ({elapsed_ms} ms)");
-            self.metrics.repairs.inc();
-        } else {
-            tracing::info!("written: {change} ({elapsed_ms} ms)");
-        }
-
-        self.inputs.commit(&decision);
-        let deadline = finished_at + WRITE_CONFIRM_TIMEOUT;
-        self.pending_write = Some(PendingWrite {
-            change: decision.change,
-            deadline,
-        });
-        deadline
-    }
-
-    /// Runs `ovs-vsctl`, which may take seconds, without delaying the report of a failed uplink.
-    async fn apply_while_watching_links(
-        &mut self,
-        change: &DatabaseChange,
-    ) -> Result<(), RunError> {
-        let node = self.node;
-        let mut write = pin!(apply_change(&node.dirs, change));
-        // The reconcile loop must see these changes too, so they are consumed from a copy.
-        let mut links = self.links.clone();
-        loop {
-            tokio::select! {
-                result = &mut write => return result,
-                () = links.changed() => {}
-            }
-            let now = Instant::now();
-            self.observe_database(now);
-            self.inputs.update_health(now);
-            self.publish_new_failure(&decide(&self.inputs).report);
-        }
-    }
-
-    /// Returns the earliest time to write this change, or `None` if it may be written now.
-    fn throttle(&mut self, decision: &Decision, now: Instant) -> Option<Instant> {
-        if let Some(pending) = &self.pending_write
-            && pending.change == decision.change
-        {
-            if now < pending.deadline {
-                return Some(pending.deadline);
-            }
-            // ovs-vsctl succeeded but the change is missing, so another client has reverted it.
-            self.backoff.record(now, false, decision.is_repair);
-            self.pending_write = None;
-        }
-
-        let retry_at = self.backoff.retry_at(now)?;
-        if !decision.is_repair && self.inputs.write_error.is_none() {
-            // New settings skip the backoff of earlier repairs.
-            self.backoff = WriteBackoff::default();
-            return None;
-        }
-        self.publish(decision.report.clone());
-        Some(retry_at)
     }
 
     /// Publishes a report with a newly failed network without waiting for a pending write, because
