@@ -9,6 +9,7 @@ use serde_with::skip_serializing_none;
 use super::chassis_networks::{BridgeMapping, EncapType};
 use super::serialization::is_false;
 use crate::model::hash::sha256_hex;
+use crate::model::remotes;
 
 /// The settings that are rolled out to the nodes as one revision.
 #[skip_serializing_none]
@@ -84,8 +85,7 @@ impl SharedSettings {
 
     /// Whether the Southbound address needs a client certificate.
     pub fn uses_tls(&self) -> bool {
-        let remote = self.ovn_remote.as_deref();
-        remote.is_some_and(|remote| remote.contains("ssl:"))
+        self.ovn_remote.as_deref().is_some_and(remotes::uses_tls)
     }
 
     /// Returns the name of this revision: 10 hexadecimal digits of a hash of its contents.

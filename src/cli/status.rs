@@ -20,7 +20,8 @@ use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::k8s::call::now;
 use crate::k8s::{ObjectKey, pods};
 use crate::model::conditions::chassis::{
-    CENTRAL_READY, MAINTENANCE_READY, NODES_READY, ROLLOUT_READY, SPEC_ACCEPTED,
+    CENTRAL_READY, MAINTENANCE_READY, NODE_LIST_ERROR, NODE_OWNED_ELSEWHERE, NODES_ERROR,
+    NODES_READY, ROLLOUT_READY, SPEC_ACCEPTED,
 };
 use crate::model::conditions::rollout::COMPLETE;
 use crate::model::lists::format_count;
@@ -45,6 +46,9 @@ const COLUMNS: [&str; 11] = [
 ];
 /// How many of [`COLUMNS`] are shown without `-o wide`.
 const DEFAULT_COLUMNS: usize = 4;
+
+/// The reasons of `NodesReady` that refer to nodes without an OVNChassisNode.
+const MISSING_NODE_REASONS: [&str; 3] = [NODE_LIST_ERROR, NODES_ERROR, NODE_OWNED_ELSEWHERE];
 
 /// Flags of `status`.
 #[derive(Debug, Args)]
@@ -279,9 +283,6 @@ fn format_report(chassis: &[OVNChassis], rows: &[Row], columns: &[&str]) -> Vec<
     lines
 }
 
-/// The reasons of `NodesReady` that refer to nodes without an OVNChassisNode.
-const MISSING_NODE_REASONS: [&str; 3] = ["NodeListError", "NodesError", "NodeOwnedElsewhere"];
-
 fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
     let status = chassis.status_or_default();
     let mut lines = vec![format!(
@@ -312,6 +313,7 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use rstest::rstest;
     use serde_json::{Value, json};
 
     use super::*;
@@ -357,6 +359,22 @@ mod tests {
             "a     chassis  Active  no",
         ];
         assert_eq!(lines[..3], table);
+    }
+
+    #[rstest]
+    #[case(NODE_LIST_ERROR, true)]
+    #[case(NODES_ERROR, true)]
+    #[case(NODE_OWNED_ELSEWHERE, true)]
+    #[case("NodesNotApplied", false)]
+    fn explains_missing_nodes(#[case] reason: &str, #[case] is_shown: bool) {
+        let mut nodes_ready = condition(NODES_READY, "False");
+        nodes_ready["reason"] = json!(reason);
+        let mut chassis = NodeView::labeled(&[]).chassis;
+        chassis.status = serde_json::from_value(json!({"conditions": [nodes_ready]})).unwrap();
+
+        let lines = format_chassis(&chassis);
+        let expected = format!("  {reason}: start it");
+        assert_eq!(lines.contains(&expected), is_shown, "{lines:?}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod secrets;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use self::certificate::{Certificate, Source, User};
+use self::certificate::{Certificate, Consumer, Source};
 use self::error::{CentralError, NotReady, SecretError};
 use super::context::{CentralForNodes, Context, SharedState};
 use super::databases::{DatabaseConfig, Servers};
@@ -17,6 +17,7 @@ use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNCh
 use crate::controller::chassis::status::Explanation;
 use crate::k8s::{IndexKey, ObjectKey, earliest};
 use crate::model::names::COMPONENT_NODE_TLS;
+use crate::model::remotes;
 use crate::model::service_names::canonical_service_name;
 use crate::ovn::southbound::ChassisIndex;
 use crate::ovsdb::Endpoints;
@@ -58,17 +59,15 @@ impl Central {
     fn certificate_sources(&self) -> [Option<Source>; 2] {
         let databases = [&self.databases.northbound, &self.databases.southbound]
             .map(|servers| (servers.endpoints.clone(), servers.accepted_names.clone()));
-        [
-            (
-                self.databases.client_secret.clone(),
-                User::Controller(databases),
-            ),
-            (
-                self.node_source.clone(),
-                User::Nodes(self.ovn_remote.clone()),
-            ),
-        ]
-        .map(|(secret, user)| secret.map(|secret| Source { secret, user }))
+        let controller = self.databases.client_secret.clone().map(|secret| Source {
+            secret,
+            consumer: Consumer::Controller(databases),
+        });
+        let nodes = self.node_source.clone().map(|secret| Source {
+            secret,
+            consumer: Consumer::Nodes(self.ovn_remote.clone()),
+        });
+        [controller, nodes]
     }
 }
 
@@ -165,7 +164,7 @@ fn node_secret(
     remote: &Address,
     controller_secret: Option<&String>,
 ) -> Result<Option<String>, CentralError> {
-    let uses_tls = remote.value.contains("ssl:");
+    let uses_tls = remotes::uses_tls(&remote.value);
     let has_node_certificates = chassis.spec.node_certificates.is_some();
     if has_node_certificates && !uses_tls {
         let address = remote.value.clone();
@@ -279,7 +278,7 @@ fn published_endpoints(
 
     let uses_tls = [&northbound, &southbound, &ovn_remote]
         .iter()
-        .any(|address| address.contains("ssl:"));
+        .any(|address| remotes::uses_tls(address));
     let client_secret_name = non_empty(status.client_secret_name).filter(|_| uses_tls);
     if uses_tls && client_secret_name.is_none() {
         return Err(not_ready(name, NotReady::NoClientSecret));

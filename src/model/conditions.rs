@@ -22,6 +22,12 @@ pub mod chassis {
 
     /// Reason of `CentralReady`: the OVNCentral is changing its image.
     pub const CENTRAL_UPGRADING: &str = "CentralUpgrading";
+    /// Reason of `NodesReady`: the controller is not allowed to list Nodes.
+    pub const NODE_LIST_ERROR: &str = "NodeListError";
+    /// Reason of `NodesReady`: an OVNChassisNode or the ConfigMap cannot be written.
+    pub const NODES_ERROR: &str = "NodesError";
+    /// Reason of `NodesReady`: a selected node belongs to another OVNChassis.
+    pub const NODE_OWNED_ELSEWHERE: &str = "NodeOwnedElsewhere";
 }
 
 /// Condition types of an OVNChassisNode, written by the agent.

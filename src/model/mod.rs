@@ -8,4 +8,5 @@ pub mod links;
 pub mod lists;
 pub mod names;
 pub mod reason;
+pub mod remotes;
 pub mod service_names;

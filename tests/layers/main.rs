@@ -51,6 +51,7 @@ const PURE_CONTROLLER_FILES: &[&str] = &[
     "chassis/selector_edit.rs",
     "chassis/settings.rs",
     "chassis/status.rs",
+    "chassis/status/conditions.rs",
     "chassis/templates.rs",
     "node/gateway_ports.rs",
     "node/health.rs",

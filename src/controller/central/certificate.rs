@@ -1,4 +1,4 @@
-//! Passes a client certificate on from a user's Secret only once the servers have accepted it.
+//! Rotates client certificates. A new one is used only after the servers have accepted it.
 //!
 //! Open connections survive a bad certificate, so it would otherwise go unnoticed until all clients
 //! reconnect. The certificate in use is kept in a copy of the Secret. The nodes mount theirs, and
@@ -27,26 +27,26 @@ use crate::ops::format_error_chain;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, ServerVerification, Settings, TlsMaterial, probe};
 
-/// How many servers are asked about a certificate.
+/// How many servers are probed with a certificate.
 const MAX_PROBED_SERVERS: usize = 16;
 
 /// Where a certificate comes from, and who uses it with which servers.
 #[derive(Clone, PartialEq)]
 pub struct Source {
     pub secret: String,
-    pub user: User,
+    pub consumer: Consumer,
 }
 
 /// The client that a certificate is for.
 #[derive(Clone, PartialEq)]
-pub enum User {
+pub enum Consumer {
     /// The controller, with the address list and the accepted names of each database.
     Controller([(Endpoints, Vec<String>); 2]),
     /// The nodes, with the address that a new node gets.
     Nodes(Endpoints),
 }
 
-impl User {
+impl Consumer {
     fn component(&self) -> &'static str {
         match self {
             Self::Controller(_) => COMPONENT_CONTROLLER_TLS,
@@ -54,7 +54,7 @@ impl User {
         }
     }
 
-    /// Returns the `ssl:` servers, each with the settings that make a probe behave like this user.
+    /// Returns the `ssl:` servers, each with the settings to probe it as this client would.
     fn servers(&self, ctx: &Context, chassis: &ObjectKey) -> Vec<(Endpoint, Settings)> {
         let (lists, verification) = match self {
             Self::Controller(lists) => (lists.to_vec(), ctx.settings.ovsdb_verify),
@@ -160,7 +160,7 @@ impl Certificate {
         true
     }
 
-    /// The name of the Secret whose certificate is held.
+    /// The name of the Secret whose new certificate is held back.
     pub fn held_secret(&self) -> Option<String> {
         self.hold.as_ref()?;
         Some(self.source.as_ref()?.secret.clone())
@@ -179,7 +179,7 @@ impl Certificate {
             return false;
         };
         let previous = self.outcome();
-        let component = source.user.component();
+        let component = source.consumer.component();
         let copy_name = ObjectKey::from_object(chassis).resource_name(component);
         let (candidate, copy) = join(
             secrets::fetch_source(ctx, chassis, &source.secret),
@@ -195,7 +195,7 @@ impl Certificate {
         self.expiries.clear();
         self.record_expiry(&source.secret, candidate.as_ref().ok().cloned());
 
-        // An unreadable copy may hold a better certificate, so this is no first installation.
+        // An unreadable copy may hold a better certificate, so this is not a first install.
         let is_copy_unknown =
             self.material.is_none() && matches!(copy, Err(SecretError::Unreadable { .. }));
         let candidate = candidate.and_then(|material| validate(&source.secret, material));
@@ -212,7 +212,10 @@ impl Certificate {
 
         let mut copy_error = copy.as_ref().err().cloned();
         // While the OVNChassis is deleted, the garbage collector decides what happens to the copy.
-        if let (Ok(live), Some(material), false) = (copy, &self.material, chassis.is_deleted()) {
+        if let Ok(live) = copy
+            && let Some(material) = &self.material
+            && !chassis.is_deleted()
+        {
             match secrets::write_copy(ctx, chassis, component, live, material).await {
                 Ok(()) => self.is_copied = true,
                 Err(error) => {
@@ -227,7 +230,8 @@ impl Certificate {
         self.outcome() != previous
     }
 
-    /// Leaves out the messages, which may differ on each attempt and would cause a busy loop.
+    /// Returns the state that [`Self::sync`] compares to detect a change. It leaves out the
+    /// messages, which may differ on each attempt and would cause a busy loop.
     fn outcome(&self) -> (Option<TlsMaterial>, bool, bool) {
         (
             self.material.clone(),
@@ -242,7 +246,7 @@ impl Certificate {
         }
     }
 
-    /// Takes a valid certificate into use, holds it, or starts the probes that decide.
+    /// Accepts a valid certificate, holds it back, or starts the probes that decide between these.
     fn consider(
         &mut self,
         ctx: &Context,
@@ -252,11 +256,12 @@ impl Certificate {
     ) {
         let forced = chassis.annotations().get(FORCE_CERTIFICATE_ANNOTATION);
         let is_forced = forced == Some(&fingerprint(candidate));
-        let current = self.material.clone();
-        let current = current.filter(|current| current != candidate && current.check().is_ok());
-        let Some(current) = current.filter(|_| !is_forced) else {
+        let Some(current) = self.material.clone() else {
             return self.accept(candidate);
         };
+        if is_forced || current == *candidate || current.check().is_err() {
+            return self.accept(candidate);
+        }
 
         let check = self.check.take();
         let Some(mut check) = check.filter(|check| check.candidate == *candidate) else {
@@ -296,7 +301,7 @@ fn start_check(
     candidate: &TlsMaterial,
 ) -> Check {
     let key = ObjectKey::from_object(chassis);
-    let servers = source.user.servers(ctx, &key);
+    let servers = source.consumer.servers(ctx, &key);
     let reconciler = ctx.chassis_reconciler.clone();
     let probed = candidate.clone();
     let (sender, verdicts) = oneshot::channel();
@@ -326,7 +331,7 @@ fn validate(secret: &str, material: TlsMaterial) -> Result<TlsMaterial, SecretEr
     }
 }
 
-/// Names a certificate together with its CA, so that an override applies to nothing else.
+/// Identifies a certificate together with its CA, so that an override applies to nothing else.
 fn fingerprint(material: &TlsMaterial) -> String {
     let public = [material.certificate.as_slice(), material.ca.as_slice()].concat();
     hash8(&String::from_utf8_lossy(&public))
@@ -343,17 +348,19 @@ fn explain(
         Held::Rejected(cause) => ("ClientCertificateRejected", "does not work", cause),
         Held::Unverified(cause) => ("ClientCertificateUnverified", "cannot be tested", cause),
     };
-    let user = match source.user {
-        User::Controller(_) => "The controller keeps",
-        User::Nodes(_) => "The nodes keep",
+    let subject = match source.consumer {
+        Consumer::Controller(_) => "The controller keeps",
+        Consumer::Nodes(_) => "The nodes keep",
     };
-    let hint = match source.user {
-        User::Controller(_) => "",
-        User::Nodes(_) => " A move to another central only needs the force-revision annotation.",
+    let hint = match source.consumer {
+        Consumer::Controller(_) => "",
+        Consumer::Nodes(_) => {
+            " A move to another central only needs the force-revision annotation."
+        }
     };
     let ObjectKey { namespace, name } = ObjectKey::from_object(chassis);
     let message = format!(
-        "the new certificate in Secret {} {problem}: {cause}. {user} the previous one until it \
+        "the new certificate in Secret {} {problem}: {cause}. {subject} the previous one until it \
          expires or is rejected.{hint} Fix the cause or, to use the new one anyway, run: kubectl \
          annotate --overwrite ovnchassis {name} -n {namespace} {FORCE_CERTIFICATE_ANNOTATION}={}",
         source.secret,

@@ -2,7 +2,7 @@
 
 use crate::ovsdb::{ConnectionError, TlsError};
 
-/// What a new connection with a certificate showed.
+/// The result of probing one server with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Accepted,
@@ -40,11 +40,13 @@ pub struct Verdicts {
 /// Why the current certificate stays in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Held {
+    /// A server rejected the candidate.
     Rejected(String),
+    /// No server was reachable to verify the candidate.
     Unverified(String),
 }
 
-/// Returns why the candidate must not replace a certificate that has not expired, if it must not.
+/// Returns why the current, unexpired certificate stays in use, or `None` to replace it.
 ///
 /// Servers that do not answer are ignored, so that one failed member does not stop a rotation.
 pub fn decide(verdicts: &Verdicts) -> Option<Held> {

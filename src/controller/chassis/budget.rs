@@ -66,7 +66,7 @@ impl Node {
     }
 
     /// Whether no other gateway may be updated at the same time.
-    fn goes_alone(&self, change: Change) -> bool {
+    fn is_exclusive(&self, change: Change) -> bool {
         self.must_park_first || (change == Change::Settings && self.role == Role::Gateway)
     }
 
@@ -328,6 +328,7 @@ enum Rank {
 /// its slot. Gateways go one at a time, and nodes that were already unhealthy go last.
 struct RolloutSlots {
     change: Change,
+    /// How many nodes have the change already.
     updated: usize,
     /// The slots that are left in the current wave.
     wave: usize,
@@ -363,7 +364,7 @@ impl RolloutSlots {
 
     fn is_available_for(&self, node: &Node) -> bool {
         let yields_to_healthy_node = !node.is_healthy && self.healthy_node_is_waiting;
-        let yields_to_gateway = node.goes_alone(self.change) && self.gateway_has_slot;
+        let yields_to_gateway = node.is_exclusive(self.change) && self.gateway_has_slot;
         self.wave.min(self.free) > 0 && !yields_to_healthy_node && !yields_to_gateway
     }
 
@@ -372,7 +373,7 @@ impl RolloutSlots {
             self.wave = self.wave.saturating_sub(1);
         }
         self.free = self.free.saturating_sub(1);
-        self.gateway_has_slot |= node.goes_alone(change);
+        self.gateway_has_slot |= node.is_exclusive(change);
     }
 }
 

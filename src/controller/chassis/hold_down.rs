@@ -16,6 +16,7 @@ const DECAY_PERIOD: Duration = Duration::from_secs(600);
 /// The uplink failures of one gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HoldDown {
+    /// How many times [`UNPARK_DELAY`] is doubled.
     doublings: u32,
     /// `None` while an uplink is down.
     recovered_at: Option<Instant>,

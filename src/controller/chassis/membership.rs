@@ -1,6 +1,6 @@
 //! Reads which nodes belong to an OVNChassis, and their rollout state, from the caches.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -52,7 +52,7 @@ pub struct Membership<'a> {
     pub key: ObjectKey,
     /// Sorted by name.
     pub members: Vec<Member>,
-    /// Nodes that need an OVNChassisNode.
+    /// Nodes that need an OVNChassisNode, sorted by name.
     pub new_nodes: Vec<Arc<Node>>,
     /// False while new ovn-controller pods must wait for the Southbound database.
     pub southbound_available: bool,
@@ -84,6 +84,14 @@ impl<'a> Membership<'a> {
         self.members
             .binary_search_by(|member| member.rolling.name.as_str().cmp(name))
             .is_ok()
+    }
+
+    /// Whether the node is a member, or is about to become one.
+    pub fn is_member_or_new(&self, name: &str) -> bool {
+        let position = self
+            .new_nodes
+            .binary_search_by_key(&Some(name), |node| node.metadata.name.as_deref());
+        position.is_ok() || self.contains(name)
     }
 
     /// Iterates over the rollout state of the members.
@@ -261,15 +269,13 @@ impl<'a> Membership<'a> {
             }
             match self.find_owner(&node, &oldest_first) {
                 Some(owner) if owner != self.key => {
-                    let hint = match self.ctx.chassis.get(&owner) {
-                        Some(_) => "",
-                        None => ", which was deleted: create it again under that name",
-                    };
-                    owned_elsewhere.push(format!("{name} (OVNChassis {owner}{hint})"));
+                    let owner_exists = self.ctx.chassis.get(&owner).is_some();
+                    owned_elsewhere.push(format_owned_node(name, &owner, owner_exists));
                 }
                 _ => self.new_nodes.push(node),
             }
         }
+        self.new_nodes.sort_by_cached_key(|node| node.name_any());
         owned_elsewhere.sort();
         owned_elsewhere
     }
@@ -278,12 +284,11 @@ impl<'a> Membership<'a> {
     /// from `current`, which is sorted by name. A new OVNChassisNode inherits its role and
     /// system-id from that entry.
     pub fn retained_records(&self, current: &[Arc<OVNChassisNode>]) -> Vec<NodeRecord> {
-        let new_nodes: BTreeSet<_> = self.new_nodes.iter().map(|node| node.name_any()).collect();
         let mut retained = Vec::new();
         for record in &self.chassis.status_or_default().nodes {
             let name = &record.name;
             let position = current.binary_search_by(|node| node.spec.node_name.cmp(name));
-            if position.is_err() && (self.contains(name) || new_nodes.contains(name)) {
+            if position.is_err() && self.is_member_or_new(name) {
                 retained.push(record.clone());
             }
         }
@@ -342,6 +347,16 @@ impl<'a> Membership<'a> {
     }
 }
 
+/// Formats a node that belongs to another OVNChassis, for the message of `NodesReady`.
+fn format_owned_node(name: &str, owner: &ObjectKey, owner_exists: bool) -> String {
+    let hint = if owner_exists {
+        ""
+    } else {
+        ", which was deleted: create it again under that name"
+    };
+    format!("{name} (OVNChassis {owner}{hint})")
+}
+
 type PodsByNode<'a> = BTreeMap<&'a str, Vec<PodView>>;
 
 fn group_by_node(pods: &[Arc<Pod>]) -> PodsByNode<'_> {
@@ -397,5 +412,23 @@ fn rolling_node(
         reported_by: status.and_then(|status| status.reported_by.clone()),
         granted: spec.handover.clone().unwrap_or_default().grants,
         ..RollingNode::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_recreating_deleted_owner() {
+        let owner = ObjectKey::new("ovn", "old");
+        assert_eq!(
+            format_owned_node("a", &owner, true),
+            "a (OVNChassis ovn/old)"
+        );
+        assert_eq!(
+            format_owned_node("a", &owner, false),
+            "a (OVNChassis ovn/old, which was deleted: create it again under that name)"
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! Keeps `status.rollout` up to date, and derives from it what the nodes and the DaemonSets get.
+//! Maintains `status.rollout`, and derives the nodes' settings and the DaemonSets from it.
 //!
-//! A change of that record is stored before anything acts on it, so a new leader never repeats a
+//! A change of that status is stored before anything acts on it, so a new leader never repeats a
 //! failed revision.
 
 use std::sync::Arc;
@@ -68,18 +68,22 @@ impl Revisions {
         });
         let live = templates::from_sets(live_sets.iter().flatten().map(Arc::as_ref));
         let mut sets = render_daemon_sets(membership, central, &live);
-        let wanted = templates::from_sets(sets.iter().flatten());
+        let desired_templates = templates::from_sets(sets.iter().flatten());
         let is_held = holds_new_images
-            && templates::has_new_image(&wanted, [&live, &templates::stable(&pod_status)], pods);
+            && templates::has_new_image(
+                &desired_templates,
+                [&live, &templates::stable(&pod_status)],
+                pods,
+            );
 
         let mut nodes: Vec<_> = membership.settings_nodes().collect();
         if sets.is_some() && !is_held {
             let rollout = templates::Rollout {
-                desired: &wanted,
+                desired: &desired_templates,
                 live: &live,
                 nodes: &nodes,
                 pods,
-                request: read_override(chassis, &templates::revision(&wanted)),
+                request: read_override(chassis, &templates::revision(&desired_templates)),
                 southbound_since: ctx.shared_state(&membership.key).southbound_since,
                 now,
             };
@@ -87,7 +91,7 @@ impl Revisions {
             if templates::is_advancing(&pod_status, pods, now) {
                 for node in &mut nodes {
                     let mut pods = node.rolling.pods.iter();
-                    node.awaits_pods = pods.any(|pod| !templates::is_from(pod, &wanted));
+                    node.awaits_pods = pods.any(|pod| !templates::is_from(pod, &desired_templates));
                 }
             }
         }
@@ -99,8 +103,14 @@ impl Revisions {
         let mut status = rollout.advance(stored);
         status.pods = pod_status;
         let updates = rollout.plan(&status, now);
-        let condition = describe(
-            chassis, &status, &desired, &rollout, &updates, &nodes, &wanted,
+        let condition = rollout_condition(
+            chassis,
+            &status,
+            &desired,
+            &rollout,
+            &updates,
+            &nodes,
+            &desired_templates,
         );
 
         for (member, update) in membership.members.iter_mut().zip(updates) {
@@ -118,7 +128,7 @@ impl Revisions {
         }
 
         Self {
-            stable_with_new_remote: settings::with_address(&status.stable_settings, &desired),
+            stable_with_new_remote: settings::with_remote(&status.stable_settings, &desired),
             status,
             desired,
             daemon_sets: sets,
@@ -140,8 +150,8 @@ impl Revisions {
         let stored = &chassis.status_or_default().rollout;
         // An override must not apply again if the spec returns to its revision.
         let forced = chassis.annotations().get(FORCE_REVISION_ANNOTATION);
-        let was_forced = stored.as_ref().is_some_and(|old| is_named(old, forced));
-        if was_forced && !is_named(&self.status, forced) {
+        let was_forced = stored.as_ref().is_some_and(|old| has_revision(old, forced));
+        if was_forced && !has_revision(&self.status, forced) {
             return remove_annotation(ctx, chassis, FORCE_REVISION_ANNOTATION).await;
         }
 
@@ -170,7 +180,8 @@ impl Revisions {
     }
 }
 
-fn is_named(status: &RolloutStatus, name: Option<&String>) -> bool {
+/// Whether `name` is the desired revision of the settings or of the pod templates.
+fn has_revision(status: &RolloutStatus, name: Option<&String>) -> bool {
     name.is_some() && [Some(&status.revision), status.pods.revision.as_ref()].contains(&name)
 }
 
@@ -180,9 +191,15 @@ async fn remove_annotation(ctx: &Context, chassis: &OVNChassis, key: &str) -> Re
     Ok(true)
 }
 
+/// Returns the override that the annotations request for `revision`.
 fn read_override(chassis: &OVNChassis, revision: &str) -> Override {
-    let [force, retry] = [FORCE_REVISION_ANNOTATION, RETRY_REVISION_ANNOTATION]
-        .map(|key| chassis.annotations().get(key).map(String::as_str));
+    let annotations = chassis.annotations();
+    let force = annotations
+        .get(FORCE_REVISION_ANNOTATION)
+        .map(String::as_str);
+    let retry = annotations
+        .get(RETRY_REVISION_ANNOTATION)
+        .map(String::as_str);
     if force == Some(revision) {
         Override::Force
     } else if retry == Some(revision) {
@@ -259,6 +276,7 @@ fn is_tls_in_use(membership: &Membership<'_>) -> bool {
         .any(SharedSettings::uses_tls)
 }
 
+/// Replaces the pod templates. Returns `None` if `templates` lacks one of them.
 fn with_templates(mut sets: [DaemonSet; 2], templates: &Templates) -> Option<[DaemonSet; 2]> {
     for set in &mut sets {
         let template = templates.get(set.labels().get(COMPONENT_LABEL)?)?;
@@ -274,22 +292,41 @@ fn format_failure(failure: &RolloutFailure) -> String {
     )
 }
 
+/// Describes failed pod templates, and what an administrator can do about them.
+fn format_pod_failure(chassis: &OVNChassis, failure: &RolloutFailure) -> String {
+    let annotate = format_annotate_command(chassis);
+    let strategy = chassis.spec.update_strategy.as_ref();
+    let hint = match strategy.map(|strategy| &strategy.type_) {
+        Some(UpdateStrategyType::OnDelete) => ", but you have to delete the failed pod",
+        _ => "",
+    };
+    format!(
+        "{}. The previous pod templates are restored{hint}. Correct the spec, or try again \
+         with: {annotate} {RETRY_REVISION_ANNOTATION}={}. If the node is at fault, set \
+         {FORCE_REVISION_ANNOTATION} instead",
+        format_failure(failure),
+        failure.revision
+    )
+}
+
+/// Returns the `kubectl annotate` command for the OVNChassis, without the annotation.
+fn format_annotate_command(chassis: &OVNChassis) -> String {
+    let ObjectKey { namespace, name } = ObjectKey::from_object(chassis);
+    format!("kubectl annotate --overwrite ovnchassis {name} -n {namespace}")
+}
+
 /// Builds the condition `RolloutReady`.
-fn describe(
+fn rollout_condition(
     chassis: &OVNChassis,
     status: &RolloutStatus,
     desired: &SharedSettings,
     rollout: &settings::Rollout<'_>,
     updates: &[Update],
     nodes: &[settings::Node<'_>],
-    wanted: &Templates,
+    desired_templates: &Templates,
 ) -> Outcome {
     let name = &status.revision;
-    let key = ObjectKey::from_object(chassis);
-    let annotate = format!(
-        "kubectl annotate --overwrite ovnchassis {} -n {}",
-        key.name, key.namespace
-    );
+    let annotate = format_annotate_command(chassis);
 
     if let Some(failure) = &status.failure {
         let message = format!(
@@ -301,19 +338,7 @@ fn describe(
         return Err((SETTINGS_FAILED, message));
     }
     if let Some(failure) = &status.pods.failure {
-        let strategy = chassis.spec.update_strategy.as_ref();
-        let hint = match strategy.map(|strategy| &strategy.type_) {
-            Some(UpdateStrategyType::OnDelete) => ", but you have to delete the failed pod",
-            _ => "",
-        };
-        let message = format!(
-            "{}. The previous pod templates are restored{hint}. Correct the spec, or try again \
-             with: {annotate} {RETRY_REVISION_ANNOTATION}={}. If the node is at fault, set \
-             {FORCE_REVISION_ANNOTATION} instead",
-            format_failure(failure),
-            failure.revision
-        );
-        return Err((PODS_FAILED, message));
+        return Err((PODS_FAILED, format_pod_failure(chassis, failure)));
     }
     if let Some((network, users)) = rollout.networks_in_use.first_key_value() {
         let message = format!(
@@ -359,7 +384,8 @@ fn describe(
         ));
     }
     let mut pods = nodes.iter().flat_map(|node| &node.rolling.pods);
-    if !wanted.is_empty() && pods.any(|pod| !templates::is_from(pod, wanted)) {
+    if !desired_templates.is_empty() && pods.any(|pod| !templates::is_from(pod, desired_templates))
+    {
         parts.push("some nodes run outdated pods".into());
     }
 
@@ -367,4 +393,34 @@ fn describe(
         return Ok((COMPLETE, format!("revision {name}")));
     }
     Ok((PROGRESSING, parts.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case::rolling_update("RollingUpdate", "are restored. Correct")]
+    #[case::on_delete(
+        "OnDelete",
+        "are restored, but you have to delete the failed pod. Correct"
+    )]
+    fn pod_failure_hint_follows_strategy(#[case] strategy: &str, #[case] expected: &str) {
+        let chassis: OVNChassis = serde_json::from_value(json!({
+            "metadata": {"name": "c", "namespace": "ovn"},
+            "spec": {"nodeSelector": {"n": "true"}, "updateStrategy": {"type": strategy}},
+        }))
+        .unwrap();
+        let failure = RolloutFailure {
+            revision: "r".into(),
+            change: "image ovn:new".into(),
+            node: "a".into(),
+            symptom: "pod p cannot start".into(),
+        };
+
+        let message = format_pod_failure(&chassis, &failure);
+        assert!(message.contains(expected), "{message}");
+    }
 }

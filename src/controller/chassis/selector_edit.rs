@@ -15,7 +15,7 @@ use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{ALLOW_LEAVING_ANNOTATION, COMPONENT_OVS, ObjectKey};
 use crate::model::reason::Reason;
 
-/// What a selector edit would take from one node.
+/// The effect of a selector edit on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
     /// The role that the node would have without the edit.

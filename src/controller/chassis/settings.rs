@@ -18,12 +18,13 @@ use crate::model::lists::truncate_text;
 
 /// How long a node that reports no result keeps its rollout slot.
 const VERIFICATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-/// The same for a node that is reverting or inconclusive. It exceeds the sum of the agent's
-/// timeouts for one trial.
+/// How long a node that is reverting or inconclusive keeps its rollout slot. This exceeds the sum
+/// of the agent's timeouts for one verification.
 pub const REVERT_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
 /// Limit for a symptom that is copied from a node.
 pub const MAX_SYMPTOM_BYTES: usize = 1024;
 
+// The names that `changed_fields` returns. They appear in status messages.
 const MAPPINGS: &str = "spec.bridgeMappings";
 const ENCAP_TYPE: &str = "spec.encapType";
 const ENCAP_CIDRS: &str = "spec.encapCIDRs";
@@ -34,22 +35,22 @@ const GATEWAY_CMS_OPTIONS: &str = "spec.gateway.cmsOptions";
 const PROBE_INTERVAL: &str = "spec.remoteProbeIntervalMs";
 const EXTERNAL_IDS: &str = "spec.ovs.externalIDs";
 /// The changes that may restore a connection to the same Southbound address.
-const MAY_RECONNECT: [&str; 2] = [EXTERNAL_IDS, PROBE_INTERVAL];
+const CONNECTION_FIELDS: [&str; 2] = [EXTERNAL_IDS, PROBE_INTERVAL];
 /// The changes for which a gateway is not parked, because forwarding does not depend on them.
-const HARMLESS: [&str; 4] = [ZONES, CMS_OPTIONS, GATEWAY_CMS_OPTIONS, PROBE_INTERVAL];
+const NON_DISRUPTIVE_FIELDS: [&str; 4] = [ZONES, CMS_OPTIONS, GATEWAY_CMS_OPTIONS, PROBE_INTERVAL];
 
 /// What an administrator's annotations request for the desired revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Override {
     #[default]
     None,
-    /// Forget its failure.
+    /// Clear its failure and roll it out again.
     Retry,
-    /// Accept it as good.
+    /// Apply it without verification, and make it the last good revision.
     Force,
 }
 
-/// One node, as its OVNChassisNode and its pods show it.
+/// The state of one node, from its OVNChassisNode and its pods.
 #[derive(Clone, Copy)]
 pub struct Node<'a> {
     pub chassis_node: &'a OVNChassisNode,
@@ -63,7 +64,7 @@ impl Node<'_> {
         &self.chassis_node.spec.settings
     }
 
-    /// Whether it has never forwarded with our settings, so that it can verify nothing.
+    /// Whether the node has never forwarded traffic with our settings, so it cannot verify any.
     fn is_new(&self) -> bool {
         let has_run =
             self.rolling.ovs == Health::Ready || health::has_run_datapath(self.chassis_node);
@@ -101,7 +102,9 @@ impl Node<'_> {
     /// Whether it has reported a symptom, but no result yet.
     fn is_reverting(&self) -> bool {
         let report = self.chassis_node.revision_status();
-        report.is_some_and(|r| r.state == RevisionState::Verifying && r.message.is_some())
+        report.is_some_and(|report| {
+            report.state == RevisionState::Verifying && report.message.is_some()
+        })
     }
 
     /// Whether a condition has been false for longer than a restart or a leader election takes.
@@ -120,7 +123,7 @@ impl Node<'_> {
         let has_handover = self.chassis_node.spec.handover.is_some();
         let changes_tunnels = changes.contains(&ENCAP_TYPE) || changes.contains(&ENCAP_CIDRS);
         // A tunnel has two ends, so the revision itself may have broken it on another node.
-        let may_fix_tunnels = changes_tunnels && !rollout.is_being_tried;
+        let may_fix_tunnels = changes_tunnels && !rollout.is_being_verified;
 
         (!has_handover && self.has_lasting_failure(OVS_READY, now))
             || (changes.contains(&REMOTE) && self.has_lasting_failure(CONTROLLER_READY, now))
@@ -128,6 +131,7 @@ impl Node<'_> {
             || (changes == [MAPPINGS] && self.changes_only_failed_networks(rollout.desired))
     }
 
+    /// Whether `desired` changes existing bridge mappings, and only those of failed networks.
     fn changes_only_failed_networks(&self, desired: &SharedSettings) -> bool {
         let failed = self.chassis_node.failed_networks();
         let mappings = self.settings().bridge_mappings.iter();
@@ -166,7 +170,7 @@ pub fn changed_fields(old: &SharedSettings, new: &SharedSettings) -> Vec<&'stati
 }
 
 /// Returns `stable` with the Southbound address of `desired`.
-pub fn with_address(stable: &SharedSettings, desired: &SharedSettings) -> SharedSettings {
+pub fn with_remote(stable: &SharedSettings, desired: &SharedSettings) -> SharedSettings {
     SharedSettings {
         ovn_remote: desired.ovn_remote.clone(),
         unresolved_remote: desired.unresolved_remote.clone(),
@@ -180,8 +184,8 @@ pub struct Rollout<'a> {
     name: &'a str,
     nodes: &'a [Node<'a>],
     request: Override,
-    /// A node has got `desired` with a rollout slot, and has not verified it.
-    is_being_tried: bool,
+    /// A node has received `desired` with a rollout slot, and has not verified it yet.
+    is_being_verified: bool,
     /// The physical networks that `desired` removes, with the nodes that still use them.
     pub networks_in_use: BTreeMap<&'a str, Vec<String>>,
 }
@@ -204,7 +208,7 @@ impl<'a> Rollout<'a> {
                 }
             }
         }
-        let is_being_tried = nodes.iter().any(|node| {
+        let is_being_verified = nodes.iter().any(|node| {
             node.rolling.has_settings_slot
                 && node.settings() == desired
                 && node.state(Some(name)) != RevisionState::Verified
@@ -214,12 +218,12 @@ impl<'a> Rollout<'a> {
             name,
             nodes,
             request,
-            is_being_tried,
+            is_being_verified,
             networks_in_use,
         }
     }
 
-    /// Returns the status that follows `stored`. Its `pods` are unchanged.
+    /// Computes the next status from `stored`. Leaves `pods` unchanged.
     pub fn advance(&self, stored: Option<&RolloutStatus>) -> RolloutStatus {
         let mut status = stored.cloned().unwrap_or_else(|| self.initial_status());
         if status.revision != self.name || self.request != Override::None {
@@ -230,7 +234,7 @@ impl<'a> Rollout<'a> {
         status
             .unresolved_remote
             .clone_from(&self.desired.unresolved_remote);
-        self.adopt_address(&mut status);
+        self.adopt_remote(&mut status);
         if status.stable_revision == self.name || self.is_halted(&status) {
             return status;
         }
@@ -250,12 +254,12 @@ impl<'a> Rollout<'a> {
 
     /// Returns the settings of [`Target::StableWithNewRemote`], unless they are the desired ones.
     fn stable_with_new_remote(&self, status: &RolloutStatus) -> Option<SharedSettings> {
-        let settings = with_address(&status.stable_settings, self.desired);
+        let settings = with_remote(&status.stable_settings, self.desired);
         (settings != *self.desired).then_some(settings)
     }
 
     /// Adds a new address to the last good revision once a node works with the two together.
-    fn adopt_address(&self, status: &mut RolloutStatus) {
+    fn adopt_remote(&self, status: &mut RolloutStatus) {
         let Some(settings) = self.stable_with_new_remote(status) else {
             return;
         };
@@ -271,7 +275,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Without a record, the settings that most nodes have are the last good ones.
+    /// Without a stored status, the settings that most nodes have are the last good ones.
     fn initial_status(&self) -> RolloutStatus {
         let mut counts: BTreeMap<String, (usize, &SharedSettings)> = BTreeMap::new();
         for node in self.nodes {
@@ -293,6 +297,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
+    /// Whether the desired revision has failed, or removes a physical network that is in use.
     fn is_halted(&self, status: &RolloutStatus) -> bool {
         status.failure.is_some() || !self.networks_in_use.is_empty()
     }
@@ -307,7 +312,7 @@ impl<'a> Rollout<'a> {
     fn find_failure(&self, stable: &SharedSettings) -> Option<RolloutFailure> {
         let (node, symptom) = match self.nodes_in(RevisionState::Failed).next() {
             Some(node) => (node, symptom(node)),
-            None => (self.find_silenced()?, "it went down".to_owned()),
+            None => (self.find_down_node()?, "it went down".to_owned()),
         };
         Some(RolloutFailure {
             revision: self.name.to_owned(),
@@ -318,12 +323,14 @@ impl<'a> Rollout<'a> {
     }
 
     /// Returns a node that went down with the revision, unless that may be a coincidence.
-    fn find_silenced(&self) -> Option<&Node<'a>> {
+    fn find_down_node(&self) -> Option<&Node<'a>> {
         let verifying = self.nodes_in(RevisionState::Verifying);
         let down: Vec<_> = verifying.filter(|node| node.rolling.is_down).collect();
         let verified = self.nodes_in(RevisionState::Verified).count();
-        let first = down.first().copied();
-        first.filter(|_| down.len() > verified.max(1))
+        if down.len() <= verified.max(1) {
+            return None;
+        }
+        down.first().copied()
     }
 
     /// Describes the nodes that report `state` for the desired revision, with their symptoms.
@@ -333,7 +340,7 @@ impl<'a> Rollout<'a> {
             .collect()
     }
 
-    /// Whether every node that can verify the revision has had its turn.
+    /// Whether every node that can verify the revision has been updated to it.
     fn is_complete(&self) -> bool {
         if self.nodes.iter().all(Node::is_new) {
             return true;
@@ -379,12 +386,15 @@ impl<'a> Rollout<'a> {
             // The Southbound database is readable, but the nodes may connect to a relay.
             (_, Health::Unhealthy) if status.stable_revision != self.name => {
                 let changes = changed_fields(node.settings(), self.desired);
-                changes.iter().any(|field| !MAY_RECONNECT.contains(field))
+                changes
+                    .iter()
+                    .any(|field| !CONNECTION_FIELDS.contains(field))
             }
             _ => false,
         }
     }
 
+    /// Returns the next update of one node, regardless of the other nodes' updates.
     fn decide(
         &self,
         node: &Node<'_>,
@@ -420,9 +430,9 @@ impl<'a> Rollout<'a> {
         let changes = changed_fields(&spec.settings, self.desired);
         let is_down = node.rolling.is_down;
         // The other changes may be bad, and a disconnected node cannot verify them.
-        let needs_address =
+        let needs_remote =
             changes.contains(&REMOTE) && node.has_lasting_failure(CONTROLLER_READY, now);
-        if needs_address && stable_with_new_remote.is_some() && !is_down && !node.is_new() {
+        if needs_remote && stable_with_new_remote.is_some() && !is_down && !node.is_new() {
             return Update::Apply(Target::StableWithNewRemote);
         }
         if !is_halted && !is_down && node.is_corrected_by(self, &changes, now) {
@@ -436,10 +446,11 @@ impl<'a> Rollout<'a> {
         if !has_stable && !has_new_remote && (is_skipped || !is_verified) {
             return Update::Apply(Target::Stable);
         }
-        // Only settings that came with the slot are awaited. An inconclusive result may be final.
+        // The node keeps its slot only while it verifies settings that it received with that slot.
+        // An inconclusive result may be final, so it releases the slot.
         let was_updated = node.rolling.has_settings_slot && !node.rolling.slot_age.is_zero();
-        let is_returning = was_updated && state == RevisionState::Verifying;
-        if is_returning && verification(node, state) == Update::Verifying {
+        let is_verifying = was_updated && state == RevisionState::Verifying;
+        if is_verifying && verification(node, state) == Update::Verifying {
             return Update::Verifying;
         }
         if is_halted || is_skipped || node.is_draining() {
@@ -454,7 +465,9 @@ impl<'a> Rollout<'a> {
 
         let slot = spec.handover.as_ref();
         Update::Outdated {
-            affects_traffic: changes.iter().any(|field| !HARMLESS.contains(field)),
+            affects_traffic: changes
+                .iter()
+                .any(|field| !NON_DISRUPTIVE_FIELDS.contains(field)),
             has_slot: slot.is_some_and(|slot| slot.revision.as_deref() == Some(self.name)),
         }
     }

@@ -326,10 +326,8 @@ fn read_limits(membership: &Membership<'_>) -> Limits {
         }
     }
 
-    let new_nodes = membership.new_nodes.iter();
-    let joining: BTreeSet<_> = new_nodes.map(|node| node.name_any()).collect();
     for departed in &chassis.status_or_default().departed {
-        if membership.contains(&departed.name) || joining.contains(&departed.name) {
+        if membership.is_member_or_new(&departed.name) {
             continue;
         }
         if !departed.replaced && departed.time.0 > departures_since {

@@ -122,7 +122,7 @@ pub struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    /// Returns the status that follows `status`.
+    /// Computes the next status: marks the desired templates as good, as failed, or neither yet.
     pub fn advance(&self, mut status: PodRollout) -> PodRollout {
         if status.stable_revision.is_none() && self.has_ready_pods() {
             set_stable(&mut status, self.live);
@@ -178,6 +178,7 @@ impl Rollout<'_> {
         })
     }
 
+    /// Whether a node has finished its handover to the component's new pod, and is healthy.
     fn is_proven(&self, component: &str) -> bool {
         self.rolling_nodes().any(|node| {
             let is_updated = node.pods.iter().any(|pod| {
@@ -189,18 +190,23 @@ impl Rollout<'_> {
 
     /// Returns a node and a symptom if at least half of a template's pods cannot start.
     fn find_start_failure(&self, unproven: &Templates) -> Option<(String, String)> {
-        let down = self.rolling_nodes().filter(|node| node.is_down);
-        let down: BTreeSet<_> = down.map(|node| node.name.as_str()).collect();
+        let down: BTreeSet<_> = self
+            .rolling_nodes()
+            .filter(|node| node.is_down)
+            .map(|node| node.name.as_str())
+            .collect();
 
         unproven.iter().find_map(|(component, template)| {
-            let mut others = 0;
+            let mut not_failed = 0;
             let mut has_running_pod = false;
             let mut failures = Vec::new();
             for pod in self.pods {
                 let view = PodView::from_pod(pod);
                 let is_new = view.component == *component && view.template == hash(template);
-                let Some(node) = pods::target_node(pod).filter(|_| is_new && !view.terminating)
-                else {
+                if !is_new || view.terminating {
+                    continue;
+                }
+                let Some(node) = pods::target_node(pod) else {
                     continue;
                 };
                 let is_down = down.contains(node);
@@ -208,7 +214,7 @@ impl Rollout<'_> {
                     Some(cause) => failures.push((node.to_owned(), cause)),
                     None if is_down => {}
                     None => {
-                        others += 1;
+                        not_failed += 1;
                         has_running_pod |= view.running;
                     }
                 }
@@ -217,11 +223,12 @@ impl Rollout<'_> {
                 // Kubernetes replaces the pods of broken nodes first.
                 failures.retain(|(node, _)| !down.contains(node.as_str()));
             }
-            let is_widespread = failures.len() >= others;
+            let is_widespread = failures.len() >= not_failed;
             failures.into_iter().min().filter(|_| is_widespread)
         })
     }
 
+    /// Describes why a pod cannot start. Returns `None` while the cause may be transient.
     fn start_failure(&self, pod: &Pod, is_down: bool) -> Option<String> {
         let created = pod.creation_timestamp().map_or(self.now, |time| time.0);
         let age = self.now.duration_since(created);
@@ -246,8 +253,10 @@ impl Rollout<'_> {
             return None;
         }
         // The nodes may connect to a relay, whose outage the controller does not see.
-        let others = self.rolling_nodes().filter(|node| node.granted.is_empty());
-        let mut others = others.peekable();
+        let mut others = self
+            .rolling_nodes()
+            .filter(|node| node.granted.is_empty())
+            .peekable();
         if others.peek().is_some() && others.all(|node| node.controller != Health::Ready) {
             return None;
         }
@@ -267,6 +276,7 @@ impl Rollout<'_> {
     }
 }
 
+/// Whether a node that worked before its handover to an unproven template has not recovered.
 fn has_failed_handover(node: &Node<'_>, unproven: &Templates) -> bool {
     let slot = node.chassis_node.spec.handover.iter();
     let mut prior_failures = slot.flat_map(|slot| &slot.prior_failures);
@@ -296,15 +306,8 @@ fn has_failed_pull(pod: &Pod) -> bool {
     let init_containers = status.init_container_statuses.iter().flatten();
     init_containers
         .chain(status.container_statuses.iter().flatten())
-        .filter_map(|container| {
-            container
-                .state
-                .as_ref()?
-                .waiting
-                .as_ref()?
-                .reason
-                .as_deref()
-        })
+        .filter_map(|container| container.state.as_ref()?.waiting.as_ref())
+        .filter_map(|waiting| waiting.reason.as_deref())
         .any(|reason| matches!(reason, "ErrImagePull" | "ImagePullBackOff"))
 }
 

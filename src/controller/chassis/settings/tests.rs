@@ -274,7 +274,7 @@ fn upgrade_keeps_hostname_template() {
 #[case::held("typo", Update::None)]
 #[case::untested("ext", OUTDATED)]
 fn address_arrives_without_other_changes(#[case] network: &str, #[case] next: Update) {
-    let desired = with_address(&settings(network, "br-new"), &new_remote());
+    let desired = with_remote(&settings(network, "br-new"), &new_remote());
     let mut user = node(old(), Verified).disconnected(15);
     user.chassis_node.status.as_mut().unwrap().used_networks = vec!["ext".into()];
     let mut nodes = [user, node(new_remote(), Verifying)];

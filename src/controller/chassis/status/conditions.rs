@@ -1,0 +1,262 @@
+//! Aggregates the state of the nodes into the conditions of an OVNChassis. Pure.
+
+use super::{ChassisFacts, Explanation, MAX_MESSAGE_BYTES, Outcome, WriteErrors, format_returned};
+use crate::api::{DepartedNode, OVNChassisNode};
+use crate::controller::chassis::selector_edit;
+use crate::model::conditions::{ConditionSpec, chassis, maintenance, node};
+use crate::model::lists::{format_count, format_name_list, truncate_text};
+use crate::model::reason::Reason;
+
+impl ChassisFacts {
+    /// Returns the conditions that make up `Ready`, followed by `Ready` itself.
+    pub(super) fn conditions(
+        &self,
+        errors: &WriteErrors,
+        departed: &[DepartedNode],
+    ) -> Vec<ConditionSpec> {
+        let ovs = self.daemons_ready(errors, node::OVS_READY);
+        let controller = self.daemons_ready(errors, node::CONTROLLER_READY);
+        let maintenance = self.maintenance_ready(errors, departed);
+
+        let mut conditions = vec![
+            condition(chassis::CENTRAL_READY, self.central_ready()),
+            condition(chassis::NODES_READY, self.nodes_ready(errors)),
+            condition(chassis::OVS_READY, ovs),
+            condition(chassis::CONTROLLER_READY, controller),
+            self.health_condition(chassis::UPLINKS_READY),
+            self.health_condition(chassis::TUNNELS_READY),
+            condition(chassis::MAINTENANCE_READY, maintenance),
+        ];
+        let rollout = self.rollout.clone();
+        conditions.extend(rollout.map(|outcome| condition(chassis::ROLLOUT_READY, outcome)));
+        conditions.push(condition(chassis::READY, all_ready(&conditions)));
+        conditions
+    }
+
+    fn central_ready(&self) -> Outcome {
+        if let Some(error) = &self.central_error {
+            return Err(error.clone());
+        }
+        let message = self.dns_warning.clone().unwrap_or_default();
+        Ok(("CentralResolved", message))
+    }
+
+    fn nodes_ready(&self, errors: &WriteErrors) -> Outcome {
+        if let Some(error) = &self.node_list_error {
+            let message = format!(
+                "Nodes cannot be listed, so label changes are not detected: {error}; grant the \
+                 controller this permission"
+            );
+            return Err((chassis::NODE_LIST_ERROR, message));
+        }
+        if let Some(error) = errors.chassis_nodes.as_ref().or(errors.config_map.as_ref()) {
+            return Err((chassis::NODES_ERROR, error.clone()));
+        }
+        if let Some(message) = selector_edit::summarize(&self.nodes) {
+            return Err((Reason::SelectorChanged.as_str(), message));
+        }
+        if !self.owned_elsewhere.is_empty() {
+            let message = format!(
+                "ignoring nodes owned by another OVNChassis: {}; narrow spec.nodeSelector or \
+                 delete the other OVNChassis",
+                format_name_list(&self.owned_elsewhere)
+            );
+            return Err((chassis::NODE_OWNED_ELSEWHERE, message));
+        }
+
+        for reason in [
+            Reason::ForeignSystemID,
+            Reason::DuplicateSystemID,
+            Reason::InvalidSystemID,
+            Reason::TunnelAddressTaken,
+        ] {
+            if let Some(node) = self.nodes.iter().find(|node| node.reason() == Some(reason)) {
+                let message = node.drain().message.clone().unwrap_or_default();
+                return Err((reason.as_str(), message));
+            }
+        }
+
+        let pending: Vec<_> = self
+            .nodes
+            .iter()
+            .filter(|node| has_pending_settings(node))
+            .map(|node| node.spec.node_name.clone())
+            .collect();
+        if !pending.is_empty() {
+            let number = format_count(pending.len(), "node");
+            let names = format_name_list(&pending);
+            let message = format!("settings are not applied on {number}: {names}");
+            return Err(("NodesNotApplied", message));
+        }
+
+        if self.desired_nodes().next().is_none() {
+            let message = "no node matches spec.nodeSelector".to_owned();
+            return Err(("NoMatchingNodes", message));
+        }
+        Ok(("NodesRendered", format_count(self.nodes.len(), "node")))
+    }
+
+    /// Aggregates the nodes' conditions of one type into the OVNChassis condition of that type.
+    fn daemons_ready(&self, errors: &WriteErrors, type_: &str) -> Outcome {
+        if let Some(error) = errors.daemon_sets.get(type_) {
+            return Err(("DaemonSetError", error.clone()));
+        }
+
+        let total = format_count(self.desired_nodes().count(), "node");
+        let failures: Vec<_> = self
+            .desired_nodes()
+            .filter_map(|node| self.daemon_failure(node, type_))
+            .collect();
+        if failures.is_empty() {
+            return Ok(("DaemonSetReady", total));
+        }
+
+        let reason = if errors.pods.is_empty() {
+            "DaemonSetProgressing"
+        } else {
+            "DaemonSetError"
+        };
+        let details = format_name_list(&failures);
+        let message = format!("not ready on {} of {total}: {details}", failures.len());
+        Err((reason, message))
+    }
+
+    /// Aggregates a condition that only counts once a node has reported it as not true. A node that
+    /// does not report is covered by `OVSReady`.
+    fn health_condition(&self, type_: &'static str) -> ConditionSpec {
+        let mut failures = Vec::new();
+        for node in self.desired_nodes() {
+            if let Some(failure) = node.health_failures().find(|c| c.type_ == type_) {
+                let message = truncate_text(&failure.message, MAX_MESSAGE_BYTES);
+                failures.push(format!("{}: {message}", node.spec.node_name));
+            }
+        }
+        if failures.is_empty() {
+            return condition(type_, Ok(("NodesHealthy", String::new())));
+        }
+
+        let total = format_count(self.desired_nodes().count(), "node");
+        let details = format_name_list(&failures);
+        let message = format!("not ready on {} of {total}: {details}", failures.len());
+        condition(type_, Err(("NodesUnhealthy", message)))
+    }
+
+    /// Describes why a node's daemon is not ready, or returns `None` if it is.
+    fn daemon_failure(&self, node: &OVNChassisNode, type_: &str) -> Option<String> {
+        let name = &node.spec.node_name;
+        let unready_pod = self.unready_pods.get(name);
+        let message = match (node.condition(type_), unready_pod) {
+            (Some(condition), _) if condition.status == "True" => unready_pod?.clone(),
+            // The agent's message is more specific than the readiness of its pod.
+            (Some(condition), _) => truncate_text(&condition.message, MAX_MESSAGE_BYTES),
+            (None, Some(pod_message)) => format!("not reported yet; {pod_message}"),
+            (None, None) => "not reported yet".to_owned(),
+        };
+
+        Some(match self.pod_failures.get(name) {
+            Some(cause) => format!("{name}: {message}; {cause}"),
+            None => format!("{name}: {message}"),
+        })
+    }
+
+    /// Reports the most severe state of all nodes. Maintenance in progress is not an outage, so
+    /// the condition stays True for it.
+    fn maintenance_ready(&self, errors: &WriteErrors, departed: &[DepartedNode]) -> Outcome {
+        use maintenance::{DEFERRED, ERROR, IDLE, JOB_FAILED, RUNNING};
+
+        let mut states: Vec<Explanation> = self
+            .nodes
+            .iter()
+            .filter_map(|node| maintenance_state(node))
+            .collect();
+        if !self.waiting_for_southbound.is_empty() {
+            let message = format!(
+                "the rollout of ovn-controller is waiting for the Southbound database: {}",
+                format_name_list(&self.waiting_for_southbound)
+            );
+            states.push((DEFERRED, message));
+        }
+        for node in departed.iter().filter(|node| node.returned) {
+            states.push((DEFERRED, format_returned(node)));
+        }
+        let rejections = errors.rbac.iter().chain(errors.daemon_sets.values());
+        for message in rejections.chain(&errors.pods) {
+            states.push((ERROR, message.clone()));
+        }
+
+        let worst = [ERROR, JOB_FAILED, RUNNING, DEFERRED]
+            .into_iter()
+            .find(|candidate| states.iter().any(|(reason, _)| reason == candidate))
+            .unwrap_or(IDLE);
+        let messages: Vec<_> = states
+            .into_iter()
+            .filter(|(reason, _)| *reason == worst)
+            .map(|(_, message)| message)
+            .collect();
+
+        match worst {
+            ERROR | JOB_FAILED => Err((worst, format_name_list(&messages))),
+            _ => Ok((worst, format_name_list(&messages))),
+        }
+    }
+}
+
+fn condition(type_: &'static str, outcome: Outcome) -> ConditionSpec {
+    let status = outcome.is_ok();
+    let (Ok((reason, message)) | Err((reason, message))) = outcome;
+    ConditionSpec {
+        type_,
+        status,
+        reason,
+        message,
+    }
+}
+
+fn all_ready(conditions: &[ConditionSpec]) -> Outcome {
+    let failing: Vec<_> = conditions
+        .iter()
+        .filter(|condition| !condition.status)
+        .map(|condition| condition.type_)
+        .collect();
+    if failing.is_empty() {
+        return Ok(("AllReady", String::new()));
+    }
+    let message = format!("unmet conditions: {}", failing.join(", "));
+    Err(("NotAllReady", message))
+}
+
+fn has_pending_settings(node: &OVNChassisNode) -> bool {
+    // A new node has no reason yet.
+    matches!(
+        node.reason(),
+        None | Some(Reason::WaitingForAgent | Reason::SettingsChanged)
+    )
+}
+
+/// Returns a node's contribution to `MaintenanceReady`, if any.
+fn maintenance_state(node: &OVNChassisNode) -> Option<Explanation> {
+    let reason = node.reason().map_or(maintenance::IDLE, Reason::maintenance);
+    let handover = describe_unready_handover(node);
+    if reason == maintenance::IDLE && handover.is_none() {
+        return None;
+    }
+
+    let name = &node.spec.node_name;
+    let drain_message = node.drain().message.clone();
+    let details: Vec<_> = drain_message.into_iter().chain(handover).collect();
+    if details.is_empty() {
+        return Some((reason, name.clone()));
+    }
+    Some((reason, format!("{name}: {}", details.join("; "))))
+}
+
+fn describe_unready_handover(node: &OVNChassisNode) -> Option<String> {
+    let slot = node.spec.handover.as_ref();
+    slot.filter(|slot| slot.revision.is_none())?;
+    let condition = node.health_failures().next()?;
+    let message = truncate_text(&condition.message, MAX_MESSAGE_BYTES);
+    Some(format!("the new pods are not ready yet: {message}"))
+}
+
+#[cfg(test)]
+mod tests;
