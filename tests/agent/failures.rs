@@ -17,7 +17,7 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 fn reconnects_to_local_database() {
     let mut fixture = Fixture::applied("agent-db-restart");
     fixture.wait_condition("OVSReady", "False/NotResponding");
-    let resource_version = fixture.object()["metadata"]["resourceVersion"].clone();
+    let resource_version = fixture.chassis_node()["metadata"]["resourceVersion"].clone();
     let database = &mut fixture.world.node_mut(NODE).database;
     database.kill();
     database.respawn();
@@ -26,16 +26,19 @@ fn reconnects_to_local_database() {
     });
     std::thread::sleep(OBSERVATION_PERIOD);
     assert_eq!(
-        fixture.object()["metadata"]["resourceVersion"],
+        fixture.chassis_node()["metadata"]["resourceVersion"],
         resource_version,
         "{}",
-        fixture.object()["status"]
+        fixture.chassis_node()["status"]
     );
 
     fixture.world.node_mut(NODE).database.kill();
     let condition = fixture.wait_condition("OVSReady", "False/DatabaseUnreachable");
     assert!(condition.contains("db.sock"), "{condition}");
-    assert_eq!(fixture.object()["status"]["observed"]["systemID"], "id-a");
+    assert_eq!(
+        fixture.chassis_node()["status"]["observed"]["systemID"],
+        "id-a"
+    );
 
     fixture.patch_spec(json!({"gateway": true}));
     fixture.world.node_mut(NODE).database.respawn();
@@ -102,7 +105,7 @@ fn reports_southbound_outage() {
         .start_ovn_controller(&world.central);
     fixture.wait_condition("ControllerReady", "True/Connected");
     poll_until("the OVN version", DEFAULT_TIMEOUT, || {
-        let versions = fixture.object()["status"]["versions"].clone();
+        let versions = fixture.chassis_node()["status"]["versions"].clone();
         if versions["ovn"].is_string() {
             Ok(())
         } else {
@@ -160,7 +163,7 @@ fn reports_schema_mismatch() {
         "{condition}"
     );
     poll_until("the version in the status", DEFAULT_TIMEOUT, || {
-        let versions = fixture.object()["status"]["versions"].clone();
+        let versions = fixture.chassis_node()["status"]["versions"].clone();
         if versions["ovs"] == version {
             Ok(())
         } else {
@@ -221,7 +224,7 @@ fn memory_usage_is_bounded() {
     );
     assert!(parse_kilobytes(&status, "RssAnon:") < 15 * 1024, "{status}");
     assert_eq!(
-        fixture.object()["status"]["versions"]["agent"],
+        fixture.chassis_node()["status"]["versions"]["agent"],
         Value::from(env!("CARGO_PKG_VERSION"))
     );
 }

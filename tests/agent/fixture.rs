@@ -6,16 +6,9 @@ use serde_json::{Value, json};
 
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand};
-use test_support::kube_api::{self, Kind, OVN_CHASSIS_NODE};
+use test_support::kube_api::{self, OVN_CHASSIS_NODE, ROLE_BINDING};
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
-
-const ROLE_BINDING: Kind = Kind {
-    api_version: "rbac.authorization.k8s.io/v1",
-    kind: "RoleBinding",
-    plural: "rolebindings",
-    namespaced: true,
-};
 
 pub const NODE: &str = "node-a";
 
@@ -29,8 +22,8 @@ impl Fixture {
         Self::with_central(test, Topology::default().without_northd())
     }
 
-    fn with_central(test: &str, shape: Topology) -> Self {
-        let mut world = World::new(test, shape);
+    fn with_central(test: &str, topology: Topology) -> Self {
+        let mut world = World::new(test, topology);
         let service_account = format!("{}-agent", world.chassis);
         let namespace = world.namespace.clone();
         world.kube.create(
@@ -66,8 +59,8 @@ impl Fixture {
         Self::applied_with_central(test, Topology::default())
     }
 
-    pub fn applied_with_central(test: &str, shape: Topology) -> Self {
-        Self::with_central(test, shape).apply()
+    pub fn applied_with_central(test: &str, topology: Topology) -> Self {
+        Self::with_central(test, topology).apply()
     }
 
     fn apply(mut self) -> Self {
@@ -86,8 +79,8 @@ impl Fixture {
             "ovnRemote": self.world.central.southbound.addresses(),
             "remoteProbeIntervalMs": 60000,
         });
-        if let Some(object) = kube.get(OVN_CHASSIS_NODE, &self.world.namespace, NODE) {
-            spec = object["spec"].clone();
+        if let Some(chassis_node) = kube.get(OVN_CHASSIS_NODE, &self.world.namespace, NODE) {
+            spec = chassis_node["spec"].clone();
         }
 
         for (key, value) in changes.as_object().unwrap() {
@@ -108,12 +101,12 @@ impl Fixture {
                 json!({"spec": spec}),
             );
         } else {
-            let object = json!({"metadata": {"name": NODE}, "spec": spec});
-            kube.create(OVN_CHASSIS_NODE, &self.world.namespace, object);
+            let chassis_node = json!({"metadata": {"name": NODE}, "spec": spec});
+            kube.create(OVN_CHASSIS_NODE, &self.world.namespace, chassis_node);
         }
     }
 
-    pub fn object(&self) -> Value {
+    pub fn chassis_node(&self) -> Value {
         self.world
             .kube
             .get(OVN_CHASSIS_NODE, &self.world.namespace, NODE)
@@ -121,7 +114,7 @@ impl Fixture {
     }
 
     pub fn condition(&self, kind: &str) -> String {
-        kube_api::format_condition(&self.object(), kind)
+        kube_api::format_condition(&self.chassis_node(), kind)
     }
 
     #[track_caller]
@@ -144,13 +137,15 @@ impl Fixture {
     #[track_caller]
     pub fn wait_applied(&self) {
         poll_until("the settings to be applied", DEFAULT_TIMEOUT, || {
-            let object = self.object();
-            let done = object["status"]["appliedHash"] == object["spec"]["configHash"]
-                && object["status"]["observedGeneration"] == object["metadata"]["generation"];
-            if done {
+            let chassis_node = self.chassis_node();
+            let spec = &chassis_node["spec"];
+            let status = &chassis_node["status"];
+            let is_applied = status["appliedHash"] == spec["configHash"]
+                && status["observedGeneration"] == chassis_node["metadata"]["generation"];
+            if is_applied {
                 Ok(())
             } else {
-                Err(format!("{} {}", object["spec"], object["status"]))
+                Err(format!("{spec} {status}"))
             }
         });
     }
@@ -172,7 +167,7 @@ impl Fixture {
     #[track_caller]
     pub fn wait_workloads(&self, count: u32) {
         poll_until(&format!("{count} workloads"), DEFAULT_TIMEOUT, || {
-            let found = self.object()["status"]["workloads"].take();
+            let found = self.chassis_node()["status"]["workloads"].take();
             if found == count { Ok(()) } else { Err(found) }
         });
     }
@@ -261,13 +256,13 @@ impl Fixture {
 
     /// Asserts that the OVNChassisNode is not updated for the given time.
     pub fn assert_no_updates(&self, duration: Duration) {
-        let before = self.object()["metadata"]["resourceVersion"].clone();
+        let before = self.chassis_node()["metadata"]["resourceVersion"].clone();
         std::thread::sleep(duration);
         assert_eq!(
-            self.object()["metadata"]["resourceVersion"],
+            self.chassis_node()["metadata"]["resourceVersion"],
             before,
             "{}",
-            self.object()["status"]
+            self.chassis_node()["status"]
         );
     }
 }

@@ -27,7 +27,7 @@ fn set_link(fixture: &Fixture, interface: &str, state: &str) {
 }
 
 fn failed_networks(fixture: &Fixture) -> Value {
-    fixture.object()["status"]["failedNetworks"].take()
+    fixture.chassis_node()["status"]["failedNetworks"].take()
 }
 
 #[test]

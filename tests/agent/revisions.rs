@@ -42,7 +42,7 @@ fn wait_for_port(fixture: &Fixture) {
 #[track_caller]
 fn wait_for_state(fixture: &Fixture, state: &str) -> Value {
     poll_until(state, DEFAULT_TIMEOUT, || {
-        let revision = fixture.object()["status"]["revision"].take();
+        let revision = fixture.chassis_node()["status"]["revision"].take();
         if revision["state"] == state {
             Ok(revision)
         } else {
@@ -75,7 +75,10 @@ fn new_agent_reverts_without_api_server() {
     let node = fixture.world.node(NODE);
     node.wait_external_id("ovn-remote", &good);
     assert_eq!(node.external_id("ovn-cms-options"), "enable-chassis-as-gw");
-    assert_eq!(fixture.object()["status"]["revision"]["state"], "Verifying");
+    assert_eq!(
+        fixture.chassis_node()["status"]["revision"]["state"],
+        "Verifying"
+    );
 
     restart_agent(&mut fixture, &kubeconfig);
     wait_for_state(&fixture, "Failed");

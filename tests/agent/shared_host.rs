@@ -46,7 +46,7 @@ fn probes_shared_run_directory() {
     node.start_ovn_controller(&world.central);
 
     fixture.wait_condition("ControllerReady", "True");
-    assert!(fixture.object()["status"]["versions"]["ovn"].is_string());
+    assert!(fixture.chassis_node()["status"]["versions"]["ovn"].is_string());
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn never_writes_foreign_database() {
         before
     );
     assert_eq!(
-        fixture.object()["status"]["observed"],
+        fixture.chassis_node()["status"]["observed"],
         serde_json::Value::Null
     );
 
@@ -324,7 +324,7 @@ fn counts_only_virtual_machines() {
     add_port(&fixture, "eth1", &["note=mine"]);
 
     fixture.wait_workloads(2);
-    let status = fixture.object()["status"].take();
+    let status = fixture.chassis_node()["status"].take();
     assert_eq!(status["workloadPorts"], json!(["tap-a", "tap-b", "tap-b2"]));
     assert_eq!(status["internalPorts"], json!(["o-hm0"]));
 }

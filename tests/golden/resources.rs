@@ -35,16 +35,17 @@ fn sample_image() -> ControllerImage {
 }
 
 fn sample_node(chassis: &OVNChassis) -> OVNChassisNode {
-    let mut object = node::chassis_node(chassis, &NodeName::from(NODE_NAME), Role::Gateway, None);
-    object.spec.settings.ovn_remote = Some("ssl:192.0.2.1:6642".to_owned());
+    let mut chassis_node =
+        node::chassis_node(chassis, &NodeName::from(NODE_NAME), Role::Gateway, None);
+    chassis_node.spec.settings.ovn_remote = Some("ssl:192.0.2.1:6642".to_owned());
     let spec = OVNChassisNodeSpec {
         node_ip: Some("192.0.2.11".to_owned()),
         system_id: Some("3f0e8cb1-52a2-4e2c-8d0a-2f6f1a1c9b11".to_owned()),
         gateway: true,
-        ..object.spec
+        ..chassis_node.spec
     };
-    object.spec = node::with_settings(chassis, spec);
-    object
+    chassis_node.spec = node::with_settings(chassis, spec);
+    chassis_node
 }
 
 fn sample_job(kind: JobKind) -> Job {

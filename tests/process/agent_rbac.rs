@@ -25,7 +25,7 @@ type ApiResult = Result<Value, RequestError>;
 /// An API server with two Nodes and two namespaces. Each namespace has an OVNChassis and the
 /// ServiceAccount of its agents.
 struct Fixture {
-    lane: PooledControlPlane,
+    control_plane: PooledControlPlane,
     directory: ScratchDir,
     /// The namespace of the agent under test. It has an OVNChassisNode for each Node.
     namespace: String,
@@ -38,7 +38,7 @@ struct Fixture {
 impl Fixture {
     fn new(test: &str) -> Self {
         let fixture = Self {
-            lane: PooledControlPlane::acquire(),
+            control_plane: PooledControlPlane::acquire(),
             directory: ScratchDir::new(test),
             namespace: format!("{test}-home"),
             other_namespace: format!("{test}-other"),
@@ -61,7 +61,7 @@ impl Fixture {
     }
 
     fn admin(&self) -> &KubeApi {
-        &self.lane.admin
+        &self.control_plane.admin
     }
 
     /// Creates an OVNChassis, and the ServiceAccount and RoleBinding that the controller would.
@@ -120,7 +120,7 @@ impl Fixture {
         let token = response["status"]["token"].as_str().unwrap();
 
         let file_name = format!("{account}-{}.kubeconfig", node.unwrap_or("none"));
-        self.lane
+        self.control_plane
             .kubeconfig(&self.directory.join(file_name), json!({"token": token}))
     }
 
@@ -168,18 +168,18 @@ fn apply(
     namespace: &str,
     node: &str,
     subresource: &str,
-    mut object: Value,
+    mut chassis_node: Value,
 ) -> ApiResult {
-    object["apiVersion"] = json!(OVN_CHASSIS_NODE.api_version);
-    object["kind"] = json!(OVN_CHASSIS_NODE.kind);
-    object["metadata"] = json!({"name": node});
+    chassis_node["apiVersion"] = json!(OVN_CHASSIS_NODE.api_version);
+    chassis_node["kind"] = json!(OVN_CHASSIS_NODE.kind);
+    chassis_node["metadata"] = json!({"name": node});
 
     let path = format!(
         "{}{subresource}?fieldManager=ovn-chassis-agent&force=true",
         OVN_CHASSIS_NODE.path(namespace, node)
     );
     let content_type = "application/apply-patch+yaml";
-    api.request("PATCH", &path, content_type, Some(&object))
+    api.request("PATCH", &path, content_type, Some(&chassis_node))
 }
 
 fn apply_status(api: &KubeApi, namespace: &str, node: &str, status: &Value) -> ApiResult {
@@ -215,8 +215,8 @@ fn agent_writes_only_own_status() {
     let node = &fixture.node;
     let agent = fixture.wait_for_agent_client();
 
-    let object = agent.try_get(OVN_CHASSIS_NODE, namespace, node).unwrap();
-    assert_eq!(object["metadata"]["name"], node.as_str());
+    let chassis_node = agent.try_get(OVN_CHASSIS_NODE, namespace, node).unwrap();
+    assert_eq!(chassis_node["metadata"]["name"], node.as_str());
     let report = json!({
         "appliedHash": "0123456789abcdef",
         "observedGeneration": 1,
@@ -358,7 +358,7 @@ fn controller_has_least_privilege() {
     fixture.wait_for_agent_client();
 
     let kubeconfig = fixture.directory.join("controller.kubeconfig");
-    fixture.lane.kubeconfig_as(
+    fixture.control_plane.kubeconfig_as(
         &kubeconfig,
         "system:serviceaccount:ovn-chassis-system:ovn-chassis-controller",
         &["system:serviceaccounts", "system:authenticated"],

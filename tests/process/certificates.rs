@@ -108,19 +108,22 @@ impl Fixture {
 
     fn install_cert_manager(&mut self) {
         let binary = binaries::cert_manager();
-        let plane = &self.world.control_plane;
+        let control_plane = &self.world.control_plane;
 
         let crds = binary.with_file_name("crds").display().to_string();
-        plane
+        control_plane
             .kubectl(&["apply", "--server-side", "-f", &crds])
             .unwrap();
         let established = "--for=condition=established";
-        plane
+        control_plane
             .kubectl(&["wait", established, "crd", "--all", "--timeout=30s"])
             .unwrap();
 
         let daemon = DaemonCommand::new("cert-manager", binary, self.world.dir.path())
-            .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
+            .env(
+                "KUBECONFIG",
+                control_plane.admin_kubeconfig.display().to_string(),
+            )
             .start();
         self.cert_manager = Some(daemon);
     }
@@ -369,9 +372,9 @@ fn key_grants_access_to_own_rows_only() {
     fixture.read_northbound_as(&key_b).unwrap_err();
 
     // The private key stays on the node, and the pods do not mount the central's Secret.
-    let object = world.chassis_node(node_a).unwrap().to_string();
-    assert!(object.contains("BEGIN CERTIFICATE"), "{object}");
-    assert!(!object.contains("PRIVATE KEY"), "{object}");
+    let chassis_node = world.chassis_node(node_a).unwrap().to_string();
+    assert!(chassis_node.contains("BEGIN CERTIFICATE"), "{chassis_node}");
+    assert!(!chassis_node.contains("PRIVATE KEY"), "{chassis_node}");
     let name = format!("{}-ovn-controller", world.chassis);
     let daemon_set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
     let template = daemon_set["spec"]["template"].to_string();

@@ -26,13 +26,17 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a `helm` subcommand on the release `ovn-chassis` as an administrator.
-fn helm(plane: &ControlPlane, subcommand: &str, args: &[&str]) -> Result<String, CommandError> {
+fn helm(
+    control_plane: &ControlPlane,
+    subcommand: &str,
+    args: &[&str],
+) -> Result<String, CommandError> {
     let mut command = Command::new(binaries::tool("helm"));
     command
         .args([subcommand, "ovn-chassis", "--namespace", SYSTEM_NAMESPACE])
         .args(args)
-        .env("KUBECONFIG", &plane.admin_kubeconfig)
-        .env("HOME", &plane.dir);
+        .env("KUBECONFIG", &control_plane.admin_kubeconfig)
+        .env("HOME", &control_plane.dir);
     run(&mut command, RELEASE_TIMEOUT)
 }
 
@@ -56,19 +60,19 @@ fn find_kind<'a>(objects: &'a [Value], kind: &str) -> &'a Value {
 
 /// Lists the objects of a kustomization in `manifests/` that exist in the cluster, one per line,
 /// with kind, name, UID and deletion timestamp.
-fn list_installed(plane: &ControlPlane, kustomization: &str) -> String {
+fn list_installed(control_plane: &ControlPlane, kustomization: &str) -> String {
     let directory = format!("{MANIFESTS}/{kustomization}");
     let fields = "{.kind} {.metadata.name} {.metadata.uid} {.metadata.deletionTimestamp}";
     let output = format!("jsonpath={{range .items[*]}}{fields}{{\"\\n\"}}{{end}}");
-    plane
+    control_plane
         .kubectl(&["get", "-k", &directory, "--ignore-not-found", "-o", &output])
         .unwrap()
 }
 
 /// Returns the short names of the OVNChassisNode CRD.
-fn fetch_short_names(plane: &ControlPlane) -> Value {
+fn fetch_short_names(control_plane: &ControlPlane) -> Value {
     let name = "ovnchassisnodes.ovn.openstack.c5c3.io";
-    let crd = plane.admin.get(CRD, "", name).unwrap();
+    let crd = control_plane.admin.get(CRD, "", name).unwrap();
     crd["spec"]["names"]["shortNames"].clone()
 }
 
@@ -97,55 +101,62 @@ fn passes_helm_lint() {
 
 #[test]
 fn crds_are_upgraded_and_kept() {
-    let plane = ControlPlane::start("cp-helm", &[]);
+    let control_plane = ControlPlane::start("cp-helm", &[]);
     let directory = ScratchDir::new("chart");
     let older_chart = write_older_chart(&directory);
 
-    helm(&plane, "install", &[&older_chart, "--create-namespace"]).unwrap();
-    assert_eq!(fetch_short_names(&plane), json!(["older"]));
-    helm(&plane, "upgrade", &[CHART]).unwrap();
-    assert_eq!(fetch_short_names(&plane), json!(["ocn"]));
-    helm(&plane, "rollback", &[]).unwrap();
-    assert_eq!(fetch_short_names(&plane), json!(["older"]));
-    helm(&plane, "upgrade", &[CHART]).unwrap();
+    helm(
+        &control_plane,
+        "install",
+        &[&older_chart, "--create-namespace"],
+    )
+    .unwrap();
+    assert_eq!(fetch_short_names(&control_plane), json!(["older"]));
+    helm(&control_plane, "upgrade", &[CHART]).unwrap();
+    assert_eq!(fetch_short_names(&control_plane), json!(["ocn"]));
+    helm(&control_plane, "rollback", &[]).unwrap();
+    assert_eq!(fetch_short_names(&control_plane), json!(["older"]));
+    helm(&control_plane, "upgrade", &[CHART]).unwrap();
 
     let namespace = json!({"metadata": {"name": "openstack"}});
-    plane.admin.create(NAMESPACE, "", namespace);
+    control_plane.admin.create(NAMESPACE, "", namespace);
     let chassis = json!({"metadata": {"name": "drain"}, "spec": World::chassis_spec(&json!({}))});
-    let chassis = plane.admin.create(OVN_CHASSIS, "openstack", chassis);
-    let kept = list_installed(&plane, "crds");
+    let chassis = control_plane
+        .admin
+        .create(OVN_CHASSIS, "openstack", chassis);
+    let kept = list_installed(&control_plane, "crds");
     assert!(kept.lines().count() > 7, "{kept}");
-    assert!(list_installed(&plane, "base").contains("Deployment ovn-chassis-controller"));
+    assert!(list_installed(&control_plane, "base").contains("Deployment ovn-chassis-controller"));
 
-    helm(&plane, "uninstall", &[]).unwrap();
-    assert_eq!(list_installed(&plane, "base"), "");
-    assert_eq!(list_installed(&plane, "crds"), kept);
+    helm(&control_plane, "uninstall", &[]).unwrap();
+    assert_eq!(list_installed(&control_plane, "base"), "");
+    assert_eq!(list_installed(&control_plane, "crds"), kept);
     assert_eq!(
-        plane.admin.get(OVN_CHASSIS, "openstack", "drain"),
+        control_plane.admin.get(OVN_CHASSIS, "openstack", "drain"),
         Some(chassis)
     );
 
     // The Deployment never becomes ready here. Removing the failed release keeps the same objects.
     let args = [CHART, "--rollback-on-failure", "--timeout", "3s"];
-    helm(&plane, "install", &args).unwrap_err();
-    assert_eq!(list_installed(&plane, "base"), "");
-    assert_eq!(list_installed(&plane, "crds"), kept);
+    helm(&control_plane, "install", &args).unwrap_err();
+    assert_eq!(list_installed(&control_plane, "base"), "");
+    assert_eq!(list_installed(&control_plane, "crds"), kept);
 
-    helm(&plane, "install", &[CHART]).unwrap();
-    assert_eq!(list_installed(&plane, "crds"), kept);
+    helm(&control_plane, "install", &[CHART]).unwrap();
+    assert_eq!(list_installed(&control_plane, "crds"), kept);
 }
 
 #[test]
 fn adopts_kustomize_installation() {
-    let plane = ControlPlane::start("cp-kustomize", &[]);
+    let control_plane = ControlPlane::start("cp-kustomize", &[]);
     let kustomizations = ["crds", "base"];
     for name in kustomizations {
         let directory = format!("{MANIFESTS}/{name}");
-        plane
+        control_plane
             .kubectl(&["apply", "--server-side", "-k", &directory])
             .unwrap();
     }
-    let before = kustomizations.map(|name| list_installed(&plane, name));
+    let before = kustomizations.map(|name| list_installed(&control_plane, name));
 
     let args = [
         CHART,
@@ -154,9 +165,9 @@ fn adopts_kustomize_installation() {
         "--set",
         "image.repository=registry.example/ovn-chassis",
     ];
-    helm(&plane, "install", &args).unwrap();
+    helm(&control_plane, "install", &args).unwrap();
 
-    let after = kustomizations.map(|name| list_installed(&plane, name));
+    let after = kustomizations.map(|name| list_installed(&control_plane, name));
     assert_eq!(after, before);
 }
 

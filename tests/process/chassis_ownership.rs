@@ -206,8 +206,8 @@ fn orphan_policy_keeps_rows() {
 #[test]
 fn drain_policy_removes_rows() {
     let nodes = ["policy-a", "policy-b"];
-    let shape = Topology::default().without_northd();
-    let world = World::ready("drain-policy", shape, &nodes, &["policy-a"]);
+    let topology = Topology::default().without_northd();
+    let world = World::ready("drain-policy", topology, &nodes, &["policy-a"]);
     patch_spec(&world, json!({"deletionPolicy": "Drain"}));
     let ids = nodes.map(|node| world.recorded_system_id(node));
     for id in &ids {

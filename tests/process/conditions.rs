@@ -230,12 +230,12 @@ fn other_label_values_remove_roles() {
 /// Without `spec.managedBy`, Kubernetes would start pods for the controller's Jobs.
 #[test]
 fn exits_without_job_managed_by() {
-    let plane = ControlPlane::start("cp-old", &["--feature-gates=JobManagedBy=false"]);
-    plane.install_product();
+    let control_plane = ControlPlane::start("cp-old", &["--feature-gates=JobManagedBy=false"]);
+    control_plane.install_product();
     let namespace = json!({"metadata": {"name": "old"}});
-    plane.admin.create(NAMESPACE, "", namespace);
+    control_plane.admin.create(NAMESPACE, "", namespace);
     let chassis = json!({"metadata": {"name": "drain"}, "spec": World::chassis_spec(&json!({}))});
-    plane.admin.create(OVN_CHASSIS, "old", chassis);
+    control_plane.admin.create(OVN_CHASSIS, "old", chassis);
 
     let directory = ScratchDir::new("old-api-server");
     let metrics_address = format!("127.0.0.1:{}", scratch::free_port());
@@ -246,7 +246,10 @@ fn exits_without_job_managed_by() {
             .args(["--identity", "old"])
             .args(["--image", "registry.example/ovn-chassis:test"])
             .args(["--metrics-addr", &metrics_address])
-            .env("KUBECONFIG", plane.admin_kubeconfig.display().to_string())
+            .env(
+                "KUBECONFIG",
+                control_plane.admin_kubeconfig.display().to_string(),
+            )
             .env("RUST_LOG", "info")
             .start();
 
@@ -254,5 +257,5 @@ fn exits_without_job_managed_by() {
     let log = controller.log();
     assert!(!status.success(), "{log}");
     assert!(log.contains("drops spec.managedBy"), "{log}");
-    assert!(plane.admin.list(JOB, "", "").is_empty());
+    assert!(control_plane.admin.list(JOB, "", "").is_empty());
 }

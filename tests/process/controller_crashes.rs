@@ -214,8 +214,8 @@ fn recovers_from_every_fail_point() {
 
 #[test]
 fn standby_takes_over_expired_lease() {
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("expired-lease", shape, &[NODE], &[NODE]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("expired-lease", topology, &[NODE], &[NODE]);
     world.start_controller(&[], &[]);
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
@@ -229,8 +229,8 @@ fn standby_takes_over_expired_lease() {
 
 #[test]
 fn stale_leader_writes_nothing() {
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("stale-leader", shape, &[NODE], &[NODE]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("stale-leader", topology, &[NODE], &[NODE]);
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 2, &[(&id, 1)]);
     world.start_controller(&[], &[]);

@@ -202,8 +202,8 @@ fn removal_deletes_only_own_rows() {
     let nodes = ["contents-a.example", "contents-b"];
     let leaving = nodes[0];
     // Without ovn-northd, only our controller and ovn-controller write to the databases.
-    let shape = Topology::raft().with_relay().without_northd();
-    let mut world = World::ready("contents", shape, &nodes, &nodes);
+    let topology = Topology::raft().with_relay().without_northd();
+    let mut world = World::ready("contents", topology, &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     let relay_port = world.central.relay.as_ref().unwrap().proxy.port;
     assert_eq!(

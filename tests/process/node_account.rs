@@ -43,21 +43,21 @@ type Response = Result<Value, RequestError>;
 
 /// An API server that enforces the policy.
 struct Fixture {
-    lane: PooledControlPlane,
+    control_plane: PooledControlPlane,
     directory: ScratchDir,
 }
 
 impl Fixture {
     fn new(test: &str) -> Self {
         Self {
-            lane: PooledControlPlane::acquire(),
+            control_plane: PooledControlPlane::acquire(),
             directory: ScratchDir::new(test),
         }
     }
 
     fn kubelet(&self, node: &str) -> Kubelet {
         let kubeconfig = self.directory.join(format!("{node}.kubeconfig"));
-        self.lane.kubeconfig_as(
+        self.control_plane.kubeconfig_as(
             &kubeconfig,
             &format!("system:node:{node}"),
             &["system:nodes", "system:authenticated"],
@@ -75,11 +75,14 @@ impl Fixture {
             .map(|key| ((*key).to_owned(), json!("old")))
             .collect();
         let node = json!({"metadata": {"name": name, "labels": entries, "annotations": entries}});
-        self.lane.admin.create(NODE, "", node);
+        self.control_plane.admin.create(NODE, "", node);
     }
 
     fn get_node(&self, name: &str) -> Value {
-        self.lane.admin.get(NODE, "", name).expect("Node exists")
+        self.control_plane
+            .admin
+            .get(NODE, "", name)
+            .expect("Node exists")
     }
 }
 
@@ -184,7 +187,10 @@ fn protected_keys_are_denied() {
     let patch = json!({"metadata": {"labels": {GATEWAY_LABEL: "true"}}});
     let hint = format!("kubectl label node {}", bare.node);
     assert_denied("adding a role label", bare.merge("", &patch), &[&hint]);
-    fixture.lane.admin.merge(NODE, "", &bare.node, patch);
+    fixture
+        .control_plane
+        .admin
+        .merge(NODE, "", &bare.node, patch);
 }
 
 #[test]
@@ -233,7 +239,7 @@ fn large_node_fits_cost_limit() {
         .map(|index| (format!("example.com/{index}"), json!("x")))
         .collect();
     let patch = json!({"metadata": {"annotations": entries, "labels": entries}});
-    fixture.lane.admin.merge(NODE, "", node, patch);
+    fixture.control_plane.admin.merge(NODE, "", node, patch);
 
     let kubelet = fixture.kubelet(node);
     kubelet.send_heartbeat().expect("heartbeat is allowed");
@@ -280,7 +286,10 @@ fn registration_allows_role_labels() {
     }
     let response = denied.apply("", "annotations", &json!({SYSTEM_ID_ANNOTATION: "x"}));
     assert_denied("registering by apply", response, &[SYSTEM_ID_ANNOTATION]);
-    assert_eq!(fixture.lane.admin.get(NODE, "", "register-c"), None);
+    assert_eq!(
+        fixture.control_plane.admin.get(NODE, "", "register-c"),
+        None
+    );
 
     // A restarted kubelet registers again. It continues with the existing Node only if the response
     // is Conflict or Forbidden.

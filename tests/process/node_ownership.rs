@@ -179,12 +179,12 @@ fn node_changes_owner_without_warning() {
         "the second OVNChassis to own the node",
         DEFAULT_TIMEOUT,
         || {
-            let object = world.chassis_node(node).unwrap_or_default();
-            let owner = &object["metadata"]["ownerReferences"][0]["name"];
-            if owner == "second" && object["spec"]["systemID"] == id {
+            let chassis_node = world.chassis_node(node).unwrap_or_default();
+            let owner = &chassis_node["metadata"]["ownerReferences"][0]["name"];
+            if owner == "second" && chassis_node["spec"]["systemID"] == id {
                 Ok(())
             } else {
-                Err(object)
+                Err(chassis_node)
             }
         },
     );
@@ -275,8 +275,8 @@ fn duplicate_encap_ip_is_reported() {
 #[test]
 fn evacuated_node_reports_ip_conflict() {
     let node = "former-a";
-    let shape = Topology::default().without_northd();
-    let world = World::ready("former-gateway", shape, &[node], &[node]);
+    let topology = Topology::default().without_northd();
+    let world = World::ready("former-gateway", topology, &[node], &[node]);
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
 

@@ -296,8 +296,8 @@ fn deregistration_is_one_transaction() {
 #[test]
 fn dead_node_leaves_all_ha_groups() {
     let node = "dead-node-a";
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("dead-node", shape, &[node], &[node]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("dead-node", topology, &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
     // The node is the only member of every tenth group.
@@ -323,8 +323,8 @@ fn dead_node_leaves_all_ha_groups() {
 #[test]
 fn dead_gateway_pair_is_removed() {
     let nodes = ["dead-pair-a", "dead-pair-b"];
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("dead-pair", shape, &nodes, &nodes);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("dead-pair", topology, &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 2), (&b, 1)]);

@@ -90,8 +90,8 @@ fn wait_for_node_condition(world: &World, node: &str, kind: &str, fragments: &[&
         &format!("condition {kind} with {fragments:?}"),
         DEFAULT_TIMEOUT,
         || {
-            let object = world.chassis_node(node).unwrap_or_default();
-            let text = kube_api::format_condition(&object, kind);
+            let chassis_node = world.chassis_node(node).unwrap_or_default();
+            let text = kube_api::format_condition(&chassis_node, kind);
             if fragments.iter().all(|fragment| text.contains(fragment)) {
                 Ok(())
             } else {
@@ -330,9 +330,9 @@ fn agent_works_without_controller() {
     world.start_agent(node);
 
     poll_until("the agent to report its status", DEFAULT_TIMEOUT, || {
-        let object = world.chassis_node(node).unwrap();
-        let status = &object["status"];
-        let is_current = status["observedGeneration"] == object["metadata"]["generation"];
+        let chassis_node = world.chassis_node(node).unwrap();
+        let status = &chassis_node["status"];
+        let is_current = status["observedGeneration"] == chassis_node["metadata"]["generation"];
         if is_current && status["appliedHash"] == CONFIG_HASH {
             Ok(())
         } else {

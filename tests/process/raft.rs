@@ -18,8 +18,8 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
 /// Starts one gateway that shares its ports with the chassis `foreign`. Returns its system-id.
 fn start_gateway(test: &str, node: &str) -> (World, String) {
-    let shape = Topology::raft().with_relay().without_northd();
-    let world = World::ready(test, shape, &[node], &[node]);
+    let topology = Topology::raft().with_relay().without_northd();
+    let world = World::ready(test, topology, &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", PORTS, &[(&id, 2), ("foreign", 1)]);

@@ -66,8 +66,8 @@ fn list_retained(world: &World) -> Vec<Value> {
 #[test]
 fn chassis_survive_reinstall() {
     let name = "reinstall-a";
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("reinstall", shape, &[name], &[name]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("reinstall", topology, &[name], &[name]);
     install(&world);
     // A user's object in the controller's namespace, such as an image pull secret.
     world.write_client_secret(SYSTEM_NAMESPACE, "registry");

@@ -53,21 +53,22 @@ fn create_chassis(api: &KubeApi, namespace: &str, mut spec: Value) -> OVNChassis
 }
 
 fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode {
-    let mut object = node::chassis_node(chassis, name, Role::None, Some("machine".to_owned()));
-    object.spec.settings.ovn_remote = Some("ssl:192.0.2.1:6642".to_owned());
+    let mut chassis_node =
+        node::chassis_node(chassis, name, Role::None, Some("machine".to_owned()));
+    chassis_node.spec.settings.ovn_remote = Some("ssl:192.0.2.1:6642".to_owned());
     let spec = OVNChassisNodeSpec {
         node_ip: Some("192.0.2.11".to_owned()),
         overwrite_settings: true,
         system_id: Some("id-1".to_owned()),
         gateway: true,
-        ..object.spec
+        ..chassis_node.spec
     };
-    object.spec = node::with_settings(chassis, spec);
-    object.spec.handover = Some(Handover {
+    chassis_node.spec = node::with_settings(chassis, spec);
+    chassis_node.spec.handover = Some(Handover {
         grants: vec!["0c1d".to_owned()],
         ..Handover::default()
     });
-    object
+    chassis_node
 }
 
 fn render_job(chassis: &OVNChassis, kind: JobKind, node: &NodeName) -> Job {
@@ -131,8 +132,8 @@ fn assert_no_token_automount(pod: &Value) {
 
 #[test]
 fn apply_is_idempotent() {
-    let lane = PooledControlPlane::acquire();
-    let api = &lane.admin;
+    let control_plane = PooledControlPlane::acquire();
+    let api = &control_plane.admin;
     let node = NodeName::new(format!("{}.example", "n".repeat(200)));
     let variants = [
         ("rendered-default", json!({})),
@@ -167,8 +168,8 @@ fn apply_is_idempotent() {
 
 #[test]
 fn daemon_pods_are_accepted() {
-    let lane = PooledControlPlane::acquire();
-    let api = &lane.admin;
+    let control_plane = PooledControlPlane::acquire();
+    let api = &control_plane.admin;
     let namespace = "pods-privileged";
     create_namespace(api, namespace, "privileged");
 
@@ -191,8 +192,8 @@ fn daemon_pods_are_accepted() {
 /// The pod that prints why a Job failed runs in the user's namespace.
 #[test]
 fn failure_log_pod_is_restricted() {
-    let lane = PooledControlPlane::acquire();
-    let api = &lane.admin;
+    let control_plane = PooledControlPlane::acquire();
+    let api = &control_plane.admin;
     let namespace = "log-pod-restricted";
     create_namespace(api, namespace, "restricted");
     let chassis = create_chassis(api, namespace, json!({}));
@@ -220,10 +221,10 @@ fn failure_log_pod_is_restricted() {
 
 #[test]
 fn controller_pod_is_restricted() {
-    let lane = PooledControlPlane::acquire();
+    let control_plane = PooledControlPlane::acquire();
     let namespace = "controller-restricted";
-    create_namespace(&lane.admin, namespace, "restricted");
-    let yaml = lane
+    create_namespace(&control_plane.admin, namespace, "restricted");
+    let yaml = control_plane
         .kubectl(&["kustomize", &format!("{MANIFESTS}/base")])
         .unwrap();
     let objects: Vec<Value> = serde_saphyr::from_multiple(&yaml).unwrap();
@@ -238,21 +239,23 @@ fn controller_pod_is_restricted() {
     // The controller's ServiceAccount is in another namespace, and the standard ignores it.
     pod["spec"]["serviceAccountName"] = json!("default");
 
-    lane.admin.create(POD, namespace, pod);
+    control_plane.admin.create(POD, namespace, pod);
 }
 
 #[test]
 fn manifests_apply_twice() {
-    let lane = PooledControlPlane::acquire();
+    let control_plane = PooledControlPlane::acquire();
 
     for directory in ["crds", "base", "crds", "base"] {
         let path = format!("{MANIFESTS}/{directory}");
-        lane.kubectl(&["apply", "--server-side", "--validate=strict", "-k", &path])
+        control_plane
+            .kubectl(&["apply", "--server-side", "--validate=strict", "-k", &path])
             .unwrap();
     }
 
     // Later tests reuse this API server.
     let deployment = "deployment/ovn-chassis-controller";
-    lane.kubectl(&["-n", SYSTEM_NAMESPACE, "delete", deployment])
+    control_plane
+        .kubectl(&["-n", SYSTEM_NAMESPACE, "delete", deployment])
         .unwrap();
 }

@@ -56,8 +56,11 @@ fn wait_for_grant(world: &World, node: &str) {
 #[track_caller]
 fn assert_never_granted(world: &World, node: &str) {
     for version in world.recorder.object_history(OVN_CHASSIS_NODE, node) {
-        let object = &version.object;
-        assert!(grants(object).is_null(), "{node} got a grant: {object}");
+        let chassis_node = &version.object;
+        assert!(
+            grants(chassis_node).is_null(),
+            "{node} got a grant: {chassis_node}"
+        );
     }
 }
 
@@ -108,8 +111,8 @@ fn report_ovs_ready(world: &mut World, node: &str, pod: &str, status: &str, reas
 fn slot_survives_leader_change() {
     let unhealthy = "slot-a";
     let waiting = "slot-b";
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("slot", shape, &[unhealthy, waiting], &[]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("slot", topology, &[unhealthy, waiting], &[]);
     let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
     wait_for_grant(&world, unhealthy);
     // The agent in the new pod never reports, so the node stays unhealthy.
@@ -132,8 +135,11 @@ fn slot_survives_leader_change() {
         .position(|version| grants(&version.object).is_array())
         .unwrap();
     for version in &versions[first_granted..] {
-        let object = &version.object;
-        assert!(grants(object).is_array(), "grant was revoked: {object}");
+        let chassis_node = &version.object;
+        assert!(
+            grants(chassis_node).is_array(),
+            "grant was revoked: {chassis_node}"
+        );
     }
 }
 
@@ -187,8 +193,8 @@ fn failed_drain_blocks_no_other_node() {
 fn missing_flows_allow_second_grant() {
     let unhealthy = "flows-a";
     let waiting = "flows-b";
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("flows", shape, &[unhealthy, waiting], &[]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("flows", topology, &[unhealthy, waiting], &[]);
     let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
     wait_for_grant(&world, unhealthy);
     set_ready(&world, &new, true);

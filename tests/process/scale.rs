@@ -94,11 +94,11 @@ pub async fn simulate_agents(kube: KubeApi, namespace: String) {
         let mut events = pin!(events);
         while let Some(Ok(event)) = events.next().await {
             match event {
-                WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                    let metadata = &object["metadata"];
+                WatchEvent::Added(chassis_node) | WatchEvent::Modified(chassis_node) => {
+                    let metadata = &chassis_node["metadata"];
                     version = metadata["resourceVersion"].as_str().unwrap().to_owned();
-                    if object["status"]["observedGeneration"] != metadata["generation"] {
-                        tokio::spawn(report_applied(kube.clone(), path.clone(), object));
+                    if chassis_node["status"]["observedGeneration"] != metadata["generation"] {
+                        tokio::spawn(report_applied(kube.clone(), path.clone(), chassis_node));
                     }
                 }
                 WatchEvent::Deleted(_) => {}
@@ -112,9 +112,9 @@ pub async fn simulate_agents(kube: KubeApi, namespace: String) {
     }
 }
 
-/// Returns the status of a healthy agent that has applied the spec of `object`.
-pub fn applied_status(object: &Value) -> Value {
-    let spec = &object["spec"];
+/// Returns the status of a healthy agent that has applied the spec of `chassis_node`.
+pub fn applied_status(chassis_node: &Value) -> Value {
+    let spec = &chassis_node["spec"];
     let mut observed = json!({"gateway": spec["gateway"]});
     if spec["systemID"].is_string() {
         observed["systemID"] = spec["systemID"].clone();
@@ -122,28 +122,29 @@ pub fn applied_status(object: &Value) -> Value {
     let conditions = ["Applied", "OVSReady", "ControllerReady", "ChecksPassed"].map(true_condition);
     json!({
         "appliedHash": spec["configHash"],
-        "observedGeneration": object["metadata"]["generation"],
+        "observedGeneration": chassis_node["metadata"]["generation"],
         "observed": observed,
         "conditions": conditions,
     })
 }
 
-/// Returns the name of the settings revision in the spec of `object`.
-pub fn revision_of(object: &Value) -> String {
-    let settings: SharedSettings = serde_json::from_value(object["spec"].clone()).unwrap();
+/// Returns the name of the settings revision in the spec of `chassis_node`.
+pub fn revision_of(chassis_node: &Value) -> String {
+    let settings: SharedSettings = serde_json::from_value(chassis_node["spec"].clone()).unwrap();
     settings.revision()
 }
 
-/// Reports the spec of `object` as applied, and later a new revision as verified.
-async fn report_applied(kube: KubeApi, collection_path: String, object: Value) {
-    let name = object["metadata"]["name"].as_str().unwrap();
+/// Reports the spec of `chassis_node` as applied, and later a new revision as verified.
+async fn report_applied(kube: KubeApi, collection_path: String, chassis_node: Value) {
+    let name = chassis_node["metadata"]["name"].as_str().unwrap();
     let path = format!("{collection_path}/{name}/status");
-    let revision = revision_of(&object);
-    let previous = &object["status"]["revision"]["name"];
+    let revision = revision_of(&chassis_node);
+    let previous = &chassis_node["status"]["revision"]["name"];
     let is_new = *previous != revision;
-    let must_verify = is_new && previous.is_string() && object["spec"]["skipVerification"] != true;
+    let must_verify =
+        is_new && previous.is_string() && chassis_node["spec"]["skipVerification"] != true;
 
-    let mut patch = json!({"status": applied_status(&object)});
+    let mut patch = json!({"status": applied_status(&chassis_node)});
     if is_new {
         let state = if must_verify { "Verifying" } else { "Verified" };
         patch["status"]["revision"] = json!({"name": revision, "state": state});
@@ -255,7 +256,7 @@ fn measure_registration(world: &World, nodes: usize) -> Duration {
         let objects = world.kube.list(OVN_CHASSIS_NODE, &world.namespace, "");
         let active = objects
             .iter()
-            .filter(|object| object["status"]["drain"]["phase"] == "Active");
+            .filter(|chassis_node| chassis_node["status"]["drain"]["phase"] == "Active");
         active.count() == nodes
     });
     started.elapsed()
@@ -306,7 +307,9 @@ fn measure_drain(world: &World, node: &str) -> Duration {
     let evacuated = async {
         let mut events = pin!(events);
         while let Some(event) = events.next().await {
-            if matches!(event, Ok(WatchEvent::Modified(object)) if is_evacuated(&object, node)) {
+            if let Ok(WatchEvent::Modified(updated)) = event
+                && is_evacuated(&updated, node)
+            {
                 return;
             }
         }

@@ -237,8 +237,8 @@ fn duplicate_id_is_rejected() {
             Err(reports.join(" "))
         }
     });
-    let object = world.chassis_node(second).unwrap();
-    assert_ne!(object["spec"]["systemID"], "twin", "{object}");
+    let chassis_node = world.chassis_node(second).unwrap();
+    assert_ne!(chassis_node["spec"]["systemID"], "twin", "{chassis_node}");
     assert_eq!(world.recorded_system_id(first), "twin");
 
     // Fixing the system-id on the second node is sufficient.

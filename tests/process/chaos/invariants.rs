@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use test_support::kube_api::{condition, format_condition};
 
 use super::cluster::REVISION_KEY;
@@ -168,16 +169,13 @@ impl Invariants {
     }
 }
 
-fn require(is_true: bool, error: impl FnOnce() -> String) -> anyhow::Result<()> {
-    anyhow::ensure!(is_true, error());
-    Ok(())
-}
-
 fn check_condition(snapshot: &Snapshot, type_: &str, reason: &str) -> anyhow::Result<()> {
     let found = condition(&snapshot.chassis, type_);
-    require(found.is_some_and(|found| found["reason"] == reason), || {
+    ensure!(
+        found.is_some_and(|found| found["reason"] == reason),
         format_condition(&snapshot.chassis, type_)
-    })
+    );
+    Ok(())
 }
 
 /// Succeeds if the rollout of the current spec has completed, has failed or is held.
@@ -185,9 +183,11 @@ pub fn check_rollout_has_ended(snapshot: &Snapshot) -> anyhow::Result<()> {
     let chassis = &snapshot.chassis;
     let is_current = chassis["status"]["observedGeneration"] == chassis["metadata"]["generation"];
     let is_progressing = check_condition(snapshot, "RolloutReady", "RolloutProgressing").is_ok();
-    require(is_current && !is_progressing, || {
+    ensure!(
+        is_current && !is_progressing,
         format_condition(chassis, "RolloutReady")
-    })
+    );
+    Ok(())
 }
 
 /// Succeeds if all nodes are healthy gateways with the settings of the spec, no priority is
@@ -196,29 +196,33 @@ pub fn check_converged(snapshot: &Snapshot) -> anyhow::Result<()> {
     let external_ids = &snapshot.chassis["spec"]["ovs"]["externalIDs"];
     let revision = parse_revision(external_ids[REVISION_KEY].as_str());
     for (name, node) in &snapshot.nodes {
-        require(
+        ensure!(
             node.is_available() && node.applied_revision == revision,
-            || describe_node(name, node),
-        )?;
+            describe_node(name, node)
+        );
     }
 
     for port in PORTS {
         let state = &snapshot.ports[port.name];
         for (node, assigned) in port.gateways {
             // A successor keeps a raised priority after a drain.
-            require(state.priorities.get(node) >= Some(assigned), || {
-                format!("{node} is left lowered on {}: {state:?}", port.name)
-            })?;
+            ensure!(
+                state.priorities.get(node) >= Some(assigned),
+                "{node} is left lowered on {}: {state:?}",
+                port.name
+            );
         }
         let highest = state.priorities.values().max();
         let bound = state.bound_to.and_then(|node| state.priorities.get(node));
-        require(bound == highest, || {
-            format!("{} is not on its preferred gateway: {state:?}", port.name)
-        })?;
+        ensure!(
+            bound == highest,
+            "{} is not on its preferred gateway: {state:?}",
+            port.name
+        );
     }
     for row in &snapshot.own_rows {
         let has_marker = row["external_ids"].to_string().contains("ovn-chassis");
-        require(!has_marker, || format!("a priority is still saved: {row}"))?;
+        ensure!(!has_marker, "a priority is still saved: {row}");
     }
 
     check_condition(snapshot, "RolloutReady", "RolloutComplete")?;
@@ -226,21 +230,25 @@ pub fn check_converged(snapshot: &Snapshot) -> anyhow::Result<()> {
     check_condition(snapshot, "Ready", "AllReady")
 }
 
-/// Succeeds if no object and no database row of any node is left.
+/// Succeeds if no OVNChassisNode and no database row of any node is left.
 pub fn check_nothing_is_left(snapshot: &Snapshot) -> anyhow::Result<()> {
     for (name, node) in &snapshot.nodes {
-        require(node.object.is_null() && !node.is_registered, || {
+        ensure!(
+            node.chassis_node.is_null() && !node.is_registered,
             describe_node(name, node)
-        })?;
+        );
     }
     let rows = &snapshot.own_rows;
-    require(rows.is_empty(), || format!("rows are left: {rows:?}"))?;
+    ensure!(rows.is_empty(), "rows are left: {rows:?}");
     check_condition(snapshot, "MaintenanceReady", "MaintenanceIdle")
 }
 
 fn describe_node(name: &str, node: &NodeState) -> String {
     format!(
         "{name} has revision {:?}, registered: {}, spec {}, status {}",
-        node.applied_revision, node.is_registered, node.object["spec"], node.object["status"]
+        node.applied_revision,
+        node.is_registered,
+        node.chassis_node["spec"],
+        node.chassis_node["status"]
     )
 }

@@ -23,7 +23,7 @@ const HEALTH_CONDITIONS: [&str; 4] = [
 
 pub struct NodeState {
     /// The OVNChassisNode, or null.
-    pub object: Value,
+    pub chassis_node: Value,
     pub system_id: String,
     pub is_registered: bool,
     /// Whether its daemons run and its uplink has carrier.
@@ -43,24 +43,24 @@ impl NodeState {
     pub fn is_healthy(&self) -> bool {
         self.can_forward
             && HEALTH_CONDITIONS.iter().all(|type_| {
-                condition(&self.object, type_).is_some_and(|found| found["status"] == "True")
+                condition(&self.chassis_node, type_).is_some_and(|found| found["status"] == "True")
             })
     }
 
     /// Whether it is a healthy gateway that is neither parked nor being drained or updated.
     pub fn is_available(&self) -> bool {
-        let spec = &self.object["spec"];
+        let spec = &self.chassis_node["spec"];
         self.is_healthy()
             && self.has_gateway_flag
             && spec["role"] == "Gateway"
             && spec["park"] != true
             && spec["handover"].is_null()
-            && self.object["status"]["drain"]["phase"] == "Active"
+            && self.chassis_node["status"]["drain"]["phase"] == "Active"
     }
 
     /// Whether it cannot forward packets, and reports a failed network.
     pub fn reports_lost_uplink(&self) -> bool {
-        !self.can_forward && self.object["status"]["failedNetworks"][0].is_string()
+        !self.can_forward && self.chassis_node["status"]["failedNetworks"][0].is_string()
     }
 }
 
@@ -152,18 +152,19 @@ fn read_node(
     chassis: &[Value],
 ) -> NodeState {
     let machine = &cluster.machines[name];
-    let object = cluster.world.chassis_node(name).unwrap_or_default();
+    let chassis_node = cluster.world.chassis_node(name).unwrap_or_default();
     let system_id = external_ids.get("system-id").copied().unwrap_or_default();
     let cms_options = external_ids.get("ovn-cms-options");
     let applied_revision = parse_revision(external_ids.get(REVISION_KEY).copied());
-    let desired_revision = parse_revision(object["spec"]["externalIDs"][REVISION_KEY].as_str());
+    let desired_revision =
+        parse_revision(chassis_node["spec"]["externalIDs"][REVISION_KEY].as_str());
 
     let is_registered = chassis.iter().any(|row| row["name"] == system_id);
     let is_connected = machine.is_running() && !machine.is_uplink_cut;
     let has_good_settings =
         applied_revision.is_some_and(|index| cluster.revisions[index].is_good());
     NodeState {
-        object,
+        chassis_node,
         system_id: system_id.to_owned(),
         is_registered,
         is_connected,

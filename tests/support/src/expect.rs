@@ -51,7 +51,7 @@ impl World {
     /// Returns `true` if a standby pod on the node has been granted the handover.
     pub fn is_granted(&self, node: &str) -> bool {
         self.chassis_node(node)
-            .is_some_and(|object| object["spec"]["handover"]["grants"].is_array())
+            .is_some_and(|chassis_node| chassis_node["spec"]["handover"]["grants"].is_array())
     }
 
     /// Returns the value of the Node's ownership label, which both DaemonSets select on.
@@ -72,16 +72,16 @@ impl World {
     }
 
     fn check_applied(&self, node: &str) -> anyhow::Result<()> {
-        let object = self.chassis_node(node).context("no OVNChassisNode")?;
+        let chassis_node = self.chassis_node(node).context("no OVNChassisNode")?;
         let entry = self.node_status(node).context("no entry in status.nodes")?;
-        let spec = &object["spec"];
-        let status = &object["status"];
+        let spec = &chassis_node["spec"];
+        let status = &chassis_node["status"];
         let hash = &spec["configHash"];
 
         let is_configured =
             hash.as_str().is_some_and(|hash| !hash.is_empty()) && spec["systemID"].is_string();
         let is_applied = status["appliedHash"] == *hash
-            && status["observedGeneration"] == object["metadata"]["generation"];
+            && status["observedGeneration"] == chassis_node["metadata"]["generation"];
         if is_configured && is_applied && entry["configHash"] == *hash {
             Ok(())
         } else {
