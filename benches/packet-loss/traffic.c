@@ -19,6 +19,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <net/if.h>
 #include <netinet/if_ether.h>
 #include <netinet/in.h>
@@ -29,6 +30,7 @@
 #include <poll.h>
 #include <sched.h>
 #include <signal.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -39,300 +41,602 @@
 #include <time.h>
 #include <unistd.h>
 
+#define EXIT_USAGE 2
+
 #define REPLY_TIMEOUT_S 4
-#define MAX_PACKETS 1000000 /* almost three hours at 100 per second */
-#define MAX_GAPS 40     /* gaps that are listed individually */
 #define STALL_THRESHOLD_S 0.2
+/* Almost three hours at 100 packets per second. */
+#define MAX_PACKETS 1000000
+#define MAX_LISTED_GAPS 40
+
+#define STREAM_INTERVAL_S 0.1
+/* Allows for the backoff of TCP retransmissions. */
+#define STREAM_REPLY_TIMEOUT_S 40
+
+/* A higher rate overloads an emulated gateway. */
+#define CONNECT_INTERVAL_S 0.5
 #define CONNECT_TIMEOUT_S 30
-#define MAX_PENDING 512 /* more than are opened within CONNECT_TIMEOUT_S */
+/* Later attempts wait longer, which leaves time for slow replies. */
+#define FAST_ATTEMPTS 4
+#define FAST_RETRY_INTERVAL_S 0.25
+#define SLOW_RETRY_INTERVAL_S 1.0
+#define SHUTDOWN_POLL_INTERVAL_S 0.05
+/* More connections than are opened within CONNECT_TIMEOUT_S. */
+#define MAX_PENDING 512
+
+#define ARP_INTERVAL_S 0.2
+#define ARP_REPLY_TIMEOUT_S 2
 
 static volatile sig_atomic_t stopping;
-static void request_stop(int signal) { (void)signal; stopping = 1; }
+
+static void request_stop(int signal) {
+  (void)signal;
+  stopping = 1;
+}
+
+static _Noreturn void fail(const char *what) {
+  perror(what);
+  exit(EXIT_FAILURE);
+}
 
 static double read_clock(clockid_t clock) {
-  struct timespec t;
-  clock_gettime(clock, &t);
-  return (double)t.tv_sec + (double)t.tv_nsec / 1e9;
+  struct timespec time;
+  clock_gettime(clock, &time);
+  return (double)time.tv_sec + (double)time.tv_nsec / 1e9;
 }
 
-static void wait_for(int fd, short events, double seconds) {
-  struct pollfd poll_fd = {.fd = fd, .events = events};
-  struct timespec t = {0, 0};
+static double monotonic_time(void) { return read_clock(CLOCK_MONOTONIC); }
+
+/* Waits until `fd` is readable, a signal arrives or the monotonic clock reaches `deadline`. */
+static void wait_until_readable(int fd, double deadline) {
+  double seconds = deadline - monotonic_time();
+  struct timespec timeout = {0, 0};
   if (seconds > 0) {
-    t.tv_sec = (time_t)seconds;
-    t.tv_nsec = (long)((seconds - (double)t.tv_sec) * 1e9);
+    timeout.tv_sec = (time_t)seconds;
+    timeout.tv_nsec = (long)((seconds - (double)timeout.tv_sec) * 1e9);
   }
-  ppoll(&poll_fd, 1, &t, NULL);
+
+  struct pollfd poll_fd = {.fd = fd, .events = POLLIN};
+  ppoll(&poll_fd, 1, &timeout, NULL);
 }
 
-static void fail(const char *what) {
-  perror(what);
-  exit(1);
+static struct sockaddr_in parse_address(const char *address, int port) {
+  struct sockaddr_in parsed = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
+  if (!inet_aton(address, &parsed.sin_addr)) {
+    fprintf(stderr, "not an IPv4 address: %s\n", address);
+    exit(EXIT_USAGE);
+  }
+  return parsed;
 }
 
-static uint16_t checksum(const void *data, size_t size) {
-  const uint16_t *word = data;
-  uint32_t sum = 0;
-  for (; size > 1; size -= 2) sum += *word++;
-  while (sum >> 16) sum = (sum & 0xffff) + (sum >> 16);
-  return (uint16_t)~sum;
+static int open_socket(int domain, int type, int protocol) {
+  int fd = socket(domain, type, protocol);
+  if (fd < 0) {
+    fail("socket");
+  }
+  return fd;
 }
 
-struct echo {
+static void set_option(int fd, int level, int name, int value) {
+  setsockopt(fd, level, name, &value, sizeof value);
+}
+
+/* traffic echo */
+
+struct echo_packet {
   struct icmphdr header;
   uint32_t number;
-  uint32_t run; /* distinguishes runs that have the same ICMP identifier */
+  /* Distinguishes runs that have the same ICMP identifier. */
+  uint32_t run;
   char filler[40];
 };
 
-static double sent_at[MAX_PACKETS];
-static char answered[MAX_PACKETS];
+struct echo_state {
+  int fd;
+  struct sockaddr_in peer;
+  struct echo_packet request;
+  uint32_t sent;
+  uint32_t answered;
+  long send_errors;
+  long skipped;
+  long duplicates;
+  /* By packet number. The times are Unix timestamps. */
+  double sent_at[MAX_PACKETS];
+  bool has_reply[MAX_PACKETS];
+};
 
-static uint32_t read_replies(int fd, uint16_t id, uint32_t run, uint32_t sent, long *duplicates) {
-  static uint32_t unique_replies;
+/* The Internet checksum (RFC 1071) of an even number of bytes. */
+static uint16_t checksum(const void *data, size_t size) {
+  uint32_t sum = 0;
+  for (size_t offset = 0; offset < size; offset += sizeof(uint16_t)) {
+    uint16_t word;
+    memcpy(&word, (const char *)data + offset, sizeof word);
+    sum += word;
+  }
+  while (sum >> 16) {
+    sum = (sum & 0xffff) + (sum >> 16);
+  }
+  return (uint16_t)~sum;
+}
+
+static void send_echo_request(struct echo_state *state) {
+  struct echo_packet *request = &state->request;
+  request->number = state->sent;
+  request->header.un.echo.sequence = htons((uint16_t)state->sent);
+  request->header.checksum = 0;
+  request->header.checksum = checksum(request, sizeof *request);
+
+  state->sent_at[state->sent] = read_clock(CLOCK_REALTIME);
+  state->sent++;
+
+  struct sockaddr *peer = (struct sockaddr *)&state->peer;
+  if (sendto(state->fd, request, sizeof *request, 0, peer, sizeof state->peer) < 0) {
+    state->send_errors++;
+  }
+}
+
+static bool is_own_reply(const struct echo_state *state, const struct echo_packet *reply) {
+  return reply->header.type == ICMP_ECHOREPLY &&
+         reply->header.un.echo.id == state->request.header.un.echo.id &&
+         reply->run == state->request.run && reply->number < state->sent;
+}
+
+static void read_echo_replies(struct echo_state *state) {
   char packet[2048];
   ssize_t size;
-  while ((size = recv(fd, packet, sizeof packet, MSG_DONTWAIT)) > 0) {
-    size_t ip = (size_t)((struct iphdr *)packet)->ihl * 4;
-    struct echo reply;
-    if ((size_t)size < ip + sizeof reply) continue;
-    memcpy(&reply, packet + ip, sizeof reply);
-    if (reply.header.type != ICMP_ECHOREPLY || reply.header.un.echo.id != id || reply.run != run || reply.number >= sent) continue;
-    if (answered[reply.number]) ++*duplicates;
-    else unique_replies++;
-    answered[reply.number] = 1;
-  }
-  return unique_replies;
-}
-
-static int echo(const char *address, double interval) {
-  struct sockaddr_in to = {.sin_family = AF_INET};
-  if (!inet_aton(address, &to.sin_addr) || interval <= 0) return 2;
-  int fd = socket(AF_INET, SOCK_RAW, IPPROTO_ICMP), size = 1 << 22;
-  if (fd < 0) fail("socket");
-  setsockopt(fd, SOL_SOCKET, SO_RCVBUFFORCE, &size, sizeof size);
-  struct echo packet;
-  memset(&packet, 0, sizeof packet);
-  packet.header.type = ICMP_ECHO;
-  packet.header.un.echo.id = (uint16_t)getpid();
-  packet.run = (uint32_t)time(NULL);
-  uint32_t sent = 0;
-  long send_errors = 0, skipped = 0, duplicates = 0;
-  double next = read_clock(CLOCK_MONOTONIC), stop_reading = 0;
-  for (;;) {
-    double now = read_clock(CLOCK_MONOTONIC);
-    if (stopping && stop_reading == 0) stop_reading = now + REPLY_TIMEOUT_S;
-    if (stopping && now >= stop_reading) break;
-    if (!stopping && sent < MAX_PACKETS && now >= next) {
-      if (now - next > STALL_THRESHOLD_S) {
-        skipped += (long)((now - next) / interval);
-        next = now;
-      }
-      packet.number = sent;
-      packet.header.un.echo.sequence = htons((uint16_t)sent);
-      packet.header.checksum = 0;
-      packet.header.checksum = checksum(&packet, sizeof packet);
-      sent_at[sent++] = read_clock(CLOCK_REALTIME);
-      if (sendto(fd, &packet, sizeof packet, 0, (struct sockaddr *)&to, sizeof to) < 0) send_errors++;
-      next += interval;
-    }
-    if (read_replies(fd, packet.header.un.echo.id, packet.run, sent, &duplicates) == sent && stopping) break;
-    wait_for(fd, POLLIN, (stopping ? stop_reading : next) - read_clock(CLOCK_MONOTONIC));
-  }
-  /* A gap lasts from its first lost request to the next request that got a reply. */
-  uint32_t lost = 0;
-  double longest = 0;
-  int gaps = 0;
-  printf("{\"gaps\": [");
-  for (uint32_t i = 0; i < sent;) {
-    uint32_t until = i;
-    while (until < sent && !answered[until]) until++;
-    if (until > i) {
-      double duration = (until < sent ? sent_at[until] : sent_at[sent - 1] + interval) - sent_at[i];
-      if (duration > longest) longest = duration;
-      if (gaps < MAX_GAPS) printf("%s{\"at\": %.3f, \"lost\": %u, \"s\": %.3f}", gaps ? ", " : "", sent_at[i], until - i, duration);
-      gaps++;
-      lost += until - i;
-    }
-    i = until > i ? until : i + 1;
-  }
-  printf("], \"sent\": %u, \"lost\": %u, \"longest_gap_s\": %.3f, \"send_errors\": %ld, \"skipped\": %ld, \"duplicates\": %ld}\n", sent, lost, longest, send_errors, skipped, duplicates);
-  return 0;
-}
-
-static int stream(const char *address, int port) {
-  struct sockaddr_in to = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
-  if (!inet_aton(address, &to.sin_addr)) return 2;
-  int fd = socket(AF_INET, SOCK_STREAM, 0), on = 1;
-  if (fd < 0) fail("socket");
-  if (connect(fd, (struct sockaddr *)&to, sizeof to) < 0) fail("connect");
-  struct sockaddr_in local;
-  socklen_t local_size = sizeof local;
-  getsockname(fd, (struct sockaddr *)&local, &local_size);
-  fprintf(stderr, "%d\n", ntohs(local.sin_port)); /* identifies the conntrack entry */
-  setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-  fcntl(fd, F_SETFL, O_NONBLOCK);
-  uint64_t sent = 0, received = 0, bytes = 0, out_of_order = 0;
-  char buffer[8];
-  size_t buffered = 0;
-  int broken = 0;
-  double next = read_clock(CLOCK_MONOTONIC), stop_reading = 0;
-  while (!broken) {
-    double now = read_clock(CLOCK_MONOTONIC);
-    if (stopping && stop_reading == 0) stop_reading = now + 10 * REPLY_TIMEOUT_S; /* allows for TCP backoff */
-    if (stopping && (received == sent || now >= stop_reading)) break;
-    if (!stopping && now >= next) {
-      ssize_t size = send(fd, &sent, sizeof sent, MSG_NOSIGNAL);
-      if (size == (ssize_t)sizeof sent) sent++;
-      else if (size > 0) broken = 1; /* partial writes are not handled */
-      else if (errno != EAGAIN) broken = errno;
-      next = now + .1;
-    }
-    ssize_t size;
-    while ((size = recv(fd, buffer + buffered, sizeof buffer - buffered, 0)) > 0) {
-      buffered += (size_t)size;
-      bytes += (uint64_t)size;
-      if (buffered == sizeof buffer) {
-        uint64_t number;
-        memcpy(&number, buffer, sizeof number);
-        if (number != received) out_of_order++;
-        received++;
-        buffered = 0;
-      }
-    }
-    if (size == 0) broken = ECONNRESET;
-    else if (size < 0 && errno != EAGAIN) broken = errno;
-    wait_for(fd, POLLIN, (stopping ? stop_reading : next) - read_clock(CLOCK_MONOTONIC));
-  }
-  printf("{\"sent\": %llu, \"answered\": %llu, \"out_of_order\": %llu, \"broken\": \"%s\"}\n", (unsigned long long)sent, (unsigned long long)received,
-         (unsigned long long)out_of_order, broken ? strerror(broken) : "");
-  return 0;
-}
-
-static int connections(const char *address, int port) {
-  struct sockaddr_in to = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
-  if (!inet_aton(address, &to.sin_addr)) return 2;
-  static struct { double started, retry_at; int tries, request_sent; } pending[MAX_PENDING];
-  static struct pollfd fds[MAX_PENDING];
-  int waiting = 0, opened = 0, failed = 0;
-  double next = read_clock(CLOCK_MONOTONIC), slowest = 0, slowest_at = 0;
-  while (!stopping || waiting) {
-    double now = read_clock(CLOCK_MONOTONIC);
-    if (!stopping && now >= next && waiting < MAX_PENDING) {
-      memset(&pending[waiting], 0, sizeof pending[waiting]);
-      pending[waiting].started = now;
-      fds[waiting++] = (struct pollfd){.fd = -1};
-      opened++;
-      next = now + .5; /* a higher rate overloads an emulated gateway */
-    }
-    for (int i = 0; i < waiting; i++) {
-      char byte = 0;
-      int error = 0, done = now - pending[i].started >= CONNECT_TIMEOUT_S;
-      socklen_t size = sizeof error;
-      if (done) failed++;
-      else if (fds[i].revents && pending[i].request_sent && recv(fds[i].fd, &byte, 1, 0) == 1) {
-        done = 1;
-        if (now - pending[i].started > slowest) {
-          slowest = now - pending[i].started;
-          slowest_at = read_clock(CLOCK_REALTIME) - slowest;
-        }
-      } else if (fds[i].revents && !pending[i].request_sent && !getsockopt(fds[i].fd, SOL_SOCKET, SO_ERROR, &error, &size) && !error && send(fds[i].fd, &byte, 1, MSG_NOSIGNAL) == 1) {
-        pending[i].request_sent = 1;
-        fds[i].events = POLLIN;
-      } else if (fds[i].revents || (!pending[i].request_sent && now >= pending[i].retry_at)) {
-        if (fds[i].fd >= 0) close(fds[i].fd);
-        fds[i].fd = -1;
-        pending[i].request_sent = 0;
-        if (now >= pending[i].retry_at) {
-          pending[i].retry_at = now + (++pending[i].tries <= 4 ? .25 : 1); /* leaves time for slow replies */
-          fds[i] = (struct pollfd){.fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), .events = POLLOUT};
-          if (fds[i].fd < 0) fail("socket");
-          connect(fds[i].fd, (struct sockaddr *)&to, sizeof to); /* checked with SO_ERROR above */
-        }
-      }
-      if (done) {
-        if (fds[i].fd >= 0) close(fds[i].fd);
-        pending[i] = pending[--waiting];
-        fds[i--] = fds[waiting];
-      }
-    }
-    double delay = stopping ? .05 : next - read_clock(CLOCK_MONOTONIC);
-    poll(fds, (nfds_t)waiting, delay > 0 ? (int)(delay * 1000) + 1 : 0);
-  }
-  printf("{\"opened\": %d, \"slowest_s\": %.3f, \"slowest_at\": %.3f, \"failed\": %d}\n", opened, slowest, slowest_at, failed);
-  return 0;
-}
-
-static _Noreturn void serve(int port) {
-  struct sockaddr_in local = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
-  int fd = socket(AF_INET, SOCK_STREAM, 0), epoll_fd = epoll_create1(0), on = 1;
-  if (fd < 0 || epoll_fd < 0) fail("socket");
-  setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
-  if (bind(fd, (struct sockaddr *)&local, sizeof local) < 0 || listen(fd, 2 * MAX_PENDING) < 0) fail("listen");
-  struct epoll_event event = {.events = EPOLLIN, .data.fd = fd};
-  epoll_ctl(epoll_fd, EPOLL_CTL_ADD, fd, &event);
-  for (;;) {
-    if (epoll_wait(epoll_fd, &event, 1, -1) != 1) continue;
-    int peer = event.data.fd;
-    if (peer == fd) {
-      if ((peer = accept(fd, NULL, NULL)) < 0) continue;
-      setsockopt(peer, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-      event.data.fd = peer;
-      epoll_ctl(epoll_fd, EPOLL_CTL_ADD, peer, &event);
+  while ((size = recv(state->fd, packet, sizeof packet, MSG_DONTWAIT)) > 0) {
+    size_t ip_header_size = (size_t)((struct iphdr *)packet)->ihl * 4;
+    struct echo_packet reply;
+    if ((size_t)size < ip_header_size + sizeof reply) {
       continue;
     }
-    char buffer[4096];
-    ssize_t size = recv(peer, buffer, sizeof buffer, 0);
-    if (size <= 0 || send(peer, buffer, (size_t)size, MSG_NOSIGNAL | MSG_DONTWAIT) != size) close(peer);
+    memcpy(&reply, packet + ip_header_size, sizeof reply);
+    if (!is_own_reply(state, &reply)) {
+      continue;
+    }
+
+    if (state->has_reply[reply.number]) {
+      state->duplicates++;
+    } else {
+      state->has_reply[reply.number] = true;
+      state->answered++;
+    }
   }
+}
+
+/* A gap lasts from its first lost request to the next request that got a reply. */
+static void print_echo_results(const struct echo_state *state, double interval) {
+  double longest = 0;
+  int gaps = 0;
+
+  printf("{\"gaps\": [");
+  uint32_t end = 0;
+  for (uint32_t start = 0; start < state->sent; start = end + 1) {
+    end = start;
+    while (end < state->sent && !state->has_reply[end]) {
+      end++;
+    }
+    if (end == start) {
+      continue;
+    }
+
+    double ended_at = end < state->sent ? state->sent_at[end] : state->sent_at[end - 1] + interval;
+    double duration = ended_at - state->sent_at[start];
+    if (duration > longest) {
+      longest = duration;
+    }
+    if (gaps < MAX_LISTED_GAPS) {
+      printf("%s{\"at\": %.3f, \"lost\": %u, \"s\": %.3f}", gaps ? ", " : "", state->sent_at[start],
+             end - start, duration);
+    }
+    gaps++;
+  }
+
+  printf("], \"sent\": %u, \"lost\": %u, \"longest_gap_s\": %.3f, ", state->sent,
+         state->sent - state->answered, longest);
+  printf("\"send_errors\": %ld, \"skipped\": %ld, \"duplicates\": %ld}\n", state->send_errors,
+         state->skipped, state->duplicates);
+}
+
+static void run_echo(const char *address, double interval) {
+  static struct echo_state state; /* Too large for the stack. */
+  state.peer = parse_address(address, 0);
+  state.fd = open_socket(AF_INET, SOCK_RAW, IPPROTO_ICMP);
+  set_option(state.fd, SOL_SOCKET, SO_RCVBUFFORCE, 4 * 1024 * 1024);
+  state.request.header.type = ICMP_ECHO;
+  state.request.header.un.echo.id = (uint16_t)getpid();
+  state.request.run = (uint32_t)time(NULL);
+
+  double send_at = monotonic_time();
+  while (!stopping && state.sent < MAX_PACKETS) {
+    double now = monotonic_time();
+    if (now - send_at > STALL_THRESHOLD_S) {
+      state.skipped += (long)((now - send_at) / interval);
+      send_at = now;
+    }
+    if (now >= send_at) {
+      send_echo_request(&state);
+      send_at += interval;
+    }
+    wait_until_readable(state.fd, send_at);
+    read_echo_replies(&state);
+  }
+
+  double deadline = monotonic_time() + REPLY_TIMEOUT_S;
+  while (state.answered < state.sent && monotonic_time() < deadline) {
+    wait_until_readable(state.fd, deadline);
+    read_echo_replies(&state);
+  }
+  print_echo_results(&state, interval);
+}
+
+/* traffic stream */
+
+/* Each message is its own sequence number. */
+struct stream_state {
+  int fd;
+  uint64_t sent;
+  uint64_t received;
+  uint64_t out_of_order;
+  /* The part of the next reply that has arrived. */
+  char buffer[sizeof(uint64_t)];
+  size_t buffered;
+  /* The errno that broke the connection, or 0. */
+  int error;
+};
+
+static void send_message(struct stream_state *state) {
+  ssize_t size = send(state->fd, &state->sent, sizeof state->sent, MSG_NOSIGNAL);
+  if (size == (ssize_t)sizeof state->sent) {
+    state->sent++;
+  } else if (size >= 0) {
+    state->error = EMSGSIZE; /* Partial writes are not handled. */
+  } else if (errno != EAGAIN) {
+    state->error = errno;
+  }
+}
+
+static void read_messages(struct stream_state *state) {
+  for (;;) {
+    size_t missing = sizeof state->buffer - state->buffered;
+    ssize_t size = recv(state->fd, state->buffer + state->buffered, missing, 0);
+    if (size == 0) {
+      state->error = ECONNRESET;
+    } else if (size < 0 && errno != EAGAIN) {
+      state->error = errno;
+    }
+    if (size <= 0) {
+      return;
+    }
+
+    state->buffered += (size_t)size;
+    if (state->buffered == sizeof state->buffer) {
+      uint64_t number;
+      memcpy(&number, state->buffer, sizeof number);
+      if (number != state->received) {
+        state->out_of_order++;
+      }
+      state->received++;
+      state->buffered = 0;
+    }
+  }
+}
+
+/* The caller finds the connection's conntrack entry by this port. */
+static void print_local_port(int fd) {
+  struct sockaddr_in local;
+  socklen_t size = sizeof local;
+  if (getsockname(fd, (struct sockaddr *)&local, &size) < 0) {
+    fail("getsockname");
+  }
+  fprintf(stderr, "%d\n", ntohs(local.sin_port));
+}
+
+static void run_stream(const char *address, int port) {
+  struct sockaddr_in peer = parse_address(address, port);
+  struct stream_state state = {.fd = open_socket(AF_INET, SOCK_STREAM, 0)};
+  if (connect(state.fd, (struct sockaddr *)&peer, sizeof peer) < 0) {
+    fail("connect");
+  }
+  print_local_port(state.fd);
+  set_option(state.fd, IPPROTO_TCP, TCP_NODELAY, 1);
+  fcntl(state.fd, F_SETFL, O_NONBLOCK);
+
+  double send_at = monotonic_time();
+  while (!stopping && !state.error) {
+    double now = monotonic_time();
+    if (now >= send_at) {
+      send_message(&state);
+      send_at = now + STREAM_INTERVAL_S;
+    }
+    wait_until_readable(state.fd, send_at);
+    read_messages(&state);
+  }
+
+  double deadline = monotonic_time() + STREAM_REPLY_TIMEOUT_S;
+  while (!state.error && state.received < state.sent && monotonic_time() < deadline) {
+    wait_until_readable(state.fd, deadline);
+    read_messages(&state);
+  }
+
+  printf("{\"sent\": %" PRIu64 ", \"answered\": %" PRIu64 ", ", state.sent, state.received);
+  printf("\"out_of_order\": %" PRIu64 ", \"broken\": \"%s\"}\n", state.out_of_order,
+         state.error ? strerror(state.error) : "");
+}
+
+/* traffic connect */
+
+/* A connection that has not completed its round trip. Its socket is in a separate pollfd. */
+struct connection {
+  double started_at;
+  double retry_at;
+  int attempts;
+  bool request_sent;
+};
+
+/* Sends one byte if the handshake has succeeded. Returns whether it did. */
+static bool send_request(int fd) {
+  int error = 0;
+  socklen_t size = sizeof error;
+  if (getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &size) < 0 || error) {
+    return false;
+  }
+  return send(fd, "", 1, MSG_NOSIGNAL) == 1;
+}
+
+static void close_socket(struct pollfd *poll_fd) {
+  if (poll_fd->fd >= 0) {
+    close(poll_fd->fd);
+  }
+  *poll_fd = (struct pollfd){.fd = -1};
+}
+
+static void start_attempt(struct connection *connection, struct pollfd *poll_fd,
+                          const struct sockaddr_in *peer, double now) {
+  connection->attempts++;
+  bool is_fast = connection->attempts <= FAST_ATTEMPTS;
+  connection->retry_at = now + (is_fast ? FAST_RETRY_INTERVAL_S : SLOW_RETRY_INTERVAL_S);
+
+  close_socket(poll_fd);
+  poll_fd->fd = open_socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
+  poll_fd->events = POLLOUT;
+  /* send_request checks the result. */
+  connect(poll_fd->fd, (const struct sockaddr *)peer, sizeof *peer);
+}
+
+/* Handles the events of a connection's socket, and retries if due. Returns whether the reply has
+ * arrived. */
+static bool advance_connection(struct connection *connection, struct pollfd *poll_fd,
+                               const struct sockaddr_in *peer, double now) {
+  if (poll_fd->revents) {
+    char reply;
+    if (connection->request_sent && recv(poll_fd->fd, &reply, 1, 0) == 1) {
+      return true;
+    }
+    if (!connection->request_sent && send_request(poll_fd->fd)) {
+      connection->request_sent = true;
+      poll_fd->events = POLLIN;
+      return false;
+    }
+    close_socket(poll_fd);
+    connection->request_sent = false;
+  }
+
+  if (!connection->request_sent && now >= connection->retry_at) {
+    start_attempt(connection, poll_fd, peer, now);
+  }
+  return false;
+}
+
+static void run_connect(const char *address, int port) {
+  struct sockaddr_in peer = parse_address(address, port);
+  static struct connection connections[MAX_PENDING];
+  static struct pollfd poll_fds[MAX_PENDING];
+  int pending = 0;
+  int opened = 0;
+  int failed = 0;
+  double slowest = 0;
+  double slowest_at = 0;
+
+  double open_at = monotonic_time();
+  while (!stopping || pending > 0) {
+    double now = monotonic_time();
+    if (!stopping && now >= open_at && pending < MAX_PENDING) {
+      connections[pending] = (struct connection){.started_at = now};
+      poll_fds[pending] = (struct pollfd){.fd = -1};
+      pending++;
+      opened++;
+      open_at = now + CONNECT_INTERVAL_S;
+    }
+
+    /* Backwards, because the last entry replaces one that has finished. */
+    for (int i = pending - 1; i >= 0; i--) {
+      double elapsed = now - connections[i].started_at;
+      if (elapsed >= CONNECT_TIMEOUT_S) {
+        failed++;
+      } else if (!advance_connection(&connections[i], &poll_fds[i], &peer, now)) {
+        continue;
+      } else if (elapsed > slowest) {
+        slowest = elapsed;
+        slowest_at = read_clock(CLOCK_REALTIME) - elapsed;
+      }
+
+      close_socket(&poll_fds[i]);
+      pending--;
+      connections[i] = connections[pending];
+      poll_fds[i] = poll_fds[pending];
+    }
+
+    double delay = stopping ? SHUTDOWN_POLL_INTERVAL_S : open_at - monotonic_time();
+    poll(poll_fds, (nfds_t)pending, delay > 0 ? (int)(delay * 1000) + 1 : 0);
+  }
+
+  printf("{\"opened\": %d, \"slowest_s\": %.3f, \"slowest_at\": %.3f, \"failed\": %d}\n", opened,
+         slowest, slowest_at, failed);
+}
+
+/* traffic serve */
+
+static void watch_socket(int epoll_fd, int fd) {
+  struct epoll_event event = {.events = EPOLLIN, .data.fd = fd};
+  epoll_ctl(epoll_fd, EPOLL_CTL_ADD, fd, &event);
+}
+
+/* Sends back what has arrived. Closes the connection at its end or on an error. */
+static void echo_data(int fd) {
+  char buffer[4096];
+  ssize_t size = recv(fd, buffer, sizeof buffer, 0);
+  if (size <= 0 || send(fd, buffer, (size_t)size, MSG_NOSIGNAL | MSG_DONTWAIT) != size) {
+    close(fd);
+  }
+}
+
+static _Noreturn void run_server(int port) {
+  struct sockaddr_in local = parse_address("0.0.0.0", port);
+  int listener = open_socket(AF_INET, SOCK_STREAM, 0);
+  set_option(listener, SOL_SOCKET, SO_REUSEADDR, 1);
+  if (bind(listener, (struct sockaddr *)&local, sizeof local) < 0) {
+    fail("bind");
+  }
+  if (listen(listener, 2 * MAX_PENDING) < 0) {
+    fail("listen");
+  }
+
+  int epoll_fd = epoll_create1(0);
+  if (epoll_fd < 0) {
+    fail("epoll_create1");
+  }
+  watch_socket(epoll_fd, listener);
+
+  for (;;) {
+    struct epoll_event event;
+    if (epoll_wait(epoll_fd, &event, 1, -1) != 1) {
+      continue;
+    }
+    if (event.data.fd != listener) {
+      echo_data(event.data.fd);
+      continue;
+    }
+
+    int client = accept(listener, NULL, NULL);
+    if (client >= 0) {
+      set_option(client, IPPROTO_TCP, TCP_NODELAY, 1);
+      watch_socket(epoll_fd, client);
+    }
+  }
+}
+
+/* traffic arp */
+
+/* Reads a property of eth0. See netdevice(7). */
+static struct ifreq query_device(unsigned long request, const char *what) {
+  int fd = open_socket(AF_INET, SOCK_DGRAM, 0);
+  struct ifreq device = {.ifr_name = "eth0"};
+  if (ioctl(fd, request, &device) < 0) {
+    fail(what);
+  }
+  close(fd);
+  return device;
+}
+
+static struct ether_arp build_arp_request(struct in_addr target) {
+  struct ifreq mac = query_device(SIOCGIFHWADDR, "hardware address of eth0");
+  struct ifreq ip = query_device(SIOCGIFADDR, "address of eth0");
+
+  struct ether_arp request = {
+      .arp_hrd = htons(ARPHRD_ETHER),
+      .arp_pro = htons(ETH_P_IP),
+      .arp_hln = ETH_ALEN,
+      .arp_pln = sizeof target,
+      .arp_op = htons(ARPOP_REQUEST),
+  };
+  memcpy(request.arp_sha, mac.ifr_hwaddr.sa_data, ETH_ALEN);
+  memcpy(request.arp_spa, &((struct sockaddr_in *)&ip.ifr_addr)->sin_addr, sizeof target);
+  memcpy(request.arp_tpa, &target, sizeof target);
+  return request;
+}
+
+/* Returns the number of replies from `target` until the monotonic clock reaches `deadline`. */
+static int count_arp_replies(int fd, struct in_addr target, double deadline) {
+  int replies = 0;
+  while (!stopping && monotonic_time() < deadline) {
+    wait_until_readable(fd, deadline);
+
+    struct ether_arp reply;
+    while (recv(fd, &reply, sizeof reply, MSG_DONTWAIT) == (ssize_t)sizeof reply) {
+      bool is_from_target = memcmp(reply.arp_spa, &target, sizeof target) == 0;
+      if (ntohs(reply.arp_op) == ARPOP_REPLY && is_from_target) {
+        replies++;
+      }
+    }
+  }
+  return replies;
 }
 
 /* If two gateways are active, there are more replies than requests. */
-static int arp(const char *address, int count) {
-  struct in_addr wanted;
-  if (!inet_aton(address, &wanted) || count <= 0) return 2;
-  int fd = socket(AF_PACKET, SOCK_DGRAM, htons(ETH_P_ARP)), requests = 0, replies = 0;
-  struct ifreq device = {.ifr_name = "eth0"};
-  struct sockaddr_ll to = {.sll_family = AF_PACKET, .sll_protocol = htons(ETH_P_ARP), .sll_halen = ETH_ALEN, .sll_addr = {255, 255, 255, 255, 255, 255}};
-  struct ether_arp request = {.ea_hdr = {htons(ARPHRD_ETHER), htons(ETH_P_IP), ETH_ALEN, 4, htons(ARPOP_REQUEST)}};
-  int ioctl_fd = socket(AF_INET, SOCK_DGRAM, 0);
-  if (fd < 0 || ioctl_fd < 0) fail("socket");
-  if (ioctl(fd, SIOCGIFINDEX, &device) < 0) fail("eth0");
-  to.sll_ifindex = device.ifr_ifindex;
-  if (ioctl(fd, SIOCGIFHWADDR, &device) < 0) fail("hardware address of eth0");
-  memcpy(request.arp_sha, device.ifr_hwaddr.sa_data, ETH_ALEN);
-  if (ioctl(ioctl_fd, SIOCGIFADDR, &device) < 0) fail("address of eth0");
-  memcpy(request.arp_spa, &((struct sockaddr_in *)&device.ifr_addr)->sin_addr, 4);
-  memcpy(request.arp_tpa, &wanted, 4);
-  for (double next = read_clock(CLOCK_MONOTONIC), until = next; !stopping;) {
-    double now = read_clock(CLOCK_MONOTONIC);
-    if (requests < count && now >= next) {
-      if (sendto(fd, &request, sizeof request, 0, (struct sockaddr *)&to, sizeof to) < 0) fail("sendto");
-      requests++;
-      next = now + .2;
-      until = now + 2;
+static void run_arp(const char *address, int count) {
+  struct in_addr target = parse_address(address, 0).sin_addr;
+  int fd = open_socket(AF_PACKET, SOCK_DGRAM, htons(ETH_P_ARP));
+  struct ether_arp request = build_arp_request(target);
+  struct sockaddr_ll broadcast = {
+      .sll_family = AF_PACKET,
+      .sll_protocol = htons(ETH_P_ARP),
+      .sll_ifindex = query_device(SIOCGIFINDEX, "eth0").ifr_ifindex,
+      .sll_halen = ETH_ALEN,
+      .sll_addr = {0xff, 0xff, 0xff, 0xff, 0xff, 0xff},
+  };
+
+  int requests = 0;
+  int replies = 0;
+  while (!stopping && requests < count) {
+    struct sockaddr *peer = (struct sockaddr *)&broadcast;
+    if (sendto(fd, &request, sizeof request, 0, peer, sizeof broadcast) < 0) {
+      fail("sendto");
     }
-    if (requests == count && now >= until) break;
-    struct ether_arp reply;
-    while (recv(fd, &reply, sizeof reply, MSG_DONTWAIT) >= (ssize_t)sizeof reply)
-      if (ntohs(reply.ea_hdr.ar_op) == ARPOP_REPLY && !memcmp(reply.arp_spa, &wanted, 4)) replies++;
-    wait_for(fd, POLLIN, (requests < count ? next : until) - read_clock(CLOCK_MONOTONIC));
+    requests++;
+
+    double period = requests < count ? ARP_INTERVAL_S : ARP_REPLY_TIMEOUT_S;
+    replies += count_arp_replies(fd, target, monotonic_time() + period);
   }
   printf("{\"requests\": %d, \"replies\": %d}\n", requests, replies);
-  return 0;
+}
+
+static _Noreturn void exit_with_usage(void) {
+  fputs("usage: traffic echo ADDRESS INTERVAL_US\n"
+        "       traffic stream|connect ADDRESS PORT\n"
+        "       traffic serve PORT\n"
+        "       traffic arp ADDRESS COUNT\n",
+        stderr);
+  exit(EXIT_USAGE);
 }
 
 int main(int argc, char **argv) {
+  /* The measured event keeps the CPUs busy. Real-time scheduling is best effort. */
   struct sched_param priority = {.sched_priority = 10};
-  sched_setscheduler(0, SCHED_RR, &priority); /* best effort: the measured event keeps the CPUs busy */
-  const char *mode = argc > 2 ? argv[1] : "";
-  if (argc == 3 && !strcmp(mode, "serve")) serve(atoi(argv[2]));
+  sched_setscheduler(0, SCHED_RR, &priority);
+
+  if (argc == 3 && strcmp(argv[1], "serve") == 0) {
+    run_server(atoi(argv[2]));
+  }
+  if (argc != 4 || atoi(argv[3]) <= 0) {
+    exit_with_usage();
+  }
+  const char *mode = argv[1];
+  const char *address = argv[2];
+  int number = atoi(argv[3]);
+
   signal(SIGTERM, request_stop);
   signal(SIGINT, request_stop);
-  if (argc == 4 && !strcmp(mode, "echo")) return echo(argv[2], atof(argv[3]) / 1e6);
-  if (argc == 4 && !strcmp(mode, "stream")) return stream(argv[2], atoi(argv[3]));
-  if (argc == 4 && !strcmp(mode, "connect")) return connections(argv[2], atoi(argv[3]));
-  if (argc == 4 && !strcmp(mode, "arp")) return arp(argv[2], atoi(argv[3]));
-  fprintf(stderr, "usage: traffic echo ADDRESS INTERVAL_US | stream ADDRESS PORT | connect ADDRESS PORT | serve PORT | arp ADDRESS COUNT\n");
-  return 2;
+  if (strcmp(mode, "echo") == 0) {
+    run_echo(address, number / 1e6);
+  } else if (strcmp(mode, "stream") == 0) {
+    run_stream(address, number);
+  } else if (strcmp(mode, "connect") == 0) {
+    run_connect(address, number);
+  } else if (strcmp(mode, "arp") == 0) {
+    run_arp(address, number);
+  } else {
+    exit_with_usage();
+  }
+  return EXIT_SUCCESS;
 }
