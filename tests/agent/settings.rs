@@ -24,7 +24,7 @@ fn waits_for_system_id() {
     fixture.patch_spec(json!({}));
     fixture.world.start_agent(NODE);
     fixture.wait_condition("Applied", "False/WaitingForSystemID");
-    let observed = fixture.object()["status"]["observed"].clone();
+    let observed = fixture.chassis_node()["status"]["observed"].clone();
     assert_eq!(
         observed,
         json!({
@@ -127,7 +127,7 @@ fn applies_changes_then_idles() {
         fixture.patch_spec(json!({"gateway": gateway}));
         fixture.wait_applied();
         assert_eq!(
-            fixture.object()["status"]["observed"]["gateway"]
+            fixture.chassis_node()["status"]["observed"]["gateway"]
                 .as_bool()
                 .unwrap_or_default(),
             gateway
@@ -137,8 +137,8 @@ fn applies_changes_then_idles() {
 }
 
 fn transition_time(fixture: &Fixture, type_: &str) -> Value {
-    let object = fixture.object();
-    let conditions = object["status"]["conditions"].as_array().unwrap();
+    let chassis_node = fixture.chassis_node();
+    let conditions = chassis_node["status"]["conditions"].as_array().unwrap();
     let condition = conditions.iter().find(|c| c["type"] == type_).unwrap();
     condition["lastTransitionTime"].clone()
 }
@@ -163,7 +163,19 @@ fn repairs_drift_with_backoff() {
     for conflict in 0..100 {
         fixture.set_external_ids(&[&format!("ovn-encap-ip=198.51.100.{conflict}")]);
     }
-    poll_until("the final repair", Duration::from_secs(60), || {
+
+    // The agent reports a pending write only while it is backing off. The delay doubles with each
+    // conflict, so it soon lasts long enough to be seen.
+    poll_until("a repair to be delayed", DEFAULT_TIMEOUT, || {
+        let condition = fixture.condition("Applied");
+        if condition.starts_with("Applied=False/Applying") && condition.contains("ovn-encap-ip") {
+            return Ok(());
+        }
+        fixture.set_external_ids(&["ovn-encap-ip=198.51.100.100"]);
+        Err(condition)
+    });
+
+    poll_until("the final repair", DEFAULT_TIMEOUT, || {
         let found = fixture.external_ids()["ovn-encap-ip"].clone();
         if found == encap_ip.as_str() {
             Ok(())
@@ -183,7 +195,7 @@ fn reports_chassis_override() {
         condition.contains("ovn-encap-type-id-a=vxlan"),
         "{condition}"
     );
-    assert_eq!(fixture.object()["status"]["appliedHash"], Value::Null);
+    assert_eq!(fixture.chassis_node()["status"]["appliedHash"], Value::Null);
     assert_eq!(fixture.external_ids()["ovn-encap-type-id-a"], "vxlan");
 
     fixture.vsctl("remove open_vswitch . external_ids ovn-encap-type-id-a");

@@ -76,8 +76,8 @@ fn rotate_ca(world: &mut World) {
 
 #[test]
 fn drain_resumes_with_rotated_secret() {
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("rotation", shape, &[NODE], &[NODE]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("rotation", topology, &[NODE], &[NODE]);
     let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2), ("foreign", 1)]);
 
@@ -159,8 +159,8 @@ fn replace_controller(world: &mut World) {
 #[test]
 fn untested_certificate_is_held() {
     let node = "held-a";
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("held", shape, &[node], &[node]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("held", topology, &[node], &[node]);
     let id = world.recorded_system_id(node);
     world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("foreign", 1)]);
     let original = world.client_secret_data();
@@ -181,7 +181,9 @@ fn untested_certificate_is_held() {
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
     wait_for_node_copy(&world, &original);
-    assert!(!world.events(reason).is_empty());
+    poll_until_true("the event", DEFAULT_TIMEOUT, || {
+        !world.events(reason).is_empty()
+    });
 
     let renewed = issue_certificate(&world, &world.central.authority);
     replace_controller(&mut world);

@@ -4,29 +4,52 @@ use serde_json::{Value, json};
 
 use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, DAEMON_SET, Kind, OVN_CHASSIS, RESOURCE_QUOTA, ROLE_BINDING, SERVICE_ACCOUNT,
+    CONFIG_MAP, DAEMON_SET, JOB, Kind, OVN_CHASSIS, RESOURCE_QUOTA, ROLE_BINDING, SERVICE_ACCOUNT,
 };
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
 use test_support::{poll_until, poll_until_true};
 
 const NODE: &str = "node-a";
 
-/// Creates the ResourceQuota `name`, which allows no new objects of `resource`.
-pub fn forbid_creation(world: &World, namespace: &str, name: &str, resource: &str) {
-    let none = json!({format!("count/{resource}"): "0"});
+/// Creates the ResourceQuota `name`, which allows no new objects of `kind`, and waits until the API
+/// server enforces it. That takes a dry run with `valid_spec`, because validation precedes quotas.
+pub fn forbid_creation(world: &World, namespace: &str, name: &str, kind: Kind, valid_spec: Value) {
+    let (group, _) = kind.api_version.split_once('/').unwrap();
+    let none = json!({format!("count/{}.{group}", kind.plural): "0"});
     let quota = json!({"metadata": {"name": name}, "spec": {"hard": none}});
     world.kube.create(RESOURCE_QUOTA, namespace, quota);
     let status = json!({"hard": none, "used": none});
     world
         .kube
         .merge_status(RESOURCE_QUOTA, namespace, name, status);
+
+    let path = format!("{}?dryRun=All", kind.path(namespace, ""));
+    let probe = json!({
+        "apiVersion": kind.api_version,
+        "kind": kind.kind,
+        "metadata": {"name": "probe"},
+        "spec": valid_spec,
+    });
+    poll_until("the quota to be enforced", DEFAULT_TIMEOUT, || {
+        let response = world
+            .kube
+            .request("POST", &path, "application/json", Some(&probe));
+        match response {
+            Err(error) if error.message.contains("exceeded quota") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
 }
 
 #[test]
 fn runs_when_jobs_are_rejected() {
     let mut world = World::new("no-jobs", Topology::default().without_northd());
+    let job_spec = json!({"template": {"spec": {
+        "restartPolicy": "Never",
+        "containers": [{"name": "probe", "image": "none.example/probe"}],
+    }}});
     for namespace in [SYSTEM_NAMESPACE, &world.namespace] {
-        forbid_creation(&world, namespace, "no-jobs", "jobs.batch");
+        forbid_creation(&world, namespace, "no-jobs", JOB, job_spec.clone());
     }
 
     world.create_chassis(json!({}));
@@ -34,7 +57,9 @@ fn runs_when_jobs_are_rejected() {
     world.start_controller(&[], &[]);
     world.start_agent(NODE);
     world.wait_gateway(NODE);
-    assert!(world.controllers[0].log().contains("exceeded quota"));
+    poll_until_true("the rejection to be logged", DEFAULT_TIMEOUT, || {
+        world.controllers[0].log().contains("exceeded quota")
+    });
 
     // A drain needs Jobs only in the namespace of the OVNChassis, and reports their rejection.
     world.label(NODE, &[(GATEWAY_LABEL, None)]);

@@ -189,8 +189,8 @@ fn cordoned_successor_gets_no_ports() {
 #[test]
 fn unpark_respects_rollout_order() {
     let nodes = ["unpark-a", "unpark-b"];
-    let shape = Topology::default().without_northd();
-    let mut world = World::ready("unpark-rollout", shape, &nodes, &["unpark-a"]);
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("unpark-rollout", topology, &nodes, &["unpark-a"]);
     annotate(&world, "unpark-a", PARK_ANNOTATION, Some("true"));
     wait_for_phase(&world, "unpark-a", "Parked");
 
@@ -363,8 +363,8 @@ fn last_gateway_is_held_indefinitely() {
 
     // Deleting the OVNChassisNode keeps the hold, even if it cannot be recreated at once.
     let deleted = world.chassis_node("held-b").unwrap();
-    let resource = "ovnchassisnodes.ovn.openstack.c5c3.io";
-    forbid_creation(&world, &world.namespace, "no-nodes", resource);
+    let spec = json!({"chassisName": world.chassis, "nodeName": "probe"});
+    forbid_creation(&world, &world.namespace, "no-nodes", OVN_CHASSIS_NODE, spec);
     world
         .kube
         .delete(OVN_CHASSIS_NODE, &world.namespace, "held-b");
@@ -376,9 +376,9 @@ fn last_gateway_is_held_indefinitely() {
         "the OVNChassisNode to be recreated",
         DEFAULT_TIMEOUT,
         || {
-            world
-                .chassis_node("held-b")
-                .is_some_and(|object| object["metadata"]["uid"] != deleted["metadata"]["uid"])
+            world.chassis_node("held-b").is_some_and(|chassis_node| {
+                chassis_node["metadata"]["uid"] != deleted["metadata"]["uid"]
+            })
         },
     );
     wait_for_reason(&world, "held-b", "Active", "LastGateway");

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
 use test_support::kube_api::OVN_CHASSIS_NODE;
-use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use crate::cli::assert_command;
 use crate::cordon::{wait_for_ports, wait_for_reason};
@@ -171,7 +171,11 @@ fn ports_follow_the_working_uplink() {
     wait_for_priorities(&world, &[&a, &b], &[0, 1]);
     bind_port(&world, "lr0-p0", &b);
 
-    // So does one in its hold-down.
+    // So does one in its hold-down. The ports move without the chassis reconciler, which starts a
+    // hold-down only for a failure that it has seen.
+    poll_until_true("the failure to be recorded", DEFAULT_TIMEOUT, || {
+        world.chassis_node("switch-a").unwrap()["spec"]["park"] == true
+    });
     report(&world, "switch-b", &["physnet1"]);
     report(&world, "switch-a", &[]);
     wait_for_priorities(&world, &[&a, &b], &[1, 0]);

@@ -38,9 +38,9 @@ fn rollout(world: &World) -> Value {
 
 /// Reports a healthy node with this result for the revision in its spec.
 fn report(world: &World, node: &str, state: &str) {
-    let object = world.chassis_node(node).unwrap();
-    let mut status = applied_status(&object);
-    let name = revision_of(&object);
+    let chassis_node = world.chassis_node(node).unwrap();
+    let mut status = applied_status(&chassis_node);
+    let name = revision_of(&chassis_node);
     status["revision"] = json!({"name": name, "state": state, "message": "no patch port"});
     status["usedNetworks"] = json!(["ext"]);
     world
@@ -56,11 +56,11 @@ fn start(test: &str, nodes: &[&str], gateways: &[&str]) -> World {
     for node in nodes {
         world.create_node_object(node, true, gateways.contains(node));
         poll_until_true("an active node", DEFAULT_TIMEOUT, || {
-            let Some(object) = world.chassis_node(node) else {
+            let Some(chassis_node) = world.chassis_node(node) else {
                 return false;
             };
             report(&world, node, "Verified");
-            object["status"]["drain"]["reason"] == "UpToDate"
+            chassis_node["status"]["drain"]["reason"] == "UpToDate"
         });
         poll_until_true("its entry in the status", DEFAULT_TIMEOUT, || {
             world.node_status(node).unwrap_or_default()["systemID"].is_string()
@@ -78,6 +78,12 @@ fn wait_for_bridge(world: &World, node: &str, bridge: &str) {
 
 #[track_caller]
 fn assert_never_had(world: &World, node: &str, text: &str) {
+    let latest = world.chassis_node(node).unwrap();
+    let resource_version = latest["metadata"]["resourceVersion"].as_str().unwrap();
+    world
+        .recorder
+        .catch_up(OVN_CHASSIS_NODE, node, resource_version);
+
     for version in world.recorder.object_history(OVN_CHASSIS_NODE, node) {
         let mappings = version.object["spec"]["bridgeMappings"].to_string();
         assert!(!mappings.contains(text), "{node} had {mappings}");
@@ -156,8 +162,8 @@ fn gateway_is_parked_for_settings() {
     world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
     bind_port(&world, "lr0-p0", &id);
     poll_until_true("the successor", DEFAULT_TIMEOUT, || {
-        let object = world.chassis_node(gateway).unwrap();
-        object["status"]["drain"]["gatewayPorts"][0]["next"] == "other"
+        let chassis_node = world.chassis_node(gateway).unwrap();
+        chassis_node["status"]["drain"]["gatewayPorts"][0]["next"] == "other"
     });
 
     patch_chassis(&world, json!({"spec": mapping("ext", "br-new")}));

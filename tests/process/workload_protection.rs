@@ -136,6 +136,7 @@ fn orphan_cascade_keeps_daemons() {
     annotate(&world, nodes[0], "ovn.openstack.c5c3.io/park", Some("true"));
     wait_lowered(&world, &parked);
     let before = list_versions(&world);
+    assert!(!before.is_empty());
 
     for is_controller_down in [false, true] {
         if is_controller_down {
