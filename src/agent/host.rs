@@ -80,11 +80,6 @@ pub fn read_hostname() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// An ID that changes with each boot. Empty if it cannot be read.
-pub fn read_boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
-}
-
 /// Returns the [`MODULES`] that are not loaded.
 pub fn read_missing_modules() -> Vec<&'static str> {
     MODULES

@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::decide::trial::Verifier;
-use super::host::read_boot_id;
 use super::state_file::{read_state_file, write_state_file};
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec};
-use crate::hook::warm_restart::uptime;
+use crate::hook::warm_restart::{read_boot_id, uptime};
 
 /// The contents of `ovn-chassis-revision.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -17,11 +17,20 @@ pub const ADDRESS_LIST: &str = concat!("self.matches('^", address!(), "(,", addr
 /// An object name, which must be a DNS subdomain.
 pub const OBJECT_NAME: &str =
     "self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$') && size(self) <= 253";
+
+/// The pattern of a non-empty label value, and of a label key without its prefix.
+macro_rules! label_name {
+    () => {
+        "[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"
+    };
+}
 /// The keys and values of a selector are valid for labels. Others would silently match no node.
 pub const LABELS: &str = concat!(
     "self.all(k, k.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?",
-    "[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$')",
-    " && self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))",
+    label_name!(),
+    "$') && self[k].matches('^(",
+    label_name!(),
+    ")?$'))",
 );
 
 /// The keys of a map can be passed to ovs-vsctl without quoting.
@@ -40,11 +49,11 @@ pub const CMS_OPTIONS_UNIQUE: &str =
 /// The keys of a map are valid keys of labels or annotations.
 pub const METADATA_KEYS: &str = concat!(
     "self.all(k, k.indexOf('/') <= 253 && k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?",
-    "[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$'))",
+    label_name!(),
+    "$'))",
 );
 /// The values of a map are valid label values.
-pub const LABEL_VALUES: &str =
-    "self.all(k, self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))";
+pub const LABEL_VALUES: &str = concat!("self.all(k, self[k].matches('^(", label_name!(), ")?$'))");
 /// No key is a label by which our controller or the DaemonSet controller identifies pods.
 pub const POD_LABELS_UNRESERVED: &str = concat!(
     "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', ",

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::daemon::Daemon;
 use super::lock::{read_state, replace_state};
 use super::pod::Node;
-use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, Phase, uptime};
+use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, Phase, read_boot_id, uptime};
 use crate::ovs::openflow::{
     Bridge, MAX_STATE_BYTES, OpenFlowError, Switch, Tables, fetch_bridges, has_created_bridges,
 };
@@ -72,10 +72,6 @@ impl Snapshot {
             .find(|(saved, _)| saved.id == bridge.id)
             .map(|(_, tables)| tables)
     }
-}
-
-fn read_boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
 impl Node {

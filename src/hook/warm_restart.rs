@@ -102,6 +102,12 @@ pub fn uptime() -> Duration {
     Duration::from_millis(now.as_millis() as u64 / 10 * 10)
 }
 
+/// An ID that changes with each boot, and so tells whether a stored [`uptime`] is still valid.
+/// Empty if it cannot be read.
+pub fn read_boot_id() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+}
+
 impl Node {
     fn handover_file(&self, daemon: Daemon) -> PathBuf {
         self.state_dir.file(format!("{daemon}.hand-over"))

@@ -270,6 +270,7 @@ pub fn start_failure(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     if is_terminated(pod) {
         // Report rejections by kubelet admission, except those expected during a node shutdown.
+        // The kubelet has no fixed set of reasons for them, but all messages have this prefix.
         let reason = status.reason.as_ref()?;
         let message = status.message.as_ref()?;
         let is_rejected = message.starts_with("Pod was rejected") && reason != "NodeShutdown";

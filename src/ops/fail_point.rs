@@ -5,7 +5,7 @@
 /// Marks a point between two externally visible side effects.
 ///
 /// With the `failpoints` feature, the process kills itself with SIGKILL if the environment variable
-/// `OVN_CHASSIS_STOP_AT` equals `name`. Without the feature, this is a no-op.
+/// `OVN_CHASSIS_FAIL_POINT` equals `name`. Without the feature, this is a no-op.
 #[inline]
 pub fn fail_point(name: &str) {
     #[cfg(feature = "failpoints")]
@@ -19,7 +19,7 @@ fn crash_if_selected(name: &str) {
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
 
-    const ENV_VAR: &str = "OVN_CHASSIS_STOP_AT";
+    const ENV_VAR: &str = "OVN_CHASSIS_FAIL_POINT";
 
     if !std::env::var(ENV_VAR).is_ok_and(|selected| selected == name) {
         return;

@@ -161,7 +161,7 @@ fn run_node_lifecycle(fail_point: &str) -> bool {
     let mut world = World::new("crash", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(NODE, true, true);
-    world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", fail_point)]);
+    world.start_controller(&[], &[("OVN_CHASSIS_FAIL_POINT", fail_point)]);
     join_node(&mut world);
 
     let id = world.recorded_system_id(NODE);

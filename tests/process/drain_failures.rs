@@ -152,7 +152,7 @@ fn stalled_northbound_fails_job() {
 #[test]
 fn next_leader_finishes_overdue_job() {
     let node = "overdue-a";
-    let fail_point = ("OVN_CHASSIS_STOP_AT", "before-evacuation");
+    let fail_point = ("OVN_CHASSIS_FAIL_POINT", "before-evacuation");
     let mut world = start_gateways("overdue", &[node], "3", &[fail_point]);
     let id = world.recorded_system_id(node);
     world.seed_gateway_ports("lr0", 3, &[(&id, 1)]);

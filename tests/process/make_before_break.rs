@@ -142,7 +142,7 @@ fn gateway_with_fail_point(test: &str, node: &str, fail_point: &str) -> (World, 
     let mut world = World::new(test, Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, true);
-    world.start_controller(&[], &[("OVN_CHASSIS_STOP_AT", fail_point)]);
+    world.start_controller(&[], &[("OVN_CHASSIS_FAIL_POINT", fail_point)]);
     world.start_agent(node);
     world.wait_applied(node);
     let id = world.recorded_system_id(node);
@@ -156,7 +156,7 @@ fn replace_leader(world: &mut World, fail_point: Option<&str>) {
     delete_lease(world);
     world.start_controller(
         &[],
-        &[("OVN_CHASSIS_STOP_AT", fail_point.unwrap_or_default())],
+        &[("OVN_CHASSIS_FAIL_POINT", fail_point.unwrap_or_default())],
     );
 }
 
