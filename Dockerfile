@@ -19,7 +19,8 @@ COPY hooks hooks
 COPY benches benches
 COPY tests tests
 RUN target=$(rustc -vV | sed -n 's/^host: //p') \
- && RUSTFLAGS='-C target-feature=+crt-static' cargo build --release --locked --target "$target" --bin ovn-chassis \
+ && RUSTFLAGS='-C target-feature=+crt-static' \
+    cargo build --release --locked --target "$target" --bin ovn-chassis \
  && cp "target/$target/release/ovn-chassis" /ovn-chassis
 
 FROM ${BUILDER} AS binary

@@ -9,7 +9,8 @@ TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
 CARGO_TEST := cargo test --locked --features integration
 # Benchmarks run the binary of the lab's image, so that they need no build of their own.
 LAB_BINARY = $(shell source tests/lab/settings.bash && lab_binary)
-RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST) --test process -- --ignored --nocapture
+RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
+	$(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
 
 .PHONY: help demo test test-unit test-integration test-e2e test-neutron chaos bench \
@@ -36,7 +37,7 @@ test-e2e: ## Test on three nodes with a kernel datapath (ONLY=regex, KEEP=1, RUN
 test-neutron: ## Test with Neutron writing to the Northbound database (not part of `test`)
 	@tests/run neutron
 
-chaos: packages tools ## Run random sequences of changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
+chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
 	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::
 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl

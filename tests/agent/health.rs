@@ -39,7 +39,8 @@ fn reports_uplink_of_used_network() {
     fixture.vsctl("add-port br-ex eth1 -- set interface eth1 type=dummy external_ids:rack=7");
     fixture.vsctl(
         "add-port br-ex span -- set interface span type=dummy -- --id=@p get port span -- \
-         --id=@m create mirror name=m select-all=true output-port=@p -- set bridge br-ex mirrors=@m",
+         --id=@m create mirror name=m select-all=true output-port=@p -- \
+         set bridge br-ex mirrors=@m",
     );
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     fixture.wait_condition("UplinksReady", "True/NoUplinksNeeded");

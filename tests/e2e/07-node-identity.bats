@@ -51,7 +51,8 @@ restore_kubelet() {
       patch_as_node_c $path '{"metadata": {"labels": {"openstack.c5c3.io/chassis": "true"}}}'
     assert_output_matches "nodes/$path rejects our annotation" \
       'may not write its annotation ovn.openstack.c5c3.io/system-id' \
-      patch_as_node_c $path '{"metadata": {"annotations": {"ovn.openstack.c5c3.io/system-id": "x"}}}'
+      patch_as_node_c $path \
+      '{"metadata": {"annotations": {"ovn.openstack.c5c3.io/system-id": "x"}}}'
     assert_output "nodes/$path accepts other annotations" Node \
       response_kind patch_as_node_c $path '{"metadata": {"annotations": {"example.com/own": "1"}}}'
   done

@@ -72,7 +72,8 @@ count_restarts() {
   k wait "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller" \
     --for=jsonpath='{.status.numberReady}'=3 --timeout=180s
   guest-exec -n node-c \
-    'ovs-vsctl --timeout=20 add-port br-int vm3 -- set interface vm3 external_ids:iface-id=bench-vm3'
+    'ovs-vsctl --timeout=20 add-port br-int vm3 \
+      -- set interface vm3 external_ids:iface-id=bench-vm3'
 
   # Remove all traces of ovn-chassis from two nodes.
   for node in node-a node-b; do

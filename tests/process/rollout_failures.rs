@@ -92,7 +92,9 @@ fn assert_never_had(world: &World, node: &str, text: &str) {
 
 #[test]
 fn bad_settings_stop_at_first_node() {
-    let [first, second, late] = ["typo-a", "typo-b", "typo-c"];
+    let first = "typo-a";
+    let second = "typo-b";
+    let late = "typo-c";
     let mut world = start("typo", &[first, second], &[]);
 
     patch_chassis(&world, json!({"spec": mapping("ext", "br-typo")}));
@@ -155,7 +157,8 @@ fn used_network_is_removed_only_by_force() {
 
 #[test]
 fn gateway_is_parked_for_settings() {
-    let [compute, gateway] = ["parked-a", "parked-b"];
+    let compute = "parked-a";
+    let gateway = "parked-b";
     let world = start("parked", &[compute, gateway], &[gateway]);
     let id = world.recorded_system_id(gateway);
     world.central.seed_chassis(&[&id, "other"]);

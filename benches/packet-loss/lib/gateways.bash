@@ -9,7 +9,9 @@ system_id() { sbctl --bare --columns=name find Chassis "hostname=$1"; }
 chassis_uuid() { sbctl --bare --columns=_uuid find Chassis "hostname=$1"; }
 
 # Prints the UUID of the chassis that hosts the gateway port.
-active_chassis() { sbctl --bare --columns=chassis find Port_Binding "logical_port=cr-$GATEWAY_PORT"; }
+active_chassis() {
+  sbctl --bare --columns=chassis find Port_Binding "logical_port=cr-$GATEWAY_PORT"
+}
 
 chassis_options() { sbctl --bare --columns=other_config list Chassis "$(chassis_uuid "$1")"; }
 

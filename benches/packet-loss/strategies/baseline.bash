@@ -42,7 +42,8 @@ evacuate_gateway() {
   remove_gateway_role "$1"
   eventually 60 "$1 no longer has enable-chassis-as-gw" lacks_gateway_option "$1"
   nbctl lrp-del-gateway-chassis "$GATEWAY_PORT" "$(system_id "$1")"
-  eventually 60 'another gateway hosts the port' output_differs "$(chassis_uuid "$1")" active_chassis
+  eventually 60 'another gateway hosts the port' \
+    output_differs "$(chassis_uuid "$1")" active_chassis
 }
 
 daemons_gone() {
