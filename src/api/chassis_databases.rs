@@ -31,8 +31,8 @@ pub struct CentralRef {
 #[skip_serializing_none]
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.clientSecretName) || !(self.northbound.contains('ssl:') \
-    || self.southbound.contains('ssl:'))")
+#[x_kube(validation = Rule::new("has(self.clientSecretName) \
+    || !(self.northbound.matches('(^|,)ssl:') || self.southbound.matches('(^|,)ssl:'))")
     .message("spec.central.clientSecretName is required for ssl: addresses: name a Secret with \
         tls.crt, tls.key and ca.crt"))]
 pub struct CentralEndpoints {

@@ -448,6 +448,10 @@ fn valid_specs() -> Vec<(&'static str, Value)> {
             }}),
         ),
         (
+            "tcp to hosts whose names end in ssl",
+            endpoints("tcp:nb-nossl:6641", "tcp:sb-nossl:6642", None),
+        ),
+        (
             "tcp without a certificate",
             json!({"centralRef": null, "central": tcp_endpoints()}),
         ),

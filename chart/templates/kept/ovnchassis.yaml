@@ -174,8 +174,8 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.central.clientSecretName is required for ssl: addresses: name a Secret with tls.crt, tls.key and ca.crt"
                   rule: >-
-                    has(self.clientSecretName) || !(self.northbound.contains('ssl:') ||
-                    self.southbound.contains('ssl:'))
+                    has(self.clientSecretName) || !(self.northbound.matches('(^|,)ssl:') ||
+                    self.southbound.matches('(^|,)ssl:'))
               centralRef:
                 description: |-
                   Reference to the OVNCentral, in the same namespace, whose databases the chassis register
