@@ -51,7 +51,7 @@ pub enum Command {
     Unpark(target::NodeArgs),
     /// Show the active node of each gateway port, and the node that it fails over to.
     Ports(ports::PortsArgs),
-    /// Show the chassis nodes, with the cause and a hint for each problem.
+    /// Show the chassis nodes, with the cause of each problem.
     ///
     /// Exits with status 1 if a node is not ready or a rollout has stopped.
     Status(status::StatusArgs),

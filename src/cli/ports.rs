@@ -46,8 +46,8 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     {
         let note = unlisted_note.map_or_else(String::new, |note| format!("; {note}"));
         bail!(
-            "gateway port {port} not found on any node: it has no gateway, or was only just \
-             bound{note}"
+            "gateway port {port} is not active on any node of an OVNChassis, or was only just \
+             bound. Use its Northbound name, without the prefix cr-{note}"
         );
     }
 

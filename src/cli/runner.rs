@@ -137,7 +137,7 @@ impl Runner {
         let Some(error) = error else {
             return Ok(());
         };
-        self.print_summary(views, undo);
+        self.print_summary(views, undo, &error);
         Err(error)
     }
 
@@ -150,7 +150,7 @@ impl Runner {
     }
 
     /// Prints the state of each node, and how to resume or undo the command.
-    fn print_summary(&self, views: &[NodeView], undo: &str) {
+    fn print_summary(&self, views: &[NodeView], undo: &str, error: &anyhow::Error) {
         let last_lines = self.last_lines.borrow();
         let mut changed = Vec::new();
         for NodeView { name, .. } in views {
@@ -162,15 +162,20 @@ impl Runner {
             }
         }
 
-        if !changed.is_empty() {
-            let nodes = changed.join(" ");
-            let flags = self.cluster.target.format_flags();
-            print_line(&format!(
-                "The controller continues any operation that has started and not failed. To \
-                 resume, run the same command again. To undo, run: ovn-chassis {undo} \
-                 {nodes}{flags}"
-            ));
+        if changed.is_empty() {
+            return;
         }
+
+        // Repeating a rejected command would only have it rejected again.
+        if !matches!(error.downcast_ref(), Some(CommandError::Rejected(_))) {
+            print_line(
+                "The controller continues any operation that has started and not failed. To \
+                 resume, run the same command again.",
+            );
+        }
+        let nodes = changed.join(" ");
+        let flags = self.cluster.target.format_flags();
+        print_line(&format!("To undo, run: ovn-chassis {undo} {nodes}{flags}"));
     }
 
     /// Watches a node until it reaches `goal`, and keeps `view` up to date.

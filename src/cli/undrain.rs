@@ -44,6 +44,7 @@ pub async fn run(args: UndrainArgs) -> anyhow::Result<()> {
 }
 
 async fn undrain_node(runner: &Runner, mut view: NodeView, gateway: bool) -> anyhow::Result<()> {
+    let was_gateway = was_gateway(&view);
     let patch = restore_patch(&view, gateway)?;
     runner
         .patch_node(&mut view, patch, "labels restored")
@@ -51,14 +52,25 @@ async fn undrain_node(runner: &Runner, mut view: NodeView, gateway: bool) -> any
 
     let goal = Goal::Ready(view.role());
     runner.wait_for(&mut view, goal, false).await?;
-    runner.report_result(&view.name, &format_result(&view));
+    runner.report_result(&view.name, &format_result(&view, was_gateway));
     Ok(())
 }
 
+/// Whether the node was drained as a gateway. The status loses this when the node rejoins.
+fn was_gateway(view: &NodeView) -> bool {
+    view.departed().is_some_and(|departed| departed.gateway)
+        || view.record().is_some_and(|record| record.gateway_evacuated)
+}
+
 /// Formats the result. For a gateway, it includes what it still needs to receive traffic.
-fn format_result(view: &NodeView) -> String {
+fn format_result(view: &NodeView, was_gateway: bool) -> String {
     let name = &view.name;
-    if view.role() != Role::Gateway {
+    if view.role() != Role::Gateway && was_gateway {
+        format!(
+            "undrained without its former gateway role. To add that, run: \
+             ovn-chassis undrain {name} --gateway"
+        )
+    } else if view.role() != Role::Gateway {
         "undrained".to_owned()
     } else if view.has_park_annotation() {
         format!("undrained, but still parked. To unpark it, run: ovn-chassis unpark {name}")
@@ -73,15 +85,27 @@ fn format_result(view: &NodeView) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::model::names::PARK_ANNOTATION;
 
     #[test]
     fn result_mentions_parking() {
         let mut view = NodeView::labeled(&["n", "g"]);
-        assert!(format_result(&view).contains("once the CMS"));
+        assert!(format_result(&view, true).contains("once the CMS"));
 
         view.annotate(PARK_ANNOTATION, "true");
-        assert!(format_result(&view).contains("ovn-chassis unpark a"));
+        assert!(format_result(&view, true).contains("ovn-chassis unpark a"));
+    }
+
+    #[test]
+    fn result_mentions_former_gateway_role() {
+        let view = NodeView::labeled(&["n"]);
+        assert_eq!(format_result(&view, was_gateway(&view)), "undrained");
+
+        let view = view.with_record(json!({"name": "a", "gatewayEvacuated": true}));
+        let result = format_result(&view, was_gateway(&view));
+        assert!(result.ends_with("undrain a --gateway"), "{result}");
     }
 }

@@ -42,8 +42,8 @@ pub enum UplinkProblemKind {
 #[derive(Debug, thiserror::Error)]
 enum UplinkError {
     #[error(
-        "does not exist on this node: create it, or name another interface in the Node annotation \
-         {UPLINKS_ANNOTATION}"
+        "does not exist on this node: correct spec.bridgeMappings, create the interface, or name \
+         another one in the Node annotation {UPLINKS_ANNOTATION}"
     )]
     NotFound,
     #[error("cannot be validated, because the network devices are unreadable: see the agent's log")]

@@ -368,9 +368,12 @@ fn rollout_condition(
             "" => changes,
             _ => format!(", which changes {changes},"),
         };
-        let left = format_count(outdated, "node");
+        let progress = match outdated {
+            0 => "waiting for the last results".to_owned(),
+            _ => format!("{} left", format_count(outdated, "node")),
+        };
         parts.push(format!(
-            "revision {name}{changes} is rolling out: {left} left"
+            "revision {name}{changes} is rolling out: {progress}"
         ));
     }
     if updates.contains(&Update::Deferred) {

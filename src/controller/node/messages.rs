@@ -93,7 +93,7 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
             "a rollout is updating it; the gateway priority is restored once it has settled".into()
         }
         Parked if observed.facts.must_park => {
-            let message = "gateway traffic returns once the node has been healthy for a while";
+            let message = "gateway traffic returns once the node has stayed healthy";
             let failure = observed.chassis_node.health_failures().next();
             let cause = failure.map(health::quote).unwrap_or_default();
             return Explanation::new(Reason::Parked, join(&[message, &cause]));
@@ -195,14 +195,13 @@ fn explain_parked_by_user(observed: &Observation, last_error: &str) -> Explanati
         }
     };
 
-    let summary =
-        "its gateway traffic is on other chassis until it is uncordoned, or unparked, and healthy";
     let stranded = plan.stranded_names();
     if stranded.is_empty() {
-        return Explanation::new(Reason::Parked, summary).with_ports(stranded);
+        let message = "its gateway traffic returns after it is unparked or uncordoned";
+        return Explanation::new(Reason::Parked, message).with_ports(stranded);
     }
 
-    let message = format!("{summary}, except for {}", format_unmovable(plan));
+    let message = format!("it keeps {}", format_unmovable(plan));
     Explanation::new(Reason::PortsNotMovable, message).with_ports(stranded)
 }
 

@@ -438,7 +438,7 @@ impl Verifier {
             return None;
         };
         let changes = format_changes(&self.stable.as_ref()?.settings, self.requested.as_ref()?);
-        Some(format!("{message}; reverted {changes}"))
+        Some(format!("{message}; reverted this change: {changes}"))
     }
 
     /// Returns `status.revision`, or `None` until the agent manages the node.
