@@ -377,7 +377,10 @@ fn is_paused_gateway(node: &OVNChassisNode, pods_by_node: &PodsByNode<'_>) -> bo
     let is_alive = pods_by_node
         .get(node.spec.node_name.as_str())
         .is_some_and(|pods| pods.iter().any(|pod| pod.ready));
-    node.spec.gateway && is_alive && versions::is_paused(node)
+    // The revision under test may be the cause, and the node must stay parked until it reverts.
+    let slot = node.spec.handover.as_ref();
+    let is_parked_for_settings = node.spec.park && slot.is_some_and(|slot| slot.revision.is_some());
+    node.spec.gateway && is_alive && !is_parked_for_settings && versions::is_paused(node)
 }
 
 /// Returns the part of the rollout state that the OVNChassisNode holds.
@@ -417,7 +420,37 @@ fn rolling_node(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn pause_during_verification_keeps_parking() {
+        let pod = json!({
+            "spec": {"nodeName": "a", "containers": []},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+        });
+        let pods = [Arc::new(serde_json::from_value(pod).unwrap())];
+        let pods_by_node = group_by_node(&pods);
+
+        let mut node: OVNChassisNode = serde_json::from_value(json!({
+            "metadata": {"name": "a"},
+            "spec": {"chassisName": "c", "nodeName": "a", "gateway": true},
+            "status": {"conditions": [{
+                "type": "VersionsCompatible",
+                "status": "False",
+                "reason": "PausedByVersionPin",
+                "message": "",
+                "lastTransitionTime": "2026-01-01T00:00:00Z",
+            }]},
+        }))
+        .unwrap();
+        assert!(is_paused_gateway(&node, &pods_by_node));
+
+        node.spec.park = true;
+        node.spec.handover = serde_json::from_value(json!({"revision": "r"})).unwrap();
+        assert!(!is_paused_gateway(&node, &pods_by_node));
+    }
 
     #[test]
     fn suggests_recreating_deleted_owner() {
