@@ -15,7 +15,7 @@ use super::workloads::Workloads;
 use crate::hook::daemon::Daemon;
 use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::hook::pod::Node;
-use crate::ovs::appctl::{AppctlError, count_rules};
+use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
 use crate::ovsdb::endpoint::Endpoint;
@@ -88,8 +88,8 @@ pub struct Probes {
     pub southbound: Option<String>,
     /// `None` before the first count.
     pub workloads: Option<Workloads>,
-    /// The number of OpenFlow rules. It is counted only for a trial.
-    pub rules: Option<u64>,
+    /// This is queried only for a trial.
+    pub openflow: Option<OpenFlowCounts>,
     /// Whether a trial of new settings had asked for probes when these began.
     pub is_for_trial: bool,
 }
@@ -111,7 +111,7 @@ impl Default for Probes {
             missing_modules: Vec::new(),
             southbound: None,
             workloads: None,
-            rules: None,
+            openflow: None,
             is_for_trial: false,
         }
     }
@@ -215,14 +215,14 @@ pub async fn count_workloads(
 
 async fn query_daemons(node: &Node, probes: &mut Probes) {
     let dirs = &node.dirs;
-    let (vswitchd, status, ovn_version, schemas, pending_tunnels, foreign, rules) = tokio::join!(
+    let (vswitchd, status, ovn_version, schemas, pending_tunnels, foreign, openflow) = tokio::join!(
         query_version(Daemon::OvsVswitchd, dirs),
         query(Daemon::OvnController, dirs, "connection-status"),
         query_version(Daemon::OvnController, dirs),
         read_schemas(dirs, probes),
         node.fetch_pending_tunnels(),
         detect_foreign_ovs(node, probes),
-        count_rules_for_trial(dirs, probes)
+        query_openflow_for_trial(dirs, probes)
     );
 
     probes.vswitchd = vswitchd;
@@ -231,15 +231,15 @@ async fn query_daemons(node: &Node, probes: &mut Probes) {
     probes.schemas = schemas;
     probes.pending_tunnels = pending_tunnels;
     probes.foreign = foreign;
-    probes.rules = rules;
+    probes.openflow = openflow;
 }
 
-async fn count_rules_for_trial(dirs: &RunDirs, probes: &Probes) -> Option<u64> {
+async fn query_openflow_for_trial(dirs: &RunDirs, probes: &Probes) -> Option<OpenFlowCounts> {
     if !probes.is_for_trial {
         return None;
     }
     let socket = Daemon::OvsVswitchd.control_socket(dirs);
-    count_rules(&socket, QUERY_TIMEOUT).await.ok()?
+    fetch_openflow_counts(&socket, QUERY_TIMEOUT).await.ok()
 }
 
 /// Lets `ovn-controller` accept another database cluster after `ovn-remote` has changed.

@@ -161,9 +161,9 @@ async fn query_daemons(node: &Node, database: &Client, observed: &mut Observatio
         .is_running(Daemon::OvnController)
         .unwrap_or(false);
     let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
-    let (status, rules, nb_cfg_pending) = tokio::join!(
+    let (status, counts, nb_cfg_pending) = tokio::join!(
         Daemon::OvnController.call_any_instance(&node.dirs, "connection-status", QUERY_TIMEOUT),
-        appctl::count_rules(&vswitchd, QUERY_TIMEOUT),
+        appctl::fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT),
         datapath::is_nb_cfg_pending(database, QUERY_TIMEOUT)
     );
 
@@ -171,7 +171,7 @@ async fn query_daemons(node: &Node, database: &Client, observed: &mut Observatio
     observed.controller_running = holds_lock || status.is_ok();
     observed.connected = status.is_ok_and(|status| status == "connected");
     observed.nb_cfg_pending = nb_cfg_pending.unwrap_or(false);
-    observed.rules = rules.ok().flatten();
+    observed.rules = counts.ok().and_then(|counts| counts.rules);
 }
 
 fn log_completion(

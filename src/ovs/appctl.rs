@@ -32,17 +32,39 @@ pub enum AppctlError {
     NoReply(String),
 }
 
-/// Returns the number of OpenFlow rules in `ovs-vswitchd`, including hidden ones, or `None` if it
-/// does not report one.
-///
-/// The count changes whenever a table is cleared or filled. It is cheap to obtain however large the
-/// tables are.
-pub async fn count_rules(socket: &Path, timeout: Duration) -> Result<Option<u64>, AppctlError> {
-    // `handlers:1 ports:3 revalidators:1 rules:22 udpif keys:4`
-    let counts = send_command(socket, "memory/show", &[], timeout).await?;
-    Ok(counts
+/// The OpenFlow state of `ovs-vswitchd`, summed over all bridges.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpenFlowCounts {
+    /// The number of rules, including hidden ones, or `None` if the daemon does not report one. It
+    /// changes whenever a table is cleared or filled.
+    pub rules: Option<u64>,
+    /// The number of connections. `ovn-controller` keeps three or four open.
+    pub connections: u64,
+}
+
+impl OpenFlowCounts {
+    /// Parses the output of `memory/show`, which omits counts of zero.
+    fn parse(output: &str) -> Self {
+        Self {
+            rules: find_count(output, "rules:"),
+            connections: find_count(output, "ofconns:").unwrap_or(0),
+        }
+    }
+}
+
+fn find_count(output: &str, prefix: &str) -> Option<u64> {
+    output
         .split_whitespace()
-        .find_map(|word| word.strip_prefix("rules:")?.parse().ok()))
+        .find_map(|word| word.strip_prefix(prefix)?.parse().ok())
+}
+
+/// Queries `ovs-vswitchd` at `socket`. This is cheap however large its tables are.
+pub async fn fetch_openflow_counts(
+    socket: &Path,
+    timeout: Duration,
+) -> Result<OpenFlowCounts, AppctlError> {
+    let output = send_command(socket, "memory/show", &[], timeout).await?;
+    Ok(OpenFlowCounts::parse(&output))
 }
 
 /// Sends a command like `ovs-appctl` and returns its trimmed output.
@@ -238,5 +260,13 @@ mod tests {
             .await
             .unwrap_err();
         assert!(matches!(error, AppctlError::NoReply(_)), "{error}");
+    }
+
+    #[test]
+    fn parses_openflow_counts() {
+        let counts = OpenFlowCounts::parse("handlers:2 ofconns:4 ports:7 rules:310 udpif keys:2");
+        assert_eq!(counts.rules, Some(310));
+        assert_eq!(counts.connections, 4);
+        assert_eq!(OpenFlowCounts::parse("ports:7 rules:310").connections, 0);
     }
 }

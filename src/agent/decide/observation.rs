@@ -74,7 +74,8 @@ fn collect_signals(
         is_gateway: Setting::Gateway.find(database).is_some(),
         networks,
         has_bfd_session: links.bfd_sessions.contains_key("up"),
-        rules: probes.rules,
+        rules: probes.openflow.and_then(|counts| counts.rules),
+        openflow_connections: probes.openflow.map(|counts| counts.connections),
         integration_bridge: database.integration_bridge.clone(),
         workloads: database
             .ports_from(PortOrigin::Foreign)

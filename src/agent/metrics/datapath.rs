@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use crate::agent::decide::health::{DatapathSummary, UplinkSummary};
 use crate::hook::daemon::Daemon;
 use crate::ops::Metrics;
-use crate::ovs::appctl::count_rules;
+use crate::ovs::appctl::fetch_openflow_counts;
 use crate::ovs::rundir::RunDirs;
 use crate::ovs::statistics::{
     DatapathStatistics, InterfaceStatistics, fetch_datapath_statistics, fetch_interface_statistics,
@@ -155,17 +155,17 @@ impl DatapathMetrics {
             .collect();
         let database = dirs.db_socket();
         let vswitchd = Daemon::OvsVswitchd.control_socket(dirs);
-        let (interfaces, datapaths, rules, status) = tokio::join!(
+        let (interfaces, datapaths, counts, status) = tokio::join!(
             fetch_interface_statistics(&database, &names, QUERY_TIMEOUT),
             fetch_datapath_statistics(&vswitchd, QUERY_TIMEOUT),
-            count_rules(&vswitchd, QUERY_TIMEOUT),
+            fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT),
             Daemon::OvnController.call_any_instance(dirs, "connection-status", QUERY_TIMEOUT)
         );
 
         self.set_interfaces(&uplinks, &interfaces.unwrap_or_default());
         self.set_datapaths(&datapaths.unwrap_or_default());
         self.openflow_rules.clear();
-        if let Ok(Some(rules)) = rules {
+        if let Some(rules) = counts.ok().and_then(|counts| counts.rules) {
             set_gauge(&self.openflow_rules, &Vec::new(), rules);
         }
         let is_connected = status.is_ok_and(|status| status == "connected");

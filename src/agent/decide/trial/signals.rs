@@ -61,6 +61,8 @@ pub struct Signals {
     pub has_bfd_session: bool,
     /// The number of OpenFlow rules on all bridges.
     pub rules: Option<u64>,
+    /// The number of OpenFlow connections to all bridges.
+    pub openflow_connections: Option<u64>,
     pub integration_bridge: String,
     /// The number of ports that the CMS has plugged into the integration bridge.
     pub workloads: usize,
@@ -84,6 +86,7 @@ pub enum SymptomKind {
     ControllerDown,
     NotApplied,
     Disconnected,
+    OpenFlowDisconnected,
     Fault,
     FlowsLost,
     UplinkLost,
@@ -121,6 +124,8 @@ impl SymptomKind {
             Self::NotApplied | Self::Fault => 12,
             // Link negotiation, and the delay with which the recovery of an uplink is reported.
             Self::UplinkLost => 12,
+            // The reconnect backoff of `ovn-controller`.
+            Self::OpenFlowDisconnected => 10,
             // The peers have to learn a new tunnel address.
             Self::OvsDown | Self::TunnelsLost => 10,
             Self::FlowsLost | Self::PatchPortLost => 6,
@@ -164,6 +169,7 @@ impl Signals {
             let message = "ovn-controller lost its connection to the Southbound database";
             symptoms.push(Symptom::new(SymptomKind::Disconnected, message));
         }
+        symptoms.extend(self.find_lost_openflow_connections(current));
         symptoms.extend(self.find_new_fault(current));
         if let Some(name) = self.find_degraded_network(current, |network| network.has_uplink) {
             let message = format!("the physical network {name} lost its uplink");
@@ -190,6 +196,16 @@ impl Signals {
             symptoms.push(Symptom::new(SymptomKind::TunnelsLost, message));
         }
         symptoms
+    }
+
+    /// Without these connections the existing flows stay, but `ovn-controller` claims no ports.
+    fn find_lost_openflow_connections(&self, current: &Self) -> Option<Symptom> {
+        let before = self.openflow_connections?;
+        let after = current.openflow_connections?;
+        // Other programs may have connections too.
+        let is_lost = current.is_connected && after < before / 2;
+        let message = "ovn-controller lost its OpenFlow connections to the integration bridge";
+        is_lost.then(|| Symptom::new(SymptomKind::OpenFlowDisconnected, message))
     }
 
     fn find_new_fault(&self, current: &Self) -> Option<Symptom> {

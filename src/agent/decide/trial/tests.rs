@@ -12,6 +12,7 @@ const DISCONNECTED: Fault = |node| node.signals.is_connected = false;
 const OVS_DOWN: Fault = |node| node.signals.is_ovs_running = false;
 const NO_BFD: Fault = |node| node.signals.has_bfd_session = false;
 const NO_FLOWS: Fault = |node| node.signals.rules = Some(21);
+const NO_OPENFLOW: Fault = |node| node.signals.openflow_connections = Some(0);
 const NO_UPLINK: Fault = |node| network(node).has_uplink = false;
 const NO_PATCH_PORT: Fault = |node| network(node).has_patch_port = false;
 const INVALID: Fault = |node| node.progress = Progress::Rejected("no address".into());
@@ -98,6 +99,7 @@ impl Node {
                 networks: networks.collect(),
                 has_bfd_session: true,
                 rules: Some(454),
+                openflow_connections: Some(4),
                 workloads: 2,
                 ..Signals::default()
             },
@@ -156,6 +158,7 @@ fn reverts_each_symptom() {
         (OVS_DOWN, "Open vSwitch stopped"),
         (NO_BFD, "no BFD session"),
         (NO_FLOWS, "from 454 to 21"),
+        (NO_OPENFLOW, "lost its OpenFlow connections"),
         (NO_UPLINK, "physnet1 lost its uplink"),
         (NO_PATCH_PORT, "patch port"),
         (INVALID, "no address"),
