@@ -46,8 +46,8 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     {
         let note = unlisted_note.map_or_else(String::new, |note| format!("; {note}"));
         bail!(
-            "gateway port {port} is not active on any node of an OVNChassis, or was only just \
-             bound. Use its Northbound name, without the prefix cr-{note}"
+            "gateway port {port} not found on any node: it is unbound, is on another chassis, or \
+             was only just bound. Use its Northbound name, without the prefix cr-{note}"
         );
     }
 

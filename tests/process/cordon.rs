@@ -147,7 +147,7 @@ fn cordon_moves_traffic_and_back() {
         || {
             let record = world.node_status("cordon-a").unwrap_or_default();
             let message = record["message"].as_str().unwrap_or_default();
-            if message.contains("once the node has been healthy") {
+            if message.contains("once the node has stayed healthy") {
                 Ok(())
             } else {
                 Err(record.to_string())
