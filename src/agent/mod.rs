@@ -48,9 +48,6 @@ use metrics::AgentMetrics;
 
 pub use args::AgentArgs;
 
-/// How long the claim's holder may have no running process before this pod takes the claim. The
-/// entrypoints use the same value.
-const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// How often to retry a port that is in use. The previous pod's agent holds it until it exits.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -85,7 +82,7 @@ async fn run_forever(args: &AgentArgs) -> anyhow::Result<Infallible> {
     agent_metrics.collect_on_scrape(&metrics, &node.dirs);
 
     loop {
-        while !claim.wait(ORPHAN_GRACE_PERIOD).await? {
+        while !claim.wait().await? {
             // The preStop hook ran. The pod terminates unless one of its containers restarts.
             changes.next().await;
         }

@@ -15,6 +15,7 @@ use super::workloads::Workloads;
 use crate::hook::daemon::Daemon;
 use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::hook::pod::Node;
+use crate::ops::PolicyTimer;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
@@ -23,10 +24,12 @@ use crate::ovsdb::{Client, Endpoints, Operation, Outcome, View};
 
 /// Timeout for one request to a daemon.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const HEALTHY_PROBE_INTERVAL: PolicyTimer =
+    PolicyTimer::new("HEALTHY_PROBE_INTERVAL", Duration::from_secs(10));
 const UNHEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two workload counts.
-const WORKLOAD_COUNT_INTERVAL: Duration = Duration::from_secs(30);
+const WORKLOAD_COUNT_INTERVAL: PolicyTimer =
+    PolicyTimer::new("WORKLOAD_COUNT_INTERVAL", Duration::from_secs(30));
 /// Minimum time between two counts while there are no virtual machines. The controller removes an
 /// empty node without confirmation, so the first one must be reported promptly.
 const EMPTY_COUNT_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,7 +37,8 @@ const EMPTY_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 const WORKLOAD_COUNT_DELAY: Duration = Duration::from_secs(1);
 /// How often the agent tests the Southbound endpoints while `ovn-controller` is disconnected. The
 /// first test waits this long, too.
-const SOUTHBOUND_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const SOUTHBOUND_CHECK_INTERVAL: PolicyTimer =
+    PolicyTimer::new("SOUTHBOUND_CHECK_INTERVAL", Duration::from_secs(15));
 const SOUTHBOUND_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason why a probe has no result.
@@ -151,7 +155,7 @@ pub async fn probe_daemons(
 
         if probes.is_disconnected() {
             let checked_at = *southbound_checked_at.get_or_insert_with(Instant::now);
-            if checked_at.elapsed() >= SOUTHBOUND_CHECK_INTERVAL {
+            if checked_at.elapsed() >= SOUTHBOUND_CHECK_INTERVAL.get() {
                 probes.southbound = check_southbound(&view).await;
                 southbound_checked_at = Some(Instant::now());
             }
@@ -163,7 +167,7 @@ pub async fn probe_daemons(
         read_host_state(node, &mut probes).await;
 
         let interval = if probes.is_healthy() && !probes.is_for_trial {
-            HEALTHY_PROBE_INTERVAL
+            HEALTHY_PROBE_INTERVAL.get()
         } else {
             UNHEALTHY_PROBE_INTERVAL
         };
@@ -174,6 +178,7 @@ pub async fn probe_daemons(
             *current = probes;
             is_modified
         });
+        tracing::trace!("probed the daemons");
 
         tokio::select! {
             () = next_change(&mut view) => {}
@@ -198,7 +203,7 @@ pub async fn count_workloads(
         if let Ok(outcomes) = database.transact(&query, QUERY_TIMEOUT).await {
             let workloads = Workloads::parse(outcomes.iter().flat_map(Outcome::rows)).ok();
             if workloads.as_ref().is_some_and(|found| found.count > 0) {
-                interval = WORKLOAD_COUNT_INTERVAL;
+                interval = WORKLOAD_COUNT_INTERVAL.get();
             }
             publish.send_if_modified(|probes| {
                 let is_modified = probes.workloads != workloads;

@@ -19,12 +19,14 @@ use crate::k8s::{IndexKey, ObjectKey, earliest};
 use crate::model::names::COMPONENT_NODE_TLS;
 use crate::model::remotes;
 use crate::model::service_names::canonical_service_name;
+use crate::ops::PolicyTimer;
 use crate::ovn::southbound::ChassisIndex;
 use crate::ovsdb::Endpoints;
 use crate::ovsdb::endpoint::Endpoint;
 
 /// How often valid Secrets are read again. The controller has no RBAC permission to watch Secrets.
-const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const SECRET_POLL_INTERVAL: PolicyTimer =
+    PolicyTimer::new("SECRET_POLL_INTERVAL", Duration::from_secs(10));
 /// How often a missing or invalid Secret is read again.
 const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection may be down before `CentralReady` reports it.
@@ -469,7 +471,7 @@ impl Connection {
     fn poll_interval(&self) -> Duration {
         match self.secret_error() {
             Some(_) => SECRET_RETRY_INTERVAL,
-            None => SECRET_POLL_INTERVAL,
+            None => SECRET_POLL_INTERVAL.get(),
         }
     }
 

@@ -15,10 +15,11 @@ use crate::api::OVNChassis;
 use crate::k8s::{ObjectKey, Reconciler};
 use crate::model::lists::format_name_list;
 use crate::model::service_names::canonical_service_name;
+use crate::ops::PolicyTimer;
 use crate::ovsdb::Endpoints;
 
 /// The default TTL of CoreDNS's `kubernetes` plugin.
-const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+const LOOKUP_INTERVAL: PolicyTimer = PolicyTimer::new("LOOKUP_INTERVAL", Duration::from_secs(5));
 const MAX_NAMES: usize = 64;
 const MAX_ADDRESSES_PER_NAME: usize = 64;
 
@@ -157,7 +158,7 @@ fn poll(name: &str, chassis: &ObjectKey, lookup: &Weak<Mutex<Lookup>>, reconcile
             *lookup.lock() = current;
             reconciler.enqueue([chassis.clone()]);
         }
-        thread::sleep(LOOKUP_INTERVAL);
+        thread::sleep(LOOKUP_INTERVAL.get());
     }
 }
 

@@ -240,6 +240,9 @@ fn database_changed(
     databases.northbound.read(|index| {
         ids.extend(rows.ports.iter().flat_map(|port| index.candidates_of(port)));
     });
+    for id in &ids {
+        tracing::trace!(chassis = %id, "rows changed");
+    }
     let nodes: Vec<_> = ids.iter().map(|id| ctx.chassis_nodes_with_id(id)).collect();
 
     // A registration without a node may belong to a node that left, or be claimed by a new one.

@@ -15,7 +15,13 @@ use super::daemon::Daemon;
 use super::lock::{
     LOCK_POLL_INTERVAL, LockError, PodUid, StateDir, poll, read_uid, try_lock, write_uid,
 };
+use crate::ops::PolicyTimer;
 
+/// How long a holder without a running process keeps the claim. The kubelet restarts a crashed
+/// container within a second or two the first time, and a standby that was never granted must not
+/// take over in that window.
+const ORPHAN_GRACE_PERIOD: PolicyTimer =
+    PolicyTimer::new("ORPHAN_GRACE_PERIOD", Duration::from_secs(3));
 /// How often a standby checks that the holder still has a process.
 const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -75,17 +81,13 @@ impl Claim {
     /// Waits until this pod holds the claim, taking it when it becomes free.
     ///
     /// Returns `false` if this pod's preStop hook has run, which leaves the claim to a successor.
-    ///
-    /// A holder without a running process keeps the claim for `orphan_grace`. The kubelet restarts
-    /// a crashed container within a second or two the first time, and a standby that was never
-    /// granted must not take over in that window.
-    pub async fn wait(&self, orphan_grace: Duration) -> Result<bool, LockError> {
+    pub async fn wait(&self) -> Result<bool, LockError> {
         let changes = Changes::watch(&self.state_dir);
         let mut orphan = None;
         let mut logged_holder = None;
 
         while !self.state_dir.is_stopping(self.daemon, &self.pod)? {
-            let holder = self.try_take(orphan_grace, &mut orphan, Instant::now())?;
+            let holder = self.try_take(&mut orphan, Instant::now())?;
             if holder.as_ref() == Some(&self.pod) {
                 tracing::info!("this pod ({}) holds the claim", self.pod);
                 return Ok(true);
@@ -103,17 +105,17 @@ impl Claim {
                 tracing::info!("standing by; pod {other} holds the claim");
                 logged_holder = holder;
             }
+            tracing::trace!("the claim is not free");
             let _ = timeout(poll_interval, changes.next()).await;
         }
         Ok(false)
     }
 
-    /// Takes the claim if it is free or has been orphaned for `orphan_grace`.
+    /// Takes the claim if it is free or has been orphaned for [`ORPHAN_GRACE_PERIOD`].
     ///
     /// Returns the resulting holder, or `None` if another process has the claim locked.
     fn try_take(
         &self,
-        orphan_grace: Duration,
         orphan: &mut Option<Orphan>,
         now: Instant,
     ) -> Result<Option<PodUid>, LockError> {
@@ -134,7 +136,7 @@ impl Claim {
                 holder: holder.clone(),
                 since,
             });
-            if now.duration_since(since) < orphan_grace {
+            if now.duration_since(since) < ORPHAN_GRACE_PERIOD.get() {
                 return Ok(Some(holder));
             }
         }
@@ -150,15 +152,13 @@ mod tests {
 
     use super::*;
 
-    const GRACE_PERIOD: Duration = Duration::from_secs(3);
-
     fn claim(dir: &TempDir, uid: &str) -> Claim {
         let state_dir = StateDir::new(dir.path());
         Claim::new(state_dir, Daemon::OvsVswitchd, uid.parse().unwrap())
     }
 
     fn takes_at(claim: &Claim, orphan: &mut Option<Orphan>, now: Instant) -> bool {
-        let holder = claim.try_take(GRACE_PERIOD, orphan, now).unwrap();
+        let holder = claim.try_take(orphan, now).unwrap();
         holder.as_ref() == Some(&claim.pod)
     }
 
@@ -178,7 +178,7 @@ mod tests {
         let start = Instant::now();
         let mut orphan = None;
         for now in [start, start + Duration::from_secs(86_400)] {
-            let holder = standby.try_take(GRACE_PERIOD, &mut orphan, now).unwrap();
+            let holder = standby.try_take(&mut orphan, now).unwrap();
             assert_eq!(holder.as_ref(), Some(&active.pod));
         }
 
@@ -196,7 +196,7 @@ mod tests {
         assert!(takes(&active));
 
         let start = Instant::now();
-        let expiry = start + GRACE_PERIOD;
+        let expiry = start + ORPHAN_GRACE_PERIOD.get();
         let just_before = expiry - Duration::from_millis(1);
         let mut orphan = None;
         assert!(!takes_at(&standby, &mut orphan, start));
@@ -207,7 +207,11 @@ mod tests {
 
         drop(member);
         assert!(!takes_at(&standby, &mut orphan, expiry));
-        assert!(takes_at(&standby, &mut orphan, expiry + GRACE_PERIOD));
+        assert!(takes_at(
+            &standby,
+            &mut orphan,
+            expiry + ORPHAN_GRACE_PERIOD.get()
+        ));
     }
 
     #[test]
@@ -216,7 +220,7 @@ mod tests {
         let standby = claim(&dir, "b");
         let lock = try_lock(&standby.path()).unwrap().unwrap();
 
-        let holder = standby.try_take(GRACE_PERIOD, &mut None, Instant::now());
+        let holder = standby.try_take(&mut None, Instant::now());
         assert_eq!(holder.unwrap(), None);
 
         drop(lock);

@@ -96,7 +96,9 @@ async fn wait_for_grant(pod: &Pod) -> anyhow::Result<bool> {
     let state_dir = &pod.node.state_dir;
     let is_granted = Changes::watch(state_dir)
         .wait_until(GRANT_TIMEOUT, || {
-            Ok(state_dir.read_grants()?.contains(&pod.uid))
+            let grants = state_dir.read_grants()?;
+            tracing::trace!(?grants, "read the grants");
+            Ok(grants.contains(&pod.uid))
         })
         .await?;
     Ok(is_granted)

@@ -19,7 +19,8 @@ use super::pod::Pod;
 use super::ready::check_binaries;
 use super::supervise::{Exit, exit_code, linger, supervise};
 use super::takeover;
-use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
+use super::warm_restart::uptime;
+use crate::ops::PolicyTimer;
 use crate::ops::Shutdown;
 use crate::ovs::datapath::{is_configured, uses_kernel_datapath};
 use crate::ovs::run::run as run_tool;
@@ -37,11 +38,12 @@ const VSWITCHD_BOOT_DELAY: Duration = Duration::from_secs(11);
 /// A daemon that crashes after running this long is restarted in place. The kubelet would take
 /// seconds, and `ovs-vswitchd` accepts no flows while `ovsdb-server` is down. An earlier crash
 /// terminates the container, so that the kubelet counts the restart and backs off.
-const STABLE_UPTIME_THRESHOLD: Duration = Duration::from_secs(60);
+const STABLE_UPTIME_THRESHOLD: PolicyTimer =
+    PolicyTimer::new("STABLE_UPTIME_THRESHOLD", Duration::from_secs(60));
 /// A second crash within this time also terminates the container.
 const CRASH_LOOP_THRESHOLD: Duration = Duration::from_secs(600);
 
-/// Arguments of `ovn-chassis hook start`. The hidden flags are for tests.
+/// Arguments of `ovn-chassis hook start`. The hidden flag is for tests.
 #[derive(Debug, Clone, clap::Args)]
 pub struct StartArgs {
     /// The daemon of this container
@@ -52,21 +54,9 @@ pub struct StartArgs {
     /// Directory with tls.crt, tls.key and ca.crt, used if it has a key (ovn-controller)
     #[arg(long, default_value = "/etc/ovn-chassis/tls", value_name = "DIR")]
     tls_dir: PathBuf,
-    /// How long the claim's holder may have no process before a standby takes over
-    #[arg(long, hide = true, default_value_t = 3000, value_name = "MS")]
-    #[arg(value_parser = clap::value_parser!(u64).range(0..=600_000))]
-    orphan_grace_ms: u64,
     /// Database schema to use instead of the image's (ovsdb-server)
     #[arg(long, hide = true, value_name = "FILE")]
     schema: Option<PathBuf>,
-    /// How long flow-restore-wait may stay set (ovs-vswitchd)
-    #[arg(long = "flow-restore-wait-timeout-ms", hide = true, value_name = "MS")]
-    #[arg(default_value_t = FLOW_RESTORE_WAIT_TIMEOUT.as_secs() * 1000)]
-    flow_restore_wait_timeout_ms: u64,
-    /// How long a daemon must have run to be restarted in place after a crash
-    #[arg(long, hide = true, value_name = "MS")]
-    #[arg(default_value_t = STABLE_UPTIME_THRESHOLD.as_secs() * 1000)]
-    stable_uptime_ms: u64,
     #[command(flatten)]
     pod: Pod,
     /// Additional arguments for the daemon
@@ -80,8 +70,6 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
     let shutdown = Shutdown::on_signals().context("cannot install signal handlers")?;
     let daemon = args.daemon;
     let pod = &args.pod;
-    let watchdog_timeout = Duration::from_millis(args.flow_restore_wait_timeout_ms);
-    let stable_uptime = Duration::from_millis(args.stable_uptime_ms);
 
     let _member = pod.node.state_dir.join(&pod.uid)?;
     if pod.is_stopping(daemon)? {
@@ -105,13 +93,13 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
         if daemon == Daemon::OvsdbServer {
             pod.node.restore_bfd_status(&mut child).await;
         }
-        let status = match supervise(pod, daemon, child, &shutdown, watchdog_timeout).await? {
+        let status = match supervise(pod, daemon, child, &shutdown).await? {
             Exit::Requested => return Ok(ExitCode::SUCCESS),
             Exit::Unexpected(status) => status,
         };
 
         let is_crash_loop = last_crash.is_some_and(|at| at.elapsed() < CRASH_LOOP_THRESHOLD);
-        if is_crash_loop || started_at.elapsed() < stable_uptime {
+        if is_crash_loop || started_at.elapsed() < STABLE_UPTIME_THRESHOLD.get() {
             return Ok(exit_code(status));
         }
         last_crash = Some(Instant::now());
@@ -133,7 +121,6 @@ async fn abort_start(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> anyhow::
 /// Cancel-safe: the next start repairs any partial work.
 async fn start(pod: &Pod, args: &StartArgs, is_first_start: bool) -> anyhow::Result<Option<Child>> {
     let daemon = args.daemon;
-    let orphan_grace = Duration::from_millis(args.orphan_grace_ms);
 
     // Both steps precede the claim, so that a pod with a broken image or without a certificate
     // never takes over from a working one.
@@ -142,7 +129,7 @@ async fn start(pod: &Pod, args: &StartArgs, is_first_start: bool) -> anyhow::Res
     }
     wait_for_certificate(pod).await;
 
-    while pod.claim(daemon).wait(orphan_grace).await? {
+    while pod.claim(daemon).wait().await? {
         if daemon != Daemon::OvsdbServer {
             wait_for_settings(pod, daemon).await;
         }
@@ -186,6 +173,7 @@ async fn wait_for_settings(pod: &Pod, daemon: Daemon) {
 
 async fn poll_settings(dirs: &RunDirs, since: Instant) {
     while !is_configured(dirs).await {
+        tracing::trace!("the settings are incomplete");
         // Poll quickly at first: during a handover, ovsdb-server is back within 100 ms.
         let interval = since.elapsed() / 20;
         sleep(interval.clamp(MIN_SETTINGS_POLL_INTERVAL, MAX_SETTINGS_POLL_INTERVAL)).await;

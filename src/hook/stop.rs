@@ -214,6 +214,9 @@ pub(super) fn release_if_last(pod: &Pod, daemon: Daemon) -> Result<bool, LockErr
 async fn wait_for_exit(pod: &Pod, daemon: Daemon, limit: Duration) -> Result<bool, LockError> {
     let exited = poll(|| {
         let is_running = pod.node.state_dir.is_running(daemon)?;
+        if is_running {
+            tracing::trace!("{daemon} is still running");
+        }
         Ok((!is_running).then_some(()))
     });
     match timeout(limit, exited).await {

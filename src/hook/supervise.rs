@@ -44,14 +44,13 @@ pub(super) enum Exit {
 
 /// Runs until the daemon exits.
 ///
-/// For `ovs-vswitchd`, this also restores the saved OpenFlow rules, and clears `flow-restore-wait`
-/// after `watchdog_timeout`.
+/// For `ovs-vswitchd`, this also restores the saved OpenFlow rules, and runs the watchdog of
+/// `flow-restore-wait`.
 pub(super) async fn supervise(
     pod: &Pod,
     daemon: Daemon,
     mut child: Child,
     shutdown: &Shutdown,
-    watchdog_timeout: Duration,
 ) -> anyhow::Result<Exit> {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     // Tokio registers its own SIGCHLD action through signal-hook-registry, so both are notified.
@@ -77,10 +76,11 @@ pub(super) async fn supervise(
             () = sleep_until(next_check) => {
                 let overrides = overrides.get_or_insert_with(|| TunnelOverrides::load(&pod.node));
                 let delays = [
-                    pod.node.run_watchdog(watchdog_timeout).await,
+                    pod.node.run_watchdog().await,
                     overrides.reconcile(&pod.node).await,
                 ];
                 let delay = delays.into_iter().flatten().min();
+                tracing::trace!(next_check = ?delay, "checked the warm restart");
                 next_check = delay.map(|delay| Instant::now() + delay);
             }
         }

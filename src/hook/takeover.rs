@@ -64,6 +64,7 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
 
     loop {
         if node.state_dir.is_running(daemon)? {
+            tracing::trace!("{daemon} is still running");
             sleep(LOCK_POLL_INTERVAL).await;
             lock_released_at = Instant::now();
             continue;

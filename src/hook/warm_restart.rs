@@ -20,10 +20,14 @@ use super::changes::Changes;
 use super::daemon::Daemon;
 use super::lock::{LockError, poll, read_state, replace_state, try_lock};
 use super::pod::Node;
+use crate::ops::PolicyTimer;
 use crate::ovs::datapath;
 
 /// How long `flow-restore-wait` may stay set.
 pub const FLOW_RESTORE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// When the watchdog clears it.
+const WATCHDOG_TIMEOUT: PolicyTimer =
+    PolicyTimer::new("WATCHDOG_TIMEOUT", FLOW_RESTORE_WAIT_TIMEOUT);
 /// How long to wait for a new `ovn-controller` to install its flows.
 pub const FLOW_INSTALL_TIMEOUT: Duration = Duration::from_secs(40);
 /// A pod terminates within this time, so an older [`Phase::Stopping`] is stale.
@@ -226,11 +230,12 @@ impl Node {
         }
     }
 
-    /// Clears `flow-restore-wait` once it has been set for `timeout`.
+    /// Clears `flow-restore-wait` once it has been set for [`WATCHDOG_TIMEOUT`].
     ///
     /// Returns the delay until the next call, or `None` once the flag is cleared. Only the next
     /// start sets it again.
-    pub(super) async fn run_watchdog(&self, timeout: Duration) -> Option<Duration> {
+    pub(super) async fn run_watchdog(&self) -> Option<Duration> {
+        let timeout = WATCHDOG_TIMEOUT.get();
         let hold = self.read_flow_hold()?;
         let remaining = timeout.saturating_sub(hold.age(uptime()));
         if !remaining.is_zero() {

@@ -150,6 +150,7 @@ async fn reconcile<C, K: CachedResource, S: Default>(
         reconciler: runner.reconciler.clone(),
         key: key.clone(),
     };
+    let version = object.meta().resource_version.clone();
 
     // kube never reconciles the same object concurrently, so the state can be taken out.
     let mut state = runner.states.lock().remove(&key).unwrap_or_default();
@@ -157,6 +158,7 @@ async fn reconcile<C, K: CachedResource, S: Default>(
     let result = CURRENT.scope(current, future).await;
 
     if result.is_ok() {
+        tracing::trace!(kind = %K::kind(&()), object = %key, version, "reconciled");
         runner.backoffs.lock().remove(&key);
     }
     if runner.store.get(&key.reference()).is_some() {

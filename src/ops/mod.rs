@@ -4,12 +4,14 @@ mod fail_point;
 pub mod http;
 pub mod metrics;
 pub mod one_thread;
+mod policy_timer;
 pub mod shutdown;
 pub mod telemetry;
 
 pub use fail_point::fail_point;
 pub use http::Health;
 pub use metrics::Metrics;
+pub use policy_timer::PolicyTimer;
 pub use shutdown::Shutdown;
 pub use telemetry::LogFormat;
 

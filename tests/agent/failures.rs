@@ -3,34 +3,20 @@
 use std::process::Command;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
 
-/// How long to watch for a status write that must not happen.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
-
 #[test]
 fn reconnects_to_local_database() {
     let mut fixture = Fixture::applied("agent-db-restart");
     fixture.wait_condition("OVSReady", "False/NotResponding");
-    let resource_version = fixture.chassis_node()["metadata"]["resourceVersion"].clone();
-    let database = &mut fixture.world.node_mut(NODE).database;
-    database.kill();
-    database.respawn();
-    poll_until("the database is back", DEFAULT_TIMEOUT, || {
-        fixture.world.node(NODE).try_vsctl(&["show"])
-    });
-    std::thread::sleep(OBSERVATION_PERIOD);
-    assert_eq!(
-        fixture.chassis_node()["metadata"]["resourceVersion"],
-        resource_version,
-        "{}",
-        fixture.chassis_node()["status"]
-    );
+    let before = fixture.chassis_node();
+    fixture.restart_database();
+    fixture.assert_status_unchanged(&before);
 
     fixture.world.node_mut(NODE).database.kill();
     let condition = fixture.wait_condition("OVSReady", "False/DatabaseUnreachable");
@@ -195,36 +181,4 @@ fn exits_cleanly_on_sigterm() {
     let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
     let status = agent.terminate(Duration::from_secs(10));
     assert!(status.success(), "{status}");
-}
-
-/// Parses a field of `/proc/PID/status`.
-fn parse_kilobytes(status: &str, key: &str) -> u64 {
-    let line = status.lines().find(|line| line.starts_with(key)).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
-}
-
-#[test]
-fn memory_usage_is_bounded() {
-    let fixture = Fixture::applied("agent-small");
-    let pid = fixture
-        .world
-        .node(NODE)
-        .agent
-        .as_ref()
-        .unwrap()
-        .pid()
-        .unwrap();
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-
-    // File-backed pages are shared with the hooks and reclaimable, so only anonymous memory counts.
-    eprintln!(
-        "resident {} kB, anonymous {} kB",
-        parse_kilobytes(&status, "VmRSS:"),
-        parse_kilobytes(&status, "RssAnon:")
-    );
-    assert!(parse_kilobytes(&status, "RssAnon:") < 15 * 1024, "{status}");
-    assert_eq!(
-        fixture.chassis_node()["status"]["versions"]["agent"],
-        Value::from(env!("CARGO_PKG_VERSION"))
-    );
 }

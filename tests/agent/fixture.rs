@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::{self, OVN_CHASSIS_NODE, ROLE_BINDING};
-use test_support::poll_until;
-use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::timers::{self, Timer};
+use test_support::world::{DEFAULT_TIMEOUT, LOG_FILTER, World};
+use test_support::{poll_until, poll_until_true, wait_for_next_run};
 
 pub const NODE: &str = "node-a";
 
@@ -60,7 +61,10 @@ impl Fixture {
     }
 
     pub fn applied_with_central(test: &str, topology: Topology) -> Self {
-        Self::with_central(test, topology).apply()
+        let mut fixture = Self::with_central(test, topology);
+        // A real ovn-controller shows some symptoms only after timers of its own.
+        fixture.world.use_default_timer(timers::VERIFICATION_PERIOD);
+        fixture.apply()
     }
 
     fn apply(mut self) -> Self {
@@ -198,6 +202,7 @@ impl Fixture {
             .args([env!("CARGO_BIN_EXE_ovn-chassis"), "hook"])
             .args(args.iter().copied())
             .env("POD_UID", uid)
+            .env("RUST_LOG", LOG_FILTER)
             .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
             .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
             .env("OVS_DBDIR", node.dir.display().to_string())
@@ -215,19 +220,15 @@ impl Fixture {
     /// Starts the entrypoint as PID 1 of a new PID namespace, as in a container. Only PID 1 pauses
     /// the daemon and preserves tunnels.
     pub fn start_vswitchd_as_pid_1(&self, uid: &str) -> Daemon {
-        self.start_vswitchd_with_args(uid, &[])
+        self.start_vswitchd_with_timers(uid, &[])
     }
 
-    pub fn start_vswitchd_with_args(&self, uid: &str, extra_args: &[&str]) -> Daemon {
+    pub fn start_vswitchd_with_timers(&self, uid: &str, timers: &[Timer]) -> Daemon {
         let unshare =
             DaemonCommand::new("ovs-vswitchd-hook", "unshare", &self.world.node(NODE).dir);
         let unshare = unshare.args(["--pid", "--fork", "--kill-child", "--mount-proc"]);
-        let start = self.hook(
-            unshare,
-            uid,
-            &[&["start", "ovs-vswitchd"], extra_args, &["--"]].concat(),
-        );
-        start
+        self.hook(unshare, uid, &["start", "ovs-vswitchd", "--"])
+            .timers(timers)
             .args(["--enable-dummy=system", "--disable-system"])
             .start()
     }
@@ -254,15 +255,42 @@ impl Fixture {
         self.world.node(NODE).agent.as_ref().unwrap().log()
     }
 
-    /// Asserts that the OVNChassisNode is not updated for the given time.
-    pub fn assert_no_updates(&self, duration: Duration) {
-        let before = self.chassis_node()["metadata"]["resourceVersion"].clone();
-        std::thread::sleep(duration);
-        assert_eq!(
-            self.chassis_node()["metadata"]["resourceVersion"],
-            before,
-            "{}",
-            self.chassis_node()["status"]
-        );
+    /// Restarts `ovsdb-server`, and waits until the agent has connected to it again.
+    pub fn restart_database(&mut self) {
+        let connections =
+            |fixture: &Self| fixture.agent_log().matches("database connected").count();
+        let before = connections(self);
+        let database = &mut self.world.node_mut(NODE).database;
+        database.kill();
+        database.respawn();
+        poll_until_true("the agent to reconnect", DEFAULT_TIMEOUT, || {
+            connections(self) > before
+        });
     }
+
+    /// Asserts that the status has not changed since the OVNChassisNode was `before`, once the
+    /// agent has probed the daemons again and has reconciled the result.
+    #[track_caller]
+    pub fn assert_status_unchanged(&self, before: &Value) {
+        wait_for_next_run("probed the daemons", || self.agent_log());
+        self.world.wait_agent_reconciled(NODE);
+
+        // The history also shows a change that was undone.
+        let recorder = &self.world.recorder;
+        recorder.catch_up(
+            OVN_CHASSIS_NODE,
+            NODE,
+            resource_version(&self.chassis_node()),
+        );
+        let start: u64 = resource_version(before).parse().unwrap();
+        for version in recorder.object_history(OVN_CHASSIS_NODE, NODE) {
+            if version.resource_version() > start {
+                assert_eq!(version.object["status"], before["status"]);
+            }
+        }
+    }
+}
+
+fn resource_version(object: &Value) -> &str {
+    object["metadata"]["resourceVersion"].as_str().unwrap()
 }

@@ -1,7 +1,6 @@
 //! The health conditions follow the links, bonds and BFD sessions of a real `ovs-vswitchd`.
 
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -52,10 +51,9 @@ fn reports_uplink_of_used_network() {
     fixture.wait_condition("UplinksReady", "True/UplinksUp");
 
     // The link state is lost with ovsdb-server, and must be monitored again afterwards.
-    let database = &mut fixture.world.node_mut(NODE).database;
-    database.kill();
-    database.respawn();
-    fixture.assert_no_updates(Duration::from_secs(3));
+    let before = fixture.chassis_node();
+    fixture.restart_database();
+    fixture.assert_status_unchanged(&before);
 
     set_link(&fixture, "eth1", "down");
     let condition = fixture.wait_condition("UplinksReady", "False/UplinkDown");

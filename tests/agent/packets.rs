@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
-use test_support::poll_until;
 use test_support::proxy::ProxyMode;
 use test_support::world::DEFAULT_TIMEOUT;
+use test_support::{poll_steadily_until, poll_until};
 
 const MAC: &str = "50:54:00:00:00:05";
 
@@ -126,7 +126,7 @@ fn slow_southbound_loses_no_packets() {
     let mut sent = 0;
     let mut last_response = Instant::now();
     let earlier = workloads.arrived()[&0];
-    poll_until("the flows are installed", DEFAULT_TIMEOUT, || {
+    poll_steadily_until("the flows are installed", DEFAULT_TIMEOUT, || {
         // Allow one request and response at a time, slower than the agent's stable period.
         let connected = controller.log().contains(": connected");
         if last_response.elapsed() > Duration::from_millis(if connected { 2000 } else { 50 }) {

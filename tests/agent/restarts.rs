@@ -7,6 +7,7 @@ use std::process::Command;
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
 use test_support::poll_until;
+use test_support::timers::Timer;
 use test_support::world::DEFAULT_TIMEOUT;
 
 /// Creates the bridge as a restart finds it: configured, but without flows.
@@ -132,7 +133,7 @@ fn not_ready_until_flows_installed() {
     let node = fixture.world.node(NODE);
     fixture.vsctl(ADD_BRIDGE);
     let vswitchd = fixture
-        .start_vswitchd_with_args(&fixture.pod_uid(), &["--flow-restore-wait-timeout-ms=1000"]);
+        .start_vswitchd_with_timers(&fixture.pod_uid(), &[Timer::new("WATCHDOG_TIMEOUT", 1000)]);
     let condition = fixture.wait_condition("OVSReady", "False/FlowRestoreOverdue");
     assert!(
         vswitchd

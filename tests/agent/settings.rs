@@ -1,7 +1,6 @@
 //! Applying the spec to the local database and reporting the result.
 
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -133,7 +132,7 @@ fn applies_changes_then_idles() {
             gateway
         );
     }
-    fixture.assert_no_updates(Duration::from_secs(2));
+    fixture.assert_status_unchanged(&fixture.chassis_node());
 }
 
 fn transition_time(fixture: &Fixture, type_: &str) -> Value {

@@ -1,7 +1,5 @@
 //! After a restart of `ovs-vswitchd`, the node is ready once its BFD sessions are up again.
 
-use std::time::Duration;
-
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
 use test_support::poll_until;
@@ -52,6 +50,7 @@ fn waits_for_bfd_sessions() {
     // probe of the daemons.
     fixture.vsctl("set interface far bfd:enable=false");
     fixture.vsctl("wait-until interface near bfd_status:state=down");
+    let before = fixture.chassis_node();
     fixture.vsctl("add-br br-new");
-    fixture.assert_no_updates(Duration::from_secs(2));
+    fixture.assert_status_unchanged(&before);
 }

@@ -1,15 +1,10 @@
 //! Two pods on one node: the standby agent writes nothing.
 
-use std::time::Duration;
-
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
-
-/// How long to watch for a database write that must not happen.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(4);
+use test_support::{poll_until, timers, wait_for_next_run};
 
 #[test]
 fn only_claim_holder_writes() {
@@ -33,7 +28,9 @@ fn only_claim_holder_writes() {
     let before = fixture.external_ids();
 
     fixture.patch_spec(json!({"gateway": true}));
-    std::thread::sleep(OBSERVATION_PERIOD);
+    wait_for_next_run("the claim is not free", || fixture.agent_log());
+    std::thread::sleep(timers::ORPHAN_GRACE_PERIOD.length);
+    wait_for_next_run("the claim is not free", || fixture.agent_log());
     assert_eq!(fixture.external_ids(), before);
     first.resume();
     fixture.wait_applied();

@@ -6,11 +6,15 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use test_support::daemon::{self, CommandError};
+use test_support::timers::{ORPHAN_GRACE_PERIOD, Timer};
+use test_support::wait_for_next_run;
+use test_support::world::LOG_FILTER;
 
 pub const OVSDB: &str = "ovsdb-server";
 pub const VSWITCHD: &str = "ovs-vswitchd";
@@ -20,8 +24,9 @@ const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
 /// Long enough for a loaded machine. A passing test never reaches it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The `--orphan-grace-ms` of all pods.
-pub const ORPHAN_GRACE_PERIOD: Duration = Duration::from_millis(400);
+
+/// Makes an entrypoint restart its daemon in place, however briefly that has run.
+pub const RESTART_IN_PLACE: Timer = Timer::new("STABLE_UPTIME_THRESHOLD", 0);
 
 /// The preStop script, installed the way the init container does it for `spec.image`.
 static PRE_STOP_SCRIPT: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -263,7 +268,11 @@ impl Pod<'_> {
     }
 
     fn spawn(&self, command: &mut Command, log_name: &str) -> Container {
-        let log = self.node.path(&format!("logs/{}-{log_name}", self.uid));
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let log = self
+            .node
+            .path(&format!("logs/{number:04}-{}-{log_name}", self.uid));
         let file = File::options()
             .create(true)
             .append(true)
@@ -288,25 +297,29 @@ impl Pod<'_> {
     }
 
     pub fn start_with(&self, daemon: &str, flags: &[&str]) -> Container {
-        self.start_container(daemon, self.entrypoint(daemon, flags))
+        self.start_container(daemon, self.entrypoint(daemon, flags, &[]))
+    }
+
+    pub fn start_with_timers(&self, daemon: &str, timers: &[Timer]) -> Container {
+        self.start_container(daemon, self.entrypoint(daemon, &[], timers))
     }
 
     /// Starts the entrypoint in its own PID namespace, as a container runtime does.
-    pub fn start_as_pid_1(&self, daemon: &str, flags: &[&str]) -> Container {
+    pub fn start_as_pid_1(&self, daemon: &str, timers: &[Timer]) -> Container {
         let unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
-        self.start_container(daemon, wrap(&unshare, &self.entrypoint(daemon, flags)))
+        let entrypoint = self.entrypoint(daemon, &[], timers);
+        self.start_container(daemon, wrap(&unshare, &entrypoint))
     }
 
-    fn entrypoint(&self, daemon: &str, flags: &[&str]) -> Command {
+    fn entrypoint(&self, daemon: &str, flags: &[&str], timers: &[Timer]) -> Command {
         let mut command = self.hook("start");
         command
             .arg(daemon)
-            .arg(format!(
-                "--orphan-grace-ms={}",
-                ORPHAN_GRACE_PERIOD.as_millis()
-            ))
             .args(flags)
-            .arg("--");
+            .arg("--")
+            .env("RUST_LOG", LOG_FILTER)
+            .envs([ORPHAN_GRACE_PERIOD.variable()])
+            .envs(timers.iter().map(|timer| timer.variable()));
         if daemon == VSWITCHD && self.node.network.is_none() {
             // Use dummy devices, so that the host's kernel is left alone.
             command.args(["--enable-dummy=system", "--disable-system"]);
@@ -352,7 +365,15 @@ impl Pod<'_> {
     /// Starts the preStop hook in the background.
     pub fn spawn_pre_stop(&self, daemon: &str) -> Container {
         let log_name = format!("{daemon}-pre-stop");
-        self.spawn(self.command(&PRE_STOP_SCRIPT).arg(daemon), &log_name)
+        let mut command = self.command(&PRE_STOP_SCRIPT);
+        self.spawn(command.arg(daemon).env("RUST_LOG", LOG_FILTER), &log_name)
+    }
+
+    /// Starts the readiness probe in the background.
+    pub fn spawn_ready(&self, daemon: &str) -> Container {
+        let log_name = format!("{daemon}-ready");
+        let mut command = self.hook("ready");
+        self.spawn(command.arg(daemon).env("RUST_LOG", LOG_FILTER), &log_name)
     }
 
     pub fn export(&self) -> Outcome {
@@ -436,6 +457,26 @@ impl Container {
         wait_until(text, || self.log().contains(text));
     }
 
+    /// Waits until the loop that logs `text` has run again.
+    #[track_caller]
+    pub fn wait_for_next_run(&self, text: &str) {
+        wait_for_next_run(text, || self.log());
+    }
+
+    /// Waits until a standby has left the claim alone for longer than an orphan may keep it.
+    #[track_caller]
+    pub fn wait_past_orphan_grace(&self) {
+        self.wait_for_next_run("the claim is not free");
+        std::thread::sleep(ORPHAN_GRACE_PERIOD.length);
+        self.wait_for_next_run("the claim is not free");
+    }
+
+    /// Waits until the entrypoint of `ovs-vswitchd` has no watchdog or tunnel left to look after.
+    #[track_caller]
+    pub fn wait_for_end_of_restart(&self) {
+        self.wait_for_log("checked the warm restart next_check=None");
+    }
+
     #[track_caller]
     pub fn assert_logged(&self, text: &str) {
         let log = self.log();
@@ -486,16 +527,6 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
-/// Asserts that `condition` holds throughout `period`.
-#[track_caller]
-pub fn assert_stays(what: &str, period: Duration, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + period;
-    while Instant::now() < deadline {
-        assert!(condition(), "no longer true: {what}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use nix::sys::signal::Signal;
+use test_support::timers::Timer;
 
 use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, wait_until};
 
@@ -44,7 +45,10 @@ fn process_stats(container: &Container) -> Vec<String> {
 }
 
 fn start_all(node: &Node, pod: &Pod<'_>) -> [Container; 3] {
-    let containers = [OVSDB, VSWITCHD, CONTROLLER].map(|daemon| pod.start_as_pid_1(daemon, &[]));
+    // No agent ends the warm restart, for which the preStop hook of ovn-controller would wait.
+    let timers = [Timer::new("WATCHDOG_TIMEOUT", 1000)];
+    let containers =
+        [OVSDB, VSWITCHD, CONTROLLER].map(|daemon| pod.start_as_pid_1(daemon, &timers));
     node.configure("unix:/nonexistent");
 
     for daemon in [OVSDB, VSWITCHD, CONTROLLER] {

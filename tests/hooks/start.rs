@@ -1,13 +1,10 @@
 //! Entrypoints: the first start, stale files, schema conversion, broken images and crashes.
 
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::node::{
-    CONTROLLER, Node, ORPHAN_GRACE_PERIOD, OVSDB, VSWITCHD, assert_stays, kill_process, wait_until,
-};
+use super::node::{CONTROLLER, Node, OVSDB, RESTART_IN_PLACE, VSWITCHD, kill_process, wait_until};
 
 #[test]
 fn first_start_waits_for_settings() {
@@ -25,11 +22,10 @@ fn first_start_waits_for_settings() {
         probe.text
     );
     node.vsctl("--no-wait set open_vswitch . external_ids:system-id=id-1");
-    assert_stays(
-        "a system-id alone is not enough",
-        Duration::from_millis(500),
-        || node.pid(VSWITCHD).is_none() && node.pid(CONTROLLER).is_none(),
-    );
+    for container in [&datapath, &controller] {
+        container.wait_for_next_run("the settings are incomplete");
+    }
+    assert_eq!([node.pid(VSWITCHD), node.pid(CONTROLLER)], [None, None]);
     node.configure("unix:/nonexistent");
     pod.wait_until_ready(VSWITCHD);
     pod.wait_until_ready(CONTROLLER);
@@ -194,11 +190,8 @@ fn early_crash_exits_the_container() {
 fn restarts_stable_daemon_once() {
     let node = Node::new();
     let pod = node.pod("pod-a");
-    let flags = ["--stable-uptime-ms", "0"];
-    let mut containers = [
-        pod.start_with(OVSDB, &flags),
-        pod.start_with(VSWITCHD, &flags),
-    ];
+    let mut containers =
+        [OVSDB, VSWITCHD].map(|daemon| pod.start_with_timers(daemon, &[RESTART_IN_PLACE]));
     node.configure("unix:/nonexistent");
     pod.wait_until_ready(VSWITCHD);
     let settings = node.database();
@@ -227,9 +220,8 @@ fn second_entrypoint_waits() {
     let _containers = pod.start_ovs();
     let before = node.pids();
     let mut second = pod.start(VSWITCHD);
-    assert_stays("nothing changes", ORPHAN_GRACE_PERIOD * 2, || {
-        node.pids() == before && second.is_running()
-    });
+    second.wait_for_next_run("ovs-vswitchd is still running");
+    assert_eq!(node.pids(), before);
     second.signal(Signal::SIGTERM);
     assert_eq!(second.exit_code(), 0);
     assert_eq!(node.pids(), before);

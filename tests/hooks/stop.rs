@@ -3,9 +3,7 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::node::{
-    Node, ORPHAN_GRACE_PERIOD, OVSDB, VSWITCHD, assert_stays, kill_process, wait_until,
-};
+use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, wait_until};
 
 #[test]
 fn stops_daemons_idempotently() {
@@ -56,11 +54,8 @@ fn ovsdb_server_stops_last() {
     let pod = node.pod("pod-a");
     let _containers = pod.start_ovs();
     let mut hook = pod.spawn_pre_stop(OVSDB);
-    assert_stays(
-        "ovsdb-server waits for ovs-vswitchd",
-        ORPHAN_GRACE_PERIOD * 2,
-        || node.pid(OVSDB).is_some() && hook.is_running(),
-    );
+    hook.wait_for_next_run("ovs-vswitchd is still running");
+    assert!(node.pid(OVSDB).is_some() && hook.is_running());
     assert_eq!(node.holder("ovs"), "pod-a");
     assert_eq!(pod.pre_stop(VSWITCHD).code, 0);
     assert_eq!(hook.exit_code(), 0);
@@ -94,6 +89,27 @@ fn succeeds_if_daemon_has_exited() {
     assert_eq!(hook.code, 0, "{}", hook.text);
     assert_eq!(pod.pre_stop(OVSDB).code, 0);
     assert_eq!(node.holder("ovs"), "");
+}
+
+/// The daemon gets SIGTERM from elsewhere just before the kubelet starts the hook in its container.
+#[test]
+fn container_waits_for_hook_after_daemon_has_exited() {
+    for daemon in [VSWITCHD, CONTROLLER] {
+        let node = Node::new();
+        let pod = node.pod("pod-a");
+        let _database = pod.start(OVSDB);
+        let mut container = pod.start(daemon);
+        node.configure("unix:/nonexistent");
+        pod.wait_until_ready(daemon);
+
+        kill(Pid::from_raw(node.pid(daemon).unwrap()), Signal::SIGTERM).unwrap();
+        wait_until("the daemon has exited", || node.pid(daemon).is_none());
+        let hook = pod.pre_stop(daemon);
+
+        assert_eq!(hook.code, 0, "{}", hook.text);
+        container.wait_for_log("stopped by the preStop hook");
+        assert_eq!(container.terminate(), 0);
+    }
 }
 
 #[test]

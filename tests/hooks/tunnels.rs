@@ -1,16 +1,15 @@
 //! Tunnels keep forwarding across a restart, before their BFD sessions are up again.
 
-use std::time::Duration;
-
 use test_support::daemon::CommandError;
+use test_support::timers::Timer;
 
 use super::node::{
-    Container, Node, OVSDB, Pod, VSWITCHD, appctl, assert_stays, find_process, kill_process,
+    Container, Node, OVSDB, Pod, RESTART_IN_PLACE, VSWITCHD, appctl, find_process, kill_process,
     wait_until,
 };
 
 /// Lets the watchdog clear `flow-restore-wait`, since no agent runs.
-const SHORT_WATCHDOG: &str = "--flow-restore-wait-timeout-ms=3000";
+const SHORT_WATCHDOG: Timer = Timer::new("WATCHDOG_TIMEOUT", 3000);
 
 const BFD: &str = "bfd:enable=true bfd:min_tx=100 bfd:min_rx=100";
 
@@ -79,11 +78,9 @@ fn forwards_until_bfd_times_out() {
     });
 
     // The other tunnel was not forwarding before, so its peer may be dead.
-    assert_stays(
-        "the other one is left alone",
-        Duration::from_secs(2),
-        || forwards(&node, "alive") == Some(true) && forwards(&node, "dead") == Some(false),
-    );
+    containers[1].wait_for_next_run("checked the warm restart");
+    assert_eq!(forwards(&node, "alive"), Some(true));
+    assert_eq!(forwards(&node, "dead"), Some(false));
     wait_until("the override is removed", || {
         forwards(&node, "alive") == Some(false)
     });
@@ -98,12 +95,13 @@ fn forwards_until_bfd_times_out() {
 
     kill_process(find_process(&containers[1], VSWITCHD));
     assert_eq!(containers[1].exit_code(), 137);
-    let _again = new.start_as_pid_1(VSWITCHD, &[SHORT_WATCHDOG]);
+    let again = new.start_as_pid_1(VSWITCHD, &[SHORT_WATCHDOG]);
     new.wait_until_ready(VSWITCHD);
     wait_until("there are sessions", || forwards(&node, "alive").is_some());
-    assert_stays("nothing is overridden", Duration::from_secs(2), || {
-        forwards(&node, "alive") == Some(false)
-    });
+    again.wait_for_end_of_restart();
+    assert_eq!(forwards(&node, "alive"), Some(false));
+    let log = again.log();
+    assert!(!log.contains("forwarding overrides"), "{log}");
 }
 
 #[test]
@@ -111,7 +109,7 @@ fn restores_bfd_status_after_crash() {
     let node = Node::new();
     let pod = node.pod("pod-a");
     let _containers = [
-        pod.start_with(OVSDB, &["--stable-uptime-ms", "0"]),
+        pod.start_with_timers(OVSDB, &[RESTART_IN_PLACE]),
         pod.start(VSWITCHD),
     ];
     node.configure("unix:/nonexistent");

@@ -1,10 +1,6 @@
 //! A standby pod next to an active one, and the handover between them.
 
-use std::time::Duration;
-
-use super::node::{
-    CONTROLLER, Node, ORPHAN_GRACE_PERIOD, OVSDB, VSWITCHD, assert_stays, kill_process, wait_until,
-};
+use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, wait_until};
 
 #[test]
 fn standby_changes_nothing() {
@@ -20,9 +16,9 @@ fn standby_changes_nothing() {
             .all(|container| container.log().contains("standing by; pod pod-a"))
     });
     let state = node.state_files();
-    assert_stays("the standby waits", ORPHAN_GRACE_PERIOD * 2, || {
-        waiting.iter_mut().all(|container| container.is_running())
-    });
+    for container in &waiting {
+        container.wait_past_orphan_grace();
+    }
 
     for daemon in [OVSDB, VSWITCHD] {
         standby.pre_stop(daemon).assert(0, "nothing to stop");
@@ -51,15 +47,10 @@ fn standby_is_ready_once_granted() {
     assert_eq!(node.state_files(), state);
 
     // A running probe picks up the grant, so the rollout does not wait for the next probe.
-    let granted = std::thread::scope(|scope| {
-        let probe = scope.spawn(|| standby.ready(VSWITCHD));
-        assert_stays("the probe waits", Duration::from_millis(500), || {
-            !probe.is_finished()
-        });
-        node.grant(&["pod-c", "pod-b"]);
-        probe.join().unwrap()
-    });
-    assert_eq!(granted.code, 0, "{}", granted.text);
+    let mut probe = standby.spawn_ready(VSWITCHD);
+    probe.wait_for_log("read the grants");
+    node.grant(&["pod-c", "pod-b"]);
+    assert_eq!(probe.exit_code(), 0, "{}", probe.log());
     let granted = standby.ready(VSWITCHD);
     assert_eq!(granted.code, 0, "{}", granted.text);
 
@@ -115,11 +106,9 @@ fn daemon_crash_keeps_the_claim() {
     assert_eq!(containers[1].exit_code(), 137);
 
     // The pod's other container is running, so the claim is never orphaned.
-    assert_stays(
-        "the standby does not take over",
-        ORPHAN_GRACE_PERIOD * 3,
-        || node.pid(VSWITCHD).is_none() && node.holder("ovs") == "pod-a",
-    );
+    waiting[1].wait_past_orphan_grace();
+    assert_eq!(node.pid(VSWITCHD), None);
+    assert_eq!(node.holder("ovs"), "pod-a");
     let _again = active.start(VSWITCHD);
     active.wait_until_ready(VSWITCHD);
     assert_eq!(node.pid(OVSDB), database);
@@ -191,9 +180,11 @@ fn standby_replaces_a_killed_pod() {
         assert_eq!(container.exit_code(), -9);
     }
     wait_until("the claim passes", || node.holder("ovs") == "pod-b");
-    assert_stays("no second daemon starts", ORPHAN_GRACE_PERIOD, || {
-        node.pids() == before
-    });
+    // ovs-vswitchd gets this far because the old ovsdb-server still serves the settings.
+    for (container, daemon) in waiting.iter().zip([OVSDB, VSWITCHD]) {
+        container.wait_for_next_run(&format!("{daemon} is still running"));
+    }
+    assert_eq!(node.pids(), before);
 
     kill_process(before[1]);
 
@@ -210,9 +201,13 @@ fn ungranted_standby_stays_not_ready() {
     let _containers = active.start_ovs();
     let before = node.pids();
     let standby = node.pod("pod-b");
-    let _waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    assert_stays("never ready, never active", Duration::from_secs(1), || {
-        standby.ready(OVSDB).code == 1 && node.pids() == before && active.ready(OVSDB).code == 0
-    });
+    let waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
+    for container in &waiting {
+        container.wait_past_orphan_grace();
+    }
+
+    standby.ready(OVSDB).assert(1, "has not granted");
+    assert_eq!(active.ready(OVSDB).code, 0);
+    assert_eq!(node.pids(), before);
     assert_eq!(node.pid(CONTROLLER), None);
 }

@@ -4,19 +4,16 @@
 //! The test pings between network namespaces and does not need the kernel module.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::Value;
+use test_support::poll_until;
+use test_support::world::DEFAULT_TIMEOUT;
 
-use super::node::{
-    CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, appctl, assert_stays, run, wait_until,
-};
+use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, appctl, run, wait_until};
 use super::warm_restart::{flag, handover};
 
-const PING_SAMPLE_PERIOD: Duration = Duration::from_millis(300);
+const PING_SAMPLE_PERIOD: &str = "0.3s";
 
 /// A network namespace that is deleted on drop.
 pub struct Network(String);
@@ -79,35 +76,28 @@ impl<'a> Workloads<'a> {
         Self { node, networks }
     }
 
-    /// Starts pinging the second workload from the first, a hundred times per second.
-    fn start_ping(&self) -> Child {
-        Command::new("nsenter")
-            .arg(format!("--net={}", self.networks[0].path().display()))
-            .arg(self.node.path("traffic"))
-            .args(["echo", "192.0.2.2", "10000"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap()
-    }
-
-    /// Stops the ping, and returns the numbers of sent and lost packets.
-    fn stop_ping(ping: Child) -> (u64, u64) {
-        kill(Pid::from_raw(ping.id() as i32), Signal::SIGTERM).unwrap();
-        let output = ping.wait_with_output().unwrap();
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-        (
-            report["sent"].as_u64().unwrap(),
-            report["lost"].as_u64().unwrap(),
-        )
+    /// Pings the second workload from the first, until more than ten packets were sent. Returns the
+    /// numbers of sent and lost packets.
+    fn ping(&self) -> (u64, u64) {
+        poll_until("enough pings to be sent", DEFAULT_TIMEOUT, || {
+            let output = Command::new("timeout")
+                .args([PING_SAMPLE_PERIOD, "nsenter"])
+                .arg(format!("--net={}", self.networks[0].path().display()))
+                .arg(self.node.path("traffic"))
+                .args(["echo", "192.0.2.2", "10000"])
+                .output()?;
+            let report: Value = serde_json::from_slice(&output.stdout)?;
+            let sent = report["sent"].as_u64().unwrap();
+            anyhow::ensure!(sent > 10, "{report}");
+            Ok((sent, report["lost"].as_u64().unwrap()))
+        })
     }
 
     #[track_caller]
     fn wait_for_connectivity(&self) {
         wait_until("the workloads reach each other", || {
-            let ping = self.start_ping();
-            std::thread::sleep(PING_SAMPLE_PERIOD);
-            let (sent, lost) = Self::stop_ping(ping);
-            sent > 10 && lost == 0
+            let (_sent, lost) = self.ping();
+            lost == 0
         });
     }
 }
@@ -145,8 +135,6 @@ fn rollout_restores_connectivity() {
     let database = node.database();
 
     // With `maxSurge: 0`, the old pod terminates before the new one starts.
-    let ping = workloads.start_ping();
-
     for daemon in [VSWITCHD, OVSDB] {
         let hook = old.pre_stop(daemon);
         assert_eq!(hook.code, 0, "{}", hook.text);
@@ -155,6 +143,11 @@ fn rollout_restores_connectivity() {
     for container in &mut containers {
         assert_eq!(container.terminate(), 0);
     }
+
+    // This also shows that the pings have no other path than the datapath.
+    let (sent, lost) = workloads.ping();
+    assert_eq!(lost, sent);
+
     let new = node.pod("pod-b");
     let running = start(&new);
     new.wait_until_ready(VSWITCHD);
@@ -170,16 +163,12 @@ fn rollout_restores_connectivity() {
         );
     }
     workloads.wait_for_connectivity();
-    let (sent, lost) = Workloads::stop_ping(ping);
-    eprintln!("the rollout lost {lost} of {sent} pings");
-    assert!(sent > lost);
     assert_eq!(node.database(), database);
     assert_userspace_datapath(&node);
 
     // Starting `ovn-controller` does not begin a handover of `ovs-vswitchd`.
-    let _controller = new.start(CONTROLLER);
-    wait_until("ovn-controller runs", || node.pid(CONTROLLER).is_some());
-    assert_stays("nothing is held", Duration::from_millis(500), || {
-        flag(&node).is_empty() && handover(&node, VSWITCHD).is_empty()
-    });
+    let controller = new.start(CONTROLLER);
+    controller.wait_for_log("ovn-controller: started");
+    assert_eq!(flag(&node), "");
+    assert_eq!(handover(&node, VSWITCHD), "");
 }

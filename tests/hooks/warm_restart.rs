@@ -1,14 +1,13 @@
 //! Restarts that preserve the kernel's flows, and the watchdog that ends them without an agent.
 
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use super::node::{
-    CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, assert_stays, kill_process, wait_until,
-};
+use test_support::timers::Timer;
+
+use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, kill_process, wait_until};
 
 /// Long enough for a test to observe the flag.
-const SHORT_WATCHDOG: &str = "--flow-restore-wait-timeout-ms=4000";
+const SHORT_WATCHDOG: Timer = Timer::new("WATCHDOG_TIMEOUT", 4000);
 
 const WAIT_BEFORE_CLEAR: &str = "external_ids:ovn-ofctrl-wait-before-clear";
 
@@ -37,7 +36,7 @@ fn restart_vswitchd(node: &Node, pod: &Pod<'_>, container: &mut Container) -> St
     kill_process(node.pid(VSWITCHD));
     assert_eq!(container.exit_code(), 137);
 
-    *container = pod.start_with(VSWITCHD, &["--flow-restore-wait-timeout-ms=1000"]);
+    *container = pod.start_with_timers(VSWITCHD, &[Timer::new("WATCHDOG_TIMEOUT", 1000)]);
     wait_until("ovs-vswitchd is back", || node.pid(VSWITCHD).is_some());
     get(node, "open_vswitch .", WAIT_BEFORE_CLEAR)
 }
@@ -66,9 +65,9 @@ fn fill_bridge(node: &Node) {
     assert!(added.success());
 }
 
-fn start_ovs(pod: &Pod<'_>, node: &Node, flags: &[&str]) -> Vec<Container> {
+fn start_ovs(pod: &Pod<'_>, node: &Node, timers: &[Timer]) -> Vec<Container> {
     let database = pod.start(OVSDB);
-    let datapath = pod.start_with(VSWITCHD, flags);
+    let datapath = pod.start_with_timers(VSWITCHD, timers);
     node.configure("unix:/nonexistent");
     pod.wait_until_ready(OVSDB);
     pod.wait_until_ready(VSWITCHD);
@@ -96,7 +95,7 @@ fn watchdog_clears_flow_restore_wait() {
     // After an OOM kill no hook has run, but the next start still preserves the flows.
     kill_process(node.pid(VSWITCHD));
     assert_eq!(containers[1].exit_code(), 137);
-    let again = pod.start_with(VSWITCHD, &[SHORT_WATCHDOG]);
+    let again = pod.start_with_timers(VSWITCHD, &[SHORT_WATCHDOG]);
     wait_until("the daemon is back", || node.pid(VSWITCHD).is_some());
     assert_eq!(flag(&node), "\"true\"");
     assert_eq!(get(&node, "open_vswitch .", managed), "");
@@ -120,9 +119,9 @@ fn watchdog_clears_flow_restore_wait() {
     // The watchdog only acts once.
     let database = node.database();
     let line = handover(&node, VSWITCHD);
-    assert_stays("nothing changes", Duration::from_millis(1500), || {
-        handover(&node, VSWITCHD) == line
-    });
+    again.wait_for_end_of_restart();
+    assert_eq!(again.log().matches("the watchdog cleared").count(), 1);
+    assert_eq!(handover(&node, VSWITCHD), line);
     assert_eq!(node.database(), database);
     pod.wait_until_ready(VSWITCHD);
 }

@@ -172,3 +172,24 @@ fn decision_code_is_pure() {
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
+
+/// Collects the first argument of each call of `constructor` in the files under `directory`.
+fn timer_names(directory: &Path, constructor: &str) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for file in rust_files(directory) {
+        let source = std::fs::read_to_string(file).unwrap();
+        for call in source.split(&format!(" {constructor}::new(")).skip(1) {
+            names.extend(call.split('"').nth(1).map(str::to_owned));
+        }
+    }
+    names
+}
+
+/// A misspelled timer would keep its default, and a timer that no test sets can be a constant.
+#[test]
+fn tests_set_exactly_the_policy_timers() {
+    let defined = timer_names(&source_dir(), "PolicyTimer");
+    let set = timer_names(&source_dir().with_file_name("tests"), "Timer");
+    assert!(defined.contains("UNPARK_DELAY"), "{defined:?}");
+    assert_eq!(set, defined);
+}

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::controller_crashes::delete_lease;
 use crate::history;
 use test_support::central::{Topology, write_server_certificates};
 use test_support::control_plane::base64;
@@ -153,7 +152,6 @@ fn issue_certificate(world: &World, authority: &CertificateAuthority) -> Value {
 fn replace_controller(world: &mut World) {
     world.controllers.last_mut().unwrap().kill();
     world.start_controller(&[], &[]);
-    delete_lease(world);
 }
 
 #[test]

@@ -302,6 +302,7 @@ fn assert_rejected(result: Result<String, CommandError>, expected: &str) {
 }
 
 #[test]
+#[ignore = "needs cert-manager: run `make test-full`"]
 fn key_grants_access_to_own_rows_only() {
     let node_a = "own-a";
     let node_b = "own-b";
@@ -382,6 +383,7 @@ fn key_grants_access_to_own_rows_only() {
 }
 
 #[test]
+#[ignore = "needs cert-manager: run `make test-full`"]
 fn rejoining_node_reuses_its_key() {
     let node = "rejoin-a";
     let mut fixture = Fixture::new("rejoin", &[node]);
@@ -409,6 +411,7 @@ fn rejoining_node_reuses_its_key() {
 }
 
 #[test]
+#[ignore = "needs cert-manager: run `make test-full`"]
 fn missing_issuer_is_reported() {
     let node = "no-issuer-a";
     let mut fixture = Fixture::new("no-issuer", &[node]);
@@ -444,6 +447,7 @@ fn missing_issuer_is_reported() {
 }
 
 #[test]
+#[ignore = "needs cert-manager: run `make test-full`"]
 fn rejects_csr_for_another_node() {
     let attacker = "attacker-a";
     let victim = "victim-a";
@@ -476,6 +480,7 @@ fn rejects_csr_for_another_node() {
 }
 
 #[test]
+#[ignore = "needs cert-manager: run `make test-full`"]
 fn renewed_certificate_is_used() {
     let node = "renewal-a";
     let mut fixture = Fixture::new("renewal", &[node]);

@@ -155,11 +155,13 @@ fn run_sequence(seed: u64) {
 // These two seeds give short sequences that do what the names say. Choose new ones when the
 // generator changes.
 #[test]
+#[ignore = "takes minutes: run `make test-full`"]
 fn bad_bridge_then_park_and_crashes() {
     run_sequence(12521);
 }
 
 #[test]
+#[ignore = "takes minutes: run `make test-full`"]
 fn uplink_loss_then_crashes_and_flapping() {
     run_sequence(696);
 }

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use crate::controller_crashes::delete_lease;
 use test_support::central::Topology;
 use test_support::kube_api::{NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, hash8};
@@ -236,7 +235,6 @@ fn drain_policy_survives_cascade() {
     delete_chassis(&world);
     world.kube.delete(OVN_CHASSIS_NODE, &world.namespace, node);
     world.start_controller(&[], &[]);
-    delete_lease(&world);
     wait_for_chassis_deletion(&world);
 
     assert!(world.central.chassis_names().is_empty());

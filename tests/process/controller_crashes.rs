@@ -11,11 +11,11 @@ use serde_json::json;
 
 use crate::history;
 use test_support::central::{Database, Topology};
-use test_support::kube_api::{JOB, LEASE, SERVICE_ACCOUNT};
+use test_support::kube_api::{JOB, SERVICE_ACCOUNT};
 use test_support::monitor::RowMonitor;
 use test_support::poll_until;
 use test_support::world::{
-    CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, job_has_condition,
+    CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, job_has_condition,
 };
 
 const NODE: &str = "crash-a";
@@ -38,14 +38,6 @@ fn collect_fail_points(directory: &Path, names: &mut BTreeSet<String>) {
                 names.insert(name.to_owned());
             }
         }
-    }
-}
-
-/// Deletes the Lease, so that the next replica need not wait for it to expire.
-pub fn delete_lease(world: &World) {
-    for lease in world.kube.list(LEASE, SYSTEM_NAMESPACE, "") {
-        let name = lease["metadata"]["name"].as_str().unwrap();
-        world.kube.delete(LEASE, SYSTEM_NAMESPACE, name);
     }
 }
 
@@ -84,7 +76,6 @@ fn fail_over_on_crash(world: &mut World, is_done: impl Fn(&World) -> bool) {
     );
 
     world.start_controller(&[], &[]);
-    delete_lease(world);
 }
 
 fn is_job_complete(world: &World, kind: &str) -> bool {

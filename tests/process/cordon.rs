@@ -1,31 +1,20 @@
 //! Parking a gateway by cordon or annotation, and draining the last gateway of a port.
 
-use std::thread;
-use std::time::Duration;
-
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use crate::cluster_policies::forbid_creation;
-use crate::controller_crashes::delete_lease;
-use crate::gateways::bind_port;
+use crate::gateways::{VACATED_SETTLE_PERIOD, bind_port};
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
 use crate::rollout_order::{add_surge_pods, set_ready};
 use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, RESOURCE_QUOTA};
 use test_support::proxy::ProxyMode;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
+use test_support::{poll_until, poll_until_true, timers};
 
 const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
 const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
-
-/// How long to observe that a held drain removes no rows. The controller writes nothing while it
-/// holds, so there is no event to wait for.
-const HOLD_OBSERVATION_PERIOD: Duration = Duration::from_secs(4);
-/// How long to observe that a priority is not restored. A gateway that is no longer parked gets it
-/// back after being healthy for 15 seconds.
-const RESTORE_OBSERVATION_PERIOD: Duration = Duration::from_secs(18);
 
 fn set_cordoned(world: &World, node: &str, is_cordoned: bool) {
     let patch = json!({"spec": {"unschedulable": is_cordoned}});
@@ -77,8 +66,7 @@ fn wait_for_phase(world: &World, node: &str, phase: &str) {
 /// Waits until the OVNChassisNode reports these gateway ports, grouped by successor.
 #[track_caller]
 pub fn wait_for_ports(world: &World, node: &str, expected: Value) {
-    // The failure of a pod is only noticed by the periodic refresh.
-    poll_until(&format!("the ports of {node}"), DEFAULT_TIMEOUT * 3, || {
+    poll_until(&format!("the ports of {node}"), DEFAULT_TIMEOUT, || {
         let chassis_node = world.chassis_node(node).unwrap_or_default();
         let ports = &chassis_node["status"]["drain"]["gatewayPorts"];
         if *ports == expected {
@@ -339,7 +327,7 @@ fn drain_holds_if_successor_fails() {
 
     // The successor fails before it has taken over the port.
     fail_pod(&world, &pod);
-    thread::sleep(HOLD_OBSERVATION_PERIOD);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert_eq!(world.central.gateway_rows().len(), 2);
     wait_for_reason(&world, "late-a", "MovingTraffic", "MovingTraffic");
 
@@ -389,7 +377,7 @@ fn last_gateway_is_held_indefinitely() {
     world
         .kube
         .merge_status(OVN_CHASSIS_NODE, &world.namespace, "held-a", status);
-    thread::sleep(HOLD_OBSERVATION_PERIOD);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert_eq!(world.central.gateway_rows(), [b]);
 }
 
@@ -406,7 +394,7 @@ fn held_drain_keeps_node_parked() {
 
     world.label("node-a", &[(GATEWAY_LABEL, None)]);
     wait_for_reason(&world, "node-a", "Parked", "LastGateway");
-    thread::sleep(RESTORE_OBSERVATION_PERIOD);
+    world.wait_reconciled_after(timers::UNPARK_DELAY.length);
     assert_eq!(priorities(&world, &a), before);
 }
 
@@ -423,7 +411,6 @@ fn delete_during_outage(nodes: [&str; 2], flags: &[&str]) -> (World, String) {
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
     world.start_controller(flags, &[]);
-    delete_lease(&world);
     (world, a)
 }
 

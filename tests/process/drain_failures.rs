@@ -1,6 +1,5 @@
 //! A blocked drain fails at its deadline, reports the cause, and does not affect other nodes.
 use std::sync::mpsc::{TryRecvError, channel};
-use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
@@ -11,9 +10,6 @@ use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 use crate::history;
-
-/// How long to watch that a failed Job is not retried. No later event rules that out.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(1);
 
 /// Starts a world in which all `nodes` are gateways and Jobs have the given deadline.
 fn start_gateways(
@@ -122,7 +118,7 @@ fn drain_during_northbound_outage(outage: ProxyMode) {
     world.wait_connected("OVN_Northbound", connections);
 
     // The drain is not retried until the user deletes the Job.
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled();
     let job = world.job("evacuate", node).unwrap();
     assert_eq!(
         job["metadata"]["resourceVersion"],

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
 use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::timers;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
@@ -54,6 +55,8 @@ fn report(world: &World, node: &str, failed: &[&str]) {
 /// `lr0-p0` on `physnet1`. Their priorities are 9, 6 and 3.
 fn gateways<const N: usize>(test: &str, nodes: [&str; N]) -> (World, [String; N]) {
     let mut world = World::new(test, Topology::default().without_northd());
+    // These tests take several steps during a hold-down.
+    world.use_default_timer(timers::UNPARK_DELAY);
     world.create_chassis(json!({"bridgeMappings": [
         {"physicalNetwork": "physnet1", "bridge": "br-1"},
         {"physicalNetwork": "physnet2", "bridge": "br-2"},

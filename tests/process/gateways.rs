@@ -10,9 +10,8 @@ use test_support::{poll_until, poll_until_true};
 
 use crate::history;
 
-/// How long to watch for a change that must not happen, where no later event rules it out.
-/// Longer than the controller's one-second settle period.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
+/// How long the controller waits after the last port has left, before the drain goes on.
+pub const VACATED_SETTLE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Starts a world whose only node is a gateway. Returns it with the node's system ID.
 pub fn single_gateway(test: &str, node: &str) -> (World, String) {
@@ -234,7 +233,7 @@ fn drain_waits_for_binding_to_move() {
         world.job("evacuate", node).is_some()
     });
     wait_for_bindings(&world, node, 1);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
 
     let record = world.node_status(node).unwrap();
     assert_eq!(record["gateway"], true, "{record}");
@@ -370,10 +369,11 @@ fn recreated_rows_are_removed() {
     // Once the node is a gateway again, its rows are kept.
     world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
     world.wait_gateway(node);
-    world
-        .central
-        .nbctl(&["lrp-set-gateway-chassis", "lr0-p1", &id, "2"]);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.reconcile_rows_of(&id, || {
+        world
+            .central
+            .nbctl(&["lrp-set-gateway-chassis", "lr0-p1", &id, "2"]);
+    });
     assert!(world.central.gateway_rows().contains(&id));
     history::assert_invariants(&world);
 }

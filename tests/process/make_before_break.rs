@@ -6,8 +6,8 @@ mod rollout;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS_NODE};
@@ -15,16 +15,11 @@ use test_support::proxy::ProxyMode;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
-use crate::controller_crashes::delete_lease;
 use crate::gateways::{
-    bind_port, connect_to_physnet1, find_southbound_row, has_gateway_flag, patch_spec,
-    register_with_network, single_gateway, wait_for_bindings, wait_for_message,
+    VACATED_SETTLE_PERIOD, bind_port, connect_to_physnet1, find_southbound_row, has_gateway_flag,
+    patch_spec, register_with_network, single_gateway, wait_for_bindings, wait_for_message,
 };
 use crate::history;
-
-/// How long to watch that the gateway flag stays set. The controller acts on a timer here, so no
-/// event rules out a premature change. Longer than its one-second settle period.
-const OBSERVATION_PERIOD: Duration = Duration::from_millis(1500);
 
 const GATEWAY_TABLES: [&str; 2] = ["gateway_chassis", "ha_chassis"];
 
@@ -153,7 +148,6 @@ fn gateway_with_fail_point(test: &str, node: &str, fail_point: &str) -> (World, 
 /// Kills the leader and starts a new one, which crashes at `fail_point` if that is set.
 fn replace_leader(world: &mut World, fail_point: Option<&str>) {
     world.controllers.last_mut().unwrap().kill();
-    delete_lease(world);
     world.start_controller(
         &[],
         &[("OVN_CHASSIS_FAIL_POINT", fail_point.unwrap_or_default())],
@@ -178,7 +172,7 @@ fn waits_for_bound_port_without_row() {
     wait_lowered(&world, &id);
     bind_port(&world, "lr1-p0", "other");
     bind_port(&world, "group-port", "other");
-    std::thread::sleep(2 * OBSERVATION_PERIOD);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 has not moved yet");
 
     bind_port(&world, "lr0-p0", "other");
@@ -245,7 +239,7 @@ fn flapping_binding_keeps_flag() {
 
     bind_all(&world, "other");
     bind_port(&world, "lr0-p0", &id);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 has moved back");
     assert_eq!(world.node_status(node).unwrap()["gateway"], true);
 
@@ -253,7 +247,7 @@ fn flapping_binding_keeps_flag() {
     world
         .central
         .sbctl(&["clear", "port_binding", &binding, "chassis"]);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 is unbound");
 
     bind_all(&world, "other");
@@ -574,6 +568,10 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     library
 }
 
+fn log_time(line: &str) -> Timestamp {
+    line.split(' ').next().unwrap().parse().unwrap()
+}
+
 #[test]
 fn clock_step_does_not_delay_drain() {
     let node = "clock-a";
@@ -601,4 +599,11 @@ fn clock_step_does_not_delay_drain() {
 
     world.wait_evacuated(node);
     world.wait_job("evacuate", node, "Complete");
+
+    // The times in the log show that the shim is loaded, and has set the controller's clock back.
+    world.wait_reconciled();
+    let log = world.controllers[0].log();
+    let first = log_time(log.lines().next().unwrap());
+    let last = log_time(log.lines().next_back().unwrap());
+    assert!(last < first, "the log starts at {first} and ends at {last}");
 }

@@ -16,8 +16,6 @@ use crate::gateways::{patch_spec, single_gateway};
 
 const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to watch for a change that must not happen, where no later event rules it out.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
 #[track_caller]
 fn wait_for_chassis_count(world: &World, count: usize) {
@@ -100,7 +98,7 @@ fn selector_typo_removes_only_a_quarter() {
 
     // They stay and keep their pods, even if the typo goes unnoticed for days.
     backdate_departures(&world, 3);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled();
     assert_eq!(world.central.chassis_names().len(), 9);
     let owned = nodes.iter().filter_map(|node| world.owner_label(node));
     assert_eq!(owned.count(), 9);

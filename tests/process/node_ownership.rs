@@ -1,7 +1,5 @@
 //! A node never takes over the system-id or tunnel address of another machine by accident.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::history;
@@ -18,9 +16,6 @@ const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
 /// The system-id and host name of a chassis outside Kubernetes.
 const EXTERNAL_ID: &str = "bare-metal";
 const EXTERNAL_HOST: &str = "rack-9";
-
-/// How long to watch for a reaction that must not happen. No event marks its absence.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 fn annotate(world: &World, node: &str, key: &str, value: &str) {
     let patch = json!({"metadata": {"annotations": {key: value}}});
@@ -155,7 +150,7 @@ fn remote_chassis_is_not_deleted() {
         .sbctl(&["set", "chassis", &id, "other_config:is-remote=true"]);
 
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled();
     assert_eq!(monitor.deletions(&id), 0);
 }
 
@@ -190,8 +185,7 @@ fn node_changes_owner_without_warning() {
     );
 
     // The node's ovn-controller registers again.
-    world.central.seed_chassis(&[&id]);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.reconcile_rows_of(&id, || world.central.seed_chassis(&[&id]));
     assert_eq!(world.events("DepartedChassisReturned"), [] as [Value; 0]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }

@@ -1,7 +1,5 @@
 //! Removing a node deletes its rows from both databases, in any order of events and after failures.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::gateways::bind_port;
@@ -14,12 +12,6 @@ use test_support::{poll_until, poll_until_true};
 
 /// The Southbound tables in which ovn-controller registers a chassis.
 const CHASSIS_TABLES: [&str; 3] = ["Chassis", "Chassis_Private", "Encap"];
-
-/// How long to watch that a chassis is not deleted while a pod remains. No event marks the wait.
-const POD_OBSERVATION_PERIOD: Duration = Duration::from_millis(700);
-
-/// How long to watch that a chassis that registered again is not deleted.
-const RETURN_OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 /// Removes the chassis label and the gateway label in one request.
 pub fn remove_role_labels(world: &World, node: &str) {
@@ -213,7 +205,7 @@ fn deregistration_waits_for_pods() {
     remove_role_labels(&world, node);
     wait_for_owner_label_removal(&world, node);
     for pod in &pods {
-        std::thread::sleep(POD_OBSERVATION_PERIOD);
+        world.wait_reconciled();
         assert_eq!(monitor.deletions(&id), 0, "pod {pod} still exists");
         assert_eq!(world.node_status(node).unwrap()["leaving"], true);
         world.force_delete_pod(pod);
@@ -242,7 +234,7 @@ fn returned_chassis_is_only_reported() {
     wait_for_event(&world, "DepartedChassisReturned", &id);
 
     // Deleting the chassis would interrupt the traffic of whatever runs there.
-    std::thread::sleep(RETURN_OBSERVATION_PERIOD);
+    world.wait_reconciled();
     assert_eq!(monitor.deletions(&id), 0);
 
     // An administrator runs the command from the message.

@@ -1,7 +1,5 @@
 //! The settings that the agent writes to a node's Open vSwitch database, and those it preserves.
 
-use std::time::Duration;
-
 use serde_json::{Map, Value, json};
 
 use ovn_chassis::api::OVNChassis;
@@ -27,9 +25,6 @@ const FOREIGN_SETTINGS: [&str; 5] = [
     "external_ids:ovn-cms-options=\"availability-zones=az1:az2,card-serial-number=0012,\
      enable-chassis-as-extport-host\"",
 ];
-
-/// How long to watch for a write that must not happen. No event marks its absence.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(1);
 
 fn start_chassis(test: &str, node: &str) -> World {
     World::ready(test, Topology::default().without_northd(), &[node], &[])
@@ -226,7 +221,8 @@ fn writes_only_to_repair_drift() {
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
     let patch = json!({"metadata": {"labels": {"second-address": "192.0.2.77"}}});
     world.kube.merge(NODE, "", name, patch);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled();
+    world.wait_agent_reconciled(name);
     assert_eq!(count_writes(&monitor), 0);
 
     let node = world.node(name);
@@ -239,7 +235,8 @@ fn writes_only_to_repair_drift() {
     poll_until_true("the monitor to report both writes", DEFAULT_TIMEOUT, || {
         count_writes(&monitor) >= 2
     });
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled();
+    world.wait_agent_reconciled(name);
     assert_eq!(count_writes(&monitor), 2, "the drift and one repair");
 }
 

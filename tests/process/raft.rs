@@ -1,7 +1,6 @@
 //! Draining and removing a node while the Raft clusters lose their leaders or a follower lags.
 
-use std::time::Duration;
-
+use crate::gateways::VACATED_SETTLE_PERIOD;
 use crate::history;
 use test_support::central::{Database, Topology};
 use test_support::monitor::RowMonitor;
@@ -12,9 +11,6 @@ use test_support::world::{
 };
 
 const PORTS: usize = 200;
-
-/// How long to watch that the controller does not act on a stale follower's data.
-const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
 /// Starts one gateway that shares its ports with the chassis `foreign`. Returns its system-id.
 fn start_gateway(test: &str, node: &str) -> (World, String) {
@@ -183,7 +179,7 @@ fn stale_follower_is_not_trusted() {
     stale.daemon.resume();
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    std::thread::sleep(OBSERVATION_PERIOD);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     let record = world.node_status(node).unwrap();
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["gatewayEvacuated"].is_null(), "{record}");

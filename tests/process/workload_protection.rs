@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-use crate::controller_crashes::delete_lease;
 use crate::cordon::{annotate, gateway_pair, wait_for_reason};
 use crate::gateways::patch_spec;
 use crate::make_before_break::{wait_lowered, wait_restored};
@@ -60,7 +59,6 @@ fn selector_edit_needs_confirmation() {
     world.controllers[0].kill();
     patch_spec(&world, json!({"nodeSelector": {CHASSIS_LABEL: "True"}}));
     world.start_controller(&[], &[]);
-    delete_lease(&world);
     world.wait_removed(empty);
     let fragments = [gateway, unlabeled, "tap0", "allow-leaving=3"];
     world.wait_condition_message("NodesReady", "False", "SelectorChanged", &fragments);
@@ -145,7 +143,6 @@ fn orphan_cascade_keeps_daemons() {
         delete_with_orphan_cascade(&world);
         if is_controller_down {
             world.start_controller(&[], &[]);
-            delete_lease(&world);
         }
         poll_until_true("the OVNChassis to be deleted", DEFAULT_TIMEOUT, || {
             world.chassis_object().is_null()

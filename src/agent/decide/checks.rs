@@ -8,16 +8,18 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use crate::agent::database::LocalDatabase;
 use crate::agent::probe::Probes;
 use crate::model::conditions::node;
+use crate::ops::PolicyTimer;
 
 /// A problem is reported after this time. A new bridge briefly has no port, and modules load while
 /// the node boots.
-const REPORT_DELAY: Duration = Duration::from_secs(10);
+const PROBLEM_REPORT_DELAY: PolicyTimer =
+    PolicyTimer::new("PROBLEM_REPORT_DELAY", Duration::from_secs(10));
 
 /// Debounces the results of [`find_problems`].
 #[derive(Debug, Clone, Default)]
 pub struct Problems {
     since: Option<Instant>,
-    /// Empty until problems have persisted for [`REPORT_DELAY`].
+    /// Empty until problems have persisted for [`PROBLEM_REPORT_DELAY`].
     pub reported: Vec<String>,
 }
 
@@ -37,7 +39,7 @@ impl Problems {
             return None;
         }
 
-        let due_at = *self.since.get_or_insert(now) + REPORT_DELAY;
+        let due_at = *self.since.get_or_insert(now) + PROBLEM_REPORT_DELAY.get();
         let is_reported = conditions
             .iter()
             .any(|c| c.type_ == node::CHECKS_PASSED && c.status == "False");
@@ -315,11 +317,11 @@ mod tests {
         let mut problems = Problems::default();
         assert_eq!(
             problems.update(found.clone(), &[], now),
-            Some(now + REPORT_DELAY)
+            Some(now + PROBLEM_REPORT_DELAY.get())
         );
         assert!(problems.reported.is_empty());
         assert_eq!(
-            problems.update(found.clone(), &[], now + REPORT_DELAY),
+            problems.update(found.clone(), &[], now + PROBLEM_REPORT_DELAY.get()),
             None
         );
         assert_eq!(problems.reported, found);

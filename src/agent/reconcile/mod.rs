@@ -169,6 +169,8 @@ impl Reconciler<'_> {
 
         loop {
             let requeue_at = self.reconcile().await?;
+            let version = &self.inputs.chassis_node.metadata.resource_version;
+            tracing::trace!(kind = %"OVNChassisNode", object = %self.key, version, "reconciled");
 
             // The senders outlive this loop, so `changed` cannot fail.
             tokio::select! {

@@ -5,9 +5,11 @@
 
 use std::time::{Duration, Instant};
 
+use crate::ops::PolicyTimer;
+
 /// How long a parked gateway must be healthy before it is unparked. Unparking it earlier drops
 /// more packets.
-pub const UNPARK_DELAY: Duration = Duration::from_secs(15);
+pub const UNPARK_DELAY: PolicyTimer = PolicyTimer::new("UNPARK_DELAY", Duration::from_secs(15));
 /// Limits the hold-down time to four minutes.
 const MAX_DOUBLINGS: u32 = 4;
 /// Each such period without a failure halves the next hold-down time.
@@ -52,7 +54,7 @@ impl HoldDown {
 
     /// How long the uplinks must stay up.
     pub fn period(&self) -> Duration {
-        UNPARK_DELAY * 2_u32.pow(self.doublings)
+        UNPARK_DELAY.get() * 2_u32.pow(self.doublings)
     }
 
     /// How much longer the gateway stays parked at least, or `None` if the hold-down is over.
@@ -99,10 +101,10 @@ mod tests {
         assert_eq!(HoldDown::update(None, false, start), None);
 
         let failed = HoldDown::update(None, true, start);
-        assert_eq!(failed.unwrap().remaining(later), Some(UNPARK_DELAY));
+        assert_eq!(failed.unwrap().remaining(later), Some(UNPARK_DELAY.get()));
 
         let recovered = HoldDown::update(failed, false, later).unwrap();
-        assert_eq!(recovered.remaining(later), Some(UNPARK_DELAY));
-        assert_eq!(recovered.remaining(later + UNPARK_DELAY), None);
+        assert_eq!(recovered.remaining(later), Some(UNPARK_DELAY.get()));
+        assert_eq!(recovered.remaining(later + UNPARK_DELAY.get()), None);
     }
 }

@@ -152,7 +152,7 @@ impl<'a> Membership<'a> {
                 let since = previous.healthy_since.get(name).copied();
                 let since = since.unwrap_or_else(Instant::now);
                 timers.healthy_since.insert(name.to_owned(), since);
-                match UNPARK_DELAY.checked_sub(since.elapsed()) {
+                match UNPARK_DELAY.get().checked_sub(since.elapsed()) {
                     Some(remaining) => self.requeue_within(remaining),
                     None => rolling.may_unpark = true,
                 }
@@ -166,7 +166,7 @@ impl<'a> Membership<'a> {
 
             if rolling.has_settings_slot && rolling.parked_for_rollout {
                 let age = rolling.slot_age.unsigned_abs();
-                self.requeue_within(UNPARK_DELAY.checked_sub(age).unwrap_or(Duration::MAX));
+                self.requeue_within(UNPARK_DELAY.get().checked_sub(age).unwrap_or(Duration::MAX));
             }
 
             let hold_down = self.update_hold_down(&chassis_node, &previous, timers);

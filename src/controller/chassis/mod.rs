@@ -35,11 +35,12 @@ use crate::controller::context::Context;
 use crate::k8s::{ObjectKey, Result, call, earliest, pods};
 use crate::model::conditions::chassis::CENTRAL_UPGRADING;
 use crate::model::names::FINALIZER;
+use crate::ops::PolicyTimer;
 use crate::ops::fail_point;
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
 /// stopped rejecting a request.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+const RESYNC_INTERVAL: PolicyTimer = PolicyTimer::new("RESYNC_INTERVAL", Duration::from_secs(10));
 const MAX_DEBOUNCE_DELAY: Duration = Duration::from_millis(100);
 
 /// What the reconciler keeps between runs. A new leader can start without it.
@@ -83,7 +84,7 @@ async fn reconcile_lifecycle(
             .is_empty()
     {
         set_finalizer(ctx, chassis, None).await?;
-        return Ok(Action::requeue(RESYNC_INTERVAL));
+        return Ok(Action::requeue(RESYNC_INTERVAL.get()));
     }
 
     let suspension = ctx.suspension(chassis);
@@ -92,7 +93,7 @@ async fn reconcile_lifecycle(
     }
     if let Some(suspension) = suspension {
         suspension::report(ctx, chassis, &suspension).await?;
-        return Ok(Action::requeue(RESYNC_INTERVAL));
+        return Ok(Action::requeue(RESYNC_INTERVAL.get()));
     }
 
     if !chassis.is_deleted() && !chassis.is_managed() {
@@ -128,7 +129,7 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
     let pods = ctx.pods_of(&key);
     let unready_pods = pods::unreachable_agents(pods.iter().map(Arc::as_ref), call::now());
 
-    let mut membership = Membership::new(ctx, chassis, RESYNC_INTERVAL);
+    let mut membership = Membership::new(ctx, chassis, RESYNC_INTERVAL.get());
     membership.read_members(&pods, &unready_pods, &mut state.health);
     let owned_elsewhere = membership.find_new_nodes();
     let waiting_for_southbound = membership.probe_southbound();

@@ -191,7 +191,7 @@ impl RollingNode {
     pub fn settings_stage(&self) -> Stage {
         // The unpark delay runs during the verification. An unhealthy gateway stays parked without
         // a slot.
-        let has_rested = self.may_unpark && self.slot_age.unsigned_abs() >= UNPARK_DELAY;
+        let has_rested = self.may_unpark && self.slot_age.unsigned_abs() >= UNPARK_DELAY.get();
         let was_updated = !self.slot_age.is_zero();
         let awaits_unpark = self.parked_for_rollout && was_updated && !has_rested;
         let keeps_slot = match self.update {

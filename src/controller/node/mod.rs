@@ -43,6 +43,7 @@ use crate::k8s::events::reference;
 use crate::k8s::nodes::{internal_ip, is_annotated};
 use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
 use crate::model::names::{OVERWRITE_ANNOTATION, UPLINKS_ANNOTATION};
+use crate::ops::PolicyTimer;
 use crate::ops::{fail_point, format_error_chain};
 use crate::ovn::OvnError;
 
@@ -55,7 +56,8 @@ const NEW_LEADER_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// the write.
 const STATUS_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 /// How often `status.drain.gatewayPorts` is recomputed if nothing triggers a reconcile.
-const PORTS_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+const PORTS_REFRESH_INTERVAL: PolicyTimer =
+    PolicyTimer::new("PORTS_REFRESH_INTERVAL", Duration::from_secs(30));
 /// How often it is recomputed at most.
 const MIN_PORTS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -459,7 +461,7 @@ impl Iteration<'_> {
             }
             drain.gateway_ports = ports.by_successor;
             self.state.ports_refreshed_at = Some(Instant::now());
-            observed.requeue(PORTS_REFRESH_INTERVAL);
+            observed.requeue(PORTS_REFRESH_INTERVAL.get());
         } else {
             observed.requeue(MIN_PORTS_INTERVAL);
         }

@@ -19,13 +19,15 @@ use std::time::{Duration, Instant};
 use super::gateway_ports::FailoverPlan;
 use super::phase::PortStatus;
 use crate::api::{NodePhase, Role};
+use crate::ops::PolicyTimer;
 
 /// How long the Southbound database must show that all ports have left. A binding flaps in about a
 /// third of all moves.
 const VACATED_SETTLE_PERIOD: Duration = Duration::from_secs(1);
 /// How long ports must be bound to a node that stays a gateway before its priority is lowered.
 /// After the rollout of another gateway they fail back on their own.
-const BOUND_SETTLE_PERIOD: Duration = Duration::from_secs(5);
+const BOUND_SETTLE_PERIOD: PolicyTimer =
+    PolicyTimer::new("BOUND_SETTLE_PERIOD", Duration::from_secs(5));
 /// How often to check for a successor while ports are waiting for one.
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check for a successor while a parked node hosts ports that no chassis could take.
@@ -179,7 +181,7 @@ impl PortMove {
 
 fn bound_progress(input: Input<'_>, elapsed: Duration) -> Progress {
     let settles_in = if input.stays_gateway && !input.plan.is_urgent {
-        remaining(BOUND_SETTLE_PERIOD, elapsed)
+        remaining(BOUND_SETTLE_PERIOD.get(), elapsed)
     } else {
         None
     };

@@ -12,7 +12,6 @@ use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, World};
 
 use super::actions::{Action, Labels, Settings};
 use super::topology::{self, NODES, Switch};
-use crate::controller_crashes::delete_lease;
 use crate::gateways::patch_spec;
 
 const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
@@ -59,6 +58,8 @@ impl Cluster {
     /// Starts the databases and the controller, and labels all nodes as gateways.
     pub fn start() -> Self {
         let mut world = World::new("chaos", Topology::raft().with_relay());
+        // The timers have to suit real daemons, and are part of what is tested.
+        world.timers.clear();
         topology::create_logical_network(&world);
         let switch = Switch::start(&world);
         for (index, name) in NODES.into_iter().enumerate() {
@@ -122,7 +123,7 @@ impl Cluster {
         let due: Vec<_> = self.killed.extract_if(.., |(_, at)| *at <= now).collect();
         for (process, _) in due {
             if process == Process::Controller {
-                delete_lease(&self.world);
+                self.world.delete_lease();
             }
             self.daemon(process).unwrap().respawn();
         }

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
+use crate::timers::Timer;
+
 /// Makes an OVS or OVN daemon log to stderr only, which [`Daemon`] captures.
 pub(crate) const LOG_TO_CONSOLE: [&str; 3] = ["-vconsole:info", "-vsyslog:off", "-vfile:off"];
 
@@ -94,6 +96,13 @@ impl DaemonCommand {
 
     pub fn env(mut self, key: &str, value: impl Into<String>) -> Self {
         self.environment.push((key.into(), value.into()));
+        self
+    }
+
+    /// Sets policy timers of an `ovn-chassis` process.
+    pub fn timers(mut self, timers: &[Timer]) -> Self {
+        self.environment
+            .extend(timers.iter().map(|timer| timer.variable()));
         self
     }
 
@@ -258,12 +267,19 @@ impl Daemon {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Returns the last `count` lines of the log.
+    /// Returns the [`tail`] of the log.
     pub fn log_tail(&self, count: usize) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(count)..].join("\n")
+        tail(&self.log(), count)
     }
+}
+
+/// Returns the last `count` lines of a log. Trace lines are left out, as there are too many.
+pub fn tail(log: &str, count: usize) -> String {
+    let lines: Vec<&str> = log
+        .lines()
+        .filter(|line| !line.contains(" TRACE "))
+        .collect();
+    lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
 impl Drop for Daemon {

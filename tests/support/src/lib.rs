@@ -24,9 +24,11 @@ pub mod node;
 pub mod ovsdb;
 pub mod pki;
 pub mod proxy;
+mod reconciles;
 pub mod recorder;
 pub mod scratch;
 mod seed;
+pub mod timers;
 pub mod world;
 
 use std::fmt::Display;
@@ -36,7 +38,10 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A poll is often a request or a process. The interval grows with the wait, so that a long wait
+/// does not take the CPU from what it waits for.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns the top-level directory of the checkout.
 pub fn repository_root() -> &'static Path {
@@ -70,6 +75,27 @@ pub fn runtime() -> &'static Runtime {
 pub fn poll_until<T, E: Display>(
     description: &str,
     timeout: Duration,
+    check: impl FnMut() -> Result<T, E>,
+) -> T {
+    poll(description, timeout, MAX_POLL_INTERVAL, check)
+}
+
+/// Like [`poll_until`], but does not slow down. This is for a `check` that also drives the test, as
+/// by sending packets.
+#[track_caller]
+pub fn poll_steadily_until<T, E: Display>(
+    description: &str,
+    timeout: Duration,
+    check: impl FnMut() -> Result<T, E>,
+) -> T {
+    poll(description, timeout, MIN_POLL_INTERVAL, check)
+}
+
+#[track_caller]
+fn poll<T, E: Display>(
+    description: &str,
+    timeout: Duration,
+    max_interval: Duration,
     mut check: impl FnMut() -> Result<T, E>,
 ) -> T {
     let start = Instant::now();
@@ -80,7 +106,10 @@ pub fn poll_until<T, E: Display>(
                 "timed out after {:.1} s waiting for {description}: {error}",
                 start.elapsed().as_secs_f64()
             ),
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
+            Err(_) => {
+                let interval = start.elapsed() / 4;
+                std::thread::sleep(interval.clamp(MIN_POLL_INTERVAL, max_interval));
+            }
         }
     }
 }
@@ -91,4 +120,23 @@ pub fn poll_until_true(description: &str, timeout: Duration, mut condition: impl
     poll_until(description, timeout, || {
         condition().then_some(()).ok_or("the condition is false")
     });
+}
+
+/// Waits until a loop has run once from start to end, given the `text` that ends each of its runs
+/// in the `log`. That takes two more lines, because the first run may have started earlier.
+#[track_caller]
+pub fn wait_for_next_run(text: &str, log: impl Fn() -> String) {
+    let before = log().matches(text).count();
+    poll_until(
+        &format!("{text:?} to be logged again"),
+        world::DEFAULT_TIMEOUT,
+        || {
+            let log = log();
+            if log.matches(text).count() >= before + 2 {
+                Ok(())
+            } else {
+                Err(daemon::tail(&log, 20))
+            }
+        },
+    );
 }

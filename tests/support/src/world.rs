@@ -19,6 +19,7 @@ use crate::kube_api::{
 use crate::node::SimNode;
 use crate::recorder::Recorder;
 use crate::scratch::ScratchDir;
+use crate::timers::{SHORT_TIMERS, Timer};
 use crate::{binaries, scratch};
 
 pub const CHASSIS_LABEL: &str = "openstack.c5c3.io/chassis";
@@ -27,10 +28,11 @@ pub const GATEWAY_LABEL: &str = "openstack.c5c3.io/gateway";
 pub const SYSTEM_NAMESPACE: &str = "ovn-chassis-system";
 /// The timeout for steps that normally take less than a second. It allows for a loaded machine.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Includes the trace lines, by which tests know that a loop has run.
+pub const LOG_FILTER: &str = "info,ovn_chassis=trace";
 
 const CONTROLLER_SERVICE_ACCOUNT: &str = "ovn-chassis-controller";
 const CLIENT_SECRET: &str = "central-client";
-const LOG_FILTER: &str = "info,ovn_chassis=debug";
 const MAX_LABEL_VALUE_LENGTH: usize = 63;
 
 /// Everything that one test runs. If the test fails, objects and logs are printed on drop.
@@ -51,6 +53,9 @@ pub struct World {
     pub control_plane: PooledControlPlane,
     /// The metrics port of each controller replica.
     pub metrics_ports: Vec<u16>,
+    /// The timers of the controllers and agents that are started from now on. All others have their
+    /// default length.
+    pub timers: Vec<Timer>,
 }
 
 impl World {
@@ -83,7 +88,6 @@ impl World {
         let pooled = PooledControlPlane::acquire();
         let directory = ScratchDir::new(&format!("w{id}"));
         let kube = pooled.admin.clone();
-        delete_leader_leases(&kube);
         prepare_namespace(&kube, namespace);
 
         let recorder = Recorder::start(&kube, namespace, &[OVN_CHASSIS, OVN_CHASSIS_NODE, JOB]);
@@ -100,8 +104,10 @@ impl World {
             dir: directory,
             control_plane: pooled,
             metrics_ports: Vec::new(),
+            timers: SHORT_TIMERS.to_vec(),
         };
 
+        world.delete_lease();
         world.write_client_secret(namespace, CLIENT_SECRET);
         let ovn_central = json!({"metadata": {"name": central_name}, "spec": {}});
         world.kube.create(OVN_CENTRAL, namespace, ovn_central);
@@ -236,8 +242,17 @@ impl World {
             .unwrap_or_else(|| panic!("unknown node {name}"))
     }
 
-    /// Starts another controller replica and returns its index. The first one becomes the leader.
+    /// Gives `timer` its default length in the processes that are started from now on.
+    pub fn use_default_timer(&mut self, timer: Timer) {
+        self.timers.retain(|other| other.name != timer.name);
+    }
+
+    /// Starts another controller replica and returns its index. If no other is running, it becomes
+    /// the leader without waiting for the Lease to expire.
     pub fn start_controller(&mut self, arguments: &[&str], environment: &[(&str, &str)]) -> usize {
+        if !self.controllers.iter_mut().any(Daemon::is_running) {
+            self.delete_lease();
+        }
         let command = self.controller_command(arguments, environment);
         self.controllers.push(command.start());
         self.controllers.len() - 1
@@ -273,6 +288,7 @@ impl World {
             .args(["--metrics-addr", &format!("127.0.0.1:{metrics_port}")])
             .args(["--image", "registry.example/ovn-chassis:test"])
             .path_env("KUBECONFIG", &kubeconfig)
+            .timers(&self.timers)
             .env("RUST_LOG", LOG_FILTER);
         if !arguments.contains(&"--dead-agent-wait-seconds") {
             command = command.args(["--dead-agent-wait-seconds", "3"]);
@@ -281,6 +297,14 @@ impl World {
             command = command.env(key, *value);
         }
         command.args(arguments.iter().copied())
+    }
+
+    /// Deletes the Lease of a dead controller, so that the next need not wait for it to expire.
+    pub fn delete_lease(&self) {
+        for lease in self.kube.list(LEASE, SYSTEM_NAMESPACE, "") {
+            let name = lease["metadata"]["name"].as_str().unwrap_or_default();
+            self.kube.delete(LEASE, SYSTEM_NAMESPACE, name);
+        }
     }
 
     /// Shuts the first controller replica down gracefully and starts it again.
@@ -317,6 +341,7 @@ impl World {
             .env("POD_UID", &node.pod_uid)
             .env("NODE_NAME", name)
             .env("HOST_IP", &node.encap_ip)
+            .timers(&self.timers)
             .env("RUST_LOG", LOG_FILTER)
             .start();
         self.node_mut(name).agent = Some(agent);
@@ -382,15 +407,6 @@ impl Drop for World {
         for node in self.nodes.values_mut() {
             node.agent = None;
         }
-    }
-}
-
-/// Deletes the Lease of the previous test's controller, so that the next need not wait for it to
-/// expire.
-fn delete_leader_leases(kube: &KubeApi) {
-    for lease in kube.list(LEASE, SYSTEM_NAMESPACE, "") {
-        let name = lease["metadata"]["name"].as_str().unwrap_or_default();
-        kube.delete(LEASE, SYSTEM_NAMESPACE, name);
     }
 }
 

@@ -25,11 +25,13 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
+use crate::ops::PolicyTimer;
 pub use signals::{Network, Observation, Progress, Signals};
 use signals::{Symptom, SymptomKind, format_changes, may_cause};
 
 /// How long a revision must run without a symptom. It exceeds `ovn-ofctrl-wait-before-clear`.
-const VERIFICATION_PERIOD: Duration = Duration::from_secs(15);
+const VERIFICATION_PERIOD: PolicyTimer =
+    PolicyTimer::new("VERIFICATION_PERIOD", Duration::from_secs(15));
 /// A trial that has no result after this long is reverted.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(180);
 /// A trial that no agent has watched for this long is accepted: it is too late to revert it.
@@ -338,7 +340,8 @@ impl Verifier {
         symptoms.retain(|symptom| !self.is_explained(symptom.kind, &trial, &observed.signals));
         if symptoms.is_empty() && is_written && !observed.is_restarting {
             self.timers.symptom_free += elapsed;
-            return (self.timers.symptom_free >= VERIFICATION_PERIOD).then_some(Phase::Verified);
+            return (self.timers.symptom_free >= VERIFICATION_PERIOD.get())
+                .then_some(Phase::Verified);
         }
 
         self.timers.symptom_free = Duration::ZERO;

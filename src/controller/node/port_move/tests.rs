@@ -149,7 +149,7 @@ fn only_reset_forgets_ports() {
 
     port_move.suspend();
     assert!(port_move.ports().contains("lrp-0"));
-    let actual = port_move.update(parking(&bound()), start + BOUND_SETTLE_PERIOD);
+    let actual = port_move.update(parking(&bound()), start + BOUND_SETTLE_PERIOD.get());
     assert_eq!(actual, progress(PortStatus::Bound, false, Some(5000)));
 
     port_move.reset();

@@ -21,6 +21,11 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 const READINESS_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// With Go's defaults, the servers spend much of their CPU time on garbage collection and on waking
+/// idle threads. A higher percentage costs about 200 MB for each API server.
+const GO_HEAP_GROWTH: &str = "400";
+const GO_THREADS: &str = "1";
+
 /// A running etcd and kube-apiserver, with an administrator's credentials.
 pub struct ControlPlane {
     pub dir: PathBuf,
@@ -188,6 +193,8 @@ fn etcd_command(directory: &Path, client_url: &str) -> DaemonCommand {
         .args(["--initial-cluster", &format!("default={peer_url}")])
         .args(["--log-level", "warn"])
         .arg("--unsafe-no-fsync")
+        .env("GOGC", GO_HEAP_GROWTH)
+        .env("GOMAXPROCS", GO_THREADS)
 }
 
 /// Writes the keys that kube-apiserver needs, and returns its command line.
@@ -227,6 +234,8 @@ fn api_server_command(
         .arg("--profiling=false")
         // WatchList needs etcd 3.4.31. With older ones, watches from resourceVersion 0 would fail.
         .arg("--feature-gates=WatchList=false")
+        .env("GOGC", GO_HEAP_GROWTH)
+        .env("GOMAXPROCS", GO_THREADS)
 }
 
 /// Returns kubeconfig credentials for a member of `system:masters`.

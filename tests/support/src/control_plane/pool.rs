@@ -10,8 +10,8 @@ use super::ControlPlane;
 use crate::kube_api::{self, JSON, Kind, KubeApi, MERGE_PATCH};
 use crate::runtime;
 
-/// Most tests spend their time waiting, so two cores can sustain four API servers.
-const DEFAULT_POOL_SIZE: usize = 4;
+/// Most tests spend their time waiting, so it takes this many to keep two cores busy.
+const DEFAULT_POOL_SIZE: usize = 6;
 const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The kinds whose leftover objects would affect the next test, in deletion order.
