@@ -1,19 +1,21 @@
-# Start with `make demo`. It needs Debian with git, Rust, gcc, make and root. `make test` also needs
-# Go. `make lint` and `make test-unit` do not need root.
+# Start with `make demo`. It needs Debian with git, Rust, gcc, make and root. `make test-full` also
+# needs Go. `make lint` and `make test-unit` do not need root.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 ARGS ?= get nodes
+FILES ?= tests/e2e/smoke.bats tests/e2e/full/*.bats
 
 TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
 # Every target enables the same features, so that the crate is compiled only once.
 CARGO_TEST := cargo test --locked --features integration
+INTEGRATION := tools ovsdb hooks agent process
 # Benchmarks run the binary of the lab's image, so that they need no build of their own.
 LAB_BINARY = $(shell source tests/lab/settings.bash && lab_binary)
 RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
 	$(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
 
-.PHONY: help demo test test-unit test-integration test-e2e test-neutron chaos bench \
+.PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos bench \
 	bench-packet-loss scale lint golden packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
@@ -22,26 +24,29 @@ help: ## List the targets
 demo: ## Drain a gateway under traffic on a three-node cluster (KEEP=1 leaves it running)
 	@tests/lab/demo
 
-test: ## Run the unit, integration and end-to-end tests
-	@tests/run unit integration e2e
+test: ## Run the unit and integration tests, and a short test on real nodes
+	@tests/run unit $(INTEGRATION) smoke
+
+test-full: ## Also run the other tests on real nodes, chaos seeds, cert-manager and Neutron
+	@tests/run unit $(INTEGRATION) smoke cert-manager chaos neutron e2e
 
 test-unit: ## Run the tests that need no servers
 	@tests/run unit
 
 test-integration: ## Test against a real API server and real OVN databases
-	@tests/run integration
+	@tests/run $(INTEGRATION)
 
-test-e2e: ## Test on three nodes with a kernel datapath (ONLY=regex, KEEP=1, RUNNING=1)
-	@tests/run e2e
+test-e2e: ## Test on three nodes with a kernel datapath (FILES=, ONLY=regex, KEEP=1, RUNNING=1)
+	@tests/e2e/run $(FILES)
 
-test-neutron: ## Test with Neutron writing to the Northbound database (not part of `test`)
+test-neutron: ## Test with Neutron writing to the Northbound database
 	@tests/run neutron
 
 chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
-	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::
+	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::selected_sequences
 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
-	tests/lab/static-cargo bench --bench database
+	tests/lab/optimized-cargo bench --bench database
 	tests/lab/build-binary
 	$(RUN_BENCHMARK) drain_latency::
 

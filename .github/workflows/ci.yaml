@@ -4,38 +4,47 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
-  make:
-    name: make ${{ matrix.target }}
+  test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    strategy:
-      fail-fast: false
-      matrix:
-        target: [lint, test-unit, test-integration, test-e2e]
+    timeout-minutes: 120
     # The tests install Debian packages and create network namespaces.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
+    env:
+      LAB_CACHE: /var/cache/ovn-chassis
+      # Every change gets the short level. Nightly and manual runs get the full one.
+      TARGET: ${{ contains(fromJSON('["push", "pull_request"]'), github.event_name) && 'test' || 'test-full' }}
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
-        if: matrix.target == 'test-integration' || matrix.target == 'test-e2e'
+        if: env.TARGET == 'test-full'
         with:
           go-version: "1.26"
           cache: false
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/registry
+            /var/cache/ovn-chassis/target
+            /var/cache/ovn-chassis/tools*
+            /var/cache/ovn-chassis/cert-manager-*
+          key: rust-1.95-${{ env.TARGET }}-${{ hashFiles('Cargo.*', 'tests/lab/tools.txt', 'tests/lab/settings.bash') }}
+          restore-keys: rust-1.95-
       - name: Install prerequisites
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-          apt-get update
-          apt-get install -y --no-install-recommends python3-pip
-      - run: make ${{ matrix.target }}
+      - run: .ci/run "$TARGET"

@@ -3,12 +3,17 @@
 # errexit ignores `! command` and a failed `$(command)` in an argument. To check what a command
 # prints, use assert_output or assert_output_matches, which also fail if the command does.
 
-source "$BATS_TEST_DIRNAME/../lab/common.bash"
+source "$(dirname "${BASH_SOURCE[0]}")/../lab/common.bash"
 source "$REPO/benches/packet-loss/lib/all.bash"
 source "$REPO/benches/packet-loss/strategies/ovn-chassis.bash"
 
-# No test measures the traffic right after it has set up the gateways.
+# start_traffic waits until the flows work, so the gateways need no further time to settle.
 export GATEWAY_SETTLE_S=0
+
+# The north-south packets that a test may lose, at 100 per second, while a gateway port moves away
+# and back. docs/measurements.md has the loss with and without the mechanisms under test.
+export MAX_PLANNED_LOSS=200
+export MAX_FAILOVER_LOSS=500
 
 setup() {
   set -uo pipefail
@@ -124,6 +129,37 @@ delete_host_ports() {
     guest-exec -n node-b 'ovs-vsctl --if-exists del-port br-int host'
 }
 
+# start_flows NAME:FROM>TO...: sends 100 packets per second on each flow, until assert_loss.
+start_flows() {
+  TRAFFIC=$*
+  defer kill_traffic
+  start_traffic
+}
+
+# assert_loss NAME=MAX_LOST...: stops the flows, and fails if one has lost more packets than that or
+# does not work any more. The counts also appear in the output of a test that passes.
+assert_loss() {
+  local flow endpoints results limit name result exceeded=''
+  # This comes first, so that an outage that is still going on is counted in full.
+  for flow in $TRAFFIC; do
+    endpoints=${flow#*:}
+    eventually 60 "${flow%%:*} traffic works" can_reach "${endpoints%>*}" "${endpoints#*>}"
+  done
+
+  results=$(stop_traffic)
+  for limit in "$@"; do
+    name=${limit%=*}
+    result=$(jq -cse --arg name "$name" '.[] | select(.traffic == $name).echo' <<<"$results") ||
+      fail "the flow $name has no result: $results"
+    jq -r --arg name "$name" --arg limit "${limit#*=}" <<<"$result" >&3 \
+      '"#   \($name): lost \(.lost) of \(.sent) packets (at most \($limit))"'
+    if ! jq -e --argjson limit "${limit#*=}" '.sent > 100 and .lost <= $limit' <<<"$result"; then
+      exceeded+=$'\n'"$name: $result"
+    fi
+  done
+  [ -z "$exceeded" ] || fail "too many packets were lost, or too few were sent:$exceeded"
+}
+
 # start_ping NETNS ADDRESS INTERVAL_US: pings from a network namespace of the guest until stop_ping.
 start_ping() {
   guest-exec "
@@ -148,6 +184,3 @@ assert_no_loss() {
   assert_output "more than $1 packets were sent and none was lost: $2" 'true 0' \
     jq -r --argjson min "$1" '"\(.sent > $min) \(.lost)"' <<<"$2"
 }
-
-# response_kind COMMAND...: prints the kind of the Kubernetes object that COMMAND prints as JSON.
-response_kind() { "$@" | jq -r .kind; }

@@ -3,7 +3,7 @@
 # shellcheck source=settings.bash
 source "$(dirname "${BASH_SOURCE[0]}")/settings.bash"
 
-# Provides kubectl, nbctl, sbctl and guest-exec.
+# Provides kubectl, helm, nbctl, sbctl and guest-exec.
 export PATH=$REPO/tests/lab:$PATH
 
 export NAMESPACE=openstack

@@ -65,12 +65,12 @@ lab_sockets() {
   echo "$remotes"
 }
 
-lab_host_target() { rustc -vV | sed -n 's/^host: //p'; }
+lab_target_dir() { realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$REPO/target}"; }
 
 # Prints the path of the binary that `build-binary` produces.
-lab_binary() {
-  echo "${CARGO_TARGET_DIR:-$REPO/target}/$(lab_host_target)/${PROFILE:-lab}/ovn-chassis"
-}
+lab_binary() { echo "$(lab_target_dir)/lab/debug/ovn-chassis"; }
+
+lab_kernel_image() { echo "$LAB_KERNEL/boot/vmlinuz-$(<"$LAB_KERNEL/version")"; }
 
 # lab_unpack_deb PACKAGE DIRECTORY: downloads a Debian package and unpacks it without installing it.
 lab_unpack_deb() (

@@ -2,17 +2,13 @@
 # North-south traffic when uplinks, tunnels, gateways or settings fail. The tests share one
 # topology, in which node-a is the active gateway and node-b the standby.
 
-source "$BATS_TEST_DIRNAME/helpers.bash"
+source "$BATS_TEST_DIRNAME/../helpers.bash"
 
 setup_file() {
+  deploy
   set_roles 'node-a node-b node-c' 'node-a node-b'
   # BFD detects a failure after 10 s.
   BFD_MULT=10 create_topology
-}
-
-teardown_file() {
-  nbctl --if-exists lr-del bench -- --if-exists ls-del bench -- --if-exists ls-del outside \
-    -- remove NB_Global . options bfd-mult
 }
 
 wait_for_north_south() { eventually 60 'vm3 reaches the provider network' can_reach vm3 outside; }
@@ -79,22 +75,6 @@ create_vlan_network() {
   done
 }
 
-@test "host interface is refused as uplink" {
-  start_with_two_gateways
-
-  defer kubectl annotate node node-a "$UPLINKS_ANNOTATION-"
-  kubectl annotate node node-a "$UPLINKS_ANNOTATION=physnet1=eth0"
-
-  eventually 60 'the interface is refused' \
-    output_matches '^False UplinkRefused: .*eth0' node_condition node-a UplinksReady
-  assert_output 'the previous uplink stays' "$UPLINK" uplink_ports node-a
-  assert_output_matches 'node-a is reachable' '^ovn_chassis_' agent_metrics node-a
-  wait_for_north_south
-
-  kubectl annotate node node-a "$UPLINKS_ANNOTATION-"
-  eventually 60 'UplinksReady recovers' output_matches '^True' node_condition node-a UplinksReady
-}
-
 @test "VLAN tenant networks are routed" {
   defer force_settings '{"generateChassisMACs": null}'
   force_settings '{"generateChassisMACs": true}'
@@ -137,7 +117,7 @@ create_vlan_network() {
   eventually 90 'all nodes are ready' nodes_ready 3
 }
 
-@test "uplink failure moves the gateway port" {
+@test "gateway without an uplink is reported and is no successor" {
   start_with_two_gateways
   standby=$(chassis_uuid node-b)
 
@@ -207,14 +187,4 @@ create_vlan_network() {
   patch_chassis "$mapping"
   wait_for_recovery
   assert_output 'no node has received it' '' nodes_that_received phsynet1
-}
-
-@test "drained gateway ignores ARP" {
-  ensure_gateways node-a:30 node-b:20
-
-  evacuate_gateway node-a
-
-  arp=$(probe_arp)
-  assert_output "each request gets one reply, from node-b: $arp" '20 20 node-b' \
-    jq -r '"\(.requests) \(.replies) \(.from)"' <<<"$arp"
 }

@@ -1,18 +1,17 @@
 #!/usr/bin/env bats
-# Replacing the pods of the two DaemonSets.
+# Deleting, adopting and replacing the pods of the two DaemonSets.
 
-source "$BATS_TEST_DIRNAME/helpers.bash"
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+setup_file() {
+  deploy
+  set_roles 'node-a node-b node-c' ''
+  create_topology
+}
 
 chassis_rows() { sbctl --bare --columns=_uuid,name list Chassis | paste - - - | sort; }
 
 pod_uids() { get_pods -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort; }
-
-# all_pods_replaced OLD_UIDS
-all_pods_replaced() {
-  local uids
-  uids=$(pod_uids) || return
-  [ -z "$(comm -12 <(echo "$1") <(echo "$uids"))" ] && [ "$(wc -l <<<"$uids")" = 6 ]
-}
 
 # Prints the index and name of each node's Geneve device.
 tunnel_devices() {
@@ -62,44 +61,44 @@ live_pod_holds_claim() {
     'any(.items[]; .metadata.uid == $uid and .metadata.deletionTimestamp == null)'
 }
 
-@test "rollout keeps chassis, tunnels and flows" {
-  set_roles 'node-a node-b node-c' 'node-a node-b'
-  # A tainted node must keep its daemons too.
-  defer kubectl taint node node-c maintenance-
-  kubectl taint node node-c maintenance=x:NoSchedule
-  rows=$(chassis_rows)
-  old_uids=$(pod_uids)
-  tunnels=$(tunnel_devices)
-  assert_output 'each node has a tunnel device' 3 grep -c genev_sys <<<"$tunnels"
-  # Another program, such as ovn-bgp-agent, has a rule on the provider bridge.
-  for node in node-a node-b node-c; do
-    defer guest-exec -n $node 'ovs-ofctl del-flows br-ex cookie=0xb69/-1'
-    guest-exec -n $node \
-      'ovs-ofctl add-flow br-ex cookie=0xb69,priority=900,ip,nw_dst=198.51.100.7,actions=drop'
-  done
-  flows=$(foreign_flows)
-  assert_output 'each node has a foreign rule' 3 grep -c 198.51.100.7 <<<"$flows"
+# Prints the workload's datapath flows on node-a, without their counters.
+workload_flows() {
+  guest-exec -n node-a 'ovs-dpctl dump-flows' | sed 's/, packets:.*, actions:/ actions:/' |
+    grep '0a:00:00:00:70:.*eth_type(0x0800)' | sort
+}
 
-  for component in ovs ovn-controller; do
-    k rollout restart "ds/$CHASSIS-$component"
-  done
-  for component in ovs ovn-controller; do
-    k rollout status "ds/$CHASSIS-$component" --timeout=300s
-  done
+ovs_pod_ready() {
+  local pod
+  pod=$(pod_on "$1" ovs) && [ -n "$pod" ] &&
+    k wait --for=condition=Ready pod "$pod" --timeout=1s && nodes_ready 3
+}
 
-  eventually 120 'all nodes are ready' nodes_ready 3
-  eventually 60 'all pods are replaced' all_pods_replaced "$old_uids"
-  assert_output 'the Chassis rows are unchanged' "$rows" chassis_rows
-  assert_output 'the foreign rules are unchanged' "$flows" foreign_flows
-  # OVS 3.1.0 recreates the device whenever it starts.
-  if [ "$LAB_SUITE" != bookworm ]; then
-    assert_output 'the tunnel devices are unchanged' "$tunnels" tunnel_devices
-  fi
-  assert_output 'no preStop hook failed' '' failed_prestop_events
+@test "kernel flows survive pod deletion" {
+  start_flows 'east-west:vm1>vm2'
+
+  # While kube-controller-manager is stopped, the deleted pod gets no successor.
+  manager=$(<"$LAB/pids/kube-controller-manager.pid")
+  defer kill -CONT "$manager"
+  kill -STOP "$manager"
+  flows=$(workload_flows)
+  assert_matches 'the workload has a tunnel flow' 'actions:.*set\(tunnel' "$flows"
+  pod=$(pod_on node-a ovs)
+  assert_matches 'node-a has one ovs pod' '^[^ ]+$' "$pod"
+
+  k delete pod "$pod" --timeout=60s
+
+  assert_output 'ovs-vswitchd has exited' '' daemon_pids node-a ovs-vswitchd
+  assert_output 'ovsdb-server has exited' '' daemon_pids node-a ovsdb-server
+  assert_output 'the flows are unchanged' "$flows" workload_flows
+  eventually 10 'the workload reaches its peer' can_reach vm1 vm2
+  assert_output 'ovs-vswitchd is still not running' '' daemon_pids node-a ovs-vswitchd
+
+  kill -CONT "$manager"
+  eventually 180 'the successor is ready' ovs_pod_ready node-a
+  assert_output 'no preStop hook failed' '' failed_prestop_events "$pod"
 }
 
 @test "standby waits for its grant" {
-  set_roles 'node-a node-b node-c' ''
   defer scale_controller 2
   scale_controller 0
   eventually 90 'the controller is gone' \
@@ -134,31 +133,7 @@ live_pod_holds_claim() {
   eventually 120 'all nodes are ready' nodes_ready 3
 }
 
-@test "preStop tolerates an exited daemon" {
-  set_roles 'node-a node-b node-c' ''
-  # shellcheck disable=SC2119 # the argument is optional
-  events=$(failed_prestop_events)
-
-  for component in ovn-controller ovs; do
-    daemon=${component/ovs/ovs-vswitchd}
-    pod=$(pod_on node-b $component)
-    assert_matches "node-b has one $component pod" '^[^ ]+$' "$pod"
-    pid=$(daemon_pids node-b "$daemon")
-    assert_matches "$daemon is running" '^[0-9]+$' "$pid"
-
-    k delete pod "$pod" --wait=false
-    guest-exec "kill $pid 2>/dev/null || true"
-
-    # The timeout is shorter than the termination grace period.
-    eventually 40 "$pod is gone" output_is '' k get pod "$pod" --ignore-not-found -o name
-    eventually 120 'all nodes are ready' nodes_ready 3
-  done
-
-  assert_output 'no preStop hook failed' "$events" failed_prestop_events
-}
-
 @test "orphaned daemons are adopted" {
-  set_roles 'node-a node-b node-c' ''
   uids=$(pod_uids)
   pids=$(all_daemon_pids node-a)
 
@@ -173,4 +148,36 @@ live_pod_holds_claim() {
     -o jsonpath='{.items[*].metadata.ownerReferences[*].uid}'
   assert_output 'the pods are unchanged' "$uids" pod_uids
   assert_output 'the daemons keep their PIDs' "$pids" all_daemon_pids node-a
+}
+
+# This comes last, because the other tests are faster without gateways to park.
+@test "rollout keeps traffic, chassis, tunnels and flows" {
+  set_roles 'node-a node-b node-c' 'node-a node-b'
+  ensure_gateways node-a:30 node-b:20
+  # A tainted node must keep its daemons too.
+  defer kubectl taint node node-c maintenance-
+  kubectl taint node node-c maintenance=x:NoSchedule
+  rows=$(chassis_rows)
+  tunnels=$(tunnel_devices)
+  assert_output 'each node has a tunnel device' 3 grep -c genev_sys <<<"$tunnels"
+  # Another program, such as ovn-bgp-agent, has a rule on the provider bridge.
+  for node in node-a node-b node-c; do
+    defer guest-exec -n $node 'ovs-ofctl del-flows br-ex cookie=0xb69/-1'
+    guest-exec -n $node \
+      'ovs-ofctl add-flow br-ex cookie=0xb69,priority=900,ip,nw_dst=198.51.100.7,actions=drop'
+  done
+  flows=$(foreign_flows)
+  assert_output 'each node has a foreign rule' 3 grep -c 198.51.100.7 <<<"$flows"
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+
+  restart_daemonsets ovs ovn-controller
+
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
+  assert_output 'the Chassis rows are unchanged' "$rows" chassis_rows
+  assert_output 'the foreign rules are unchanged' "$flows" foreign_flows
+  # OVS 3.1.0 recreates the device whenever it starts.
+  if [ "$LAB_SUITE" != bookworm ]; then
+    assert_output 'the tunnel devices are unchanged' "$tunnels" tunnel_devices
+  fi
+  assert_output 'no preStop hook failed' '' failed_prestop_events
 }

@@ -1,13 +1,21 @@
 #!/usr/bin/env bats
 # The admission policy that keeps a node's own identity from writing our labels and annotations.
 
-source "$BATS_TEST_DIRNAME/helpers.bash"
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+setup_file() {
+  deploy
+  set_roles node-a ''
+}
 
 # patch_as_node_c NAME[/status] BODY: prints the response.
 patch_as_node_c() {
   lab_curl --cert "$LAB/pki/node-c.crt" --key "$LAB/pki/node-c.key" -X PATCH -d "$2" \
     -H 'Content-Type: application/merge-patch+json' "https://$LAB_HOST/api/v1/nodes/$1"
 }
+
+# response_kind COMMAND...: prints the kind of the Kubernetes object that COMMAND prints as JSON.
+response_kind() { "$@" | jq -r .kind; }
 
 node_field() { kubectl get node node-c -o jsonpath="$1"; }
 chassis_label() { node_field '{.metadata.labels.openstack\.c5c3\.io/chassis}'; }
@@ -43,8 +51,6 @@ restore_kubelet() {
 }
 
 @test "node cannot change its own role" {
-  set_roles 'node-a node-b' ''
-
   for path in node-c node-c/status; do
     assert_output_matches "nodes/$path rejects our label" \
       'may not write its label openstack.c5c3.io/chassis' \
@@ -67,7 +73,7 @@ restore_kubelet() {
   restart_kubelet "--node-labels=$CHASSIS_LABEL=true"
   eventually 120 'node-c registers' node_ready
   assert_output 'node-c has the chassis label' true chassis_label
-  eventually 180 'all nodes are ready' nodes_ready 3
+  eventually 180 'node-c joins' nodes_ready 2
 
   before=$(heartbeat_time)
   restart_kubelet

@@ -2,7 +2,12 @@
 # shellcheck disable=SC2016 # expanded in the guest
 # Adopting a node that already runs another Open vSwitch.
 
-source "$BATS_TEST_DIRNAME/helpers.bash"
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+setup_file() {
+  deploy
+  set_roles node-a ''
+}
 
 on_node_c() { guest-exec -n node-c "$*"; }
 
@@ -18,7 +23,6 @@ start_foreign_ovs() {
   on_node_c '
     set -e
     cd /run/openvswitch
-    rm -f /var/lib/openvswitch/conf.db /var/lib/openvswitch/ovn-chassis.json
     ovsdb-tool create /var/lib/openvswitch/conf.db /usr/share/openvswitch/vswitch.ovsschema
     quiet="--detach -vconsole:off -vsyslog:off -vfile:off"
     ovsdb-server /var/lib/openvswitch/conf.db --remote=punix:db.sock \
@@ -74,7 +78,6 @@ assert_seccomp_enabled() {
 }
 
 @test "adopt a node with a running OVS" {
-  set_roles 'node-a node-b' ''
   "$BENCH/topology/install-traffic"
   defer remove_foreign_ovs
   defer kubectl annotate node node-c ovn.openstack.c5c3.io/overwrite-settings-
@@ -101,7 +104,7 @@ assert_seccomp_enabled() {
 
   # The annotation allows overwriting them.
   kubectl annotate node node-c ovn.openstack.c5c3.io/overwrite-settings=true
-  eventually 180 'all nodes are ready' nodes_ready 3
+  eventually 180 'node-c joins' nodes_ready 2
   address=$(node_address node-c)
   assert_output 'the encap IP is overwritten' "\"$address\"" encap_ip
   assert_output_matches 'group 42424 can use the database' '^br-cni$' \

@@ -1,7 +1,12 @@
 #!/usr/bin/env bats
 # Carrying the tunnels on a separate network with spec.encapCIDRs.
 
-source "$BATS_TEST_DIRNAME/helpers.bash"
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+setup_file() {
+  deploy
+  set_roles 'node-a node-b' ''
+}
 
 # Connects node-a (10.30.0.1) and node-b (10.30.0.2) through a second bridge.
 create_tunnel_network() {
@@ -18,15 +23,11 @@ create_tunnel_network() {
     done'
 }
 
-encap_ips() { sbctl --bare --columns=ip find Encap chassis_name!=foreign-gw-1 | sort | xargs; }
+encap_ips() { sbctl --bare --columns=ip list Encap | sort | xargs; }
 ping_node_b() { guest-exec -n node-a 'busybox ping -c 3 -W 1 192.168.30.2'; }
 tunnel_network_packets() { guest-exec 'cat /sys/class/net/t1/statistics/rx_packets'; }
 
 @test "encapCIDRs moves the tunnels" {
-  set_roles 'node-a node-b' ''
-  defer guest-exec 'ip link del t1; ip link del t2; ip link del tunnels'
-  defer delete_host_ports
-  defer force_settings '{"encapCIDRs": null}'
   create_tunnel_network
   create_host_ports
 

@@ -2,7 +2,13 @@
 # Runs the bash blocks of docs/migrate.md: a rollback to DaemonSets like CobaltCore's, and then a
 # migration under traffic. It is the first migration of node-a and node-b, and the second of node-c.
 
-source "$BATS_TEST_DIRNAME/helpers.bash"
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+# No node is a gateway yet, because it would be parked while the test changes its uplink.
+setup_file() {
+  deploy
+  set_roles 'node-a node-b node-c' ''
+}
 
 # run_block TEXT: runs the block that contains TEXT. The blocks share variables, including $node.
 run_block() {
@@ -34,9 +40,6 @@ preserved_rows() {
   done
 }
 
-declare_uplink() { force_settings "$(bridge_mapping physnet1 br-ex "$UPLINK")"; }
-undeclare_uplink() { force_settings "$(bridge_mapping physnet1 br-ex)"; }
-
 no_uplink_is_declared() {
   k get ocn -o json | jq -e '.items | all(
     .spec.bridgeMappings[0].interface == null and .status.appliedHash == .spec.configHash)'
@@ -47,10 +50,8 @@ count_restarts() {
 }
 
 @test "rollback and migration" {
-  # The predecessor's uplinks are plugged in by hand. A gateway would be parked during the change.
-  set_roles 'node-a node-b node-c' ''
-  defer declare_uplink
-  undeclare_uplink
+  # The predecessor's uplinks are plugged in by hand.
+  force_settings "$(bridge_mapping physnet1 br-ex)"
   eventually 60 'no node has a declared uplink' no_uplink_is_declared
   for node in $LAB_NODES; do
     plug_uplink_by_hand "$node" "$UPLINK"
@@ -58,7 +59,6 @@ count_restarts() {
 
   set_roles 'node-a node-b node-c' 'node-a node-b'
   create_topology
-  defer nbctl lr-del bench -- ls-del bench -- ls-del outside
   ensure_gateways node-a:30 node-b:20
 
   # Roll back. vm3 is plugged in again under the predecessor, so our database on node-c lacks it.
@@ -93,15 +93,13 @@ count_restarts() {
   done
   k wait ocn --all --timeout=180s \
     --for=jsonpath='{.status.conditions[?(@.type=="OVSReady")].reason}'=ForeignOpenVSwitch
-  start_traffic
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
   for node in node-c node-b node-a; do
     run_block ForeignOpenVSwitch
   done
 
   wait_for_recovery
-  eventually 30 'vm1 reaches vm2' can_reach vm1 vm2
-  eventually 30 'vm3 reaches the provider network' can_reach vm3 outside
-  stop_traffic | jq -r '"\(.traffic): lost \(.echo.lost) of \(.echo.sent) packets"'
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
   assert_output 'chassis, gateway rows and ports are preserved' "$rows" preserved_rows
   assert_output 'no container restarted' 0 count_restarts
   guest-exec -n node-a 'test -s /var/lib/openvswitch/conf.db.imported'

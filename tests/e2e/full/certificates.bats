@@ -1,10 +1,16 @@
 #!/usr/bin/env bats
 # Per-node certificates, set up as described in docs/security.md.
 
-source "$BATS_TEST_DIRNAME/helpers.bash"
+source "$BATS_TEST_DIRNAME/../helpers.bash"
 
 # The Southbound port on which clients get the RBAC role ovn-controller.
 NODE_PORT=16642
+
+setup_file() {
+  build-cert-manager
+  deploy
+  set_roles 'node-a node-b' ''
+}
 
 southbound_appctl() {
   local socket
@@ -33,7 +39,6 @@ start_cert_manager() {
 }
 
 create_issuer() {
-  defer k delete secret/ovn-nodes issuer/ovn-nodes
   k create secret tls ovn-nodes --cert="$LAB/nodes-ca.crt" --key="$LAB/nodes-ca.key"
   k apply -f - <<'YAML'
 apiVersion: cert-manager.io/v1
@@ -63,15 +68,12 @@ count_synced_chassis() {
 }
 
 @test "certificate renewal loses no packets" {
-  set_roles 'node-a node-b' ''
   "$BENCH/topology/install-traffic"
   create_node_ca
   southbound_appctl ovsdb-server/add-remote db:OVN_Southbound,SB_Global,connections
   sbctl set-connection role=ovn-controller pssl:$NODE_PORT
   start_cert_manager
   create_issuer
-  defer delete_host_ports
-  defer patch_chassis '{"nodeCertificates": null, "centralRef": {"southboundForNodes": null}}'
 
   patch_chassis '{"nodeCertificates": {"issuerRef": {"name": "ovn-nodes"}}}'
   k wait ocn/node-a ocn/node-b --for=condition=CertificateReady --timeout=60s
