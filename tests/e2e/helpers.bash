@@ -142,6 +142,7 @@ assert_loss() {
   local flow endpoints results limit name result exceeded=''
   # This comes first, so that an outage that is still going on is counted in full.
   for flow in $TRAFFIC; do
+    [[ " $*" = *" ${flow%%:*}="* ]] || fail "assert_loss needs a limit for the flow ${flow%%:*}"
     endpoints=${flow#*:}
     eventually 60 "${flow%%:*} traffic works" can_reach "${endpoints%>*}" "${endpoints#*>}"
   done
