@@ -227,6 +227,23 @@ mod tests {
         })
     }
 
+    #[test]
+    fn idle_node_is_not_polled() {
+        let idle = Observation {
+            now: RESTARTED_AT,
+            flow_restore_wait: Some(false),
+            vswitchd: None,
+            controller: None,
+            controller_running: true,
+            connected: true,
+            nb_cfg_pending: false,
+            rules: Some(3),
+            oldest_flow: None,
+            openflow_restore_pending: false,
+        };
+        assert!(!idle.needs_polling());
+    }
+
     #[derive(Debug, PartialEq)]
     struct Outcome {
         after_ms: u64,
