@@ -378,7 +378,9 @@ fn measure_takeover(world: &mut World) -> Duration {
 
     let started = Instant::now();
     world.controllers[0].kill();
-    world.start_controller(&[], &CONTROLLER_ENV);
+    // `start_controller` would delete the Lease.
+    let successor = world.controller_command(&[], &CONTROLLER_ENV).start();
+    world.controllers.push(successor);
     world.label(&node, &[(GATEWAY_LABEL, None)]);
     poll_with_interval("the drain", TAKEOVER_TIMEOUT, POLL_INTERVAL, || {
         is_evacuated(&world.chassis_object(), &node)
