@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand};
-use test_support::kube_api::{self, OVN_CHASSIS_NODE, ROLE_BINDING};
+use test_support::kube_api::{self, OVN_CHASSIS_NODE, ROLE_BINDING, resource_version};
+use test_support::logs::{wait_for_count, wait_for_next_run};
+use test_support::poll_until;
 use test_support::timers::{self, Timer};
 use test_support::world::{DEFAULT_TIMEOUT, LOG_FILTER, World};
-use test_support::{poll_until, poll_until_true, wait_for_next_run};
 
 pub const NODE: &str = "node-a";
 
@@ -257,15 +258,12 @@ impl Fixture {
 
     /// Restarts `ovsdb-server`, and waits until the agent has connected to it again.
     pub fn restart_database(&mut self) {
-        let connections =
-            |fixture: &Self| fixture.agent_log().matches("database connected").count();
-        let before = connections(self);
+        let connected = "database connected";
+        let before = self.agent_log().matches(connected).count();
         let database = &mut self.world.node_mut(NODE).database;
         database.kill();
         database.respawn();
-        poll_until_true("the agent to reconnect", DEFAULT_TIMEOUT, || {
-            connections(self) > before
-        });
+        wait_for_count(connected, before + 1, || self.agent_log());
     }
 
     /// Asserts that the status has not changed since the OVNChassisNode was `before`, once the
@@ -277,20 +275,11 @@ impl Fixture {
 
         // The history also shows a change that was undone.
         let recorder = &self.world.recorder;
-        recorder.catch_up(
-            OVN_CHASSIS_NODE,
-            NODE,
-            resource_version(&self.chassis_node()),
-        );
-        let start: u64 = resource_version(before).parse().unwrap();
+        recorder.catch_up(OVN_CHASSIS_NODE, &self.chassis_node());
         for version in recorder.object_history(OVN_CHASSIS_NODE, NODE) {
-            if version.resource_version() > start {
+            if version.resource_version() > resource_version(before) {
                 assert_eq!(version.object["status"], before["status"]);
             }
         }
     }
-}
-
-fn resource_version(object: &Value) -> &str {
-    object["metadata"]["resourceVersion"].as_str().unwrap()
 }

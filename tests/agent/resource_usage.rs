@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use serde_json::json;
 use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::logs::wait_for_next_run;
 use test_support::timers::HEALTHY_PROBE_INTERVAL;
-use test_support::wait_for_next_run;
 
 use crate::fixture::{Fixture, NODE};
 

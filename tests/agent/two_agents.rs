@@ -3,8 +3,9 @@
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
+use test_support::logs::wait_past_orphan_grace;
+use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
-use test_support::{poll_until, timers, wait_for_next_run};
 
 #[test]
 fn only_claim_holder_writes() {
@@ -28,9 +29,7 @@ fn only_claim_holder_writes() {
     let before = fixture.external_ids();
 
     fixture.patch_spec(json!({"gateway": true}));
-    wait_for_next_run("the claim is not free", || fixture.agent_log());
-    std::thread::sleep(timers::ORPHAN_GRACE_PERIOD.length);
-    wait_for_next_run("the claim is not free", || fixture.agent_log());
+    wait_past_orphan_grace(|| fixture.agent_log());
     assert_eq!(fixture.external_ids(), before);
     first.resume();
     fixture.wait_applied();

@@ -12,12 +12,12 @@ setup_file() {
   ensure_gateways node-a:30 node-b:20
 }
 
-# assert_job_completes KIND NODE
+# assert_job_completes KIND NODE SECONDS: the Job must be created within SECONDS.
 assert_job_completes() {
   local job
   job=$(job_name "$1" "$2")
   # `kubectl wait` fails at once if the Job does not exist yet.
-  eventually 60 "the $1 Job exists" k get "job/$job"
+  eventually "$3" "the $1 Job exists" k get "job/$job"
   assert_output "the $1 Job completes" "job.batch/$job condition met" \
     k wait --for=condition=complete "job/$job" --timeout=5m
 }
@@ -31,8 +31,8 @@ follow_guide() {
 
   assert_output 'the gateway label is removed' "node/$node unlabeled" \
     kubectl label node "$node" "$GATEWAY_LABEL-"
-  assert_job_completes apply "$node"
-  assert_job_completes evacuate "$node"
+  assert_job_completes apply "$node" 10
+  assert_job_completes evacuate "$node" 10
   assert_output 'the gateway is evacuated' 'true ' \
     chassis_field '{.status.nodes[0].gatewayEvacuated} {.status.nodes[0].gateway}'
   # node-a still runs its daemons, so it could still answer.
@@ -42,11 +42,11 @@ follow_guide() {
 
   assert_output 'the chassis label is removed' "node/$node unlabeled" \
     kubectl label node "$node" "$CHASSIS_LABEL-"
-  eventually 60 'the ConfigMap entry ends in LEAVING=true' is_marked_leaving "$node"
-  assert_job_completes chassis-del "$node"
+  eventually 5 'the ConfigMap entry ends in LEAVING=true' is_marked_leaving "$node"
+  assert_job_completes chassis-del "$node" 60
   assert_output_matches 'the remaining nodes' '^\[\{.*"name":"node-b".*"name":"node-c".*\}\] 2$' \
     chassis_field '{.status.nodes} {.status.desiredNumberScheduled}'
-  eventually 60 'maintenance is idle' \
+  eventually 10 'maintenance is idle' \
     output_matches '^True MaintenanceIdle' chassis_condition MaintenanceReady
   assert_output 'the ConfigMap entry is gone' '' configmap_entry "$node"
 }

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use test_support::daemon::{self, CommandError};
+use test_support::logs;
 use test_support::timers::{ORPHAN_GRACE_PERIOD, Timer};
-use test_support::wait_for_next_run;
 use test_support::world::LOG_FILTER;
 
 pub const OVSDB: &str = "ovsdb-server";
@@ -460,15 +460,7 @@ impl Container {
     /// Waits until the loop that logs `text` has run again.
     #[track_caller]
     pub fn wait_for_next_run(&self, text: &str) {
-        wait_for_next_run(text, || self.log());
-    }
-
-    /// Waits until a standby has left the claim alone for longer than an orphan may keep it.
-    #[track_caller]
-    pub fn wait_past_orphan_grace(&self) {
-        self.wait_for_next_run("the claim is not free");
-        std::thread::sleep(ORPHAN_GRACE_PERIOD.length);
-        self.wait_for_next_run("the claim is not free");
+        logs::wait_for_next_run(text, || self.log());
     }
 
     /// Waits until the entrypoint of `ovs-vswitchd` has no watchdog or tunnel left to look after.

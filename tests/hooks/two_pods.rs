@@ -1,5 +1,7 @@
 //! A standby pod next to an active one, and the handover between them.
 
+use test_support::logs::wait_past_orphan_grace;
+
 use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, wait_until};
 
 #[test]
@@ -17,7 +19,7 @@ fn standby_changes_nothing() {
     });
     let state = node.state_files();
     for container in &waiting {
-        container.wait_past_orphan_grace();
+        wait_past_orphan_grace(|| container.log());
     }
 
     for daemon in [OVSDB, VSWITCHD] {
@@ -106,7 +108,7 @@ fn daemon_crash_keeps_the_claim() {
     assert_eq!(containers[1].exit_code(), 137);
 
     // The pod's other container is running, so the claim is never orphaned.
-    waiting[1].wait_past_orphan_grace();
+    wait_past_orphan_grace(|| waiting[1].log());
     assert_eq!(node.pid(VSWITCHD), None);
     assert_eq!(node.holder("ovs"), "pod-a");
     let _again = active.start(VSWITCHD);
@@ -203,7 +205,7 @@ fn ungranted_standby_stays_not_ready() {
     let standby = node.pod("pod-b");
     let waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
     for container in &waiting {
-        container.wait_past_orphan_grace();
+        wait_past_orphan_grace(|| container.log());
     }
 
     standby.ready(OVSDB).assert(1, "has not granted");

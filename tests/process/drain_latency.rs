@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use test_support::central::Topology;
-use test_support::kube_api::OVN_CHASSIS;
+use test_support::kube_api::{OVN_CHASSIS, resource_version};
 use test_support::repository_root;
 use test_support::world::{GATEWAY_LABEL, World, find_node_status};
 
@@ -43,9 +43,7 @@ fn label_to_evacuated() {
 }
 
 fn measure_drain(world: &World) -> Duration {
-    let chassis = world.chassis_object();
-    let version = chassis["metadata"]["resourceVersion"].as_str().unwrap();
-    let version = version.parse().unwrap();
+    let version = resource_version(&world.chassis_object());
 
     let started = Instant::now();
     world.label(NODE, &[(GATEWAY_LABEL, None)]);

@@ -249,10 +249,8 @@ impl Checker {
 #[track_caller]
 pub fn assert_invariants(world: &World) {
     let chassis = world.chassis_object();
-    if let Some(version) = chassis["metadata"]["resourceVersion"].as_str() {
-        world
-            .recorder
-            .catch_up(OVN_CHASSIS, &world.chassis, version);
+    if !chassis.is_null() {
+        world.recorder.catch_up(OVN_CHASSIS, &chassis);
     }
 
     let history = world.recorder.history();

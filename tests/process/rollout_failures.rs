@@ -79,10 +79,7 @@ fn wait_for_bridge(world: &World, node: &str, bridge: &str) {
 #[track_caller]
 fn assert_never_had(world: &World, node: &str, text: &str) {
     let latest = world.chassis_node(node).unwrap();
-    let resource_version = latest["metadata"]["resourceVersion"].as_str().unwrap();
-    world
-        .recorder
-        .catch_up(OVN_CHASSIS_NODE, node, resource_version);
+    world.recorder.catch_up(OVN_CHASSIS_NODE, &latest);
 
     for version in world.recorder.object_history(OVN_CHASSIS_NODE, node) {
         let mappings = version.object["spec"]["bridgeMappings"].to_string();

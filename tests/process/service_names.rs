@@ -65,6 +65,7 @@ fn start_controller(world: &mut World) {
     ];
     program.arguments.splice(..0, wrapper.map(String::from));
     program.path = "unshare".into();
+    world.delete_lease();
     world.controllers.push(program.start());
 }
 

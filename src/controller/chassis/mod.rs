@@ -35,8 +35,7 @@ use crate::controller::context::Context;
 use crate::k8s::{ObjectKey, Result, call, earliest, pods};
 use crate::model::conditions::chassis::CENTRAL_UPGRADING;
 use crate::model::names::FINALIZER;
-use crate::ops::PolicyTimer;
-use crate::ops::fail_point;
+use crate::ops::{PolicyTimer, fail_point};
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
 /// stopped rejecting a request.

@@ -43,8 +43,7 @@ use crate::k8s::events::reference;
 use crate::k8s::nodes::{internal_ip, is_annotated};
 use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
 use crate::model::names::{OVERWRITE_ANNOTATION, UPLINKS_ANNOTATION};
-use crate::ops::PolicyTimer;
-use crate::ops::{fail_point, format_error_chain};
+use crate::ops::{PolicyTimer, fail_point, format_error_chain};
 use crate::ovn::OvnError;
 
 /// The maximum number of iterations per reconcile, so that a node that never converges does not

@@ -4,6 +4,7 @@ use anyhow::Context;
 use serde_json::Value;
 
 use crate::kube_api::{self, CONFIG_MAP, EVENT, JOB, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use crate::logs::wait_for_count;
 use crate::poll_until;
 use crate::world::{DEFAULT_TIMEOUT, World, find_node_status, hash8, job_has_condition};
 
@@ -143,7 +144,7 @@ impl World {
     pub fn connections(&self, database: &str) -> usize {
         self.controllers[0]
             .log()
-            .matches(&format!("database connected database={database}"))
+            .matches(&connected_line(database))
             .count()
     }
 
@@ -151,13 +152,8 @@ impl World {
     /// outage, so it does not reconnect immediately.
     #[track_caller]
     pub fn wait_connected(&self, database: &str, previous: usize) {
-        let description = format!("the controller to reconnect to {database}");
-        poll_until(&description, DEFAULT_TIMEOUT, || {
-            match self.connections(database) {
-                count if count > previous => Ok(()),
-                count => Err(format!("{count} connections")),
-            }
-        });
+        let log = || self.controllers[0].log();
+        wait_for_count(&connected_line(database), previous + 1, log);
     }
 
     /// Returns the name of the node's Job of this kind, such as `evacuate`.
@@ -224,4 +220,8 @@ impl World {
 fn message_contains(condition: &Value, fragments: &[&str]) -> bool {
     let message = condition["message"].as_str().unwrap_or_default();
     fragments.iter().all(|fragment| message.contains(fragment))
+}
+
+fn connected_line(database: &str) -> String {
+    format!("database connected database={database}")
 }

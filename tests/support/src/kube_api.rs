@@ -307,3 +307,12 @@ pub fn format_condition(object: &Value, condition_type: &str) -> String {
         ["status", "reason", "message"].map(|field| condition[field].as_str().unwrap_or("?"));
     format!("{condition_type}={status}/{reason}: {message}")
 }
+
+/// Returns the object's `resourceVersion`, which the API server takes from the revision of etcd.
+#[track_caller]
+pub fn resource_version(object: &Value) -> u64 {
+    let version = object["metadata"]["resourceVersion"].as_str();
+    version
+        .and_then(|version| version.parse().ok())
+        .expect("the object has no resourceVersion")
+}

@@ -19,6 +19,7 @@ pub mod daemon;
 mod expect;
 pub mod kube_api;
 mod kubelet;
+pub mod logs;
 pub mod monitor;
 pub mod node;
 pub mod ovsdb;
@@ -120,23 +121,4 @@ pub fn poll_until_true(description: &str, timeout: Duration, mut condition: impl
     poll_until(description, timeout, || {
         condition().then_some(()).ok_or("the condition is false")
     });
-}
-
-/// Waits until a loop has run once from start to end, given the `text` that ends each of its runs
-/// in the `log`. That takes two more lines, because the first run may have started earlier.
-#[track_caller]
-pub fn wait_for_next_run(text: &str, log: impl Fn() -> String) {
-    let before = log().matches(text).count();
-    poll_until(
-        &format!("{text:?} to be logged again"),
-        world::DEFAULT_TIMEOUT,
-        || {
-            let log = log();
-            if log.matches(text).count() >= before + 2 {
-                Ok(())
-            } else {
-                Err(daemon::tail(&log, 20))
-            }
-        },
-    );
 }

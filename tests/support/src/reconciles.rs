@@ -9,9 +9,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::daemon::Daemon;
-use crate::kube_api::{Kind, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use crate::kube_api::{Kind, OVN_CHASSIS, OVN_CHASSIS_NODE, resource_version};
+use crate::logs::wait_for_count;
+use crate::poll_until;
 use crate::world::{DEFAULT_TIMEOUT, World};
-use crate::{poll_until, poll_until_true};
 
 const BARRIER_ANNOTATION: &str = "test.example/barrier";
 
@@ -48,9 +49,7 @@ impl World {
         let before = controller.log().matches(&line).count();
 
         write();
-        poll_until_true(&line, DEFAULT_TIMEOUT, || {
-            controller.log().matches(&line).count() > before
-        });
+        wait_for_count(&line, before + 1, || controller.log());
         self.wait_reconciled();
     }
 
@@ -71,10 +70,7 @@ impl World {
         let value = NEXT.fetch_add(1, Ordering::Relaxed).to_string();
         let patch = json!({"metadata": {"annotations": {BARRIER_ANNOTATION: value}}});
         let object = self.kube.merge(kind, &self.namespace, name, patch);
-        let version = object["metadata"]["resourceVersion"].as_str();
-        let version: u64 = version
-            .and_then(|version| version.parse().ok())
-            .expect("the resourceVersion is an etcd revision");
+        let version = resource_version(&object);
 
         let prefix = format!(
             "reconciled kind={} object={}/{name} version=",

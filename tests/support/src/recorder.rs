@@ -9,7 +9,7 @@ use kube::core::WatchEvent;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use crate::kube_api::{Kind, KubeApi};
+use crate::kube_api::{Kind, KubeApi, resource_version};
 use crate::world::DEFAULT_TIMEOUT;
 use crate::{poll_until, runtime};
 
@@ -32,10 +32,7 @@ impl Version {
     }
 
     pub fn resource_version(&self) -> u64 {
-        self.object["metadata"]["resourceVersion"]
-            .as_str()
-            .and_then(|version| version.parse().ok())
-            .unwrap_or(0)
+        resource_version(&self.object)
     }
 }
 
@@ -121,10 +118,11 @@ impl Recorder {
         })
     }
 
-    /// Waits until the object has been recorded up to `resource_version`. A history that is read
-    /// earlier may lack the latest writes.
-    pub fn catch_up(&self, kind: Kind, name: &str, resource_version: &str) {
-        let target: u64 = resource_version.parse().unwrap_or(0);
+    /// Waits until this version of `object` has been recorded. A history that is read earlier may
+    /// lack the latest writes.
+    pub fn catch_up(&self, kind: Kind, object: &Value) {
+        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let target = resource_version(object);
         poll_until("the recorder to catch up", CATCH_UP_TIMEOUT, || {
             let history = self.object_history(kind, name);
             let latest = history.last().map_or(0, Version::resource_version);

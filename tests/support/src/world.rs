@@ -107,7 +107,6 @@ impl World {
             timers: SHORT_TIMERS.to_vec(),
         };
 
-        world.delete_lease();
         world.write_client_secret(namespace, CLIENT_SECRET);
         let ovn_central = json!({"metadata": {"name": central_name}, "spec": {}});
         world.kube.create(OVN_CENTRAL, namespace, ovn_central);

@@ -22,7 +22,7 @@ const READINESS_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// With Go's defaults, the servers spend much of their CPU time on garbage collection and on waking
-/// idle threads. A higher percentage costs about 200 MB for each API server.
+/// idle threads. A higher percentage trades memory for that time.
 const GO_HEAP_GROWTH: &str = "400";
 const GO_THREADS: &str = "1";
 
