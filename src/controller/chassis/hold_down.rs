@@ -105,6 +105,8 @@ mod tests {
 
         let recovered = HoldDown::update(failed, false, later).unwrap();
         assert_eq!(recovered.remaining(later), Some(UNPARK_DELAY.get()));
+        let half = UNPARK_DELAY.get() / 2;
+        assert_eq!(recovered.remaining(later + half), Some(half));
         assert_eq!(recovered.remaining(later + UNPARK_DELAY.get()), None);
     }
 }

@@ -357,3 +357,24 @@ pub fn format_not_restored(chassis_node: &OVNChassisNode, cause: &str) -> String
         ORIGINAL_PRIORITY_KEY
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_fits_the_crd() {
+        let drain = truncate(DrainReport {
+            message: Some("x".repeat(MAX_STATUS_STRING_LENGTH + 1)),
+            result: Some(String::new()),
+            ports: vec!["lrp".to_owned(); MAX_PORTS + 1],
+            ..DrainReport::default()
+        });
+
+        let message = drain.message.unwrap();
+        assert!(message.starts_with("xxx"), "{message}");
+        assert!(message.len() <= MAX_STATUS_STRING_LENGTH);
+        assert_eq!(drain.result, None);
+        assert_eq!(drain.ports.len(), MAX_PORTS);
+    }
+}

@@ -241,6 +241,14 @@ fn follows_patch_ports() {
 }
 
 #[test]
+fn nearest_nic_decides() {
+    let mut node = Node::gateway(vec![patch("a", "b"), nic(Link::NoCarrier)]);
+    let other_nic = port("eth2", InterfaceKind::Physical, Link::Up);
+    node.bridge("br-trunk").ports = vec![patch("b", "a"), other_nic];
+    node.assert_uplinks(TICK_INTERVAL, "UplinkDown [ext]");
+}
+
+#[test]
 fn deleted_bridge_fails() {
     let mut node = Node::gateway(vec![nic(Link::Up)]);
     node.run(TICK_INTERVAL);
@@ -381,6 +389,18 @@ fn reports_when_all_sessions_are_down() {
     assert_eq!(node.tunnels(MAX_JITTER + TICK_INTERVAL), "BFDSessionsDown");
     node.set_sessions(&[("down", 1), ("up", 1)]);
     assert_eq!(node.tunnels(TICK_INTERVAL), "TunnelsUp");
+}
+
+#[test]
+fn nodes_report_a_shared_failure_at_different_times() {
+    let early_reports = (0..100).filter(|index| {
+        let mut node = Node::gateway(vec![]);
+        node.inputs.chassis_node.spec.node_name = format!("node-{index}");
+        node.set_sessions(&[("down", 2)]);
+        node.tunnels(GRACE_PERIOD + MAX_JITTER / 2) == "BFDSessionsDown"
+    });
+    let count = early_reports.count();
+    assert!((30..70).contains(&count), "{count} of 100");
 }
 
 #[rstest]

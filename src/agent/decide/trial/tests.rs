@@ -307,6 +307,22 @@ fn departing_workloads_are_no_failure() {
 }
 
 #[test]
+fn departure_explains_tunnels_if_revision_does_not() {
+    let mut node = Node::new();
+    node.spec
+        .settings
+        .bridge_mappings
+        .extend(mapping("physnet2", "br-2"));
+    node.run(1);
+    node.outage = |node| {
+        NO_BFD(node);
+        node.signals.workloads = 1;
+    };
+    assert_eq!(node.run(16), Verified);
+    assert_eq!(node.reverts, 0);
+}
+
+#[test]
 fn departure_does_not_hide_failure() {
     let mut node = Node::trying(NO_BFD);
     node.outage = |node| node.signals.workloads = 1;
@@ -360,6 +376,8 @@ fn crashed_daemon_may_recover_late() {
 #[test]
 fn baseline_waits_for_election() {
     let mut node = Node::new();
+    // Nothing updates the verifier of an idle node.
+    node.now += Duration::from_secs(60);
     node.outage = DISCONNECTED;
     node.effect = NO_BFD;
     node.spec.settings.encap_type = EncapType::Vxlan;
@@ -367,6 +385,21 @@ fn baseline_waits_for_election() {
     assert!(node.has_good_settings());
     node.outage = NO_FAULT;
     assert_eq!(node.run(20), Failed);
+}
+
+#[test]
+fn short_wait_is_not_reported() {
+    let mut node = Node::new();
+    assert!(!node.verifier.is_starting(node.now));
+
+    node.outage = DISCONNECTED;
+    node.spec.settings.encap_type = EncapType::Vxlan;
+    node.run(1);
+    assert!(node.verifier.is_starting(node.now));
+
+    node.run(1);
+    assert!(node.verifier.is_waiting());
+    assert!(!node.verifier.is_starting(node.now));
 }
 
 #[test]
@@ -410,6 +443,17 @@ fn new_agent_finishes_trial() {
         node.restart_agent(downtime);
         assert_eq!(node.run(15), Failed);
     }
+}
+
+#[test]
+fn agent_downtime_does_not_time_out_trial() {
+    let mut node = Node::trying(NO_FAULT);
+    node.restart_agent(TRIAL_TIMEOUT.as_secs());
+    node.outage = DISCONNECTED;
+    node.run(2);
+    node.outage = NO_FAULT;
+    assert_eq!(node.run(16), Verified);
+    assert_eq!(node.reverts, 0);
 }
 
 #[test]

@@ -162,6 +162,15 @@ fn refusal_keeps_old_port(#[case] problem: &str, #[case] change: fn(&mut Host)) 
 }
 
 #[test]
+fn protected_bridge_blocks_no_other_uplink() {
+    let mut host = Host::plugged("a=eth1,b=eth2");
+    host.add_port("br-a", "mgmt", PortOrigin::Foreign)
+        .may_be_uplink = false;
+    assert_eq!(host.writes(), "port eth2 on br-b");
+    assert_eq!(host.problems(), "");
+}
+
+#[test]
 fn accepts_vlan_of_used_parent() {
     let mut host = Host::new("a=eth1");
     host.link(1).parent = Some(2);

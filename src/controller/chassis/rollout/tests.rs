@@ -358,3 +358,31 @@ fn settings_slot_is_released_before_pods() {
     assert_eq!(node.stage(true, &BTreeSet::new()), Stage::Waiting);
     assert!(node.needs_parking());
 }
+
+#[rstest]
+#[case::resting(Stage::TakingOver, |_: &mut RollingNode| {})]
+#[case::rested(Stage::New, |node: &mut RollingNode| node.slot_age = SignedDuration::from_secs(15))]
+#[case::held_down(Stage::TakingOver, |node: &mut RollingNode| {
+    node.slot_age = SignedDuration::from_secs(15);
+    node.may_unpark = false;
+})]
+#[case::not_updated(Stage::New, |node: &mut RollingNode| node.slot_age = SignedDuration::ZERO)]
+#[case::not_parked(Stage::New, |node: &mut RollingNode| node.parked_for_rollout = false)]
+#[case::unhealthy(Stage::New, |node: &mut RollingNode| node.controller = NotReady)]
+fn verified_gateway_keeps_slot_until_unpark(
+    #[case] expected: Stage,
+    #[case] change: fn(&mut RollingNode),
+) {
+    let mut node = RollingNode {
+        has_settings_slot: true,
+        slot_age: SignedDuration::from_secs(14),
+        update: Update::Verified,
+        ..gateway(
+            node("a", vec![ovs("o", true, 1)], &[]),
+            NodePhase::Parked,
+            true,
+        )
+    };
+    change(&mut node);
+    assert_eq!(node.settings_stage(), expected);
+}

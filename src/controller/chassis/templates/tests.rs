@@ -63,6 +63,10 @@ impl Case {
     fn advance(&self, seconds: i64) -> PodRollout {
         let mut status = PodRollout::default();
         set_stable(&mut status, &templates("old"));
+        self.advance_from(status, seconds)
+    }
+
+    fn advance_from(&self, status: PodRollout, seconds: i64) -> PodRollout {
         let node = Node {
             chassis_node: &self.chassis_node,
             rolling: &self.rolling,
@@ -94,6 +98,14 @@ fn fails_if_pods_cannot_start(#[case] states: &[&str], #[case] now: i64, #[case]
     let change = status.failure.as_ref().map(|failure| &*failure.change);
     assert_eq!(change, fails.then_some("image new"));
     assert_eq!(stable(&status), templates("old"));
+}
+
+#[rstest]
+#[case::works("Ready", templates("new"))]
+#[case::has_never_worked("Running", Templates::new())]
+fn first_template_needs_a_ready_pod(#[case] state: &str, #[case] expected: Templates) {
+    let status = Case::new(&[state]).advance_from(PodRollout::default(), 0);
+    assert_eq!(stable(&status), expected);
 }
 
 #[test]
