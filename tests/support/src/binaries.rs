@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 const CERT_MANAGER: &str = "cert-manager-1.21.3/cert-manager";
+const BENCHMARK_BINARY_VARIABLE: &str = "OVN_CHASSIS_TEST_BINARY";
 
 /// Reads a path from an environment variable. An empty value counts as unset.
 fn path_from_env(name: &str) -> Option<PathBuf> {
@@ -56,6 +57,11 @@ pub fn cert_manager() -> PathBuf {
 /// Returns the path of the `ovn-chassis` binary that Cargo built for this test run. Benchmarks
 /// select an optimized one with `OVN_CHASSIS_TEST_BINARY`.
 pub fn ovn_chassis() -> PathBuf {
-    path_from_env("OVN_CHASSIS_TEST_BINARY")
+    path_from_env(BENCHMARK_BINARY_VARIABLE)
         .unwrap_or_else(|| assert_cmd::cargo::cargo_bin("ovn-chassis"))
+}
+
+/// Whether this run is a benchmark, which has selected its own [`ovn_chassis`] binary.
+pub fn is_benchmark() -> bool {
+    path_from_env(BENCHMARK_BINARY_VARIABLE).is_some()
 }

@@ -21,11 +21,6 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 const READINESS_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// With Go's defaults, the servers spend much of their CPU time on garbage collection and on waking
-/// idle threads. A higher percentage trades memory for that time.
-const GO_HEAP_GROWTH: &str = "400";
-const GO_THREADS: &str = "1";
-
 /// A running etcd and kube-apiserver, with an administrator's credentials.
 pub struct ControlPlane {
     pub dir: PathBuf,
@@ -182,9 +177,19 @@ impl ControlPlane {
     }
 }
 
+/// With Go's defaults, many small servers spend much of their CPU time on garbage collection and on
+/// waking idle threads. A benchmark keeps the defaults, because the servers are part of its result.
+fn server_command(name: &str, directory: &Path) -> DaemonCommand {
+    let command = DaemonCommand::new(name, binaries::tool(name), directory);
+    if binaries::is_benchmark() {
+        return command;
+    }
+    command.env("GOGC", "400").env("GOMAXPROCS", "1")
+}
+
 fn etcd_command(directory: &Path, client_url: &str) -> DaemonCommand {
     let peer_url = format!("http://127.0.0.1:{}", scratch::free_port());
-    DaemonCommand::new("etcd", binaries::tool("etcd"), directory)
+    server_command("etcd", directory)
         .path_arg("--data-dir", &directory.join("etcd"))
         .args(["--listen-client-urls", client_url])
         .args(["--advertise-client-urls", client_url])
@@ -193,8 +198,6 @@ fn etcd_command(directory: &Path, client_url: &str) -> DaemonCommand {
         .args(["--initial-cluster", &format!("default={peer_url}")])
         .args(["--log-level", "warn"])
         .arg("--unsafe-no-fsync")
-        .env("GOGC", GO_HEAP_GROWTH)
-        .env("GOMAXPROCS", GO_THREADS)
 }
 
 /// Writes the keys that kube-apiserver needs, and returns its command line.
@@ -213,8 +216,7 @@ fn api_server_command(
     fs::write(&private_key_file, private_key).expect("failed to write the private key");
     fs::write(&public_key_file, public_key).expect("failed to write the public key");
 
-    let binary = binaries::tool("kube-apiserver");
-    DaemonCommand::new("kube-apiserver", binary, directory)
+    server_command("kube-apiserver", directory)
         .args(["--etcd-servers", etcd_url])
         .args(["--secure-port", &port.to_string()])
         .args(["--bind-address", "127.0.0.1"])
@@ -234,8 +236,6 @@ fn api_server_command(
         .arg("--profiling=false")
         // WatchList needs etcd 3.4.31. With older ones, watches from resourceVersion 0 would fail.
         .arg("--feature-gates=WatchList=false")
-        .env("GOGC", GO_HEAP_GROWTH)
-        .env("GOMAXPROCS", GO_THREADS)
 }
 
 /// Returns kubeconfig credentials for a member of `system:masters`.
