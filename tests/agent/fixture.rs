@@ -1,5 +1,6 @@
 //! A fixture with one node, its agent, and the objects that the controller would create for it.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -282,4 +283,11 @@ impl Fixture {
             }
         }
     }
+}
+
+/// Every agent sees the addresses of the host, and reconciles when they change. A test that changes
+/// them, or needs them to stay the same, holds this lock from its first line.
+pub fn lock_host_addresses() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

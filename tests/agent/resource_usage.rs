@@ -8,7 +8,7 @@ use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::logs::wait_for_next_run;
 use test_support::timers::HEALTHY_PROBE_INTERVAL;
 
-use crate::fixture::{Fixture, NODE};
+use crate::fixture::{Fixture, NODE, lock_host_addresses};
 
 const MAX_MEMORY_KB: u64 = 15 * 1024;
 /// The size of the annotation in each version of the OVNChassisNode.
@@ -60,6 +60,7 @@ fn memory_usage_is_bounded() {
 
 #[test]
 fn idle_node_does_no_work() {
+    let _lock = lock_host_addresses();
     let fixture = Fixture::applied("agent-idle");
     let vswitchd = fixture.start_vswitchd_as_pid_1(&fixture.pod_uid());
     let _controller = fixture.start_ovn_controller();

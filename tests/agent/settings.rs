@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::fixture::{Fixture, NODE};
+use crate::fixture::{Fixture, NODE, lock_host_addresses};
 use test_support::daemon::run;
 use test_support::monitor::RowMonitor;
 use test_support::poll_until;
@@ -333,6 +333,7 @@ fn wait_encap_ip(fixture: &Fixture, expected: &str) {
 
 #[test]
 fn encap_ip_tracks_node_addresses() {
+    let _lock = lock_host_addresses();
     let first = Address::add("198.18.34.11/24");
     let _second = Address::add("198.18.34.12/24");
     let fixture = Fixture::applied("agent-encap");

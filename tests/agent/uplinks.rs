@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::fixture::{Fixture, NODE};
+use crate::fixture::{Fixture, NODE, lock_host_addresses};
 use test_support::daemon::{CommandError, run};
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
@@ -111,6 +111,7 @@ fn uplink_follows_spec_and_device() {
 
 #[test]
 fn refuses_interfaces_in_use() {
+    let _lock = lock_host_addresses();
     let _devices = ["oct-ok", "oct-addr", "oct-lower", "oct-bgp", "oct-slave"].map(Device::veth);
     let _upper = Device::create(
         "oct-vx",
@@ -148,6 +149,7 @@ fn refuses_interfaces_in_use() {
 
 #[test]
 fn tunnel_address_on_provider_bridge() {
+    let _lock = lock_host_addresses();
     let _uplink = Device::veth("oct-encap");
     let mut fixture = Fixture::new("agent-encap-bridge");
     fixture.patch_spec(json!({"systemID": "id-a", "encapCIDRs": ["198.18.37.0/24"]}));

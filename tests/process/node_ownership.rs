@@ -1,5 +1,7 @@
 //! A node never takes over the system-id or tunnel address of another machine by accident.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use crate::history;
@@ -12,6 +14,9 @@ use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
 const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
+
+/// How long the controller postpones a status update that no drain waits for.
+const STATUS_BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The system-id and host name of a chassis outside Kubernetes.
 const EXTERNAL_ID: &str = "bare-metal";
@@ -186,6 +191,9 @@ fn node_changes_owner_without_warning() {
 
     // The node's ovn-controller registers again.
     world.reconcile_rows_of(&id, || world.central.seed_chassis(&[&id]));
+    world.wait_reconciled_after(STATUS_BATCH_DELAY);
+    let departed = &world.chassis_object()["status"]["departed"];
+    assert!(departed[0]["returned"].is_null(), "{departed}");
     assert_eq!(world.events("DepartedChassisReturned"), [] as [Value; 0]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }

@@ -3,6 +3,7 @@
 use crate::gateways::VACATED_SETTLE_PERIOD;
 use crate::history;
 use test_support::central::{Database, Topology};
+use test_support::logs::wait_for_count;
 use test_support::monitor::RowMonitor;
 use test_support::poll_until_true;
 use test_support::proxy::ProxyMode;
@@ -166,6 +167,13 @@ fn stale_follower_is_not_trusted() {
     world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
     world.wait_gateway(node);
 
+    let log = || world.controllers[0].log();
+    let rejection = format!(
+        "failed to connect to database database=OVN_Northbound endpoint=ssl:127.0.0.1:{}",
+        stale.proxy.port
+    );
+    let earlier_rejections = log().matches(&rejection).count();
+
     // One follower misses the node's new rows, and then becomes the only reachable member. In its
     // copy of the database, the node appears to be evacuated already.
     stale.daemon.pause();
@@ -179,6 +187,7 @@ fn stale_follower_is_not_trusted() {
     stale.daemon.resume();
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_for_count(&rejection, earlier_rejections + 1, log);
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     let record = world.node_status(node).unwrap();
     assert_eq!(record["gateway"], true, "{record}");

@@ -19,6 +19,8 @@ const BARRIER_ANNOTATION: &str = "test.example/barrier";
 impl World {
     /// Waits until the newest controller has reconciled the OVNChassis, then each of its nodes, and
     /// then the OVNChassis again, because each reconciler reacts to what the other writes.
+    ///
+    /// The status of the OVNChassis may still be outdated, because a timer batches its updates.
     #[track_caller]
     pub fn wait_reconciled(&self) {
         let controller = self.controllers.last().expect("no controller was started");
