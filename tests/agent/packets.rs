@@ -28,6 +28,10 @@ impl<'a> Workloads<'a> {
              options:tx_pcap={}",
             capture.display()
         ));
+        poll_until("ovs-vswitchd to add both ports", DEFAULT_TIMEOUT, || {
+            let command = "wait-until interface p1 ofport>0 -- wait-until interface p2 ofport>0";
+            node.try_vsctl(&Vec::from_iter(command.split_whitespace()))
+        });
 
         let command = format!(
             "ls-add sw -- lsp-add sw p1 -- lsp-add sw p2 -- lsp-set-addresses p1 {MAC} -- \

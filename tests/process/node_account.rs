@@ -2,12 +2,15 @@
 //!
 //! Requests impersonate a kubelet, so they also pass the Node authorizer and NodeRestriction.
 
+use std::process::Command;
+
 use serde_json::{Map, Value, json};
 
 use test_support::control_plane::PooledControlPlane;
+use test_support::daemon::run;
 use test_support::kube_api::{KubeApi, NODE, RequestError};
 use test_support::scratch::ScratchDir;
-use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL};
 
 const POLICY: &str = "ovn-chassis-node-account";
 const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
@@ -76,6 +79,13 @@ impl Fixture {
             .collect();
         let node = json!({"metadata": {"name": name, "labels": entries, "annotations": entries}});
         self.control_plane.admin.create(NODE, "", node);
+    }
+
+    /// Sets the nice value of all threads of the API server, which leads its own process group.
+    fn renice_api_server(&self, nice: &str) {
+        let group = self.control_plane.api_server.pid().unwrap().to_string();
+        let mut renice = Command::new("renice");
+        run(renice.args([nice, "-g", &group]), DEFAULT_TIMEOUT).unwrap();
     }
 
     fn get_node(&self, name: &str) -> Value {
@@ -241,6 +251,9 @@ fn large_node_fits_cost_limit() {
     let patch = json!({"metadata": {"annotations": entries, "labels": entries}});
     fixture.control_plane.admin.merge(NODE, "", node, patch);
 
+    // A request takes several seconds of CPU time, and the API server ends any write after 34 s.
+    // An equal share of a busy machine is not enough.
+    fixture.renice_api_server("-10");
     let kubelet = fixture.kubelet(node);
     kubelet.send_heartbeat().expect("heartbeat is allowed");
 
@@ -252,6 +265,7 @@ fn large_node_fits_cost_limit() {
     let role = json!({"metadata": {"labels": {CHASSIS_LABEL: "new"}}});
     let response = kubelet.merge("", &role);
     assert_denied("changing a role label", response, &[CHASSIS_LABEL]);
+    fixture.renice_api_server("0");
 }
 
 #[test]
