@@ -15,8 +15,8 @@ RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
 	$(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
 
-.PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos bench \
-	bench-packet-loss scale lint golden packages tools image lab-up lab-down lab-kubectl
+.PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos fuzz \
+	bench bench-packet-loss scale lint golden packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -44,6 +44,10 @@ test-neutron: ## Test with Neutron writing to the Northbound database
 
 chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
 	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::selected_sequences
+
+fuzz: ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 seconds each)
+	FUZZ_SECONDS=$(or $(DURATION),300) $(CARGO_TEST) --lib \
+		--config "target.'cfg(unix)'.runner=['prlimit', '--data=1073741824']" -- --nocapture fuzz_
 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
 	tests/lab/optimized-cargo bench --bench database

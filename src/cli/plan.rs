@@ -439,4 +439,49 @@ mod tests {
         let saved = &removal.patch["annotations"][DRAINED_LABELS_ANNOTATION];
         assert_eq!(saved, r#"{"n":"true"}"#);
     }
+
+    #[test]
+    fn fuzz_annotations() {
+        use crate::api::OVNChassisNodeSpec;
+        use crate::model::ids::{SystemId, is_hostname};
+        use crate::model::names::SELECTORS_ANNOTATION;
+
+        let seeds = [
+            r#"{"chassis":{"n":"true"},"gateway":{"g":"true","zone":"1"}}"#,
+            r#"{"n":"true","g":"true"}"#,
+            "physnet1=eno2, physnet2=",
+            "0a1b2c3d-0000-4000-8000-0123456789ab",
+            "node-1.example.org",
+        ];
+        let mappings = json!([
+            {"physicalNetwork": "physnet1", "bridge": "br-1"},
+            {"physicalNetwork": "physnet2", "bridge": "br-2", "interface": "eno3"},
+        ]);
+        test_support::fuzz::fuzz_text(&seeds, |value| {
+            let mut view = NodeView::labeled(&["n"]);
+            let annotations = view
+                .node
+                .as_mut()
+                .unwrap()
+                .metadata
+                .annotations
+                .insert(Labels::new());
+            for key in [SELECTORS_ANNOTATION, DRAINED_LABELS_ANNOTATION] {
+                annotations.insert(key.into(), value.into());
+            }
+            view.selectors();
+            let _ = restore_patch(&view, false);
+
+            let mut spec = OVNChassisNodeSpec::default();
+            spec.settings.bridge_mappings = serde_json::from_value(mappings.clone()).unwrap();
+            spec.uplink_overrides = Some(value.into());
+            let results = [
+                serde_json::from_str::<Value>(value).is_ok(),
+                spec.declared_uplinks().is_ok(),
+                SystemId::parse(value).is_ok(),
+                is_hostname(value),
+            ];
+            results.contains(&true)
+        });
+    }
 }

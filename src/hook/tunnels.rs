@@ -322,4 +322,30 @@ mod tests {
         let released_for = released_secs.map(Duration::from_secs);
         assert_eq!(plan_override(session.as_ref(), released_for), expected);
     }
+
+    #[test]
+    fn fuzz_hook_state_files() {
+        use crate::hook::daemon::Daemon;
+        use crate::hook::lock::PodUid;
+        use crate::hook::warm_restart::Handover;
+
+        let seeds = [
+            "100000\novn-a-0\novn-b-0",
+            "held 100000\n",
+            "0a1b2c3d-0000-4000-8000-0123456789ab",
+            "OVSDB JSON 35 0\n{\"Interface\":{\"1\":{\"name\":\"eth1\"}}}OVSDB JSON 2 0\n{}",
+        ];
+        let now = Duration::from_secs(120);
+        test_support::fuzz::fuzz(&seeds, |contents| {
+            let text = String::from_utf8_lossy(contents);
+            let handover = Handover::parse(&text);
+            let results = [
+                !parse_tunnel_list(&text, now, STALE_LIST_THRESHOLD).is_empty(),
+                handover.is_some_and(|handover| handover.is_in_flight(Daemon::OvsVswitchd, now)),
+                text.parse::<PodUid>().is_ok(),
+                !crate::ovs::schema::parse_interface_names(contents).is_empty(),
+            ];
+            results.contains(&true)
+        });
+    }
 }

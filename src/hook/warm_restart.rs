@@ -81,7 +81,7 @@ impl Handover {
         self.age(now) < max_age
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let (phase, since) = text.trim().split_once(' ')?;
         Some(Self {
             phase: phase.parse().ok()?,

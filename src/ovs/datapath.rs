@@ -189,7 +189,7 @@ pub async fn fetch_oldest_flow_age(
     Ok(parse_oldest_flow_age(&output))
 }
 
-fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
+pub(super) fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
     let ages = text.split("duration=").skip(1).filter_map(|rest| {
         let (seconds, _) = rest.split_once('s')?;
         Duration::try_from_secs_f64(seconds.parse().ok()?).ok()

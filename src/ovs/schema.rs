@@ -109,7 +109,7 @@ pub async fn read_interface_names(path: &Path) -> anyhow::Result<Option<BTreeSet
 
 /// Replays the log up to its first incomplete record, as `ovsdb-server` does. `ovsdb-tool query`
 /// fails on such a record, which a killed server or a full disk leaves behind.
-fn parse_interface_names(mut log: &[u8]) -> BTreeSet<String> {
+pub(crate) fn parse_interface_names(mut log: &[u8]) -> BTreeSet<String> {
     let mut names = BTreeMap::new();
     while let Some((record, rest)) = parse_record(log) {
         let rows = record.get("Interface").and_then(Value::as_object);

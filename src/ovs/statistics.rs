@@ -35,7 +35,7 @@ pub async fn fetch_datapath_statistics(
 }
 
 /// Parses `dpctl/show`: a `TYPE@NAME:` line for each datapath, followed by indented details.
-fn parse_datapaths(text: &str) -> Vec<DatapathStatistics> {
+pub(super) fn parse_datapaths(text: &str) -> Vec<DatapathStatistics> {
     let mut datapaths = Vec::new();
     let mut current = None;
     for line in text.lines() {

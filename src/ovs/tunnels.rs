@@ -76,7 +76,7 @@ pub async fn mark_sessions_up(
 
 /// Parses the output of `bfd/show`: a `---- NAME ----` line per session, followed by `KEY: VALUE`
 /// lines.
-fn parse_sessions(text: &str) -> BTreeMap<String, Session> {
+pub(super) fn parse_sessions(text: &str) -> BTreeMap<String, Session> {
     text.split("---- ").filter_map(parse_session).collect()
 }
 

@@ -147,7 +147,6 @@ pub fn request(id: u64, method: &str, params: impl std::fmt::Display) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     #[test]
     fn splits_at_any_chunk_boundary() {
@@ -183,15 +182,26 @@ mod tests {
         }
     }
 
-    proptest! {
-        #[test]
-        fn frames_respect_size_limit(text in r#"[{}\[\]"\\a: ]{0,200}"#) {
-            let mut reader = FrameReader::new(100);
-            reader.push(text.as_bytes());
-            while let Ok(Some(frame)) = reader.next_frame() {
-                prop_assert!(frame.len() <= 100);
-                let _ = Message::parse(&frame);
+    #[test]
+    fn fuzz_frames() {
+        const MAX_SIZE: usize = 1000;
+        let seeds = [
+            r#"{"id":1,"result":[{"count":2},{"uuid":["uuid","a"]}],"error":null}"#,
+            r#"{"id":"echo","method":"echo","params":["}\"{"]} {"id":2,"error":{"error":"e"}}"#,
+        ];
+        test_support::fuzz::fuzz(&seeds, |stream| {
+            let mut reader = FrameReader::new(MAX_SIZE);
+            let mut has_message = false;
+            for part in stream.chunks(7) {
+                reader.push(part);
+                while let Some(frame) = reader.next_frame().transpose() {
+                    let Ok(frame) = frame else { return false };
+                    assert!(frame.len() <= MAX_SIZE);
+                    has_message |= Message::parse(&frame).is_ok();
+                }
+                assert!(reader.buffer.len() <= MAX_SIZE);
             }
-        }
+            has_message
+        });
     }
 }

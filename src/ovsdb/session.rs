@@ -389,4 +389,43 @@ mod tests {
             Err(ConnectionError::MonitorCanceled)
         ));
     }
+
+    /// Each line is a message from the server: `_Server`, the schema, the rows and two updates.
+    fn conversation() -> String {
+        let id = Uuid::from_u128(1).to_string();
+        let server = json!({"Database": {"x": {"new": member("clustered", true, true, 1, 5)}}});
+        let columns = json!({
+            "n": {"type": {"key": {"type": "integer"}}},
+            "set": {"type": {"key": "uuid", "min": 0, "max": "unlimited"}},
+            "map": {"type": {"key": "string", "value": "string", "min": 0, "max": 9}},
+        });
+        let row = json!({"n": 1, "set": ["set", [["uuid", id]]], "map": ["map", [["k", "v"]]]});
+        let update = |change| json!({"method": "update3", "params": [0, id, {"T": {&id: change}}]});
+        let messages = [
+            json!({"id": 1, "result": server}),
+            json!({"id": 2, "result": {"tables": {"T": {"columns": columns}}}}),
+            json!({"id": 3, "result": [false, id, {"T": {&id: {"initial": row}}}]}),
+            update(json!({"modify": row})),
+            update(json!({"delete": null})),
+        ];
+        messages.map(|message| message.to_string()).join("\n")
+    }
+
+    #[test]
+    fn fuzz_updates() {
+        test_support::fuzz::fuzz_text(&[conversation()], |text| {
+            let request = crate::ovsdb::replica::MonitorRequest::columns(&["n", "set", "map"]);
+            let tables = BTreeMap::from([("T".to_owned(), request)]);
+            let mut session = Session::new("T");
+            session.add_monitor(Monitor::new(tables, Box::new(|_| {})));
+            session.start();
+
+            let is_valid = text.lines().all(|line| {
+                let message = Message::parse(line.as_bytes());
+                message.is_ok_and(|message| session.receive(message).is_ok())
+            });
+            session.notify_observers();
+            is_valid && session.is_synced()
+        });
+    }
 }

@@ -301,4 +301,30 @@ mod tests {
         );
         assert_eq!(tables.flow_count(), 4);
     }
+
+    #[test]
+    fn fuzz_ofctl_output() {
+        let seeds = [
+            " cookie=0x2, duration=1234.007s, table=0, priority=5,ip actions=resubmit(,9)\n \
+             reset_counts check_overlap in_port=1 actions=strip_vlan,output:2\n",
+            "group_id=1,type=all,bucket=bucket_id:0,actions=output:1\ngroup_id=10,type=select\n",
+            "meter=1 kbps burst bands=\ntype=drop rate=100 burst_size=10\ntype=drop rate=200\n",
+            " class  type  length  match field\n 0xffff     0       4  tun_metadata0\n",
+        ];
+        test_support::fuzz::fuzz_text(&seeds, |output| {
+            let current = Tables {
+                flows: parse_flows(output),
+                groups: parse_groups(output),
+                meters: parse_meters(output),
+                tlv_mappings: parse_tlv_mappings(output),
+                ..Tables::default()
+            };
+            let mut saved = current.clone();
+            saved.separate_openflow_10_flows(&current.flows);
+            plan_additions(&saved, &current);
+            should_delete_default_flow(&saved, &current);
+            crate::ovs::datapath::parse_oldest_flow_age(output);
+            saved.size_in_bytes() > 0
+        });
+    }
 }

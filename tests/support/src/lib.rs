@@ -17,6 +17,7 @@ pub mod central;
 pub mod control_plane;
 pub mod daemon;
 mod expect;
+pub mod fuzz;
 pub mod kube_api;
 mod kubelet;
 pub mod logs;

@@ -21,7 +21,6 @@ mod signals;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
@@ -112,7 +111,7 @@ pub struct Verifier {
     /// When the phase began.
     since: Duration,
     /// The number of inconclusive trials of the requested revision.
-    attempts: usize,
+    attempts: u32,
     /// An earlier trial of the requested revision began with a Southbound connection.
     was_connected: bool,
     #[serde(skip)]
@@ -162,7 +161,7 @@ impl Verifier {
 
     /// Whether the revision is about to be written, so that a report would be outdated at once.
     pub fn is_starting(&self, now: Duration) -> bool {
-        self.is_waiting() && now < self.since + WAIT_REPORT_DELAY
+        self.is_waiting() && now.saturating_sub(self.since) < WAIT_REPORT_DELAY
     }
 
     /// Continues after a reboot, which has reset the uptime and restarted the daemons.
@@ -206,6 +205,8 @@ impl Verifier {
 
     /// Continues a trial that was not observed for some time.
     fn resume(&mut self, observed: &Observation, now: Duration) {
+        // A damaged file may hold any time.
+        self.since = self.since.min(now);
         let is_abandoned = now > self.since + ABANDONED_TRIAL_TIMEOUT;
         match &mut self.phase {
             Phase::Trying(_) if is_abandoned => self.phase = Phase::Applying,
@@ -422,14 +423,8 @@ impl Verifier {
     }
 
     fn retry_delay(&self) -> Duration {
-        let mut delays = ExponentialBuilder::new()
-            .with_min_delay(MIN_RETRY_DELAY)
-            .with_max_delay(MAX_RETRY_DELAY)
-            .without_max_times()
-            .build();
-        delays
-            .nth(self.attempts.saturating_sub(1))
-            .unwrap_or(MAX_RETRY_DELAY)
+        let factor = 2_u32.saturating_pow(self.attempts.saturating_sub(1));
+        (MIN_RETRY_DELAY * factor).min(MAX_RETRY_DELAY)
     }
 
     /// Describes the change and the symptom while the requested revision is reverted.

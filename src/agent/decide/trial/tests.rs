@@ -502,3 +502,53 @@ fn reverted_node_still_applies_role() {
     inputs.spec_mut().gateway = true;
     assert_eq!(inputs.writes(), ["ovn-cms-options"]);
 }
+
+#[test]
+fn extreme_values_in_the_file_only_delay_a_retry() {
+    let mut node = Node::trying(NO_FAULT);
+    node.verifier = Verifier {
+        phase: Phase::Inconclusive(String::new()),
+        since: Duration::MAX,
+        attempts: u32::MAX,
+        updated_at: None,
+        ..node.verifier
+    };
+    assert_eq!(node.run(590), Inconclusive);
+    assert_eq!(node.run(60), Verified);
+}
+
+/// Continues from whatever the files next to `conf.db` hold, as a new agent does.
+#[test]
+fn fuzz_agent_state_files() {
+    use crate::agent::decide::record::Record;
+    use crate::agent::decide::tests::{applied, database};
+
+    let mut node = Node::trying(NO_FLOWS);
+    node.outage = NO_FLOWS;
+    let mut seeds = Vec::new();
+    for _ in 0..70 {
+        seeds.push(serde_json::to_string(&node.verifier).unwrap());
+        node.run(1);
+    }
+    seeds.dedup();
+    let replaced = Record::next(None, &database(&[("custom", "1")]), &spec());
+    let record = Record::next(Some(&replaced), &applied(), &spec());
+    seeds.push(serde_json::to_string(&record).unwrap());
+
+    test_support::fuzz::fuzz(&seeds, |contents| {
+        let record = serde_json::from_slice::<Record>(contents).ok();
+        let verifier = serde_json::from_slice::<Verifier>(contents).ok();
+        let is_accepted = record.is_some() || verifier.is_some();
+
+        let mut inputs = Inputs::applied();
+        inputs.record = record;
+        inputs.verifier = verifier.unwrap_or_default();
+        for seconds in [1000, 1001, 1100, 9000] {
+            let now = Duration::from_secs(seconds);
+            inputs.verifier.is_starting(now);
+            inputs.verifier.update(&node.spec, node.observe(), now);
+            decide(&inputs);
+        }
+        is_accepted
+    });
+}
