@@ -138,8 +138,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, namespace: "n", chassis: c}
       exp_annotations:
-        summary: OVNChassis n/c is suspended because its CRD was replaced
-        runbook: docs/cobaltcore.md#if-the-crd-is-replaced
+        summary: OVNChassis n/c is suspended, so its nodes neither drain nor fail over
+        runbook: docs/troubleshooting.md#an-ovnchassis-is-suspended
   - alertname: OVNChassisDrainFailed
     eval_time: 80m
     exp_alerts:
@@ -210,10 +210,22 @@ tests:
   - alertname: OVNChassisControllerDown
     eval_time: 80m
     exp_alerts:
-    - exp_labels: {severity: warning}
-      exp_annotations:
-        summary: 'The controller has no leader. Nodes keep forwarding, but cannot join, leave or be updated'
+    - exp_labels: {severity: critical}
+      exp_annotations: &no-leader
+        summary: The controller has no leader. Nodes keep forwarding, but a gateway that loses an uplink keeps its ports
         runbook: docs/troubleshooting.md#the-controller-has-no-leader
+- name: both replicas run, but neither has synced
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_controller_is_leader{pod="a"}', values: 1x2 0x10}
+  - {series: 'ovn_chassis_controller_is_leader{pod="b"}', values: 0x13}
+  alert_rule_test:
+  - {alertname: OVNChassisControllerDown, eval_time: 6m}
+  - alertname: OVNChassisControllerDown
+    eval_time: 9m
+    exp_alerts:
+    - exp_labels: {severity: critical}
+      exp_annotations: *no-leader
 - name: a held certificate
   interval: 1m
   input_series:

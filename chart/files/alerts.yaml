@@ -125,8 +125,8 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} is suspended because its CRD was replaced
-      runbook: docs/cobaltcore.md#if-the-crd-is-replaced
+      summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} is suspended, so its nodes neither drain nor fail over
+      runbook: docs/troubleshooting.md#an-ovnchassis-is-suspended
   - alert: OVNChassisGatewayWithoutStandby
     expr: max by (namespace, chassis) (ovn_chassis_controller_gateway_ports_without_standby) > 0
     for: 10m
@@ -136,8 +136,8 @@ groups:
       runbook: docs/troubleshooting.md#a-gateway-port-has-no-standby
   - alert: OVNChassisControllerDown
     expr: absent(ovn_chassis_controller_is_leader == 1)
-    for: 10m
-    labels: {severity: warning}
+    for: 5m
+    labels: {severity: critical}
     annotations:
-      summary: The controller has no leader. Nodes keep forwarding, but cannot join, leave or be updated
+      summary: The controller has no leader. Nodes keep forwarding, but a gateway that loses an uplink keeps its ports
       runbook: docs/troubleshooting.md#the-controller-has-no-leader

@@ -12,10 +12,12 @@ use tokio::sync::watch;
 
 use super::decide::Report;
 use super::metrics::{AgentMetrics, count_outcome};
-use crate::api::{MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus};
+use crate::api::{
+    MAX_STATUS_NAME_LENGTH, MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus,
+};
 use crate::hook::lock::PodUid;
 use crate::k8s::call::{BACKOFF, now};
-use crate::k8s::{Cache, ObjectKey, Result, call};
+use crate::k8s::{Cache, Decoded, ObjectKey, Result, call};
 use crate::model::conditions::{ConditionSpec, set_condition};
 use crate::model::lists::truncate_text;
 use crate::model::names::AGENT_FIELD_MANAGER;
@@ -91,7 +93,7 @@ fn find_transitions<'a>(last: &Report, report: &'a Report) -> Vec<&'a ConditionS
 
 /// Keeps the status in sync with the latest report, retrying failed updates with backoff.
 pub async fn sync_status(
-    api: Api<OVNChassisNode>,
+    api: Api<Decoded<OVNChassisNode>>,
     key: ObjectKey,
     pod: &PodUid,
     cache: &Cache<OVNChassisNode>,
@@ -112,7 +114,7 @@ pub async fn sync_status(
                 plan_status(&report, pod, chassis_node.status.as_ref(), &Time(now()))
         {
             match write_status(&api, &key, &status).await {
-                Ok(updated) => {
+                Ok(Decoded(updated)) => {
                     count_outcome(&metrics.reports, true);
                     delays = BACKOFF.build();
                     cache.put(updated);
@@ -143,10 +145,10 @@ fn is_stale(report: &Report, chassis_node: &OVNChassisNode) -> bool {
 }
 
 async fn write_status(
-    api: &Api<OVNChassisNode>,
+    api: &Api<Decoded<OVNChassisNode>>,
     key: &ObjectKey,
     status: &OVNChassisNodeStatus,
-) -> Result<OVNChassisNode> {
+) -> Result<Decoded<OVNChassisNode>> {
     let body = json!({
         "apiVersion": OVNChassisNode::api_version(&()),
         "kind": OVNChassisNode::kind(&()),
@@ -162,18 +164,26 @@ async fn write_status(
     .await
 }
 
-/// Truncates all strings to the CRD's limit. One long string would fail the whole update.
+/// Truncates all strings to the CRD's limits. One long string would fail the whole update.
 fn truncate_status(status: OVNChassisNodeStatus) -> OVNChassisNodeStatus {
     let mut value = json!(status);
-    truncate_strings(&mut value);
+    truncate_strings(&mut value, MAX_STATUS_STRING_LENGTH);
     serde_json::from_value(value).unwrap_or(status)
 }
 
-fn truncate_strings(value: &mut Value) {
+fn truncate_strings(value: &mut Value, max_bytes: usize) {
     match value {
-        Value::String(text) => *text = truncate_text(text, MAX_STATUS_STRING_LENGTH),
-        Value::Array(values) => values.iter_mut().for_each(truncate_strings),
-        Value::Object(fields) => fields.values_mut().for_each(truncate_strings),
+        Value::String(text) => *text = truncate_text(text, max_bytes),
+        Value::Array(items) => {
+            for item in items {
+                truncate_strings(item, MAX_STATUS_NAME_LENGTH);
+            }
+        }
+        Value::Object(fields) => {
+            for field in fields.values_mut() {
+                truncate_strings(field, MAX_STATUS_STRING_LENGTH);
+            }
+        }
         _ => {}
     }
 }
@@ -275,5 +285,13 @@ mod tests {
         let first = plan(report(false, &long), "a", None, 10).unwrap();
         assert_eq!(first.conditions[0].message.len(), MAX_STATUS_STRING_LENGTH);
         assert_eq!(plan(report(false, &long), "a", Some(&first), 20), None);
+    }
+
+    #[test]
+    fn truncates_names_in_lists() {
+        let mut report = report(true, "m");
+        report.status.workload_ports = vec!["x".repeat(1000)];
+        let status = plan(report, "a", None, 10).unwrap();
+        assert_eq!(status.workload_ports[0].len(), MAX_STATUS_NAME_LENGTH);
     }
 }

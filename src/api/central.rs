@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
     namespaced,
     schema = "disabled",
     status = "OVNCentralStatus",
-    derive = "PartialEq"
+    derive = "PartialEq",
+    derive = "Default"
 )]
 #[serde(default)]
 pub struct OVNCentralSpec {

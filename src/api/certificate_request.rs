@@ -15,7 +15,8 @@ use super::{CentralCondition, IssuerRef};
     namespaced,
     schema = "disabled",
     status = "CertificateRequestStatus",
-    derive = "PartialEq"
+    derive = "PartialEq",
+    derive = "Default"
 )]
 #[serde(rename_all = "camelCase", default)]
 pub struct CertificateRequestSpec {

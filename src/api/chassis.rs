@@ -27,7 +27,7 @@ use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
 /// Nodes that match `nodeSelector` become chassis. Those that also match `gateway.nodeSelector`
 /// become gateway chassis. Removing the labels from a node drains it.
 #[skip_serializing_none]
-#[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "ovn.openstack.c5c3.io",
     version = "v1alpha1",
@@ -39,6 +39,7 @@ use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
     doc = "A set of nodes that run Open vSwitch and ovn-controller as OVN chassis.",
     status = "OVNChassisStatus",
     derive = "PartialEq",
+    derive = "Default",
     validation = Rule::new("size(self.metadata.name) <= 42")
         .message("metadata.name must have at most 42 characters, because Job names are derived \
             from it: use a shorter name"),

@@ -160,7 +160,12 @@ impl OVNChassisNode {
 
     /// Whether the controller has stopped managing the node after `--cascade=orphan`.
     pub fn is_detached(&self) -> bool {
-        !self.has_owner() && !self.finalizers().iter().any(|name| name == FINALIZER)
+        !self.has_owner() && !self.has_finalizer()
+    }
+
+    /// Whether it has the controller's finalizer.
+    pub fn has_finalizer(&self) -> bool {
+        self.finalizers().iter().any(|name| name == FINALIZER)
     }
 
     /// `status.drain`. It is empty until the controller has written it.

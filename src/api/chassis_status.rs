@@ -18,9 +18,9 @@ use super::serialization::is_false;
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisStatus {
     /// The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-    /// `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`, and
-    /// `Ready`, which summarizes them. `VersionsCompatible` is a warning and does not affect
-    /// `Ready`.
+    /// `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`,
+    /// `ObjectsReadable`, and `Ready`, which summarizes them. `VersionsCompatible` is a warning and
+    /// does not affect `Ready`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

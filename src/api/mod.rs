@@ -70,6 +70,7 @@ pub fn crds() -> [CustomResourceDefinition; 2] {
                 && let Some(properties) = &mut schema.properties
                 && let Some(status) = properties.get_mut("status")
             {
+                limit_agent_lists(status);
                 visit_schemas(status, &limit_size);
             }
         }
@@ -81,6 +82,36 @@ pub fn crds() -> [CustomResourceDefinition; 2] {
 pub const MAX_STATUS_STRING_LENGTH: usize = 4096;
 /// The default `maxItems` of lists in the status of an OVNChassisNode.
 const MAX_STATUS_LIST_ITEMS: i64 = 64;
+
+/// The `maxLength` of the names in an agent's lists, and of a condition's fields except `message`.
+pub const MAX_STATUS_NAME_LENGTH: usize = 256;
+const MAX_STATUS_CONDITIONS: i64 = 12;
+
+/// Limits the lists that an agent writes. With the default limits, it could fill its object up to
+/// the 1.5 MiB that etcd accepts, and no write of the controller would fit.
+fn limit_agent_lists(status: &mut JSONSchemaProps) {
+    let max_length = i64::try_from(MAX_STATUS_NAME_LENGTH).ok();
+    for list in status
+        .properties
+        .iter_mut()
+        .flat_map(|all| all.values_mut())
+    {
+        let Some(JSONSchemaPropsOrArray::Schema(item)) = &mut list.items else {
+            continue;
+        };
+        let Some(condition) = &mut item.properties else {
+            item.max_length = max_length;
+            continue;
+        };
+
+        list.max_items = Some(MAX_STATUS_CONDITIONS);
+        for (name, field) in condition {
+            if name != "message" && field.type_.as_deref() == Some("string") {
+                field.max_length = max_length;
+            }
+        }
+    }
+}
 
 /// Applies the default size limit to a string or list that has none.
 fn limit_size(schema: &mut JSONSchemaProps) {
@@ -111,5 +142,43 @@ fn visit_schemas(schema: &mut JSONSchemaProps, change: &impl Fn(&mut JSONSchemaP
     }
     if let Some(JSONSchemaPropsOrBool::Schema(value)) = &mut schema.additional_properties {
         visit_schemas(value, change);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    /// Returns the most bytes that a valid value takes as JSON, which escapes `<` with six.
+    fn max_bytes(schema: &Value) -> u64 {
+        let limit = |name: &str| {
+            let limit = schema[name].as_u64();
+            limit.unwrap_or_else(|| panic!("no {name}: {schema}"))
+        };
+        match schema["type"].as_str().unwrap() {
+            "string" if !schema["enum"].is_array() => 6 * limit("maxLength") + 2,
+            "array" => limit("maxItems") * (max_bytes(&schema["items"]) + 1),
+            "object" => {
+                let fields = schema["properties"].as_object().unwrap().iter();
+                let sizes = fields.map(|(name, field)| name.len() as u64 + 4 + max_bytes(field));
+                sizes.sum()
+            }
+            _ => 32,
+        }
+    }
+
+    #[test]
+    fn agent_leaves_room_for_the_controller() {
+        const ETCD_LIMIT: u64 = 1536 << 10;
+        let [_, crd] = super::crds();
+        let schema = json!(crd.spec.versions[0].schema);
+        let mut status = schema["openAPIV3Schema"]["properties"]["status"].clone();
+        status["properties"]
+            .as_object_mut()
+            .unwrap()
+            .remove("drain");
+
+        let bytes = max_bytes(&status);
+        assert!(bytes < ETCD_LIMIT * 3 / 4, "{bytes} bytes");
     }
 }

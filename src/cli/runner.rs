@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use futures::future::ready;
-use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::Node;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::watch_object;
+use kube::runtime::watcher::{self, watch_object};
 use kube::{Api, ResourceExt};
 use serde_json::Value;
 
@@ -19,8 +18,8 @@ use super::output::{CommandError, print_line};
 use super::progress::{self, Goal, Progress};
 use super::target::{Cluster, NodeArgs};
 use super::view::NodeView;
-use crate::api::{OVNChassis, OVNChassisNode};
-use crate::k8s::KubeError;
+use crate::k8s::cache::CachedResource;
+use crate::k8s::{Decoded, KubeError};
 use crate::ops::{Shutdown, format_error_chain};
 
 /// Tracks a command that changes nodes.
@@ -180,17 +179,16 @@ impl Runner {
 
     /// Watches a node until it reaches `goal`, and keeps `view` up to date.
     pub async fn wait_for(&self, view: &mut NodeView, goal: Goal, force: bool) -> Result<()> {
-        let client = &self.cluster.client;
+        let cluster = &self.cluster;
         let initial = view.clone();
         let name = &initial.name;
         let namespace = view.chassis.namespace().unwrap_or_default();
 
-        let api = Api::<OVNChassis>::namespaced(client.clone(), &namespace);
-        let mut chassis = pin!(watch_object(api, &view.chassis.name_any()).default_backoff());
-        let api = Api::<OVNChassisNode>::namespaced(client.clone(), &namespace);
-        let mut chassis_node = pin!(watch_object(api, name).default_backoff());
+        let chassis_name = view.chassis.name_any();
+        let mut chassis = pin!(watch(cluster.api_in(&namespace), &chassis_name));
+        let mut chassis_node = pin!(watch(cluster.api_in(&namespace), name));
         // A user who may not watch Nodes can still drain, but restored labels go unnoticed.
-        let node = watch_object(Api::<Node>::all(client.clone()), name).default_backoff();
+        let node = watch(cluster.nodes(), name);
         let mut node = pin!(node.filter_map(|event| ready(event.ok())));
 
         loop {
@@ -215,6 +213,15 @@ impl Runner {
             }
         }
     }
+}
+
+/// Watches one object, and yields `None` when it does not exist. Errors are retried with backoff.
+fn watch<K: CachedResource>(
+    api: Api<Decoded<K>>,
+    name: &str,
+) -> impl Stream<Item = watcher::Result<Option<K>>> {
+    let versions = watch_object(api, name).default_backoff();
+    versions.map_ok(|object| object.map(|Decoded(object)| object))
 }
 
 /// Prints a progress message if standard output is a terminal.

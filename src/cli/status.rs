@@ -1,6 +1,6 @@
 //! `ovn-chassis status`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use serde::Serialize;
@@ -21,11 +22,10 @@ use crate::k8s::call::now;
 use crate::k8s::{ObjectKey, pods};
 use crate::model::conditions::chassis::{
     CENTRAL_READY, MAINTENANCE_READY, NODE_LIST_ERROR, NODE_OWNED_ELSEWHERE, NODES_ERROR,
-    NODES_READY, ROLLOUT_READY, SPEC_ACCEPTED,
+    NODES_READY, OBJECTS_READABLE, ROLLOUT_READY, SPEC_ACCEPTED,
 };
 use crate::model::conditions::rollout::COMPLETE;
 use crate::model::lists::format_count;
-use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 use crate::model::reason::Reason;
 
 /// How long `--watch` collects related changes before it prints them.
@@ -180,10 +180,17 @@ async fn fetch_rows(
     names: &[String],
 ) -> Result<Vec<Row>> {
     let nodes = cluster.list_chassis_nodes(chassis, names).await?;
-    // A user who may not list pods still sees the agents' last reports.
-    let params = ListParams::default().labels(&format!("{COMPONENT_LABEL}={COMPONENT_OVS}"));
-    let pods: Vec<Pod> = list(&cluster.api(), &params).await.unwrap_or_default();
-    let pod_problems = pods::unreachable_agents(&pods, now());
+    let params = ListParams::default()
+        .labels(&pods::label_selector())
+        .fields(pods::NO_MIRROR_PODS);
+
+    let mut pod_problems = BTreeMap::new();
+    for namespace in BTreeSet::from_iter(chassis.iter().map(ResourceExt::namespace)) {
+        let api = cluster.api_in::<Pod>(namespace.as_deref().unwrap_or_default());
+        // A user who may not list pods still sees the agents' last reports.
+        let pods = list(&api, &params).await.unwrap_or_default();
+        pod_problems.extend(pods::unreachable_agents(&pods, now()));
+    }
 
     Ok(nodes
         .iter()
@@ -298,6 +305,7 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
         CENTRAL_READY,
         MAINTENANCE_READY,
         ROLLOUT_READY,
+        OBJECTS_READABLE,
     ];
     for condition in &status.conditions {
         let is_notable = !condition.message.is_empty() && condition.reason != COMPLETE;

@@ -1,23 +1,21 @@
 //! Resolves the flags that select a cluster, an OVNChassis and its nodes.
 
-use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::SignedDuration;
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::{Api, Client, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::output::{CommandError, print_line};
 use super::view::NodeView;
 use crate::api::{OVNChassis, OVNChassisNode, Role};
-use crate::k8s::{KubeError, ObjectKey, call_with_timeout, connect_to};
+use crate::k8s::cache::CachedResource;
+use crate::k8s::{Decoded, KubeError, Namespaced, ObjectKey, call_with_timeout, connect_to};
 use crate::model::conditions::chassis::SPEC_ACCEPTED;
 use crate::model::names::DRAINED_LABELS_ANNOTATION;
 
@@ -126,14 +124,20 @@ impl Cluster {
     }
 
     /// Returns the API for the selected namespace, or for all namespaces.
-    pub fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self) -> Api<K> {
+    pub fn api<K: Namespaced>(&self) -> Api<Decoded<K>> {
         match &self.target.namespace {
-            Some(namespace) => Api::namespaced(self.client.clone(), namespace),
+            Some(namespace) => self.api_in(namespace),
             None => Api::all(self.client.clone()),
         }
     }
 
-    fn nodes(&self) -> Api<Node> {
+    /// Returns the API for one namespace.
+    pub fn api_in<K: Namespaced>(&self, namespace: &str) -> Api<Decoded<K>> {
+        Api::namespaced(self.client.clone(), namespace)
+    }
+
+    /// Returns the API for Nodes.
+    pub fn nodes(&self) -> Api<Decoded<Node>> {
         Api::all(self.client.clone())
     }
 
@@ -235,14 +239,10 @@ impl Cluster {
 
     /// Reads the current state of a node.
     pub async fn fetch_view(&self, name: &str) -> Result<NodeView> {
-        let context = format!("cannot get Node {name}");
-        let node = call_with_timeout(REQUEST_TIMEOUT, context, self.nodes().get_opt(name)).await?;
+        let node = get(&self.nodes(), name).await?;
         let chassis = choose_chassis(self.list_chassis().await?, name, node.as_ref())?;
-
         let namespace = chassis.namespace().unwrap_or_default();
-        let api = Api::<OVNChassisNode>::namespaced(self.client.clone(), &namespace);
-        let context = format!("cannot get OVNChassisNode {name}");
-        let chassis_node = call_with_timeout(REQUEST_TIMEOUT, context, api.get_opt(name)).await?;
+        let chassis_node = get(&self.api_in(&namespace), name).await?;
 
         let mut view = NodeView {
             name: name.to_owned(),
@@ -270,7 +270,8 @@ impl Cluster {
         let patch = Patch::Merge(json!({ "metadata": metadata }));
         let context = format!("cannot patch Node {}", view.name);
         let request = api.patch(&view.name, &params, &patch);
-        view.node = Some(call_with_timeout(REQUEST_TIMEOUT, context, request).await?);
+        let Decoded(node) = call_with_timeout(REQUEST_TIMEOUT, context, request).await?;
+        view.node = Some(node);
         Ok(())
     }
 }
@@ -290,14 +291,21 @@ fn ensure_not_suspended(chassis: &OVNChassis) -> Result<()> {
     Ok(())
 }
 
+/// Gets an object if it exists, with a timeout.
+async fn get<K: CachedResource>(api: &Api<Decoded<K>>, name: &str) -> Result<Option<K>, KubeError> {
+    let context = format!("cannot get {} {name}", K::kind(&()));
+    let object = call_with_timeout(REQUEST_TIMEOUT, context, api.get_opt(name)).await?;
+    Ok(object.map(|Decoded(object)| object))
+}
+
 /// Lists objects, with a timeout.
-pub async fn list<K>(api: &Api<K>, params: &ListParams) -> Result<Vec<K>, KubeError>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
-{
+pub async fn list<K: CachedResource>(
+    api: &Api<Decoded<K>>,
+    params: &ListParams,
+) -> Result<Vec<K>, KubeError> {
     let context = format!("cannot list {}", K::plural(&()));
     let list = call_with_timeout(REQUEST_TIMEOUT, context, api.list(params)).await?;
-    Ok(list.items)
+    Ok(list.into_iter().map(|Decoded(object)| object).collect())
 }
 
 /// Formats a comma-separated list of `namespace/name`.

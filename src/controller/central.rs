@@ -418,7 +418,8 @@ impl Connection {
             ctx.centrals
                 .get(&ObjectKey::new(&key.namespace, &central.name))
         });
-        let mut central = resolve(chassis, referenced.as_deref(), ctx.centrals.access_error())?;
+        let access_error = ctx.centrals.access_error(&key.namespace);
+        let mut central = resolve(chassis, referenced.as_deref(), access_error)?;
 
         let lists = [
             &central.ovn_remote,

@@ -14,6 +14,7 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
 
 use super::databases::{DatabaseClients, DatabaseConfig, Listener};
 use super::resources::ControllerImage;
@@ -21,6 +22,7 @@ use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
 use crate::controller::chassis::acceptance::{self, Suspension};
 use crate::controller::chassis::budget::Hold;
+use crate::k8s::cache::UnreadableObject;
 use crate::k8s::{
     ApiServer, Cache, Events, IndexKey, KubeError, ObjectKey, Reconciler, Result, pods,
 };
@@ -36,6 +38,10 @@ pub struct Context {
     pub counters: Counters,
     /// When this process became the leader and started reconciling.
     pub leader_since: OnceLock<Instant>,
+    /// Notified when [`Self::namespaces`] may have changed.
+    pub namespaces_changed: Notify,
+    /// The namespaces for which all caches have synced. `None` until the cluster-wide ones have.
+    pub synced_namespaces: watch::Sender<Option<BTreeSet<String>>>,
     pub nodes: Cache<Node>,
     pub chassis: Cache<OVNChassis>,
     pub chassis_nodes: Cache<OVNChassisNode>,
@@ -105,6 +111,41 @@ pub struct CentralForNodes {
 }
 
 impl Context {
+    /// Returns the namespaces that have an OVNChassis or an OVNChassisNode.
+    pub fn namespaces(&self) -> BTreeSet<String> {
+        let chassis = self.chassis.all();
+        let nodes = self.chassis_nodes.all();
+        let of_chassis = chassis.iter().filter_map(|chassis| chassis.namespace());
+        let of_nodes = nodes.iter().filter_map(|node| node.namespace());
+        of_chassis.chain(of_nodes).collect()
+    }
+
+    /// Whether the objects in a namespace may be reconciled. Until its caches have synced, an
+    /// object that has not been listed yet would look deleted.
+    pub fn is_synced(&self, namespace: &str) -> bool {
+        let synced = self.synced_namespaces.borrow();
+        synced.as_ref().is_some_and(|all| all.contains(namespace))
+    }
+
+    /// Returns the objects in all caches that have unreadable fields.
+    pub fn unreadable_objects(&self) -> Vec<UnreadableObject> {
+        [
+            self.chassis.unreadable(),
+            self.chassis_nodes.unreadable(),
+            self.nodes.unreadable(),
+            self.centrals.unreadable(),
+            self.crd.unreadable(),
+            self.pods.unreadable(),
+            self.jobs.unreadable(),
+            self.daemon_sets.unreadable(),
+            self.config_maps.unreadable(),
+            self.service_accounts.unreadable(),
+            self.role_bindings.unreadable(),
+            self.certificate_requests.unreadable(),
+        ]
+        .concat()
+    }
+
     /// Returns the reason if reconciliation of this OVNChassis is suspended.
     pub fn suspension(&self, chassis: &OVNChassis) -> Option<Suspension> {
         acceptance::suspension(chassis, &self.pruned_fields.lock())

@@ -51,6 +51,7 @@ pub struct ControllerMetrics {
     database_connected: Gauges,
     certificate_expiry: Gauges,
     certificate_held: Gauges,
+    unreadable_objects: Gauges,
     pub(super) requests: Requests,
     pub(super) counters: Counters,
 }
@@ -143,6 +144,11 @@ impl ControllerMetrics {
                 "1 while the new certificate in a Secret is rejected or cannot be tested",
                 Gauges::default(),
             ),
+            unreadable_objects: metrics.add(
+                "controller_unreadable_objects",
+                "Watched objects with a field that cannot be decoded, by kind",
+                Gauges::default(),
+            ),
             requests: metrics.add(
                 "controller_api_requests",
                 "Requests to the API server by result, excluding watches",
@@ -163,12 +169,15 @@ impl ControllerMetrics {
         self.database_connected.clear();
         self.certificate_expiry.clear();
         self.certificate_held.clear();
+        self.unreadable_objects.clear();
         self.recreated_registrations.set(0);
         self.handovers_in_progress.set(0);
 
-        let is_leader = ctx.api.claim.is_held() && ctx.leader_since.get().is_some();
-        self.is_leader.set(is_leader.into());
+        self.is_leader.set(ctx.api.claim.is_held().into());
 
+        for object in ctx.unreadable_objects() {
+            with_labels(&self.unreadable_objects, &[("kind", &object.kind)]).inc();
+        }
         for chassis in ctx.chassis.all() {
             self.record_chassis(ctx, &chassis);
         }

@@ -8,8 +8,8 @@
 //!                        └──────────── status.drain.phase ◄──────────┘
 //! ```
 //!
-//! This module starts the two reconcilers, and `triggers` decides which changes enqueue them. See
-//! `docs/architecture.md` for the other modules.
+//! This module starts the two reconcilers. `watches` fills their caches, and `triggers` decides
+//! which changes enqueue them. See `docs/architecture.md` for the other modules.
 
 mod central;
 mod chassis;
@@ -21,6 +21,7 @@ mod node;
 pub mod resources;
 mod settings;
 mod triggers;
+mod watches;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -28,15 +29,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, ensure};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
-use kube::{Api, Client, CustomResourceExt};
+use kube::{Api, Client};
 use tokio::task::JoinSet;
 
-use crate::api::OVNChassis;
 use crate::k8s::call::with_retries;
 use crate::k8s::lease::{self, Claim, LeaseSettings};
-use crate::k8s::watch::{OnMissingKind, Watches};
-use crate::k8s::{self, ApiServer, Events, call, connect, nodes, pods};
-use crate::model::names::{self, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
+use crate::k8s::{self, ApiServer, Decoded, Events, call, connect, nodes, pods};
 use crate::ops::{self, Health, Metrics, Shutdown, format_error_chain};
 
 use context::Context;
@@ -106,13 +104,17 @@ async fn serve(
     registry.on_scrape(move || metrics.set_gauges(&scraped));
 
     tasks.spawn(publisher.map_into());
+    tasks.spawn(watches::run(client, ctx.clone()).map_into());
+    tasks.spawn(reconcile_as_leader(ctx.clone()));
+
     // Leader election has its own client, so that other requests cannot delay a renewal.
-    tasks.spawn(lease::run_election(
-        connect().await?,
-        lease.clone(),
-        claim.clone(),
-    ));
-    tasks.spawn(watch_and_reconcile(client, ctx, health));
+    let election = lease::run_election(connect().await?, lease.clone(), claim.clone());
+    tasks.spawn(async move {
+        // A replica that cannot read its objects must leave the Lease to one that can.
+        watches::wait_for_sync(&ctx).await;
+        health.set_ready("watches");
+        election.await
+    });
 
     let first_exit = tasks.join_next().await.context("no task is running")?;
     Err(first_exit.context("a task panicked")?)
@@ -125,9 +127,9 @@ async fn fetch_controller_image(
 ) -> anyhow::Result<ControllerImage> {
     let mut image = None;
     if let Ok(name) = std::env::var("POD_NAME") {
-        let api: Api<Pod> = Api::namespaced(client.clone(), &args.lease_namespace);
+        let api: Api<Decoded<Pod>> = Api::namespaced(client.clone(), &args.lease_namespace);
         let what = format!("get Pod {}/{name}", args.lease_namespace);
-        let pod = with_retries(|| call(&what, api.get(&name))).await?;
+        let Decoded(pod) = with_retries(|| call(&what, api.get(&name))).await?;
         image = pod.spec.and_then(ControllerImage::from_pod);
     }
     if let Some(reference) = &args.image {
@@ -142,59 +144,27 @@ async fn fetch_controller_image(
     )
 }
 
-/// Runs the watches, and starts the reconcilers once this process is the leader. Standby replicas
-/// watch as well, so that they can take over immediately.
-async fn watch_and_reconcile(client: Client, ctx: Arc<Context>, health: Health) -> anyhow::Error {
-    let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
-    let pod_selector = format!(
-        "{}={},{} in ({COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER})",
-        names::NAME_LABEL,
-        names::APP_NAME,
-        names::COMPONENT_LABEL
+/// Runs the reconcilers once this process is the leader.
+async fn reconcile_as_leader(ctx: Arc<Context>) -> anyhow::Error {
+    ctx.api.claim.wait_until_held().await;
+    ctx.leader_since.get_or_init(Instant::now);
+
+    let chassis_reconciler = ctx.chassis_reconciler.run(
+        ctx.clone(),
+        &ctx.chassis,
+        MAX_CONCURRENT_CHASSIS,
+        |ctx, object, state| chassis::reconcile(ctx, object, state).boxed(),
     );
-    let watches = Watches::new(client)
-        .with(&ctx.nodes, "", OnMissingKind::Wait)
-        .with(&ctx.chassis, "", OnMissingKind::Wait)
-        .with(&ctx.chassis_nodes, "", OnMissingKind::Wait)
-        .with(&ctx.jobs, &managed, OnMissingKind::Wait)
-        .with(&ctx.pods, &pod_selector, OnMissingKind::Wait)
-        .with(&ctx.config_maps, &managed, OnMissingKind::Wait)
-        .with(&ctx.daemon_sets, &managed, OnMissingKind::Wait)
-        .with(&ctx.service_accounts, &managed, OnMissingKind::Wait)
-        .with(&ctx.role_bindings, &managed, OnMissingKind::Wait)
-        .with_name(&ctx.crd, OVNChassis::crd_name(), OnMissingKind::AssumeEmpty)
-        .with(&ctx.centrals, "", OnMissingKind::AssumeEmpty)
-        .with(
-            &ctx.certificate_requests,
-            &managed,
-            OnMissingKind::AssumeEmpty,
-        );
-
-    let reconcile = async {
-        health.set_ready("watches");
-        ctx.api.claim.wait_until_held().await;
-        ctx.leader_since.get_or_init(Instant::now);
-
-        let chassis_reconciler = ctx.chassis_reconciler.run(
-            ctx.clone(),
-            &ctx.chassis,
-            MAX_CONCURRENT_CHASSIS,
-            |ctx, object, state| chassis::reconcile(ctx, object, state).boxed(),
-        );
-        let node_reconciler = ctx.node_reconciler.run(
-            ctx.clone(),
-            &ctx.chassis_nodes,
-            MAX_CONCURRENT_NODES,
-            |ctx, object, state| node::reconcile(ctx, object, state).boxed(),
-        );
-        tokio::select! {
-            () = chassis_reconciler => {}
-            () = node_reconciler => {}
-        }
-    };
-
-    // Wait for the caches to sync. Otherwise an object that is not listed yet would look deleted.
-    watches.when_synced(reconcile).await;
+    let node_reconciler = ctx.node_reconciler.run(
+        ctx.clone(),
+        &ctx.chassis_nodes,
+        MAX_CONCURRENT_NODES,
+        |ctx, object, state| node::reconcile(ctx, object, state).boxed(),
+    );
+    tokio::select! {
+        () = chassis_reconciler => {}
+        () = node_reconciler => {}
+    }
     anyhow!("a reconciler exited")
 }
 
@@ -233,6 +203,8 @@ fn build_context(
         api,
         events,
         leader_since: Default::default(),
+        namespaces_changed: Default::default(),
+        synced_namespaces: Default::default(),
         chassis_reconciler: Default::default(),
         node_reconciler: Default::default(),
         id_lock: Default::default(),

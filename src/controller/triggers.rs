@@ -70,6 +70,19 @@ pub fn enqueue_all_chassis(ctx: &Context) {
         .enqueue(all.iter().map(|chassis| ObjectKey::from_object(&**chassis)));
 }
 
+/// Enqueues all OVNChassis and OVNChassisNodes in a namespace.
+pub fn enqueue_namespace(ctx: &Context, namespace: &str) {
+    fn keys_in<K: CachedResource>(cache: &Cache<K>, namespace: &str) -> Vec<ObjectKey> {
+        let all = cache.all();
+        let keys = all.iter().map(|object| ObjectKey::from_object(&**object));
+        keys.filter(|key| key.namespace == namespace).collect()
+    }
+    ctx.chassis_reconciler
+        .enqueue(keys_in(&ctx.chassis, namespace));
+    ctx.node_reconciler
+        .enqueue(keys_in(&ctx.chassis_nodes, namespace));
+}
+
 pub fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, versions: Versions<K>) {
     let owners = versions.into_iter().flatten().filter_map(owning_chassis);
     ctx.chassis_reconciler.enqueue(owners);
@@ -144,6 +157,13 @@ pub fn chassis_changed(ctx: &Context, chassis: &OVNChassis, versions: Versions<O
         }
     }
     ctx.chassis_reconciler.enqueue([key]);
+    notify_if_created_or_deleted(ctx, versions);
+}
+
+fn notify_if_created_or_deleted<K>(ctx: &Context, versions: Versions<K>) {
+    if versions.iter().any(Option::is_none) {
+        ctx.namespaces_changed.notify_one();
+    }
 }
 
 fn has_same_desired_state(old: &OVNChassis, new: &OVNChassis) -> bool {
@@ -175,6 +195,7 @@ pub fn chassis_node_changed(
         enqueue_peers(ctx, node);
     }
     ctx.chassis_reconciler.enqueue([node.owner()]);
+    notify_if_created_or_deleted(ctx, versions);
 }
 
 /// Whether two versions of a node agree in all fields that decide whether it can take over ports.

@@ -1,26 +1,29 @@
 //! The controller's API client. It limits concurrency, counts requests, and checks leadership
 //! before every write.
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Event, Node};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, ResourceExt};
 use prometheus_client::metrics::{counter::Counter, family::Family};
-use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use super::cache::{Cache, CachedResource};
 use super::call::{KubeError, Result, call};
+use super::decode::Decoded;
 use super::lease::Claim;
 use crate::model::names::{CONTROLLER_FIELD_MANAGER, ObjectKey};
 
 /// More concurrent requests would only queue in the API server and delay its other clients.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// Any kubelet can create Events in any namespace, so their number and size have no bound.
+const EVENTS_PER_PAGE: u32 = 8;
+const MAX_EVENT_PAGES: usize = 8;
 
 /// A namespace-scoped resource that can be cached and written.
-pub trait Namespaced: CachedResource<Scope = NamespaceResourceScope> + Serialize {}
-impl<K: CachedResource<Scope = NamespaceResourceScope> + Serialize> Namespaced for K {}
+pub trait Namespaced: CachedResource<Scope = NamespaceResourceScope> {}
+impl<K: CachedResource<Scope = NamespaceResourceScope>> Namespaced for K {}
 
 /// Request counters, labelled by result.
 pub type Requests = Family<[(&'static str, &'static str); 1], Counter>;
@@ -43,7 +46,7 @@ impl ApiServer {
         }
     }
 
-    fn api<K: Namespaced>(&self, key: &ObjectKey) -> Api<K> {
+    fn api<K: Namespaced>(&self, key: &ObjectKey) -> Api<Decoded<K>> {
         Api::namespaced(self.client.clone(), &key.namespace)
     }
 
@@ -68,16 +71,28 @@ impl ApiServer {
 
     /// Gets an object, or `None` if it does not exist.
     pub async fn get<K: Namespaced>(&self, key: &ObjectKey) -> Result<Option<K>> {
-        self.send::<K, _>("get", key, self.api(key).get_opt(&key.name))
-            .await
+        let api = self.api(key);
+        let request = api.get_opt(&key.name);
+        let response = self.send::<K, _>("get", key, request).await?;
+        Ok(response.map(|Decoded(object)| object))
     }
 
-    /// Lists the objects that match a field selector, in the namespace of `key`.
-    pub async fn list<K: Namespaced>(&self, key: &ObjectKey, fields: &str) -> Result<Vec<K>> {
+    /// Lists the first 64 Events that match a field selector, in the namespace of `key`.
+    pub async fn list_events(&self, key: &ObjectKey, fields: &str) -> Result<Vec<Event>> {
         let api = self.api(key);
-        let params = ListParams::default().fields(fields);
-        let list = self.send::<K, _>("list", key, api.list(&params)).await?;
-        Ok(list.items)
+        let mut params = ListParams::default().fields(fields).limit(EVENTS_PER_PAGE);
+        let mut events = Vec::new();
+        for _ in 0..MAX_EVENT_PAGES {
+            let request = api.list(&params);
+            let page = self.send::<Event, _>("list", key, request).await?;
+            events.extend(page.items.into_iter().map(|Decoded(event)| event));
+
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                break;
+            }
+        }
+        Ok(events)
     }
 
     /// Creates an object and returns it as stored.
@@ -85,8 +100,9 @@ impl ApiServer {
         let key = ObjectKey::from_object(object);
         let api = self.api(&key);
         let params = PostParams::default();
-        self.send::<K, _>("create", &key, api.create(&params, object))
-            .await
+        let object = Decoded(object.clone());
+        let request = api.create(&params, &object);
+        Ok(self.send::<K, _>("create", &key, request).await?.0)
     }
 
     /// Replaces an object, with its resource version as a precondition, and returns it as stored.
@@ -94,8 +110,9 @@ impl ApiServer {
         let key = ObjectKey::from_object(object);
         let api = self.api(&key);
         let params = PostParams::default();
-        self.send::<K, _>("update", &key, api.replace(&key.name, &params, object))
-            .await
+        let object = Decoded(object.clone());
+        let request = api.replace(&key.name, &params, &object);
+        Ok(self.send::<K, _>("update", &key, request).await?.0)
     }
 
     /// Applies an object with server-side apply, forcing conflicts with other field managers.
@@ -104,8 +121,8 @@ impl ApiServer {
         let api = self.api(&key);
         let params = PatchParams::apply(CONTROLLER_FIELD_MANAGER).force();
         let patch = Patch::Apply(object);
-        self.send::<K, _>("apply", &key, api.patch(&key.name, &params, &patch))
-            .await
+        let request = api.patch(&key.name, &params, &patch);
+        Ok(self.send::<K, _>("apply", &key, request).await?.0)
     }
 
     /// Sends a merge patch with the object's resource version as a precondition.
@@ -140,7 +157,7 @@ impl ApiServer {
         };
 
         let (latest, result) = match response {
-            Ok(latest) => (Some(latest), Ok(())),
+            Ok(Decoded(latest)) => (Some(latest), Ok(())),
             // Do not wait for the watch: it may lag, or be broken for up to a minute.
             Err(error @ KubeError::Conflict { .. }) => (self.get(&key).await?, Err(error)),
             Err(error @ KubeError::NotFound { .. }) => (None, Err(error)),
@@ -167,11 +184,13 @@ impl ApiServer {
         let patch = Patch::Merge(json!({ "metadata": metadata }));
 
         let request = api.patch(&key.name, &params, &patch);
-        cache.put(self.send::<Node, _>("patch", &key, request).await?);
+        let Decoded(patched) = self.send::<Node, _>("patch", &key, request).await?;
+        cache.put(patched);
         Ok(())
     }
 
-    /// Deletes an object with its UID as a precondition. Succeeds if it is already gone.
+    /// Deletes an object with its UID as a precondition. Succeeds if it is already gone. While a
+    /// finalizer holds the object, it stays in the cache.
     pub async fn delete<K: Namespaced>(&self, cache: &Cache<K>, object: &K) -> Result<()> {
         let key = ObjectKey::from_object(object);
         let api = self.api::<K>(&key);
@@ -181,12 +200,15 @@ impl ApiServer {
         });
 
         let request = api.delete(&key.name, &params);
-        if let Err(error) = self.send::<K, _>("delete", &key, request).await
-            && !error.is_stale()
-        {
-            return Err(error);
+        let last_version = match self.send::<K, _>("delete", &key, request).await {
+            Ok(response) => response.left(),
+            Err(error) if error.is_stale() => None,
+            Err(error) => return Err(error),
+        };
+        match last_version {
+            Some(Decoded(held)) if !held.finalizers().is_empty() => cache.put(held),
+            _ => cache.remove_deleted(object),
         }
-        cache.remove_deleted(object);
         Ok(())
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Watches lag behind the API server, so responses to reads and writes are stored immediately and
 //! older watch events are dropped. A stale event or response never resurrects a deleted object.
+//!
+//! A list is authoritative: it replaces whatever was known before it began, even with lower
+//! resource versions. Those go backwards when etcd is restored from a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -12,21 +15,18 @@ use kube::runtime::reflector::store::Writer;
 use kube::runtime::watcher::Event;
 use kube::{Resource, ResourceExt};
 use parking_lot::{Mutex, MutexGuard};
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use super::decode::{Decodable, unreadable_fields};
 use crate::model::links::{Links, set_link};
 use crate::model::names::ObjectKey;
 
+/// The namespace of a watch that covers the whole cluster.
+pub const ALL_NAMESPACES: &str = "";
+
 /// A statically typed resource that can be stored in a [`Cache`].
-pub trait CachedResource:
-    Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
-{
-}
-impl<K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static>
-    CachedResource for K
-{
-}
+pub trait CachedResource: Decodable + Clone + Debug + PartialEq + Send + Sync + 'static {}
+impl<K: Decodable + Clone + Debug + PartialEq + Send + Sync + 'static> CachedResource for K {}
 
 /// A callback that receives the old and the new version of a changed object.
 type OnChange<K> = Box<dyn Fn(Option<&K>, Option<&K>) + Send + Sync>;
@@ -46,11 +46,22 @@ pub enum IndexKey {
     Address(String),
 }
 
-/// An indexed store of the objects of one kind.
+/// An object with fields that could not be decoded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnreadableObject {
+    pub kind: String,
+    pub key: ObjectKey,
+    /// The fields and their errors.
+    pub fields: String,
+}
+
+/// An indexed store of the objects of one kind. It is fed by one watch of [`ALL_NAMESPACES`], or by
+/// one watch per namespace.
 pub struct Cache<K: CachedResource> {
     store: Store<K>,
     state: Mutex<State<K>>,
-    synced: watch::Sender<bool>,
+    /// The namespaces whose initial list is complete.
+    synced: watch::Sender<BTreeSet<String>>,
     /// Drops unused fields to save memory.
     trim: fn(&mut K),
     index_by: fn(&K) -> Vec<IndexKey>,
@@ -61,9 +72,27 @@ struct State<K: CachedResource> {
     writer: Writer<K>,
     index: Links<IndexKey, ObjectKey>,
     tombstones: Tombstones,
-    /// During a relist, the keys that were listed or written since it started.
-    listed: Option<BTreeSet<ObjectKey>>,
-    access_error: Option<String>,
+    /// For each namespace that is being listed, the objects of which something has been learned
+    /// since the list began.
+    seen: BTreeMap<String, BTreeSet<ObjectKey>>,
+    /// By namespace.
+    access_errors: BTreeMap<String, String>,
+    /// The description of each object's unreadable fields.
+    unreadable: BTreeMap<ObjectKey, String>,
+}
+
+impl<K: CachedResource> State<K> {
+    /// Adds an object to [`Self::seen`]. Returns whether a list is running that had not seen it.
+    fn mark_seen(&mut self, key: &ObjectKey) -> bool {
+        let mut lists = self.seen.iter_mut();
+        lists
+            .find(|(namespace, _)| is_in(namespace, key))
+            .is_some_and(|(_, seen)| seen.insert(key.clone()))
+    }
+}
+
+fn is_in(namespace: &str, key: &ObjectKey) -> bool {
+    namespace == ALL_NAMESPACES || namespace == key.namespace
 }
 
 /// Parses the resource version. API servers use increasing integers; anything else is treated as
@@ -100,6 +129,12 @@ impl Tombstones {
         *known = version.max(*known);
     }
 
+    fn remove(&mut self, uid: Option<&String>) {
+        let Some(uid) = uid else { return };
+        self.recent.remove(uid);
+        self.older.remove(uid);
+    }
+
     fn covers<K: Resource>(&self, object: &K) -> bool {
         let Some(uid) = &object.meta().uid else {
             return false;
@@ -123,14 +158,15 @@ impl<K: CachedResource> Cache<K> {
             writer,
             index: Links::new(),
             tombstones: Tombstones::default(),
-            listed: None,
-            access_error: None,
+            seen: BTreeMap::new(),
+            access_errors: BTreeMap::new(),
+            unreadable: BTreeMap::new(),
         };
 
         Self {
             store,
             state: Mutex::new(state),
-            synced: watch::Sender::new(false),
+            synced: watch::Sender::default(),
             trim: |_| {},
             index_by: |_| Vec::new(),
             on_change: Box::new(on_change),
@@ -185,43 +221,87 @@ impl<K: CachedResource> Cache<K> {
         self.store.state()
     }
 
-    /// Returns the error if the API server denies listing or watching this kind. The cache is stale
-    /// for as long as it does.
-    pub fn access_error(&self) -> Option<String> {
-        self.state.lock().access_error.clone()
+    /// Returns the objects with unreadable fields, sorted by namespace and name.
+    pub fn unreadable(&self) -> Vec<UnreadableObject> {
+        let state = self.state.lock();
+        let objects = state.unreadable.iter();
+        objects
+            .map(|(key, fields)| UnreadableObject {
+                kind: K::kind(&()).into_owned(),
+                key: key.clone(),
+                fields: fields.clone(),
+            })
+            .collect()
     }
 
-    pub fn set_access_error(&self, error: Option<String>) {
-        self.state.lock().access_error = error;
+    /// Returns the error if the API server denies listing this kind. The cache is stale for as long
+    /// as it does.
+    pub fn access_error(&self, namespace: &str) -> Option<String> {
+        self.state.lock().access_errors.get(namespace).cloned()
+    }
+
+    pub fn set_access_error(&self, namespace: &str, error: Option<String>) {
+        let errors = &mut self.state.lock().access_errors;
+        match error {
+            Some(error) => errors.insert(namespace.to_owned(), error),
+            None => errors.remove(namespace),
+        };
     }
 
     /// Whether the initial list is complete.
-    pub fn is_synced(&self) -> bool {
-        *self.synced.borrow()
+    pub fn is_synced(&self, namespace: &str) -> bool {
+        self.synced.borrow().contains(namespace)
     }
 
     /// Waits until the initial list is complete.
-    pub async fn wait_for_sync(&self) {
+    pub async fn wait_for_sync(&self, namespace: &str) {
+        let mut synced = self.synced.subscribe();
         // The sender lives as long as self.
-        let _ = self.synced.subscribe().wait_for(|done| *done).await;
+        let _ = synced.wait_for(|all| all.contains(namespace)).await;
     }
 
     /// Stores an object from an API response or a watch event, unless it is stale.
-    pub fn put(&self, mut object: K) {
-        object.meta_mut().managed_fields = None;
+    pub fn put(&self, object: K) {
+        let mut state = self.state.lock();
+        if !self.is_stale(&state, &object) {
+            state.mark_seen(&ObjectKey::from_object(&object));
+            self.insert(state, object);
+        }
+    }
+
+    /// Stores an object from a list, unless a newer version has arrived since the list began.
+    pub fn put_listed(&self, object: K) {
+        let mut state = self.state.lock();
+        if state.mark_seen(&ObjectKey::from_object(&object)) {
+            state.tombstones.remove(object.meta().uid.as_ref());
+        } else if self.is_stale(&state, &object) {
+            return;
+        }
+        self.insert(state, object);
+    }
+
+    /// An equal version is not stale: its contents depend on the CRD under which it was read.
+    fn is_stale(&self, state: &State<K>, object: &K) -> bool {
+        let cached = self.get(&ObjectKey::from_object(object));
+        cached.is_some_and(|cached| version(&*cached) > version(object))
+            || state.tombstones.covers(object)
+    }
+
+    fn insert(&self, mut state: MutexGuard<'_, State<K>>, mut object: K) {
         (self.trim)(&mut object);
         let key = ObjectKey::from_object(&object);
-
-        let mut state = self.state.lock();
-        if let Some(listed) = &mut state.listed {
-            listed.insert(key.clone());
-        }
         let old = self.get(&key);
-        let is_stale = old
-            .as_deref()
-            .is_some_and(|old| version(old) >= version(&object));
-        if is_stale || state.tombstones.covers(&object) {
+        if old.as_deref() == Some(&object) {
             return;
+        }
+
+        match unreadable_fields(&object).describe() {
+            Some(fields) if state.unreadable.get(&key) != Some(&fields) => {
+                tracing::warn!(kind = %K::kind(&()), object = %key, fields, "unreadable fields");
+                state.unreadable.insert(key.clone(), fields);
+            }
+            Some(_) => {}
+            None => _ = state.unreadable.remove(&key),
         }
 
         if let Some(old) = &old {
@@ -260,6 +340,9 @@ impl<K: CachedResource> Cache<K> {
 
     fn evict(&self, mut state: MutexGuard<'_, State<K>>, removed: Vec<Arc<K>>) {
         for old in &removed {
+            let key = ObjectKey::from_object(&**old);
+            state.mark_seen(&key);
+            state.unreadable.remove(&key);
             self.set_index(&mut state, old, false);
             state
                 .writer
@@ -271,141 +354,45 @@ impl<K: CachedResource> Cache<K> {
         }
     }
 
-    /// Marks the start of a (re)list.
-    pub fn start_list(&self) {
-        self.state.lock().listed = Some(BTreeSet::new());
+    /// Marks the start of a list.
+    pub fn start_list(&self, namespace: &str) {
+        let seen = &mut self.state.lock().seen;
+        seen.insert(namespace.to_owned(), BTreeSet::new());
     }
 
-    /// Marks the end of a (re)list and removes the objects that it did not include.
-    pub fn finish_list(&self) {
+    /// Marks the end of a list, and removes the objects that it did not include.
+    pub fn finish_list(&self, namespace: &str) {
         let mut state = self.state.lock();
-        let listed = state.listed.take().unwrap_or_default();
-        let mut removed = self.all();
-        removed.retain(|object| !listed.contains(&ObjectKey::from_object(&**object)));
+        let seen = state.seen.remove(namespace).unwrap_or_default();
+        let removed = self.all_in(namespace, &seen);
         for old in &removed {
             state
                 .tombstones
                 .add(old.meta().uid.as_ref(), version(&**old));
         }
         self.evict(state, removed);
-        self.synced.send_replace(true);
+        self.synced
+            .send_if_modified(|all| all.insert(namespace.to_owned()));
+    }
+
+    /// Drops everything that is known about a namespace, once it is no longer watched.
+    pub fn forget(&self, namespace: &str) {
+        self.synced.send_if_modified(|all| all.remove(namespace));
+        let mut state = self.state.lock();
+        state.seen.remove(namespace);
+        state.access_errors.remove(namespace);
+        self.evict(state, self.all_in(namespace, &BTreeSet::new()));
+    }
+
+    fn all_in(&self, namespace: &str, except: &BTreeSet<ObjectKey>) -> Vec<Arc<K>> {
+        let mut objects = self.all();
+        objects.retain(|object| {
+            let key = ObjectKey::from_object(&**object);
+            is_in(namespace, &key) && !except.contains(&key)
+        });
+        objects
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use k8s_openapi::api::core::v1::ConfigMap;
-
-    fn object(name: &str, uid: &str, version: u64) -> ConfigMap {
-        let mut object = ConfigMap::default();
-        object.metadata.namespace = Some("ns".into());
-        object.metadata.name = Some(name.into());
-        object.metadata.uid = Some(uid.into());
-        object.metadata.resource_version = Some(version.to_string());
-        object
-    }
-
-    fn contents(cache: &Cache<ConfigMap>) -> Vec<(String, u64)> {
-        cache
-            .all()
-            .iter()
-            .map(|o| (o.name_any(), version(&**o)))
-            .collect()
-    }
-
-    #[test]
-    fn drops_stale_events() {
-        let cache = Cache::new(|_, _| {});
-        cache.put(object("a", "1", 7));
-        cache.put(object("a", "1", 5));
-        assert_eq!(contents(&cache), [("a".into(), 7)]);
-    }
-
-    #[test]
-    fn index_tracks_changes() {
-        fn count(cache: &Cache<ConfigMap>, version: &str) -> usize {
-            cache.keys(&IndexKey::SystemId(Some(version.into()))).len()
-        }
-        let cache = Cache::new(|_, _| {})
-            .with_index(|map: &ConfigMap| vec![IndexKey::SystemId(map.resource_version())]);
-
-        for version in [7, 8, 7] {
-            cache.put(object("a", "1", version));
-        }
-        assert_eq!(count(&cache, "7"), 0);
-        assert_eq!(count(&cache, "8"), 1);
-
-        cache.remove(&object("a", "1", 9));
-        assert_eq!(count(&cache, "7"), 0);
-        assert_eq!(count(&cache, "8"), 0);
-    }
-
-    #[test]
-    fn ignores_events_after_delete() {
-        let cache = Cache::new(|_, _| {});
-        cache.put(object("a", "1", 7));
-        cache.remove_deleted(&object("a", "1", 7));
-        cache.put(object("a", "1", 8));
-        assert!(contents(&cache).is_empty());
-
-        // The object is recreated with a new UID.
-        cache.put(object("a", "2", 9));
-        cache.remove(&object("a", "1", 8));
-        assert_eq!(contents(&cache), [("a".into(), 9)]);
-    }
-
-    #[test]
-    fn ignores_responses_after_delete() {
-        let cache = Cache::new(|_, _| {});
-        cache.put(object("a", "1", 7));
-        cache.remove(&object("a", "1", 9));
-        // The response to an earlier request arrives after the DELETED event.
-        cache.put(object("a", "1", 7));
-        assert!(contents(&cache).is_empty());
-        cache.start_list();
-        cache.put(object("b", "2", 10));
-        cache.finish_list();
-        cache.start_list();
-        cache.finish_list();
-        cache.put(object("b", "2", 10));
-        assert!(contents(&cache).is_empty());
-    }
-
-    #[test]
-    fn object_can_reenter_selector() {
-        let cache = Cache::new(|_, _| {});
-        cache.put(object("a", "1", 7));
-        cache.remove(&object("a", "1", 8));
-        cache.put(object("a", "1", 9));
-        assert_eq!(contents(&cache), [("a".into(), 9)]);
-
-        // The DELETED event arrives after the write that made the object match again.
-        cache.remove(&object("a", "1", 8));
-        assert_eq!(contents(&cache), [("a".into(), 9)]);
-    }
-
-    #[test]
-    fn tombstones_are_bounded() {
-        let mut tombstones = Tombstones::default();
-        let capacity = 2 * Tombstones::MAX_ENTRIES;
-        for uid in 0..=capacity {
-            tombstones.add(Some(&uid.to_string()), 1);
-        }
-
-        assert!(tombstones.recent.len() + tombstones.older.len() <= capacity);
-        assert!(!tombstones.covers(&object("a", "0", 1)));
-        assert!(tombstones.covers(&object("a", &capacity.to_string(), 1)));
-    }
-
-    #[test]
-    fn relist_drops_unseen_objects() {
-        let cache = Cache::new(|_, _| {});
-        cache.put(object("a", "1", 1));
-        cache.start_list();
-        cache.put(object("b", "2", 2));
-        cache.finish_list();
-        assert_eq!(contents(&cache), [("b".into(), 2)]);
-        assert!(cache.is_synced());
-    }
-}
+mod tests;

@@ -17,6 +17,7 @@ use kube::{Api, Client};
 use tokio::sync::watch;
 
 use super::call::{KubeError, Result, call_with_timeout, now};
+use super::decode::Decoded;
 
 const MIN_RETRY_PERIOD: Duration = Duration::from_millis(100);
 const MAX_RETRY_PERIOD: Duration = Duration::from_secs(2);
@@ -96,7 +97,7 @@ impl Claim {
 
 /// Acquires the Lease and keeps renewing it. Returns only when leadership is lost.
 pub async fn run_election(client: Client, settings: LeaseSettings, claim: Claim) -> anyhow::Error {
-    let api: Api<Lease> = Api::namespaced(client, &settings.namespace);
+    let api: Api<Decoded<Lease>> = Api::namespaced(client, &settings.namespace);
     let name = &settings.name;
     let mut observed = Observed {
         version: None,
@@ -113,7 +114,7 @@ pub async fn run_election(client: Client, settings: LeaseSettings, claim: Claim)
         let is_cached = cached.is_some();
 
         match try_acquire_or_renew(&api, &settings, cached, &mut observed).await {
-            Ok(lease) if settings.is_held(&lease) => {
+            Ok(lease) if settings.is_held(&lease.0) => {
                 if leader_until.is_none() {
                     tracing::info!(lease = %name, identity = %settings.identity, "became leader");
                 }
@@ -121,7 +122,7 @@ pub async fn run_election(client: Client, settings: LeaseSettings, claim: Claim)
                 leader_until = Some(sent_at + settings.renew_deadline());
                 claim.set(leader_until);
             }
-            Ok(lease) => {
+            Ok(Decoded(lease)) => {
                 let holder = lease
                     .spec
                     .and_then(|spec| spec.holder_identity)
@@ -159,17 +160,17 @@ pub async fn release(client: Client, settings: &LeaseSettings, claim: &Claim) {
     }
     claim.set(None);
 
-    let api: Api<Lease> = Api::namespaced(client, &settings.namespace);
+    let api: Api<Decoded<Lease>> = Api::namespaced(client, &settings.namespace);
     if let Err(error) = clear_holder(&api, settings).await {
         tracing::warn!(%error, "failed to release the lease; leaving it to expire");
     }
 }
 
-async fn clear_holder(api: &Api<Lease>, settings: &LeaseSettings) -> Result<()> {
+async fn clear_holder(api: &Api<Decoded<Lease>>, settings: &LeaseSettings) -> Result<()> {
     let request = api.get(&settings.name);
     let mut lease = call_with_timeout(RELEASE_TIMEOUT, settings.what("get"), request).await?;
-    if settings.is_held(&lease) {
-        lease.spec.get_or_insert_default().holder_identity = None;
+    if settings.is_held(&lease.0) {
+        lease.0.spec.get_or_insert_default().holder_identity = None;
         let params = PostParams::default();
         let request = api.replace(&settings.name, &params, &lease);
         call_with_timeout(RELEASE_TIMEOUT, settings.what("release"), request).await?;
@@ -185,11 +186,11 @@ struct Observed {
 
 /// Acquires or renews the Lease unless another process holds it. Returns its current state.
 async fn try_acquire_or_renew(
-    api: &Api<Lease>,
+    api: &Api<Decoded<Lease>>,
     settings: &LeaseSettings,
-    cached: Option<Lease>,
+    cached: Option<Decoded<Lease>>,
     observed: &mut Observed,
-) -> Result<Lease> {
+) -> Result<Decoded<Lease>> {
     let timeout = settings.renew_deadline() / 3;
     let params = PostParams::default();
 
@@ -199,14 +200,14 @@ async fn try_acquire_or_renew(
             call_with_timeout(timeout, settings.what("get"), api.get_opt(&settings.name)).await?
         }
     };
-    let Some(mut lease) = existing else {
-        let lease = Lease {
+    let Some(Decoded(mut lease)) = existing else {
+        let lease = Decoded(Lease {
             metadata: ObjectMeta {
                 name: Some(settings.name.clone()),
                 ..ObjectMeta::default()
             },
             spec: Some(leader_spec(settings, LeaseSpec::default())),
-        };
+        });
         return call_with_timeout(
             timeout,
             settings.what("create"),
@@ -230,10 +231,11 @@ async fn try_acquire_or_renew(
         .map_or(DEFAULT_LEASE_DURATION, Duration::from_secs);
     let is_expired = observed.since.elapsed() >= duration;
     if !is_free && !is_expired && !settings.is_held(&lease) {
-        return Ok(lease);
+        return Ok(Decoded(lease));
     }
 
     lease.spec = Some(leader_spec(settings, spec));
+    let lease = Decoded(lease);
     let request = api.replace(&settings.name, &params, &lease);
     call_with_timeout(timeout, settings.what("update"), request).await
 }

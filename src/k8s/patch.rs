@@ -1,8 +1,21 @@
 //! JSON merge patches (RFC 7386) that contain only changed fields, so that concurrent writes to
 //! other fields are preserved.
 
+use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::{Map, Value};
+
+use crate::model::names::FINALIZER;
+
+/// Returns the finalizers of an object with or without ours. Those of other controllers stay, if
+/// the patch that writes the list has the resource version as a precondition.
+pub fn finalizers_with(object: &impl ResourceExt, has_ours: bool) -> Vec<&str> {
+    let finalizers = object.finalizers().iter().map(String::as_str);
+    finalizers
+        .filter(|finalizer| *finalizer != FINALIZER)
+        .chain(has_ours.then_some(FINALIZER))
+        .collect()
+}
 
 /// Returns the merge patch that turns `old` into `new`, or `None` if they are equal.
 pub fn merge_patch<T: Serialize + PartialEq>(old: &T, new: &T) -> Option<Value> {

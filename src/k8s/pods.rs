@@ -9,8 +9,13 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use crate::model::names::{
-    COMPONENT_LABEL, COMPONENT_OVS, DEFAULT_CONTAINER_ANNOTATION, TEMPLATE_HASH_ANNOTATION,
+    APP_NAME, COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS,
+    DEFAULT_CONTAINER_ANNOTATION, NAME_LABEL, TEMPLATE_HASH_ANNOTATION,
 };
+
+/// A field selector that excludes mirror pods. A kubelet can create any number of them, with any
+/// labels and in any namespace, but they are the only pods without a ServiceAccount.
+pub const NO_MIRROR_PODS: &str = "spec.serviceAccountName!=";
 
 /// How long a pod may be unready before its agent counts as unreachable. Daemon restarts fit into
 /// this period, and the agent reports those in more detail.
@@ -57,6 +62,12 @@ impl PodView {
     pub fn is_ovs(&self) -> bool {
         self.component == COMPONENT_OVS
     }
+}
+
+/// Returns the label selector for the pods of the two DaemonSets.
+pub fn label_selector() -> String {
+    let components = format!("{COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER}");
+    format!("{NAME_LABEL}={APP_NAME},{COMPONENT_LABEL} in ({components})")
 }
 
 /// Drops everything from the spec except the target node and the container images.

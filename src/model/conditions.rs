@@ -15,6 +15,7 @@ pub mod chassis {
     pub const TUNNELS_READY: &str = super::node::TUNNELS_READY;
     pub const MAINTENANCE_READY: &str = "MaintenanceReady";
     pub const ROLLOUT_READY: &str = "RolloutReady";
+    pub const OBJECTS_READABLE: &str = "ObjectsReadable";
     /// True if all of the conditions above are true.
     pub const READY: &str = "Ready";
     /// Summarizes the node condition of the same type. Not part of `Ready`.

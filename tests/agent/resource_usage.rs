@@ -1,6 +1,5 @@
 //! The agent and the entrypoints run on every node, so they must stay small and quiet.
 
-use std::fs;
 use std::time::Instant;
 
 use serde_json::json;
@@ -10,24 +9,22 @@ use test_support::timers::HEALTHY_PROBE_INTERVAL;
 
 use crate::fixture::{Fixture, NODE, lock_host_addresses};
 
-const MAX_MEMORY_KB: u64 = 15 * 1024;
+const MAX_MEMORY_KB: usize = 15 * 1024;
 /// The size of the annotation in each version of the OVNChassisNode.
 const PADDING_KB: usize = 128;
 const ROUNDS: usize = 40;
 /// Keeping one copy of every version would take 5 MiB.
-const MAX_GROWTH_KB: u64 = 2 * 1024;
+const MAX_GROWTH_KB: usize = 2 * 1024;
 
 /// Returns the agent's anonymous memory. File-backed pages are shared with the hooks and can be
 /// reclaimed, so they do not count.
-fn memory_kb(fixture: &Fixture) -> u64 {
+fn memory_kb(fixture: &Fixture) -> usize {
     let agent = fixture.world.node(NODE).agent.as_ref().unwrap();
-    let status = fs::read_to_string(format!("/proc/{}/status", agent.pid().unwrap())).unwrap();
-    let (_, value) = status.split_once("RssAnon:").unwrap();
-    value.split_whitespace().next().unwrap().parse().unwrap()
+    agent.memory_kb("RssAnon")
 }
 
 /// Makes the agent receive, apply and report [`ROUNDS`] changes. Returns its highest memory usage.
-fn peak_memory_under_changes(fixture: &Fixture) -> u64 {
+fn peak_memory_under_changes(fixture: &Fixture) -> usize {
     let mut peak = 0;
     for round in 0..ROUNDS {
         fixture.patch_spec(json!({"gateway": round % 2 == 0}));

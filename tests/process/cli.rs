@@ -16,7 +16,7 @@ use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 /// Starts the binary. Backtraces are enabled to check that errors still take one line.
-fn spawn(world: &World, args: &str) -> Child {
+pub fn spawn(world: &World, args: &str) -> Child {
     Command::new(ovn_chassis())
         .args(args.split(' '))
         .env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
@@ -32,7 +32,7 @@ fn spawn_in_namespace(world: &World, args: &str) -> Child {
 }
 
 /// Returns the exit status, and standard output followed by standard error.
-fn wait_for_output(child: Child) -> (i32, String) {
+pub fn wait_for_output(child: Child) -> (i32, String) {
     let output = child.wait_with_output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();

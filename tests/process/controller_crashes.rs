@@ -10,12 +10,14 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::history;
+use crate::monitoring::scrape;
 use test_support::central::{Database, Topology};
-use test_support::kube_api::{JOB, SERVICE_ACCOUNT};
+use test_support::kube_api::{JOB, LEASE, ROLE_BINDING, SERVICE_ACCOUNT};
+use test_support::logs::wait_for_count;
 use test_support::monitor::RowMonitor;
 use test_support::poll_until;
 use test_support::world::{
-    CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, job_has_condition,
+    CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, job_has_condition,
 };
 
 const NODE: &str = "crash-a";
@@ -242,4 +244,31 @@ fn stale_leader_writes_nothing() {
     assert_eq!(before["status"]["nodes"], after["status"]["nodes"]);
     assert!(world.central.gateway_rows().is_empty());
     history::assert_invariants(&world);
+}
+
+#[test]
+fn unsynced_replica_does_not_lead() {
+    let mut world = World::new("unsynced", Topology::default().without_northd());
+    world.create_chassis(json!({}));
+    world.delete_lease();
+
+    // This replica may write the Lease, but may not list anything.
+    let binding = json!({
+        "metadata": {"generateName": "unsynced-"},
+        "roleRef": {"kind": "Role", "name": "ovn-chassis-leader"},
+        "subjects": [{"kind": "User", "name": "unsynced"}],
+    });
+    world.kube.create(ROLE_BINDING, SYSTEM_NAMESPACE, binding);
+    let command = world.controller_command(&[], &[]);
+    let kubeconfig = world.dir.join("controller0.kubeconfig");
+    let control_plane = &world.control_plane;
+    control_plane.kubeconfig_as(&kubeconfig, "unsynced", &["system:authenticated"]);
+    world.controllers.push(command.start());
+    wait_for_count("kind=Node ", 4, || world.controllers[0].log());
+    assert_eq!(scrape(&world)["is_leader"], 0.0);
+
+    world.start_controller(&[], &[]);
+    world.wait_condition("CentralReady", "True", "");
+    let leases = world.kube.list(LEASE, SYSTEM_NAMESPACE, "");
+    assert_eq!(leases[0]["spec"]["holderIdentity"], "replica-1");
 }

@@ -28,7 +28,7 @@ fn condition(type_: &str, reason: &str, failure: Option<&str>) -> Value {
 }
 
 /// Reports on behalf of the node's agent. `failed` holds physical networks, or `tunnels`.
-fn report(world: &World, node: &str, failed: &[&str]) {
+pub fn report(world: &World, node: &str, failed: &[&str]) {
     let (tunnels, networks): (Vec<&str>, Vec<&str>) =
         failed.iter().partition(|name| **name == "tunnels");
     let uplinks = match networks.first() {
@@ -53,7 +53,7 @@ fn report(world: &World, node: &str, failed: &[&str]) {
 
 /// Creates healthy gateways with two physical networks and stopped agents. The first hosts the port
 /// `lr0-p0` on `physnet1`. Their priorities are 9, 6 and 3.
-fn gateways<const N: usize>(test: &str, nodes: [&str; N]) -> (World, [String; N]) {
+pub fn gateways<const N: usize>(test: &str, nodes: [&str; N]) -> (World, [String; N]) {
     let mut world = World::new(test, Topology::default().without_northd());
     // These tests take several steps during a hold-down.
     world.use_default_timer(timers::UNPARK_DELAY);

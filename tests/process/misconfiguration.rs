@@ -196,7 +196,7 @@ fn is_park_pruned(world: &World, node: &str) -> bool {
 #[test]
 fn outdated_crds_are_reported() {
     let node = "old-crds-a";
-    let mut world = World::ready(
+    let world = World::ready(
         "old-crds",
         Topology::default().without_northd(),
         &[node],
@@ -221,14 +221,7 @@ fn outdated_crds_are_reported() {
         &["OVNChassisNode", "apply the CRDs of this version"],
     );
 
-    // The controller is replaced, as in an upgrade. A watch that began under the old CRD goes on
-    // pruning for a moment, and the cache would keep such a copy until the object changes again.
-    world.controllers[0].kill();
     world.control_plane.apply_crds(&crds);
-    poll_until_true("the API server to keep the field", DEFAULT_TIMEOUT, || {
-        !is_park_pruned(&world, node)
-    });
-    world.start_controller(&[], &[]);
     world.wait_condition("NodesReady", "True", "NodesRendered");
 }
 

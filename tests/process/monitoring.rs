@@ -13,7 +13,7 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 const METRIC_PREFIX: &str = "ovn_chassis_controller_";
 
 /// Scrapes the first controller. The keys are the series, with labels but without the prefix.
-fn scrape(world: &World) -> BTreeMap<String, f64> {
+pub fn scrape(world: &World) -> BTreeMap<String, f64> {
     let url = format!("http://127.0.0.1:{}/metrics", world.metrics_ports[0]);
     let text = run(Command::new("curl").args(["-fsS", &url]), SCRAPE_TIMEOUT).unwrap();
     text.lines()

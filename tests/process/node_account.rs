@@ -9,7 +9,6 @@ use serde_json::{Map, Value, json};
 use test_support::control_plane::PooledControlPlane;
 use test_support::daemon::run;
 use test_support::kube_api::{KubeApi, NODE, RequestError};
-use test_support::scratch::ScratchDir;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL};
 
 const POLICY: &str = "ovn-chassis-node-account";
@@ -47,26 +46,18 @@ type Response = Result<Value, RequestError>;
 /// An API server that enforces the policy.
 struct Fixture {
     control_plane: PooledControlPlane,
-    directory: ScratchDir,
 }
 
 impl Fixture {
-    fn new(test: &str) -> Self {
+    fn new() -> Self {
         Self {
             control_plane: PooledControlPlane::acquire(),
-            directory: ScratchDir::new(test),
         }
     }
 
     fn kubelet(&self, node: &str) -> Kubelet {
-        let kubeconfig = self.directory.join(format!("{node}.kubeconfig"));
-        self.control_plane.kubeconfig_as(
-            &kubeconfig,
-            &format!("system:node:{node}"),
-            &["system:nodes", "system:authenticated"],
-        );
         Kubelet {
-            api: KubeApi::from_kubeconfig(&kubeconfig),
+            api: self.control_plane.kubelet(node),
             node: node.to_owned(),
         }
     }
@@ -158,7 +149,7 @@ fn assert_denied(request: &str, response: Response, fragments: &[&str]) {
 
 #[test]
 fn protected_keys_are_denied() {
-    let fixture = Fixture::new("policy-deny");
+    let fixture = Fixture::new();
     let nodes = ["deny-labeled", "deny-bare"];
     fixture.add_node(nodes[0], &PROTECTED_KEYS);
     fixture.add_node(nodes[1], &[]);
@@ -205,7 +196,7 @@ fn protected_keys_are_denied() {
 
 #[test]
 fn other_updates_are_allowed() {
-    let fixture = Fixture::new("policy-allow");
+    let fixture = Fixture::new();
     fixture.add_node("allow-labeled", &PROTECTED_KEYS);
     // The policy must also cope with a Node that has no labels or annotations at all.
     fixture.add_node("allow-bare", &[]);
@@ -242,7 +233,7 @@ fn other_updates_are_allowed() {
 /// The policy stays within its CEL cost limit for about as many entries as a Node can have.
 #[test]
 fn large_node_fits_cost_limit() {
-    let fixture = Fixture::new("policy-cost");
+    let fixture = Fixture::new();
     let node = "cost-a";
     fixture.add_node(node, &PROTECTED_KEYS);
     let entries: Map<String, Value> = (0..12_000)
@@ -270,7 +261,7 @@ fn large_node_fits_cost_limit() {
 
 #[test]
 fn registration_allows_role_labels() {
-    let fixture = Fixture::new("policy-register");
+    let fixture = Fixture::new();
     let labels = json!({
         "kubernetes.io/hostname": "register-a",
         CHASSIS_LABEL: "true",

@@ -401,3 +401,34 @@ fn removal_survives_lost_chassis_node() {
     wait_for_owner_label_removal(&world, node);
     assert_removed(&world, node);
 }
+
+#[test]
+fn other_finalizers_are_kept() {
+    const OTHER: &str = "backup.example/hold";
+    let node = "held-a";
+    let topology = Topology::default().without_northd();
+    let world = World::ready("held", topology, &[node], &[node]);
+    let finalizers = || world.chassis_node(node).unwrap()["metadata"]["finalizers"].take();
+    let set_finalizers = |all: Value| {
+        let patch = json!({"metadata": {"finalizers": all}});
+        let kube = &world.kube;
+        kube.merge(OVN_CHASSIS_NODE, &world.namespace, node, patch);
+    };
+    set_finalizers(json!([finalizers()[0], OTHER]));
+
+    // An object that was deleted by hand stays in use for as long as it exists.
+    world.kube.delete(OVN_CHASSIS_NODE, &world.namespace, node);
+    poll_until_true("our finalizer to be removed", DEFAULT_TIMEOUT, || {
+        finalizers() == json!([OTHER])
+    });
+    remove_role_labels(&world, node);
+    poll_until_true("the node to leave", DEFAULT_TIMEOUT, || {
+        world.node_status(node).is_none()
+    });
+    world.wait_reconciled();
+    assert_eq!(finalizers(), json!([OTHER]));
+
+    world.label(node, &[(CHASSIS_LABEL, Some("true"))]);
+    set_finalizers(Value::Null);
+    world.wait_applied(node);
+}

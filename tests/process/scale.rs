@@ -70,12 +70,6 @@ fn read_cpu_seconds(pid: u32) -> f64 {
     (user_ticks + system_ticks) / TICKS_PER_SECOND
 }
 
-fn read_rss_kb(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let rss = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    rss.unwrap().trim_end_matches("kB").trim().parse().unwrap()
-}
-
 /// Acts as the agent of every node: reports each OVNChassisNode spec as applied. Never returns.
 pub async fn simulate_agents(kube: KubeApi, namespace: String) {
     let path = OVN_CHASSIS_NODE.path(&namespace, "");
@@ -425,7 +419,7 @@ fn measure(nodes: usize, ports: usize) -> Value {
 
     let removal = measure_removal(&world, nodes);
     let lease_lost = count_lease_transitions(&world) - transitions_before;
-    let rss_mb = read_rss_kb(pid) / 1024;
+    let rss_mb = world.controllers[0].memory_kb("VmRSS") / 1024;
     let takeover = measure_takeover(&mut world);
     agent_task.abort();
 

@@ -1075,9 +1075,9 @@ spec:
               conditions:
                 description: |-
                   The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-                  `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`, and
-                  `Ready`, which summarizes them. `VersionsCompatible` is a warning and does not affect
-                  `Ready`.
+                  `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`,
+                  `ObjectsReadable`, and `Ready`, which summarizes them. `VersionsCompatible` is a warning and
+                  does not affect `Ready`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

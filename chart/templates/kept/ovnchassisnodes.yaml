@@ -333,6 +333,7 @@ spec:
                         to another. This should be when the underlying condition changed.  If that is not
                         known, then using the time when the API field changed is acceptable.
                       format: date-time
+                      maxLength: 256
                       type: string
                     message:
                       description: >-
@@ -354,15 +355,15 @@ spec:
                         condition's last transition. Producers of specific condition types may define expected
                         values and meanings for this field, and whether the values are considered a
                         guaranteed API. The value should be a CamelCase string. This field may not be empty.
-                      maxLength: 4096
+                      maxLength: 256
                       type: string
                     status:
                       description: status of the condition, one of True, False, Unknown.
-                      maxLength: 4096
+                      maxLength: 256
                       type: string
                     type:
                       description: type of condition in CamelCase or in foo.example.com/CamelCase.
-                      maxLength: 4096
+                      maxLength: 256
                       type: string
                   required:
                   - lastTransitionTime
@@ -371,7 +372,7 @@ spec:
                   - status
                   - type
                   type: object
-                maxItems: 64
+                maxItems: 12
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
@@ -503,7 +504,7 @@ spec:
                   The physical networks that the node needs but cannot reach, because their uplinks are down
                   or missing. See the condition `UplinksReady`.
                 items:
-                  maxLength: 4096
+                  maxLength: 256
                   type: string
                 maxItems: 64
                 type: array
@@ -512,7 +513,7 @@ spec:
                   The first 64 such interfaces of type `internal`. They belong to services on the host, like
                   Octavia's `o-hm0`.
                 items:
-                  maxLength: 4096
+                  maxLength: 256
                   type: string
                 maxItems: 64
                 type: array
@@ -589,7 +590,7 @@ spec:
                   The physical networks that OVN has connected on this node, because a local workload or
                   gateway port uses them.
                 items:
-                  maxLength: 4096
+                  maxLength: 256
                   type: string
                 maxItems: 64
                 type: array
@@ -614,7 +615,7 @@ spec:
                   The first 64 ports of these virtual machines: interfaces with `external_ids:iface-id` and
                   `attached-mac` that are not of type `internal`.
                 items:
-                  maxLength: 4096
+                  maxLength: 256
                   type: string
                 maxItems: 64
                 type: array

@@ -58,6 +58,11 @@ pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
             ..database_unreachable(inputs)
         });
     };
+    if let Some(fields) = &inputs.unreadable_spec {
+        return SettingsPlan::invalid(format!(
+            "this version of the agent cannot read {fields}; the node keeps its settings"
+        ));
+    }
     let Some(system_id) = &spec.system_id else {
         let message = "waiting for the controller to assign a system-id";
         return SettingsPlan::skip(Verdict::new(false, "WaitingForSystemID", message));

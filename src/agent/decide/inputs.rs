@@ -31,6 +31,8 @@ pub enum DatabaseError {
 pub struct Inputs {
     /// Its shared settings are those that `verifier` selects, and may differ from the stored spec.
     pub chassis_node: OVNChassisNode,
+    /// The fields of the spec that hold a default, because this version cannot decode them.
+    pub unreadable_spec: Option<String>,
     pub verifier: Verifier,
     pub used_networks: UsedNetworks,
     /// The latest snapshot of the local database. It is stale while `database_error` is set.

@@ -34,7 +34,7 @@ use crate::hook::lock::{LockError, PodUid};
 use crate::hook::pod::Node;
 use crate::hook::warm_restart::uptime;
 use crate::k8s::watch::{OnMissingKind, watch_into_cache};
-use crate::k8s::{Cache, ObjectKey, call};
+use crate::k8s::{Cache, ObjectKey, call, unreadable_fields};
 use crate::ops::Health;
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::DatabaseChange;
@@ -56,7 +56,7 @@ pub async fn run(
 ) -> anyhow::Result<Infallible> {
     let (database, view) = monitor_database(&node.dirs).await?;
     let links = LinkMonitor::start(&database).await?;
-    let api: Api<OVNChassisNode> = Api::namespaced(client, &args.namespace);
+    let api = Api::namespaced(client, &args.namespace);
     let key = ObjectKey::new(&args.namespace, &args.node_name);
     let (chassis_node_changes, chassis_node_changed) = watch::channel(());
     let cache = Cache::<OVNChassisNode>::new(move |_, _| chassis_node_changes.send_replace(()));
@@ -206,7 +206,8 @@ impl Reconciler<'_> {
         self.update_inputs(&chassis_node);
         self.sync_uplinks(holds_claim, now).await;
         let health_due_at = self.inputs.update_health(now);
-        if holds_claim && self.verify(&chassis_node) {
+        let may_verify = holds_claim && self.inputs.unreadable_spec.is_none();
+        if may_verify && self.verify(&chassis_node) {
             // The observations refer to the previous settings.
             return Ok(Some(now));
         }
@@ -245,7 +246,7 @@ impl Reconciler<'_> {
         holds_claim: bool,
     ) -> Result<Option<OVNChassisNode>, LockError> {
         let Some(chassis_node) = self.cache.get(&self.key) else {
-            if self.cache.is_synced() {
+            if self.cache.is_synced(&self.key.namespace) {
                 let reason = "there is no OVNChassisNode for this node";
                 self.health.set_not_ready("spec", reason);
                 return Ok(None);
@@ -359,6 +360,7 @@ impl Reconciler<'_> {
     fn update_inputs(&mut self, chassis_node: &OVNChassisNode) {
         let inputs = &mut self.inputs;
         inputs.chassis_node = chassis_node.clone();
+        inputs.unreadable_spec = unreadable_fields(chassis_node).in_spec().describe();
         if let Some(settings) = inputs.verifier.settings() {
             inputs.chassis_node.spec.settings = settings.clone();
         }

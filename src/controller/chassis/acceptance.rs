@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::api::{OVNChassis, OVNChassisStatus};
+use crate::k8s::unreadable_fields;
 use crate::model::conditions::chassis::{READY, SPEC_ACCEPTED};
 use crate::model::conditions::{ConditionSpec, set_condition};
 use crate::model::lists::format_name_list;
@@ -32,6 +33,8 @@ pub enum Suspension {
     CrdReplaced(Vec<String>),
     /// Our CRD is installed, but the spec may have lost fields earlier.
     ConfirmationRequired,
+    /// This version cannot decode these fields of the spec.
+    UnreadableSpec(String),
 }
 
 impl Suspension {
@@ -66,6 +69,13 @@ impl Suspension {
                      keep their settings; drains and rollouts are suspended. To resume, {confirm}"
                 ),
             ),
+            Self::UnreadableSpec(fields) => (
+                "UnreadableSpec",
+                format!(
+                    "this version of ovn-chassis cannot read {fields}. Nodes keep their settings; \
+                     drains and rollouts are suspended. Correct the spec, or upgrade ovn-chassis"
+                ),
+            ),
         };
         ConditionSpec {
             type_: SPEC_ACCEPTED,
@@ -88,7 +98,8 @@ pub fn suspension(chassis: &OVNChassis, pruned_fields: &[String]) -> Option<Susp
     if needs_confirmation(chassis) {
         return Some(Suspension::ConfirmationRequired);
     }
-    unsupported
+    let unreadable = unreadable_fields(chassis).in_spec().describe();
+    unsupported.or(unreadable.map(Suspension::UnreadableSpec))
 }
 
 fn unsupported_field(chassis: &OVNChassis) -> Option<&'static str> {

@@ -16,6 +16,7 @@ use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
 use crate::controller::context::Context;
 use crate::controller::node::{facts, health};
 use crate::controller::resources::daemon_sets;
+use crate::k8s::cache::UnreadableObject;
 use crate::k8s::events::{normal, reference, warning};
 use crate::k8s::pods::{self, PodView};
 use crate::k8s::{IndexKey, ObjectKey, call};
@@ -92,6 +93,16 @@ impl<'a> Membership<'a> {
             .new_nodes
             .binary_search_by_key(&Some(name), |node| node.metadata.name.as_deref());
         position.is_ok() || self.contains(name)
+    }
+
+    /// Returns the unreadable objects in the namespace, and the unreadable Nodes of the members.
+    pub fn unreadable_objects(&self) -> Vec<UnreadableObject> {
+        let mut objects = self.ctx.unreadable_objects();
+        objects.retain(|UnreadableObject { kind, key, .. }| match kind.as_str() {
+            "Node" => self.contains(&key.name),
+            _ => key.namespace.is_empty() || key.namespace == self.key.namespace,
+        });
+        objects
     }
 
     /// Iterates over the rollout state of the members.

@@ -21,7 +21,6 @@ pub mod versions;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use serde_json::json;
 
@@ -32,9 +31,9 @@ use self::status::ChassisFacts;
 use crate::api::{NodePhase, OVNChassis};
 use crate::controller::central::Connection;
 use crate::controller::context::Context;
-use crate::k8s::{ObjectKey, Result, call, earliest, pods};
+use crate::k8s::cache::ALL_NAMESPACES;
+use crate::k8s::{ObjectKey, Result, call, earliest, finalizers_with, pods};
 use crate::model::conditions::chassis::CENTRAL_UPGRADING;
-use crate::model::names::FINALIZER;
 use crate::ops::{PolicyTimer, fail_point};
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
@@ -60,6 +59,10 @@ pub async fn reconcile(
     chassis: Arc<OVNChassis>,
     state: &mut State,
 ) -> Result<Action> {
+    if !ctx.is_synced(&ObjectKey::from_object(&*chassis).namespace) {
+        return Ok(Action::await_change());
+    }
+
     let started = Instant::now();
     let result = reconcile_lifecycle(ctx, &chassis, state).await;
     // The OVNChassis may have been deleted in the meantime.
@@ -82,7 +85,7 @@ async fn reconcile_lifecycle(
             .chassis_nodes_of(&ObjectKey::from_object(chassis))
             .is_empty()
     {
-        set_finalizer(ctx, chassis, None).await?;
+        set_finalizer(ctx, chassis, false).await?;
         return Ok(Action::requeue(RESYNC_INTERVAL.get()));
     }
 
@@ -96,7 +99,7 @@ async fn reconcile_lifecycle(
     }
 
     if !chassis.is_deleted() && !chassis.is_managed() {
-        set_finalizer(ctx, chassis, Some(FINALIZER)).await?;
+        set_finalizer(ctx, chassis, true).await?;
         fail_point("finalizer-set");
         return Ok(Action::requeue(Duration::ZERO));
     }
@@ -117,7 +120,7 @@ async fn finish_orphaning(
     // The node reconciler needs the databases to restore gateway priorities.
     state.central.connect(ctx, chassis).await;
     if ownership::orphan_nodes(ctx, chassis).await? {
-        set_finalizer(ctx, chassis, None).await?;
+        set_finalizer(ctx, chassis, false).await?;
     }
     Ok(Action::requeue(state.central.refresh(ctx, chassis).await))
 }
@@ -157,7 +160,8 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
         client_secret: central
             .as_ref()
             .and_then(|central| central.databases.client_secret.clone()),
-        node_list_error: ctx.nodes.access_error(),
+        node_list_error: ctx.nodes.access_error(ALL_NAMESPACES),
+        unreadable: membership.unreadable_objects(),
         pod_failures: state.pod_failures.publish(ctx, &key),
         unready_pods,
         rollout: Some(revisions.condition),
@@ -181,15 +185,7 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
     Ok(Action::requeue(membership.requeue_after))
 }
 
-/// Adds or removes our finalizer, and keeps those of other controllers.
-async fn set_finalizer(ctx: &Context, chassis: &OVNChassis, ours: Option<&str>) -> Result<()> {
-    let finalizers: Vec<&str> = chassis
-        .finalizers()
-        .iter()
-        .map(String::as_str)
-        .filter(|finalizer| *finalizer != FINALIZER)
-        .chain(ours)
-        .collect();
-    let patch = json!({ "metadata": { "finalizers": finalizers } });
+async fn set_finalizer(ctx: &Context, chassis: &OVNChassis, is_present: bool) -> Result<()> {
+    let patch = json!({ "metadata": { "finalizers": finalizers_with(chassis, is_present) } });
     ctx.api.patch(&ctx.chassis, chassis, patch).await
 }

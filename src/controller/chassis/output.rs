@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{ConfigMap, Event};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
@@ -393,7 +393,7 @@ impl Writer<'_> {
         let key = ObjectKey::from_object(set);
         let uid = set.uid().unwrap_or_default();
         let selector = format!("involvedObject.uid={uid},reason=FailedCreate");
-        let events: Vec<Event> = self.ctx.api.list(&key, &selector).await?;
+        let events = self.ctx.api.list_events(&key, &selector).await?;
 
         let pods = self.facts.pods.iter();
         let last_pod_created = pods

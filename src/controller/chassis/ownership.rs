@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 
 use crate::api::{OVNChassis, OVNChassisNode};
 use crate::controller::context::Context;
-use crate::k8s::{ObjectKey, Result};
-use crate::model::names::FINALIZER;
+use crate::k8s::{ObjectKey, Result, finalizers_with};
 
 const MAX_CONCURRENT_WRITES: usize = 16;
 
@@ -32,7 +31,7 @@ pub async fn orphan_nodes(ctx: &Context, chassis: &OVNChassis) -> Result<bool> {
     let is_finished = nodes.iter().all(|node| node.is_detached());
 
     let owned = nodes.iter().filter(|node| node.has_owner());
-    let metadata = json!({ "ownerReferences": null });
+    let metadata = |_: &OVNChassisNode| json!({ "ownerReferences": null });
     patch_metadata(ctx, owned.map(AsRef::as_ref).collect(), metadata).await?;
     Ok(is_finished)
 }
@@ -47,18 +46,24 @@ pub async fn adopt_nodes(ctx: &Context, chassis: &OVNChassis) -> Result<()> {
     }
 
     ctx.check_owner(chassis).await?;
-    let metadata = json!({
-        "ownerReferences": [chassis.controller_owner_ref(&())],
-        "finalizers": [FINALIZER],
-    });
+    let metadata = |node: &OVNChassisNode| {
+        json!({
+            "ownerReferences": [chassis.controller_owner_ref(&())],
+            "finalizers": finalizers_with(node, true),
+        })
+    };
     patch_metadata(ctx, nodes.iter().map(AsRef::as_ref).collect(), metadata).await
 }
 
-async fn patch_metadata(ctx: &Context, nodes: Vec<&OVNChassisNode>, metadata: Value) -> Result<()> {
-    let patch = json!({ "metadata": metadata });
+async fn patch_metadata(
+    ctx: &Context,
+    nodes: Vec<&OVNChassisNode>,
+    metadata: impl Fn(&OVNChassisNode) -> Value,
+) -> Result<()> {
     let mut writes = Vec::new();
     for node in nodes {
-        writes.push(ctx.api.patch(&ctx.chassis_nodes, node, patch.clone()));
+        let patch = json!({ "metadata": metadata(node) });
+        writes.push(ctx.api.patch(&ctx.chassis_nodes, node, patch));
     }
     let results = stream::iter(writes).buffered(MAX_CONCURRENT_WRITES);
     results.collect::<Vec<_>>().await.into_iter().collect()

@@ -142,7 +142,7 @@ fn needs_events(pod: &Pod, now: Timestamp) -> bool {
 
 async fn fetch_pod_events(ctx: &Context, pod: &ObjectKey, uid: &str) -> Option<Vec<Event>> {
     let selector = format!("involvedObject.uid={uid}");
-    match timeout(QUERY_TIMEOUT, ctx.api.list(pod, &selector)).await {
+    match timeout(QUERY_TIMEOUT, ctx.api.list_events(pod, &selector)).await {
         Ok(Ok(events)) => return Some(events),
         Ok(Err(error)) => tracing::warn!(%pod, %error, "cannot list Events"),
         Err(_) => tracing::warn!(%pod, "listing Events timed out"),

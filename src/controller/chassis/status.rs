@@ -13,6 +13,7 @@ use super::{selector_edit, versions};
 use crate::api::{
     DepartedNode, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus, Role,
 };
+use crate::k8s::cache::UnreadableObject;
 use crate::k8s::pods;
 use crate::model::conditions::{chassis, set_condition};
 use crate::model::lists::truncate_text;
@@ -52,6 +53,7 @@ pub struct ChassisFacts {
     pub owned_elsewhere: Vec<String>,
     /// Why Nodes cannot be listed.
     pub node_list_error: Option<String>,
+    pub unreadable: Vec<UnreadableObject>,
     /// Nodes whose new ovn-controller is waiting for the Southbound database.
     pub waiting_for_southbound: Vec<String>,
     /// A message for each node whose agent's pod is not ready, so that its report may be stale.

@@ -80,6 +80,10 @@ pub async fn reconcile(
     state: &mut NodeState,
 ) -> Result<Action> {
     let key = ObjectKey::from_object(&*chassis_node);
+    if !ctx.is_synced(&key.namespace) {
+        return Ok(Action::await_change());
+    }
+
     for _ in 0..MAX_ITERATIONS {
         let Some(chassis_node) = ctx.chassis_nodes.get(&key) else {
             return Ok(Action::await_change());
@@ -118,13 +122,18 @@ async fn reconcile_once(
     }
     state.orphaned_at = None;
 
+    if objects::reset_unreadable_field(ctx, &chassis_node).await? {
+        return Ok(Outcome::Changed);
+    }
+
     let is_deleted_manually =
         chassis_node.metadata.deletion_timestamp.is_some() && !chassis.is_deleted();
     let is_steady = chassis_node.phase().is_steady();
-    if is_deleted_manually && is_steady && ctx.node_of(&chassis_node).is_some() {
-        // The chassis reconciler recreates it.
+    let may_release = is_steady && ctx.node_of(&chassis_node).is_some();
+    if is_deleted_manually && may_release && chassis_node.has_finalizer() {
+        // The chassis reconciler recreates it. While another finalizer holds it, it stays in use.
         delete_chassis_node(ctx, &chassis_node).await?;
-        return Ok(Outcome::Done(Action::await_change()));
+        return Ok(Outcome::Changed);
     }
 
     let id_guard = match chassis_node.spec.system_id {

@@ -5,9 +5,9 @@ use serde_json::json;
 
 use super::observation::Observation;
 use super::report;
-use crate::api::{DrainReport, NodePhase, OVNChassisNode, Selectors};
+use crate::api::{DrainReport, NodePhase, OVNChassisNode, Role, Selectors};
 use crate::controller::context::Context;
-use crate::k8s::{Result, merge_patch};
+use crate::k8s::{Result, finalizers_with, merge_patch, unreadable_fields};
 use crate::model::names::{
     FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL, SELECTORS_ANNOTATION,
     SYSTEM_ID_ANNOTATION,
@@ -36,16 +36,37 @@ pub async fn check_unchanged(ctx: &Context, chassis_node: &OVNChassisNode) -> Re
     ctx.api.patch(&ctx.chassis_nodes, chassis_node, patch).await
 }
 
-/// Removes the finalizers of an OVNChassisNode.
-pub async fn remove_finalizers(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
-    let patch = json!({ "metadata": { "finalizers": null } });
+/// Removes our finalizer from an OVNChassisNode.
+pub async fn remove_finalizer(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
+    let patch = json!({ "metadata": { "finalizers": finalizers_with(chassis_node, false) } });
     ctx.api.patch(&ctx.chassis_nodes, chassis_node, patch).await
 }
 
-/// Removes the finalizers of an OVNChassisNode and deletes it.
+/// Removes our finalizer from an OVNChassisNode and deletes it.
 pub async fn delete_chassis_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
-    remove_finalizers(ctx, chassis_node).await?;
+    remove_finalizer(ctx, chassis_node).await?;
     ctx.api.delete(&ctx.chassis_nodes, chassis_node).await
+}
+
+/// Overwrites a field that the controller owns but cannot read, such as an enum value of a later
+/// release. The reconcilers then derive its value again. Returns whether there was such a field.
+pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<bool> {
+    for path in unreadable_fields(chassis_node).paths() {
+        let patch = match path.split_once('.') {
+            // Only the disruption budget removes a role.
+            Some(("spec", "role")) if chassis_node.spec.gateway => {
+                json!({ "spec": { "role": Role::Gateway } })
+            }
+            Some(("spec", name)) => json!({ "spec": { name: json!(chassis_node.spec).get(name) } }),
+            Some(("status", "drain")) => json!({ "status": { "drain": null } }),
+            _ => continue,
+        };
+        ctx.api
+            .patch(&ctx.chassis_nodes, chassis_node, patch)
+            .await?;
+        return Ok(true);
+    }
+    Ok(false)
 }
 
 /// Keeps the owner label, the system-id and the selectors on the Node for as long as its pods are

@@ -61,7 +61,7 @@ pub async fn clean_up(
         release_node(ctx, chassis_node).await?;
         delete_chassis_node(ctx, chassis_node).await?;
     } else {
-        objects::remove_finalizers(ctx, chassis_node).await?;
+        objects::remove_finalizer(ctx, chassis_node).await?;
     }
     Ok(Action::await_change())
 }

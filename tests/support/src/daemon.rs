@@ -172,6 +172,14 @@ impl Daemon {
         self.child.as_ref().map(Child::id)
     }
 
+    /// Returns a memory figure of `/proc/PID/status` in KiB, such as `VmRSS`. See proc(5).
+    pub fn memory_kb(&self, figure: &str) -> usize {
+        let pid = self.pid().expect("the process is not running");
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let (_, value) = status.split_once(&format!("{figure}:")).unwrap();
+        value.split_whitespace().next().unwrap().parse().unwrap()
+    }
+
     /// Returns `true` if the test has neither killed nor paused the process.
     pub fn is_active(&self) -> bool {
         self.pid().is_some() && !self.paused.load(Ordering::Relaxed)

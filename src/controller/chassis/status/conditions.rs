@@ -3,6 +3,7 @@
 use super::{ChassisFacts, Explanation, MAX_MESSAGE_BYTES, Outcome, WriteErrors, format_returned};
 use crate::api::{DepartedNode, OVNChassisNode};
 use crate::controller::chassis::selector_edit;
+use crate::k8s::cache::UnreadableObject;
 use crate::model::conditions::{ConditionSpec, chassis, maintenance, node};
 use crate::model::lists::{format_count, format_name_list, truncate_text};
 use crate::model::reason::Reason;
@@ -29,8 +30,25 @@ impl ChassisFacts {
         ];
         let rollout = self.rollout.clone();
         conditions.extend(rollout.map(|outcome| condition(chassis::ROLLOUT_READY, outcome)));
+        conditions.push(condition(
+            chassis::OBJECTS_READABLE,
+            self.objects_readable(),
+        ));
         conditions.push(condition(chassis::READY, all_ready(&conditions)));
         conditions
+    }
+
+    fn objects_readable(&self) -> Outcome {
+        if self.unreadable.is_empty() {
+            return Ok(("AllReadable", String::new()));
+        }
+        let mut objects = Vec::new();
+        for UnreadableObject { kind, key, fields } in &self.unreadable {
+            let fields = truncate_text(fields, MAX_MESSAGE_BYTES);
+            objects.push(format!("{kind} {key} ({fields})"));
+        }
+        let message = format!("ignoring fields of {}", format_name_list(&objects));
+        Err(("UnreadableFields", message))
     }
 
     fn central_ready(&self) -> Outcome {

@@ -29,6 +29,7 @@ pub struct ControlPlane {
     pub admin_kubeconfig: PathBuf,
     pub authority: CertificateAuthority,
     etcd: Daemon,
+    etcd_url: String,
     pub api_server: Daemon,
 }
 
@@ -58,6 +59,7 @@ impl ControlPlane {
             admin_kubeconfig,
             authority,
             etcd,
+            etcd_url,
             api_server,
         };
         control_plane.wait_until_ready();
@@ -93,6 +95,39 @@ impl ControlPlane {
         credentials["as"] = json!(user);
         credentials["as-groups"] = json!(groups);
         write_kubeconfig(path, &self.url, &self.authority, credentials);
+    }
+
+    /// Returns a client that impersonates the kubelet of a node.
+    pub fn kubelet(&self, node: &str) -> KubeApi {
+        let kubeconfig = self.dir.join(format!("{node}.kubeconfig"));
+        let groups = ["system:nodes", "system:authenticated"];
+        self.kubeconfig_as(&kubeconfig, &format!("system:node:{node}"), &groups);
+        KubeApi::from_kubeconfig(&kubeconfig)
+    }
+
+    /// Saves a snapshot of etcd, and returns its path.
+    pub fn save_snapshot(&self) -> PathBuf {
+        let snapshot = self.dir.join("snapshot.db");
+        let mut command = Command::new(binaries::tool("etcdctl"));
+        command.args(["--endpoints", &self.etcd_url, "snapshot", "save"]);
+        run(command.arg(&snapshot), STARTUP_TIMEOUT).expect("failed to save the snapshot");
+        snapshot
+    }
+
+    /// Stops both servers, restores etcd with the revision of the snapshot, and starts them again.
+    pub fn restore_snapshot(&mut self, snapshot: &Path) {
+        self.api_server.kill();
+        self.etcd.kill();
+
+        let data = self.dir.join("etcd");
+        fs::remove_dir_all(&data).expect("failed to delete the data of etcd");
+        let mut command = Command::new(binaries::tool("etcdctl"));
+        command.args(["snapshot", "restore"]).arg(snapshot);
+        run(command.arg("--data-dir").arg(data), STARTUP_TIMEOUT).expect("failed to restore etcd");
+
+        self.etcd.respawn();
+        self.api_server.respawn();
+        self.wait_until_ready();
     }
 
     /// Runs kubectl as the administrator.

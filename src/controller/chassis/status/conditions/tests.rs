@@ -71,6 +71,7 @@ fn healthy_chassis_is_ready() {
         "UplinksReady=NodesHealthy",
         "TunnelsReady=NodesHealthy",
         "MaintenanceReady=MaintenanceIdle",
+        "ObjectsReadable=AllReadable",
         "Ready=AllReady",
     ];
     let errors = WriteErrors::default();
