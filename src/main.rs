@@ -13,7 +13,8 @@ fn main() -> ExitCode {
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             // Print a single line, regardless of RUST_BACKTRACE.
-            eprintln!("error: {}", ops::format_error_chain(error.as_ref()));
+            let message = ops::format_error_chain(error.as_ref());
+            eprintln!("error: {}", cli::printable(&message));
             cli::exit_code(&error)
         }
     }

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 
-pub use output::exit_code;
+pub use output::{exit_code, printable};
 
 /// Runs, drains and restarts OVN chassis nodes on Kubernetes.
 #[derive(Debug, Parser)]

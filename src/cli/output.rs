@@ -6,7 +6,13 @@ use std::time::Duration;
 
 /// Prints a line. Write errors are ignored, so that a closed pipe does not abort a drain halfway.
 pub fn print_line(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
+    let _ = writeln!(std::io::stdout(), "{}", printable(line));
+}
+
+/// Replaces control characters with spaces. Messages quote nodes, which must not be able to forge
+/// lines or to control the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// Aligns a header and rows in columns. Cells without a header are omitted.
@@ -27,7 +33,7 @@ fn format_row(cells: &[impl AsRef<str>], widths: &[usize]) -> String {
     let padded: Vec<_> = cells
         .iter()
         .zip(widths)
-        .map(|(cell, width)| format!("{:width$}", cell.as_ref()))
+        .map(|(cell, width)| format!("{:width$}", printable(cell.as_ref())))
         .collect();
     padded.join("  ").trim_end().to_owned()
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::bail;
 use clap::Args;
 
-use super::output::{format_table, print_line};
+use super::output::{format_table, print_line, printable};
 use super::target::{Cluster, Target};
 
 /// Flags of `ports`.
@@ -56,6 +56,7 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
         print_line(&line);
     }
     for fault in faults {
+        let fault = printable(&fault);
         eprintln!("Warning: unhealthy gateways are not successors: {fault}");
     }
     if let Some(note) = unlisted_note {

@@ -14,7 +14,7 @@ use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use serde::Serialize;
 
-use super::output::format_table;
+use super::output::{format_table, printable};
 use super::progress::format_drain;
 use super::target::{Cluster, Target, list};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
@@ -284,7 +284,7 @@ fn format_report(chassis: &[OVNChassis], rows: &[Row], columns: &[&str]) -> Vec<
 
     for row in rows {
         for problem in &row.problems {
-            lines.push(format!("node/{}: {problem}", row.node));
+            lines.push(format!("node/{}: {}", row.node, printable(problem)));
         }
     }
     lines
@@ -313,7 +313,8 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
         let lacks_nodes = condition.type_ == NODES_READY
             && MISSING_NODE_REASONS.contains(&condition.reason.as_str());
         if lacks_nodes || (types.contains(&condition.type_.as_str()) && is_notable) {
-            lines.push(format!("  {}: {}", condition.reason, condition.message));
+            let message = printable(&condition.message);
+            lines.push(format!("  {}: {message}", condition.reason));
         }
     }
     lines

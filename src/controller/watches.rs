@@ -21,6 +21,9 @@ use crate::k8s::watch::OnMissingKind::{AssumeEmpty, Wait};
 use crate::k8s::watch::Watches;
 use crate::model::names::{MANAGED_BY, MANAGED_BY_LABEL};
 
+/// A page is held in memory as a whole, and a kubelet can make each of its pods 9 MB of JSON.
+const PODS_PER_PAGE: u32 = 10;
+
 /// Runs all watches.
 pub async fn run(client: Client, ctx: Arc<Context>) -> Infallible {
     let all = Config::default();
@@ -79,7 +82,8 @@ async fn watch_namespace(client: &Client, ctx: &Context, namespace: String) -> I
     let managed = Config::default().labels(&format!("{MANAGED_BY_LABEL}={MANAGED_BY}"));
     let daemon_pods = Config::default()
         .labels(&pods::label_selector())
-        .fields(pods::NO_MIRROR_PODS);
+        .fields(pods::NO_MIRROR_PODS)
+        .page_size(PODS_PER_PAGE);
 
     let mut watches = Watches::new(client.clone());
     watches.add_in(&namespace, &ctx.pods, &daemon_pods, Wait);

@@ -24,6 +24,10 @@ use crate::model::names::ObjectKey;
 /// The namespace of a watch that covers the whole cluster.
 pub const ALL_NAMESPACES: &str = "";
 
+/// The most objects that are kept under one [`IndexKey::Node`]. A node normally has up to four
+/// pods, but a kubelet that never confirms their deletion can collect any number.
+const MAX_OBJECTS_PER_NODE: usize = 16;
+
 /// A statically typed resource that can be stored in a [`Cache`].
 pub trait CachedResource: Decodable + Clone + Debug + PartialEq + Send + Sync + 'static {}
 impl<K: Decodable + Clone + Debug + PartialEq + Send + Sync + 'static> CachedResource for K {}
@@ -287,12 +291,25 @@ impl<K: CachedResource> Cache<K> {
             || state.tombstones.covers(object)
     }
 
+    fn exceeds_node_limit(&self, state: &State<K>, key: &ObjectKey, object: &K) -> bool {
+        let index_keys = (self.index_by)(object);
+        let mut nodes = index_keys
+            .iter()
+            .filter(|by| matches!(by, IndexKey::Node(_)));
+        let others = nodes.find_map(|node| state.index.get(node));
+        others.is_some_and(|others| others.len() >= MAX_OBJECTS_PER_NODE && !others.contains(key))
+    }
+
     fn insert(&self, mut state: MutexGuard<'_, State<K>>, mut object: K) {
         (self.trim)(&mut object);
         let key = ObjectKey::from_object(&object);
         let old = self.get(&key);
         if old.as_deref() == Some(&object) {
             return;
+        }
+        if self.exceeds_node_limit(&state, &key, &object) {
+            tracing::warn!(kind = %K::kind(&()), object = %key, "ignored: too many on its node");
+            return self.evict(state, old.into_iter().collect());
         }
 
         match unreadable_fields(&object).describe() {

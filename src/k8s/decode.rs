@@ -23,8 +23,8 @@ const UNREADABLE_ANNOTATION: &str = "ovn.openstack.c5c3.io/unreadable";
 /// An error may quote the value that caused it.
 const MAX_ERROR_BYTES: usize = 200;
 /// The limit for a field that a kubelet can write. Decoded, a list of nearly empty items takes ten
-/// times as much memory. Metadata is exempt, because the labels of a Node decide its role.
-const MAX_KUBELET_FIELD_BYTES: usize = 256 << 10;
+/// times as much memory. It does not apply to `metadata` and `spec`, which decide a Node's role.
+const MAX_KUBELET_FIELD_BYTES: usize = 64 << 10;
 
 const NODE_FIELDS: &[&str] = &[
     "metadata.annotations",
@@ -40,6 +40,7 @@ const NODE_FIELDS: &[&str] = &[
 const POD_FIELDS: &[&str] = &[
     "metadata.annotations",
     "metadata.creationTimestamp",
+    "metadata.deletionGracePeriodSeconds",
     "metadata.deletionTimestamp",
     "metadata.labels",
     "metadata.name",
@@ -239,7 +240,8 @@ impl Field<'_> {
     }
 
     fn is_oversized(&self) -> bool {
-        self.section != Some("metadata") && self.value.get().len() > MAX_KUBELET_FIELD_BYTES
+        !matches!(self.section, Some("metadata" | "spec"))
+            && self.value.get().len() > MAX_KUBELET_FIELD_BYTES
     }
 }
 

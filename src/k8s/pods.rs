@@ -179,12 +179,12 @@ fn all_containers_running(pod: &Pod) -> bool {
     total > 0 && running == total
 }
 
-/// Whether the pod is in a terminal phase: its processes have exited and only the object remains.
+/// Whether only the object remains: the pod is in a terminal phase, or it was deleted by force and
+/// a finalizer holds it.
 pub fn is_terminated(pod: &Pod) -> bool {
-    matches!(
-        pod.status.as_ref().and_then(|s| s.phase.as_deref()),
-        Some("Succeeded" | "Failed")
-    )
+    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
+    matches!(phase, Some("Succeeded" | "Failed"))
+        || pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
 /// Returns the pods of the same DaemonSet that were created before `pod`. The UID breaks ties.

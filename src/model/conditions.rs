@@ -1,6 +1,7 @@
 //! Condition types and reasons, and a helper that updates a list of conditions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::lists::truncate_text;
 
@@ -99,6 +100,12 @@ pub struct ConditionSpec {
 
 /// The maximum length of `message` in a `metav1.Condition`, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 32_768;
+
+/// Returns how far a time that a node has reported is from `now`. A time in the future must not
+/// keep a grace period from ending, whether the node's clock is wrong or the node lies.
+pub fn reported_age(since: Timestamp, now: Timestamp) -> SignedDuration {
+    now.duration_since(since).abs()
+}
 
 /// Adds or updates a condition. `lastTransitionTime` changes only if the status does, as the
 /// Kubernetes API conventions require.

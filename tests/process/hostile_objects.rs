@@ -110,7 +110,7 @@ fn corrupt_node(kubelet: &KubeApi, node: &str) {
     let status = json!({
         "addresses": [address],
         "conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": LAST_SECOND}],
-        "nodeInfo": {"systemUUID": "1".repeat(200_000)},
+        "nodeInfo": {"systemUUID": "1".repeat(50_000)},
     });
     kubelet.merge_status(NODE, "", node, status);
 
@@ -158,25 +158,29 @@ fn compromised_node_harms_no_other() {
     let ready = json!({"type": "Ready", "status": "True", "lastProbeTime": LAST_SECOND});
     let container = json!({"name": "main", "ready": true, "restartCount": 0});
     let status = json!({"conditions": [ready], "containerStatuses": vec![container; 5000]});
-    kubelet.merge_status(POD, &namespace, &pod, status);
+    let patch = json!({"metadata": {"finalizers": ["example.com/stay"]}, "status": status});
+    kubelet
+        .try_merge(POD, &namespace, &pod, "status", &patch)
+        .unwrap();
 
     corrupt_node(&kubelet, node);
 
     let agent = KubeApi::from_kubeconfig(&world.node(node).dir.join("agent.kubeconfig"));
     let mut conditions = world.chassis_node(node).unwrap()["status"]["conditions"].clone();
     conditions[0]["lastTransitionTime"] = json!(LAST_SECOND);
-    let status = json!({"conditions": conditions});
+    let status = json!({"conditions": conditions, "versions": {"ovs": "\u{1b}[2J\nforged"}});
     agent.merge_status(OVN_CHASSIS_NODE, &namespace, node, status);
 
     world.restart_controller();
     let objects = [
         &format!("OVNChassisNode {namespace}/{node} (status.conditions: "),
-        &format!("Node {node} (status.addresses: larger than 256 KiB; status.conditions: "),
+        &format!("Node {node} (status.addresses: larger than 64 KiB; status.conditions: "),
         &format!("Pod {namespace}/{pod} (status.conditions: "),
-        "status.containerStatuses: larger than 256 KiB",
+        "status.containerStatuses: larger than 64 KiB",
     ];
     world.wait_condition_message("ObjectsReadable", "False", "UnreadableFields", &objects);
     assert_command(&world, "status", 1, &objects);
+    assert_command(&world, "status -o wide", 1, &[" [2J forged"]);
     let samples = scrape(&world);
     for kind in ["Node", "OVNChassisNode", "Pod"] {
         assert_eq!(
@@ -194,9 +198,36 @@ fn compromised_node_harms_no_other() {
     assert_eq!(chassis_node["spec"]["role"], "Gateway");
     assert_eq!(chassis_node["spec"]["machine"], Value::Null);
 
+    // Its finalizer holds the pod.
     world.force_delete_pod(&pod);
     assert_failover_and_drain(&mut world, "rogue-a", "rogue-b", node);
-    world.wait_condition("ObjectsReadable", "True", "AllReadable");
+}
+
+#[test]
+fn hoarded_pods_take_bounded_memory() {
+    const PODS: usize = 60;
+    /// JSON escapes `<` with six bytes.
+    const POD_KB: usize = 6 * 100;
+    let (mut world, _) = gateways("hoard", ["hoard-a", "hoard-b"]);
+    let before = world.controllers[0].memory_kb("VmHWM");
+    world.controllers[0].terminate(DEFAULT_TIMEOUT);
+
+    // The DaemonSet replaces each pod that the kubelet deletes and never confirms as gone.
+    let kubelet = world.control_plane.kubelet("hoard-b");
+    let status = json!({"message": "<".repeat((POD_KB / 6) << 10)});
+    for _ in 0..PODS {
+        let pod = world.add_daemon_pod("hoard-b", "ovn-controller");
+        kubelet.delete(POD, &world.namespace, &pod);
+        kubelet.merge_status(POD, &world.namespace, &pod, status.clone());
+    }
+
+    world.controllers[0].respawn();
+    world.wait_condition("ObjectsReadable", "False", "UnreadableFields");
+    assert_eq!(scrape(&world)[r#"unreadable_objects{kind="Pod"}"#], 16.0);
+    let growth = world.controllers[0]
+        .memory_kb("VmHWM")
+        .saturating_sub(before);
+    assert!(growth < PODS * POD_KB, "grew by {growth} KiB");
 }
 
 #[test]

@@ -195,6 +195,35 @@ fn protected_keys_are_denied() {
 }
 
 #[test]
+fn finalizers_are_denied() {
+    let fixture = Fixture::new();
+    let kubelet = fixture.kubelet("finalizer-a");
+    let metadata = json!({"finalizers": ["example.com/stay"]});
+    assert_denied(
+        "registering",
+        kubelet.register(metadata.clone()),
+        &["finalizers"],
+    );
+
+    kubelet.register(json!({})).unwrap();
+    let patch = json!({"metadata": metadata});
+    for subresource in SUBRESOURCES {
+        assert_denied(
+            "adding",
+            kubelet.merge(subresource, &patch),
+            &["finalizers"],
+        );
+    }
+
+    // Those of others, such as an autoscaler, do not stand in the kubelet's way.
+    let admin = &fixture.control_plane.admin;
+    admin.merge(NODE, "", &kubelet.node, patch);
+    kubelet.send_heartbeat().unwrap();
+    let annotation = json!({"metadata": {"annotations": {KUBELET_ANNOTATION: "true"}}});
+    kubelet.merge("/status", &annotation).unwrap();
+}
+
+#[test]
 fn other_updates_are_allowed() {
     let fixture = Fixture::new();
     fixture.add_node("allow-labeled", &PROTECTED_KEYS);

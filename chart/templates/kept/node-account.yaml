@@ -1,13 +1,14 @@
 # The ovn-chassis labels and annotations on a Node determine whether it runs the daemons and
 # receives the database certificate. This policy prevents nodes (group system:nodes) from writing
-# any key under openstack.c5c3.io or its subdomains.
+# any key under openstack.c5c3.io or its subdomains, and from writing finalizers, with which a node
+# could keep an administrator from deleting it.
 #
 # A kubelet may still register with the role labels (--node-labels). It may never write the
 # annotations or the label that the DaemonSets select, even at registration.
 #
-# A bug here would make nodes NotReady. Therefore, the matchConditions skip updates that change no
-# label or annotation, no expression can fail, and the reason is Forbidden, which makes a kubelet
-# continue with the existing Node.
+# A bug here would make nodes NotReady. Therefore, the matchConditions skip updates that change none
+# of these, no expression can fail, and the reason is Forbidden, which makes a kubelet continue with
+# the existing Node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -28,11 +29,12 @@ spec:
   matchConditions:
   - name: is-a-node
     expression: "'system:nodes' in request.userInfo.?groups.orValue([])"
-  - name: changes-labels-or-annotations
+  - name: changes-metadata
     expression: >-
       request.operation == 'CREATE' ||
       object.metadata.?labels != oldObject.metadata.?labels ||
-      object.metadata.?annotations != oldObject.metadata.?annotations
+      object.metadata.?annotations != oldObject.metadata.?annotations ||
+      object.metadata.?finalizers != oldObject.metadata.?finalizers
   variables:
   - name: labels
     expression: object.metadata.?labels.orValue({})
@@ -68,6 +70,11 @@ spec:
     messageExpression: >-
       'a node may not write its annotation ' + variables.refusedAnnotations[0] +
       ': an administrator must use kubectl annotate node ' + object.metadata.name
+  - expression: >-
+      object.metadata.?finalizers.orValue([]) ==
+      (request.operation == 'CREATE' ? [] : oldObject.metadata.?finalizers.orValue([]))
+    reason: Forbidden
+    message: a node may not write its finalizers
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

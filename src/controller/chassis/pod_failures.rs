@@ -11,7 +11,6 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use tokio::time::timeout;
 
 use crate::controller::context::Context;
 use crate::k8s::{IndexKey, ObjectKey, call, pods};
@@ -21,8 +20,6 @@ use crate::model::lists::truncate_text;
 const START_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_PODS_PER_POLL: usize = 8;
-/// The reconciler of the OVNChassis waits for the queries.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limit for the text about one node, which comes from its kubelet.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
@@ -142,12 +139,10 @@ fn needs_events(pod: &Pod, now: Timestamp) -> bool {
 
 async fn fetch_pod_events(ctx: &Context, pod: &ObjectKey, uid: &str) -> Option<Vec<Event>> {
     let selector = format!("involvedObject.uid={uid}");
-    match timeout(QUERY_TIMEOUT, ctx.api.list_events(pod, &selector)).await {
-        Ok(Ok(events)) => return Some(events),
-        Ok(Err(error)) => tracing::warn!(%pod, %error, "cannot list Events"),
-        Err(_) => tracing::warn!(%pod, "listing Events timed out"),
-    }
-    None
+    let events = ctx.api.list_events(pod, &selector).await;
+    events
+        .inspect_err(|error| tracing::warn!(%pod, %error, "cannot list Events"))
+        .ok()
 }
 
 /// The last failure among a pod's Events, unless the pod has made progress since.

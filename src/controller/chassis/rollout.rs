@@ -16,6 +16,7 @@ use super::hold_down::UNPARK_DELAY;
 use crate::api::NodePhase;
 use crate::k8s::pods::{PodView, older_than, standbys};
 use crate::model::conditions::node::FLOW_RESTORE_OVERDUE;
+use crate::model::conditions::reported_age;
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 
 /// How long a daemon may be not ready before it counts as unhealthy. This is shorter than the
@@ -120,7 +121,7 @@ impl Health {
 
         let failing_since = condition.last_transition_time.0.max(southbound_since);
         let agent_timed_out = condition.reason == FLOW_RESTORE_OVERDUE;
-        if agent_timed_out || now.duration_since(failing_since) >= UNHEALTHY_GRACE_PERIOD {
+        if agent_timed_out || reported_age(failing_since, now) >= UNHEALTHY_GRACE_PERIOD {
             Self::Unhealthy
         } else {
             Self::NotReady

@@ -14,6 +14,7 @@ use crate::api::{
 };
 use crate::controller::node::health;
 use crate::model::conditions::node::{APPLIED, CONTROLLER_READY, OVS_READY, TUNNELS_READY};
+use crate::model::conditions::reported_age;
 use crate::model::lists::truncate_text;
 
 /// How long a node that reports no result keeps its rollout slot.
@@ -110,7 +111,7 @@ impl Node<'_> {
     /// Whether a condition has been false for longer than a restart or a leader election takes.
     fn has_lasting_failure(&self, type_: &str, now: Timestamp) -> bool {
         self.chassis_node.condition(type_).is_some_and(|condition| {
-            let age = now.duration_since(condition.last_transition_time.0);
+            let age = reported_age(condition.last_transition_time.0, now);
             condition.status != "True" && age >= UNHEALTHY_GRACE_PERIOD
         })
     }

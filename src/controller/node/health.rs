@@ -11,6 +11,7 @@ use crate::controller::chassis::rollout::UNHEALTHY_GRACE_PERIOD;
 use crate::model::conditions::node::{
     CONTROLLER_READY, NOT_OBSERVED, OVS_READY, TUNNELS_READY, UPLINKS_READY, UPLINKS_UP,
 };
+use crate::model::conditions::reported_age;
 use crate::model::lists::truncate_text;
 
 /// How long a failure counts as part of a handover. The agent waits up to a minute for the flows,
@@ -59,7 +60,7 @@ pub fn find_faults(node: &OVNChassisNode, southbound_since: Timestamp, now: Time
         }
 
         let cause = format!("{name}: {}", quote(condition));
-        if now.duration_since(since) < grace_period {
+        if reported_age(since, now) < grace_period {
             faults.is_recovering = true;
         } else if is_uplink {
             faults.networks.clone_from(&networks);
@@ -203,6 +204,7 @@ mod tests {
     #[rstest]
     #[case::tunnels(&["TunnelsReady False BFDSessionsDown"], 0, Some("n: BFDSessionsDown"))]
     #[case::daemon(&[DISCONNECTED, TUNNELS_UP], 15, Some("n: NotConnected"))]
+    #[case::clock_ahead(&[DISCONNECTED, TUNNELS_UP], -3600, Some("n: NotConnected"))]
     #[case::never_ran(&[DISCONNECTED, "TunnelsReady True NotObserved"], 15, None)]
     #[case::old_uplink_works(&["UplinksReady False UplinkRefused"], 0, None)]
     fn names_lasting_fault(

@@ -195,3 +195,18 @@ fn namespaces_are_independent() {
     cache.forget("ns");
     assert!(contents(&cache).is_empty());
 }
+
+#[test]
+fn one_node_cannot_fill_the_cache() {
+    let cache = Cache::new(|_, _| {})
+        .with_index(|map: &ConfigMap| vec![IndexKey::Node(map.name_any()[..1].into())]);
+    for number in 0..100 {
+        cache.put(object(&format!("a{number}"), &number.to_string(), 1));
+    }
+    cache.put(object("a0", "0", 2));
+    cache.put(object("b0", "100", 3));
+
+    let kept = contents(&cache);
+    assert_eq!(kept.len(), MAX_OBJECTS_PER_NODE + 1);
+    assert!(kept.contains(&("a0".into(), 2)) && kept.contains(&("b0".into(), 3)));
+}
