@@ -1,7 +1,7 @@
 //! Feeds a parser with damaged copies of valid inputs.
 //!
-//! A test whose name starts with `fuzz_` calls [`fuzz`]. As a unit test it tries the same few inputs
-//! every time. `make fuzz` tries random ones for `FUZZ_SECONDS`, and limits the memory.
+//! A test whose name starts with `fuzz_` calls [`fuzz`]. As a unit test it tries the same
+//! inputs every time. `make fuzz` tries random ones for `FUZZ_SECONDS`, with limited memory.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
