@@ -13,6 +13,8 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 const CASES_PER_ROUND: u32 = 500;
 const MAX_EDITS: usize = 5;
+/// Without a limit, repeats of repeats would make an input as large as the memory.
+const MAX_REPEATED_BYTES: usize = 500;
 /// An input normally takes less than a millisecond.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -80,7 +82,9 @@ impl Edit {
             Self::Repeat(at, length, times) => {
                 let start = at.index(count);
                 let range = start..count.min(start + length);
-                let repeated = tokens[range.clone()].concat().repeat(times);
+                let mut repeated = tokens[range.clone()].concat();
+                repeated.truncate(MAX_REPEATED_BYTES);
+                let repeated = repeated.repeat(times);
                 tokens.splice(range, [repeated]);
             }
             Self::Truncate(at) => tokens.truncate(at.index(count)),
