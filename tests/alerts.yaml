@@ -24,10 +24,13 @@ tests:
   - {series: 'ovn_chassis_agent_uplink_up{node="a", network="ext"}', values: 1x90}
   - {series: 'ovn_chassis_agent_uplink_needed{node="a", network="ext"}', values: 1x90}
   - {series: 'ovn_chassis_agent_condition{node="a", condition="TunnelsReady"}', values: 1x90}
+  - {series: 'ovn_chassis_agent_conntrack_entries{node="a"}', values: 100x90}
+  - {series: 'ovn_chassis_agent_conntrack_entries_limit{node="a"}', values: 1000x90}
   alert_rule_test:
   - {alertname: OVNChassisUplinkDown, eval_time: 80m}
   - {alertname: OVNChassisTunnelsDown, eval_time: 80m}
   - {alertname: OVNChassisAgentDown, eval_time: 80m}
+  - {alertname: OVNChassisConntrackNearlyFull, eval_time: 80m}
   - {alertname: OVNChassisSuspended, eval_time: 80m}
   - {alertname: OVNChassisCertificateNotSigned, eval_time: 80m}
   - {alertname: OVNChassisDrainFailed, eval_time: 80m}
@@ -41,6 +44,23 @@ tests:
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
   - {alertname: OVNChassisControllerDown, eval_time: 80m}
+- name: only a nearly full conntrack table alerts
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_agent_conntrack_entries{node="full"}', values: 950x10}
+  - {series: 'ovn_chassis_agent_conntrack_entries_limit{node="full"}', values: 1000x10}
+  - {series: 'ovn_chassis_agent_conntrack_entries{node="busy"}', values: 850x10}
+  - {series: 'ovn_chassis_agent_conntrack_entries_limit{node="busy"}', values: 1000x10}
+  - {series: 'ovn_chassis_agent_conntrack_entries{node="unlimited"}', values: 950x10}
+  - {series: 'ovn_chassis_agent_conntrack_entries_limit{node="unlimited"}', values: 0x10}
+  alert_rule_test:
+  - alertname: OVNChassisConntrackNearlyFull
+    eval_time: 3m
+    exp_alerts:
+    - exp_labels: {severity: warning, node: full}
+      exp_annotations:
+        summary: The conntrack table of node full is 95% full
+        runbook: docs/troubleshooting.md#the-conntrack-table-is-nearly-full
 - name: stopped rollouts alert
   interval: 1m
   input_series:

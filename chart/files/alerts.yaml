@@ -44,6 +44,13 @@ groups:
     annotations:
       summary: All BFD sessions are down on node {{ $labels.node }}
       runbook: docs/troubleshooting.md#a-node-is-not-ready
+  - alert: OVNChassisConntrackNearlyFull
+    expr: max by (node) (ovn_chassis_agent_conntrack_entries / (ovn_chassis_agent_conntrack_entries_limit > 0)) >= 0.9
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: The conntrack table of node {{ $labels.node }} is {{ $value | humanizePercentage }} full
+      runbook: docs/troubleshooting.md#the-conntrack-table-is-nearly-full
   - alert: OVNChassisAgentDown
     expr: max by (node) (up{job=~".*ovn-chassis", node!=""}) == 0
     for: 10m

@@ -1,4 +1,4 @@
-//! Reads the host's IP addresses, hostname and kernel modules.
+//! Reads the host's IP addresses, hostname, kernel modules and conntrack usage.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -88,6 +88,37 @@ pub fn read_missing_modules() -> Vec<&'static str> {
         .collect()
 }
 
+/// The usage of the kernel's connection tracking table, in entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Conntrack {
+    /// `net.netfilter.nf_conntrack_count`.
+    pub count: u64,
+    /// `net.netfilter.nf_conntrack_max`. Zero means no limit.
+    pub max: u64,
+}
+
+impl Conntrack {
+    /// Whether the table is 90% full. One that `was_full` stays so down to 80%, so that a usage
+    /// near the threshold does not keep changing the node's status.
+    pub fn is_nearly_full(self, was_full: bool) -> bool {
+        let percent = if was_full { 80 } else { 90 };
+        self.max > 0 && self.count * 100 >= self.max * percent
+    }
+}
+
+/// Returns `None` while the module `nf_conntrack` is not loaded.
+pub fn read_conntrack() -> Option<Conntrack> {
+    let read = |name: &str| {
+        let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+        let number: u32 = std::fs::read_to_string(path).ok()?.trim().parse().ok()?;
+        Some(number.into())
+    };
+    Some(Conntrack {
+        count: read("count")?,
+        max: read("max")?,
+    })
+}
+
 #[cfg(test)]
 pub mod tests {
     use super::*;
@@ -101,6 +132,22 @@ pub mod tests {
             mtu: None,
             has_host_prefix: text.ends_with("/32"),
         }
+    }
+
+    #[rstest::rstest]
+    #[case::below(899, 1000, false, false)]
+    #[case::reached(900, 1000, false, true)]
+    #[case::limit_lowered(5000, 1000, false, true)]
+    #[case::shrinking(800, 1000, true, true)]
+    #[case::recovered(799, 1000, true, false)]
+    #[case::unlimited(5000, 0, false, false)]
+    fn detects_full_conntrack_table(
+        #[case] count: u64,
+        #[case] max: u64,
+        #[case] was_full: bool,
+        #[case] expected: bool,
+    ) {
+        assert_eq!(Conntrack { count, max }.is_nearly_full(was_full), expected);
     }
 
     #[test]

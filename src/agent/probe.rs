@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::database::next_change;
-use super::host::{Address, read_addresses, read_missing_modules};
+use super::host::{Address, read_addresses, read_conntrack, read_missing_modules};
 use super::workloads::Workloads;
 use crate::hook::daemon::Daemon;
 use crate::hook::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
@@ -88,6 +88,8 @@ pub struct Probes {
     pub addresses: Vec<Address>,
     /// Open vSwitch kernel modules that are not loaded. Not all of them are needed.
     pub missing_modules: Vec<&'static str>,
+    /// The size of the conntrack table, while it is nearly full.
+    pub full_conntrack_size: Option<u64>,
     /// The connection errors, if no Southbound endpoint is reachable.
     pub southbound: Option<String>,
     /// `None` before the first count.
@@ -113,6 +115,7 @@ impl Default for Probes {
             openflow_error: None,
             addresses: Vec::new(),
             missing_modules: Vec::new(),
+            full_conntrack_size: None,
             southbound: None,
             workloads: None,
             openflow: None,
@@ -301,6 +304,10 @@ async fn read_host_state(node: &Node, probes: &mut Probes) {
     }
     probes.addresses = read_addresses();
     probes.missing_modules = read_missing_modules();
+
+    let was_full = probes.full_conntrack_size.is_some();
+    let full_table = read_conntrack().filter(|table| table.is_nearly_full(was_full));
+    probes.full_conntrack_size = full_table.map(|table| table.max);
 }
 
 /// Returns the connection errors if no endpoint in `ovn-remote` is reachable.

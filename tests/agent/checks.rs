@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
+use crate::metrics::wait_for;
 use test_support::daemon::DaemonCommand;
 
 #[test]
@@ -50,8 +51,8 @@ fn reports_problems_until_fixed() {
     fixture.wait_condition("ChecksPassed", "True/NoProblemsFound");
 }
 
-/// Restarts the agent in a mount namespace with an empty `/sys/module`.
-fn restart_agent_without_modules(fixture: &mut Fixture) {
+/// Restarts the agent in a mount namespace that the shell command `mount` has prepared.
+fn restart_agent_with_mounts(fixture: &mut Fixture, mount: &str) {
     let node = fixture.world.node_mut(NODE);
     let mut agent = node.agent.take().unwrap();
     let pid = agent.pid().unwrap();
@@ -59,9 +60,9 @@ fn restart_agent_without_modules(fixture: &mut Fixture) {
     let environ = std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
     agent.kill();
 
-    let script = r#"{ [ ! -d /sys/module ] || mount -t tmpfs tmpfs /sys/module; } && exec "$@""#;
-    let mut command = DaemonCommand::new("agent-without-modules", "unshare", &node.dir)
-        .args(["--mount", "sh", "-c", script, "sh"])
+    let script = format!(r#"{{ {mount}; }} && exec "$@""#);
+    let mut command = DaemonCommand::new("agent-with-mounts", "unshare", &node.dir)
+        .args(["--mount", "sh", "-c", &script, "sh"])
         .args(cmdline.split_terminator('\0'));
     for (key, value) in environ.split('\0').filter_map(|var| var.split_once('=')) {
         command = command.env(key, value);
@@ -72,7 +73,8 @@ fn restart_agent_without_modules(fixture: &mut Fixture) {
 #[test]
 fn reports_missing_kernel_module() {
     let mut fixture = Fixture::applied("agent-module");
-    restart_agent_without_modules(&mut fixture);
+    let mount = "[ ! -d /sys/module ] || mount -t tmpfs tmpfs /sys/module";
+    restart_agent_with_mounts(&mut fixture, mount);
 
     // With --disable-system, the kernel datapath is unavailable even if the module is loaded.
     let node = fixture.world.node(NODE);
@@ -95,6 +97,30 @@ fn reports_missing_kernel_module() {
     node.vsctl(&["add-br", "br-int"]);
     let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
     assert!(condition.contains("modprobe openvswitch"), "{condition}");
+}
+
+#[test]
+fn reports_full_conntrack_table() {
+    let mut fixture = Fixture::applied("agent-conntrack");
+    let sysctls = fixture.world.node(NODE).dir.join("sysctls");
+    let write = |name: &str, value: &str| {
+        std::fs::write(sysctls.join("netfilter").join(name), value).unwrap();
+    };
+    std::fs::create_dir_all(sysctls.join("netfilter")).unwrap();
+    write("nf_conntrack_count", "950\n");
+    write("nf_conntrack_max", "1000\n");
+
+    let mount = format!("mount --bind {} /proc/sys/net", sysctls.display());
+    restart_agent_with_mounts(&mut fixture, &mount);
+    let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
+    assert!(condition.contains("at 1000 entries"), "{condition}");
+    wait_for(&fixture, "the usage", |samples| {
+        samples.get("conntrack_entries") == Some(&950)
+            && samples.get("conntrack_entries_limit") == Some(&1000)
+    });
+
+    write("nf_conntrack_max", "4000\n");
+    fixture.wait_condition("ChecksPassed", "True/NoProblemsFound");
 }
 
 #[test]

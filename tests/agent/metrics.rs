@@ -36,7 +36,7 @@ fn scrape(fixture: &Fixture) -> Samples {
 }
 
 #[track_caller]
-fn wait_for(fixture: &Fixture, what: &str, is_done: impl Fn(&Samples) -> bool) -> Samples {
+pub fn wait_for(fixture: &Fixture, what: &str, is_done: impl Fn(&Samples) -> bool) -> Samples {
     poll_until(what, DEFAULT_TIMEOUT, || {
         let samples = scrape(fixture);
         if is_done(&samples) {

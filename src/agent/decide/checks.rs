@@ -57,6 +57,12 @@ pub fn find_problems(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
     problems.extend(find_small_mtu(database, probes));
     problems.extend(find_lacp_bonds(database));
     problems.extend(probes.openflow_error.clone());
+    if let Some(size) = probes.full_conntrack_size {
+        problems.push(format!(
+            "the conntrack table is nearly full, and the kernel drops new connections at {size} \
+             entries: raise the sysctl net.netfilter.nf_conntrack_max"
+        ));
+    }
     if let Some(errors) = &probes.southbound {
         problems.push(format!(
             "this node cannot reach the Southbound database: {errors}: check routes and firewalls"

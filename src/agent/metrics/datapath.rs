@@ -14,6 +14,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use crate::agent::decide::health::{DatapathSummary, UplinkSummary};
+use crate::agent::host::read_conntrack;
 use crate::hook::daemon::Daemon;
 use crate::ops::Metrics;
 use crate::ovs::appctl::fetch_openflow_counts;
@@ -46,8 +47,10 @@ pub(super) struct DatapathMetrics {
     misses: Counters,
     lost_upcalls: Counters,
     flows: Gauges,
-    /// Has no labels. It is a family so that it can be absent.
+    /// This and the next two have no labels. They are families so that they can be absent.
     openflow_rules: Gauges,
+    conntrack_entries: Gauges,
+    conntrack_limit: Gauges,
     southbound_connected: Gauge,
     /// The uplinks of the latest report.
     uplinks: Arc<Mutex<Vec<UplinkSummary>>>,
@@ -106,6 +109,16 @@ impl DatapathMetrics {
             openflow_rules: metrics.add(
                 "agent_openflow_rules",
                 "OpenFlow rules in all bridges, including hidden ones",
+                Family::default(),
+            ),
+            conntrack_entries: metrics.add(
+                "agent_conntrack_entries",
+                "Entries in the kernel's connection tracking table",
+                Family::default(),
+            ),
+            conntrack_limit: metrics.add(
+                "agent_conntrack_entries_limit",
+                "Entries at which the kernel drops new connections, or 0 without a limit",
                 Family::default(),
             ),
             southbound_connected: metrics.add(
@@ -167,6 +180,10 @@ impl DatapathMetrics {
         self.openflow_rules.clear();
         if let Some(rules) = counts.ok().and_then(|counts| counts.rules) {
             set_gauge(&self.openflow_rules, &Vec::new(), rules);
+        }
+        if let Some(table) = read_conntrack() {
+            set_gauge(&self.conntrack_entries, &Vec::new(), table.count);
+            set_gauge(&self.conntrack_limit, &Vec::new(), table.max);
         }
         let is_connected = status.is_ok_and(|status| status == "connected");
         self.southbound_connected.set(i64::from(is_connected));
