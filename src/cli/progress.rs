@@ -116,8 +116,8 @@ fn ensure_reachable(goal: Goal, view: &NodeView, initial: &NodeView) -> Result<(
             bail!("node/{name}: another client changed its labels")
         }
         Goal::Unparked if view.is_parked_by_cordon() => bail!(
-            "node/{name} stays parked while it is cordoned (spec.drain.onCordon). To unpark it, \
-             run: kubectl uncordon {name}"
+            "node/{name} stays parked while it is cordoned or an autoscaler has tainted it for \
+             deletion (spec.drain.onCordon). To end a cordon, run: kubectl uncordon {name}"
         ),
         Goal::Unparked if is_parked_by_uplink(view) => bail!(
             "node/{name}: {}. Its traffic returns without another unpark",

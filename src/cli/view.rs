@@ -10,7 +10,7 @@ use crate::api::{
     Selectors,
 };
 use crate::k8s::ObjectKey;
-use crate::k8s::nodes::{is_annotated, is_unschedulable};
+use crate::k8s::nodes::{is_annotated, is_cordoned};
 use crate::model::names::{DRAINED_LABELS_ANNOTATION, PARK_ANNOTATION};
 
 /// Labels, or an equality-based selector.
@@ -112,7 +112,7 @@ impl NodeView {
 
     /// Whether the node is cordoned and `spec.drain.onCordon` parks it for that.
     pub fn is_parked_by_cordon(&self) -> bool {
-        self.chassis.parks_on_cordon() && self.node.as_ref().is_some_and(is_unschedulable)
+        self.chassis.parks_on_cordon() && self.node.as_ref().is_some_and(is_cordoned)
     }
 
     /// Whether the Node's `Ready` condition is False or Unknown.

@@ -130,7 +130,7 @@ fn is_equivalent_node(old: &Node, new: &Node) -> bool {
     old.uid() == new.uid()
         && old.labels() == new.labels()
         && old.annotations() == new.annotations()
-        && nodes::is_unschedulable(old) == nodes::is_unschedulable(new)
+        && nodes::is_cordoned(old) == nodes::is_cordoned(new)
         && old.status == new.status
 }
 

@@ -32,6 +32,7 @@ const NODE_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.resourceVersion",
     "metadata.uid",
+    "spec.taints",
     "spec.unschedulable",
     "status.addresses",
     "status.conditions",

@@ -2,13 +2,16 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Taint};
 use kube::{Resource, ResourceExt};
 
 use crate::api::OVNChassis;
 
 /// The API server does not limit `systemUUID`, which is copied to other objects.
 const MAX_UUID_BYTES: usize = 64;
+/// The taints that the cluster autoscaler and Karpenter set, instead of a cordon, on a node that
+/// they are going to delete.
+const DELETION_TAINTS: [&str; 2] = ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"];
 
 /// Returns `status.nodeInfo.systemUUID` in lower case.
 ///
@@ -41,16 +44,25 @@ pub fn is_annotated(node: &Node, annotation: &str) -> bool {
         .is_some_and(|value| value != "false")
 }
 
-/// Whether the node is cordoned.
-pub fn is_unschedulable(node: &Node) -> bool {
-    node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true)
+/// Whether the node is cordoned, or an autoscaler is about to delete it.
+pub fn is_cordoned(node: &Node) -> bool {
+    node.spec.as_ref().is_some_and(|spec| {
+        spec.unschedulable == Some(true) || spec.taints.iter().flatten().any(is_deletion_taint)
+    })
 }
 
-/// Drops third-party annotations and the conditions, which change often and which the controller
-/// does not read.
+fn is_deletion_taint(taint: &Taint) -> bool {
+    DELETION_TAINTS.contains(&taint.key.as_str())
+}
+
+/// Drops the annotations, taints and conditions that the controller does not read.
 pub fn trim(node: &mut Node) {
     node.annotations_mut()
         .retain(|name, _| name.starts_with(&*OVNChassis::group(&())));
+    if let Some(taints) = node.spec.as_mut().and_then(|spec| spec.taints.as_mut()) {
+        taints.retain(is_deletion_taint);
+        taints.shrink_to_fit();
+    }
     if let Some(status) = &mut node.status {
         status.conditions = None;
     }

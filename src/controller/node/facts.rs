@@ -15,7 +15,7 @@ use super::jobs::{self, Jobs};
 use crate::api::{GatewayPorts, NodePhase, OVNChassis, OVNChassisNode, RevisionState, Role};
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
-use crate::k8s::nodes::{is_annotated, is_unschedulable, system_uuid};
+use crate::k8s::nodes::{is_annotated, is_cordoned, system_uuid};
 use crate::k8s::{IndexKey, ObjectKey, call, pods};
 use crate::model::ids::{NodeName, SystemId};
 use crate::model::lists::format_name_list;
@@ -193,7 +193,7 @@ pub fn find_address_conflict(
 /// Returns whether the user wants gateway traffic off a node, either with the `park` annotation or
 /// with a cordon under the `MoveGateways` policy.
 pub fn wants_parking(chassis: &OVNChassis, node: &Node) -> bool {
-    (chassis.parks_on_cordon() && is_unschedulable(node)) || is_annotated(node, PARK_ANNOTATION)
+    (chassis.parks_on_cordon() && is_cordoned(node)) || is_annotated(node, PARK_ANNOTATION)
 }
 
 /// Returns whether the node is a gateway for which [`wants_parking`] holds.
@@ -306,7 +306,7 @@ fn is_partial_loss(failed: &BTreeSet<String>, mapped: &BTreeSet<String>) -> bool
 
 fn is_cordoned_or_parked(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
     ctx.node_of(chassis_node)
-        .is_some_and(|node| is_unschedulable(&node) || is_annotated(&node, PARK_ANNOTATION))
+        .is_some_and(|node| is_cordoned(&node) || is_annotated(&node, PARK_ANNOTATION))
 }
 
 /// Returns the physical networks of a chassis, or `None` if it is not known to be registered.

@@ -96,7 +96,7 @@ fn deep_nesting_fails_no_list_and_no_watch() {
 fn unused_fields_are_not_read() {
     let node: Node = decoded(&json!({
         "metadata": {"name": "a", "finalizers": ["f"]},
-        "spec": {"unschedulable": true, "taints": [{"timeAdded": LAST_SECOND}]},
+        "spec": {"unschedulable": true, "podCIDRs": 1},
     }));
     assert_eq!(paths(&node), [""; 0]);
     assert_eq!(node.metadata.finalizers, None);
