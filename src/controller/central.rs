@@ -8,6 +8,8 @@ mod secrets;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use kube::ResourceExt;
+
 use self::certificate::{Certificate, Consumer, Source};
 use self::error::{CentralError, NotReady, SecretError};
 use super::context::{CentralForNodes, Context, SharedState};
@@ -225,7 +227,10 @@ fn not_ready(name: &str, cause: NotReady) -> CentralError {
     CentralError::NotReady { name, cause }
 }
 
-fn check_ready(name: &str, status: &OVNCentralStatus) -> Result<(), CentralError> {
+/// Fails unless the addresses of an OVNCentral may be passed to the nodes.
+fn check_ready(central: &OVNCentral) -> Result<(), CentralError> {
+    let name = &central.name_any();
+    let status = &central.status.clone().unwrap_or_default();
     let Some(ready) = status.conditions.iter().find(|c| c.type_ == "Ready") else {
         return Err(not_ready(name, NotReady::NoCondition));
     };
@@ -260,18 +265,6 @@ fn published_endpoints(
     let central = central.ok_or_else(|| missing_central(name, access_error))?;
     let status = central.status.clone().unwrap_or_default();
 
-    // Both of OVN's upgrade procedures upgrade the central and the nodes one after the other.
-    if let (Some(desired), Some(installed)) = (desired_image(central), &status.installed_image)
-        && desired != *installed
-    {
-        return Err(CentralError::Upgrading {
-            name: name.to_owned(),
-            installed: installed.clone(),
-            desired,
-        });
-    }
-    check_ready(name, &status)?;
-
     let northbound = status.northbound.unwrap_or_default().internal_db_address;
     let northbound = require_address(name, "northbound", northbound)?;
     let southbound = status.southbound.unwrap_or_default().internal_db_address;
@@ -304,6 +297,21 @@ fn has_usable_addresses(status: &OVNCentralStatus) -> bool {
     })
 }
 
+/// Fails while an OVNCentral is changing its image. Both of OVN's upgrade procedures upgrade the
+/// central and the nodes one after the other.
+fn check_upgrade(central: &OVNCentral) -> Result<(), CentralError> {
+    let status = central.status.as_ref();
+    let installed = status.and_then(|status| status.installed_image.clone());
+    match (installed, desired_image(central)) {
+        (Some(installed), Some(desired)) if installed != desired => Err(CentralError::Upgrading {
+            name: central.name_any(),
+            installed,
+            desired,
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the image in the spec of an OVNCentral, if it has a tag or a digest.
 fn desired_image(central: &OVNCentral) -> Option<String> {
     let image = central.spec.image.clone()?;
@@ -333,14 +341,22 @@ pub struct Connection {
 impl Connection {
     /// Connects to the databases and publishes the result to the node reconciler.
     ///
-    /// Returns the central if it is usable, and any problem to report. Both can be set.
+    /// The controller connects whenever it knows the addresses, because a failover must not wait for
+    /// the OVNCentral to be ready. Returns the central if the nodes may use it too, and any problem
+    /// to report. Both can be set.
     pub async fn connect(
         &mut self,
         ctx: &Context,
         chassis: &OVNChassis,
     ) -> (Option<Central>, Option<Explanation>) {
         let key = ObjectKey::from_object(chassis);
-        let result = self.try_connect(ctx, chassis, &key).await;
+        let referenced = chassis.spec.central_ref.as_ref().and_then(|central| {
+            ctx.centrals
+                .get(&ObjectKey::new(&key.namespace, &central.name))
+        });
+        let referenced = referenced.as_deref();
+        let result = self.try_connect(ctx, chassis, referenced).await;
+        let result = referenced.map_or(Ok(()), check_ready).and(result);
 
         let shared = ctx.shared_state(&key);
         let for_nodes = self.central_for_nodes(chassis, &result, &shared);
@@ -350,6 +366,9 @@ impl Connection {
         }
 
         let outage = self.track_outage(&shared);
+        if let Some(Err(upgrade)) = referenced.map(check_upgrade) {
+            return (result.ok(), Some(upgrade.explain()));
+        }
         match result {
             Ok(central) => {
                 let error = self.secret_error().cloned().map(CentralError::Secret);
@@ -411,15 +430,11 @@ impl Connection {
         &mut self,
         ctx: &Context,
         chassis: &OVNChassis,
-        key: &ObjectKey,
+        referenced: Option<&OVNCentral>,
     ) -> Result<Central, CentralError> {
-        let central_ref = chassis.spec.central_ref.as_ref();
-        let referenced = central_ref.and_then(|central| {
-            ctx.centrals
-                .get(&ObjectKey::new(&key.namespace, &central.name))
-        });
+        let key = &ObjectKey::from_object(chassis);
         let access_error = ctx.centrals.access_error(&key.namespace);
-        let mut central = resolve(chassis, referenced.as_deref(), access_error)?;
+        let mut central = resolve(chassis, referenced, access_error)?;
 
         let lists = [
             &central.ovn_remote,

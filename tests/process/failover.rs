@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
-use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::kube_api::{OVN_CENTRAL, OVN_CHASSIS_NODE};
 use test_support::timers;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
@@ -126,6 +126,27 @@ fn uplink_loss_fails_over_and_back() {
         world.chassis_node("over-a").unwrap()["spec"]["gateway"],
         true
     );
+}
+
+#[test]
+fn new_leader_fails_over_during_central_upgrade() {
+    let (mut world, [a, _]) = gateways("upgrading", ["upgrading-a", "upgrading-b"]);
+    let namespace = &world.namespace;
+    let name = &world.central_name;
+    let spec = json!({"spec": {"image": {"repository": "registry.example/ovn", "tag": "new"}}});
+    world.kube.merge(OVN_CENTRAL, namespace, name, spec);
+    let status = json!({
+        "installedImage": "registry.example/ovn:old",
+        "conditions": [condition("Ready", "Upgrading", Some("a member is restarting"))],
+    });
+    world
+        .kube
+        .merge_status(OVN_CENTRAL, namespace, name, status);
+    world.wait_condition("CentralReady", "False", "CentralUpgrading");
+
+    world.restart_controller();
+    report(&world, "upgrading-a", &["physnet1"]);
+    wait_lowered(&world, &a);
 }
 
 #[test]

@@ -268,7 +268,7 @@ fn gateways_stay_without_central() {
     world.seed_gateway_ports("lr0", 1, &[(&a, 2), (&b, 1)]);
 
     world.controllers[0].terminate(SHUTDOWN_TIMEOUT);
-    world.write_central_status(false);
+    world.central.northbound.set_proxy_mode(ProxyMode::Cut);
     for node in nodes {
         world.label(node, &[(GATEWAY_LABEL, None)]);
     }
@@ -284,7 +284,7 @@ fn gateways_stay_without_central() {
     }
 
     // One gateway is drained once the controller can see that the other one remains.
-    world.write_central_status(true);
+    world.central.northbound.set_proxy_mode(ProxyMode::Open);
     poll_until("one gateway to be left", DEFAULT_TIMEOUT, || {
         let rows = world.central.gateway_rows();
         if rows.len() == 1 {

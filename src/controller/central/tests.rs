@@ -23,7 +23,10 @@ fn ready_central() -> Value {
 /// Returns the reason of the `CentralReady` condition.
 fn reason(central: Option<Value>, access_error: Option<String>) -> &'static str {
     let central: Option<OVNCentral> = central.map(|json| serde_json::from_value(json).unwrap());
-    match resolve(&chassis(json!({})), central.as_ref(), access_error) {
+    let checks = central.as_ref().map_or(Ok(()), |central| {
+        check_upgrade(central).and(check_ready(central))
+    });
+    match checks.and(resolve(&chassis(json!({})), central.as_ref(), access_error)) {
         Ok(_) => "CentralResolved",
         Err(error) => error.reason(),
     }
