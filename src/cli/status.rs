@@ -19,7 +19,7 @@ use super::progress::format_drain;
 use super::target::{Cluster, Target, list};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::k8s::call::now;
-use crate::k8s::{ObjectKey, pods};
+use crate::k8s::{ObjectKey, lease, pods};
 use crate::model::conditions::chassis::{
     CENTRAL_READY, MAINTENANCE_READY, NODE_LIST_ERROR, NODE_OWNED_ELSEWHERE, NODES_ERROR,
     NODES_READY, OBJECTS_READABLE, ROLLOUT_READY, SPEC_ACCEPTED,
@@ -144,7 +144,8 @@ fn format_optional(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Prints the nodes. Without `--watch`, fails if one is not ready or a rollout has stopped.
+/// Prints the nodes. Without `--watch`, fails if no controller is running, a node is not ready or a
+/// rollout has stopped.
 pub async fn run(args: StatusArgs) -> Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
     let events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
@@ -164,9 +165,15 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         }
         printed = lines.into_iter().collect();
 
+        let has_controller = ensure_controller(&cluster, &chassis).await;
         if !args.watch {
+            has_controller?;
+            ensure_reconciled(&chassis)?;
             ensure_ready(&rows)?;
             return ensure_no_stopped_rollout(&chassis);
+        }
+        if let Err(error) = has_controller {
+            eprintln!("Warning: {error}");
         }
         changes.next().await;
         tokio::time::sleep(DEBOUNCE_DELAY).await;
@@ -196,6 +203,39 @@ async fn fetch_rows(
         .iter()
         .map(|node| Row::new(node, pod_problems.get(&node.spec.node_name)))
         .collect())
+}
+
+async fn ensure_controller(cluster: &Cluster, chassis: &[OVNChassis]) -> Result<()> {
+    let leases = chassis.iter().filter_map(|chassis| {
+        let lease = chassis.status_or_default().controller_lease.as_ref()?;
+        lease.split_once('/')
+    });
+    for (namespace, name) in BTreeSet::from_iter(leases) {
+        match lease::has_leader(&cluster.api_in(namespace), name).await {
+            Ok(has_leader) => ensure!(
+                has_leader,
+                "no controller is running, so this status may be stale, and gateways do not fail \
+                 over after the loss of an uplink. To find the cause, run: kubectl get pods -n {}",
+                printable(namespace)
+            ),
+            // A user who may not read the Lease still sees the rest.
+            Err(error) => {
+                eprintln!("Warning: cannot tell whether a controller is running: {error}")
+            }
+        }
+    }
+    Ok(())
+}
+
+fn ensure_reconciled(chassis: &[OVNChassis]) -> Result<()> {
+    for chassis in chassis {
+        ensure!(
+            !chassis.status_or_default().conditions.is_empty(),
+            "no controller has reconciled OVNChassis {} yet: check that one is running",
+            ObjectKey::from_object(chassis)
+        );
+    }
+    Ok(())
 }
 
 fn ensure_ready(rows: &[Row]) -> Result<()> {

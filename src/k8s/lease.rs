@@ -16,7 +16,7 @@ use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
 use tokio::sync::watch;
 
-use super::call::{KubeError, Result, call_with_timeout, now};
+use super::call::{KubeError, Result, call, call_with_timeout, now};
 use super::decode::Decoded;
 
 const MIN_RETRY_PERIOD: Duration = Duration::from_millis(100);
@@ -92,6 +92,39 @@ impl Claim {
     pub async fn wait_until_held(&self) {
         // The sender lives as long as self.
         let _ = self.until.subscribe().wait_for(Option::is_some).await;
+    }
+}
+
+/// Returns whether a leader is renewing a Lease. A Lease that looks expired is read again until a
+/// leader would have renewed it, because the clocks may differ.
+///
+/// # Errors
+///
+/// Fails if the Lease cannot be read.
+pub async fn has_leader(api: &Api<Decoded<Lease>>, name: &str) -> Result<bool> {
+    let what = format!("get Lease {name}");
+    let deadline = Instant::now() + 2 * MAX_RETRY_PERIOD;
+    let mut first_renewal = None;
+    loop {
+        let lease = call(&what, api.get_opt(name)).await?;
+        let spec = lease
+            .and_then(|Decoded(lease)| lease.spec)
+            .unwrap_or_default();
+        let is_held = spec
+            .holder_identity
+            .is_some_and(|holder| !holder.is_empty());
+        let renewal = spec.renew_time.filter(|_| is_held).map(|time| time.0);
+
+        let duration = i64::from(spec.lease_duration_seconds.unwrap_or_default());
+        let is_recent = |time| now().duration_since(time).abs().as_secs() < duration;
+        let has_changed = *first_renewal.get_or_insert(renewal) != renewal;
+        if renewal.is_some_and(|time| has_changed || is_recent(time)) {
+            return Ok(true);
+        }
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        tokio::time::sleep(MAX_RETRY_PERIOD / 4).await;
     }
 }
 

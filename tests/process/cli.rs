@@ -92,6 +92,28 @@ fn fetch_label(world: &World, node: &str, label: &str) -> Value {
 }
 
 #[test]
+fn status_fails_without_a_controller() {
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("no-leader", topology, &["leaderless-a"], &[]);
+    make_ready(&mut world, "leaderless-a");
+    assert_command(&world, "status", 0, &[]);
+
+    world.controllers[0].terminate(DEFAULT_TIMEOUT);
+    let expected = ["leaderless-a", "no controller is running", "may be stale"];
+    assert_command(&world, "status", 1, &expected);
+
+    // A leader that is killed does not release its Lease.
+    world.start_controller(&["--lease-duration-seconds", "5"], &[]);
+    world.wait_reconciled();
+    assert_command(&world, "status", 0, &[]);
+    world.controllers[1].kill();
+    poll_until_true("the Lease to expire", DEFAULT_TIMEOUT, || {
+        let (_, output) = wait_for_output(spawn_in_namespace(&world, "status"));
+        output.contains("no controller is running")
+    });
+}
+
+#[test]
 fn drain_and_undrain() {
     let mut world = World::ready(
         "by-command",

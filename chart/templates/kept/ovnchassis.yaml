@@ -1127,6 +1127,11 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              controllerLease:
+                description: |-
+                  The Lease of the controller that writes this status, as `NAMESPACE/NAME`. The status is stale
+                  while that Lease is not being renewed.
+                type: string
               departed:
                 description: >-
                   Nodes that left within the last day. Used to detect a chassis that registers

@@ -160,6 +160,10 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
         client_secret: central
             .as_ref()
             .and_then(|central| central.databases.client_secret.clone()),
+        lease: Some(format!(
+            "{}/{}",
+            ctx.settings.lease_namespace, ctx.settings.lease_name
+        )),
         node_list_error: ctx.nodes.access_error(ALL_NAMESPACES),
         unreadable: membership.unreadable_objects(),
         pod_failures: state.pod_failures.publish(ctx, &key),

@@ -46,6 +46,8 @@ pub struct ChassisFacts {
     /// Why the central cannot be used.
     pub central_error: Option<Explanation>,
     pub client_secret: Option<String>,
+    /// See [`OVNChassisStatus::controller_lease`].
+    pub lease: Option<String>,
     /// IP addresses by DNS name. `None` keeps the stored ones.
     pub resolved_addresses: Option<BTreeMap<String, Vec<String>>>,
     pub dns_warning: Option<String>,
@@ -229,6 +231,7 @@ pub fn render(
 
     OVNChassisStatus {
         observed_generation: generation,
+        controller_lease: facts.lease.clone(),
         installed_image: image.or_else(|| stored.installed_image.clone()),
         desired_number_scheduled: desired_nodes.len().try_into().unwrap_or(i32::MAX),
         number_ready: ready_nodes.count().try_into().unwrap_or(i32::MAX),
