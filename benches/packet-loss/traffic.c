@@ -3,10 +3,12 @@
  *   traffic echo ADDRESS INTERVAL_US   sends numbered ICMP echo requests until SIGTERM
  *   traffic stream ADDRESS PORT        sends 10 messages/s on one TCP connection until SIGTERM
  *   traffic connect ADDRESS PORT       opens 2 TCP connections/s, for one round trip each
+ *   traffic download ADDRESS PORT      receives on one TCP connection, and sends no data itself
+ *   traffic source PORT                sends 10 bytes/s to each client of `download`
  *   traffic serve PORT                 runs a TCP echo server
  *   traffic arp ADDRESS COUNT          sends COUNT ARP requests on eth0 and counts the replies
  *
- * All modes except `serve` print one line of JSON on exit.
+ * All modes except `source` and `serve` print one line of JSON on exit.
  *
  * An echo request is lost if it has no reply REPLY_TIMEOUT_S after the last request, so a slow
  * machine does not cause loss. A stalled sender does not catch up in a burst. It reports the
@@ -47,7 +49,7 @@
 #define STALL_THRESHOLD_S 0.2
 /* Almost three hours at 100 packets per second. */
 #define MAX_PACKETS 1000000
-#define MAX_LISTED_GAPS 40
+#define MAX_LISTED_GAPS 10000
 
 #define STREAM_INTERVAL_S 0.1
 /* Allows for the backoff of TCP retransmissions. */
@@ -475,6 +477,65 @@ static void run_connect(const char *address, int port) {
          slowest, slowest_at, failed);
 }
 
+/* traffic download and traffic source */
+
+static void run_download(const char *address, int port) {
+  struct sockaddr_in peer = parse_address(address, port);
+  int fd = open_socket(AF_INET, SOCK_STREAM, 0);
+  if (connect(fd, (struct sockaddr *)&peer, sizeof peer) < 0) {
+    fail("connect");
+  }
+
+  double received_at = monotonic_time();
+  double longest_stall = 0;
+  bool is_broken = false;
+  while (!stopping && !is_broken) {
+    wait_until_readable(fd, monotonic_time() + STREAM_INTERVAL_S);
+    double now = monotonic_time();
+    if (now - received_at > longest_stall) {
+      longest_stall = now - received_at;
+    }
+
+    char buffer[4096];
+    ssize_t size = recv(fd, buffer, sizeof buffer, MSG_DONTWAIT);
+    if (size > 0) {
+      received_at = now;
+    }
+    is_broken = size == 0 || (size < 0 && errno != EAGAIN);
+  }
+  printf("{\"longest_stall_s\": %.1f, \"last_stall_s\": %.1f, \"broken\": %s}\n", longest_stall,
+         monotonic_time() - received_at, is_broken ? "true" : "false");
+}
+
+static int open_listener(int port) {
+  struct sockaddr_in local = parse_address("0.0.0.0", port);
+  int listener = open_socket(AF_INET, SOCK_STREAM, 0);
+  set_option(listener, SOL_SOCKET, SO_REUSEADDR, 1);
+  if (bind(listener, (struct sockaddr *)&local, sizeof local) < 0) {
+    fail("bind");
+  }
+  if (listen(listener, 2 * MAX_PENDING) < 0) {
+    fail("listen");
+  }
+  return listener;
+}
+
+static _Noreturn void run_source(int port) {
+  int listener = open_listener(port);
+  signal(SIGCHLD, SIG_IGN);
+  for (;;) {
+    int client = accept(listener, NULL, NULL);
+    if (client >= 0 && fork() == 0) {
+      set_option(client, IPPROTO_TCP, TCP_NODELAY, 1);
+      while (send(client, "", 1, MSG_NOSIGNAL) == 1) {
+        usleep((useconds_t)(STREAM_INTERVAL_S * 1e6));
+      }
+      _exit(EXIT_SUCCESS);
+    }
+    close(client);
+  }
+}
+
 /* traffic serve */
 
 static void watch_socket(int epoll_fd, int fd) {
@@ -492,16 +553,7 @@ static void echo_data(int fd) {
 }
 
 static _Noreturn void run_server(int port) {
-  struct sockaddr_in local = parse_address("0.0.0.0", port);
-  int listener = open_socket(AF_INET, SOCK_STREAM, 0);
-  set_option(listener, SOL_SOCKET, SO_REUSEADDR, 1);
-  if (bind(listener, (struct sockaddr *)&local, sizeof local) < 0) {
-    fail("bind");
-  }
-  if (listen(listener, 2 * MAX_PENDING) < 0) {
-    fail("listen");
-  }
-
+  int listener = open_listener(port);
   int epoll_fd = epoll_create1(0);
   if (epoll_fd < 0) {
     fail("epoll_create1");
@@ -603,8 +655,8 @@ static void run_arp(const char *address, int count) {
 
 static _Noreturn void exit_with_usage(void) {
   fputs("usage: traffic echo ADDRESS INTERVAL_US\n"
-        "       traffic stream|connect ADDRESS PORT\n"
-        "       traffic serve PORT\n"
+        "       traffic stream|connect|download ADDRESS PORT\n"
+        "       traffic serve|source PORT\n"
         "       traffic arp ADDRESS COUNT\n",
         stderr);
   exit(EXIT_USAGE);
@@ -617,6 +669,9 @@ int main(int argc, char **argv) {
 
   if (argc == 3 && strcmp(argv[1], "serve") == 0) {
     run_server(atoi(argv[2]));
+  }
+  if (argc == 3 && strcmp(argv[1], "source") == 0) {
+    run_source(atoi(argv[2]));
   }
   if (argc != 4 || atoi(argv[3]) <= 0) {
     exit_with_usage();
@@ -633,6 +688,8 @@ int main(int argc, char **argv) {
     run_stream(address, number);
   } else if (strcmp(mode, "connect") == 0) {
     run_connect(address, number);
+  } else if (strcmp(mode, "download") == 0) {
+    run_download(address, number);
   } else if (strcmp(mode, "arp") == 0) {
     run_arp(address, number);
   } else {

@@ -1,5 +1,5 @@
 # The active gateway loses its carrier for $UPLINK_OUTAGE_S seconds. The report lists the longest
-# gap during the outage as failover_gap_s, and the longest one after it as failback_gap_s.
+# gap during the outage as gap_away_s, and the longest one after it as gap_back_s.
 
 export TRAFFIC='north-south:vm3>outside east-west:vm1>vm2'
 export PROBE_ARP=1

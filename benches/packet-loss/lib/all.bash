@@ -15,4 +15,7 @@ create_topology() {
   "$BENCH/topology/install-traffic"
   "$BENCH/topology/east-west"
   "$BENCH/topology/north-south"
+  if ((ROUTERS > 0)); then
+    "$BENCH/topology/routers"
+  fi
 }

@@ -1,7 +1,9 @@
-# Sets up and inspects the gateways of the topology's router port. Gateways are given as
+# Sets up and inspects the gateways of the topology's router ports. Gateways are given as
 # NODE:PRIORITY, with the active one first.
 
 GATEWAY_PORT=bench-uplink
+# The number of routers besides that of $GATEWAY_PORT. They all have the same gateways.
+export ROUTERS=${ROUTERS:-0}
 # The gateways at the start of an event.
 export GATEWAYS='node-a:30 node-b:20'
 
@@ -11,6 +13,29 @@ chassis_uuid() { sbctl --bare --columns=_uuid find Chassis "hostname=$1"; }
 # Prints the UUID of the chassis that hosts the gateway port.
 active_chassis() {
   sbctl --bare --columns=chassis find Port_Binding "logical_port=cr-$GATEWAY_PORT"
+}
+
+gateway_ports() {
+  echo $GATEWAY_PORT
+  seq --format=router-%04g-uplink "$ROUTERS"
+}
+
+# hosts_all_ports NODE
+hosts_all_ports() {
+  local hosted
+  hosted=$(sbctl --bare --columns=logical_port find Port_Binding type=chassisredirect \
+    "chassis=$(chassis_uuid "$1")") || return
+  output_is '' comm -23 <(gateway_ports | sed s/^/cr-/ | sort) <(sort <<<"$hosted")
+}
+
+# for_each_port COMMAND ARGUMENT...: runs `ovn-nbctl COMMAND PORT ARGUMENT...` for all gateway ports
+# in one transaction.
+for_each_port() {
+  local port commands=()
+  for port in $(gateway_ports); do
+    commands+=(-- "$1" "$port" "${@:2}")
+  done
+  nbctl "${commands[@]:1}"
 }
 
 chassis_options() { sbctl --bare --columns=other_config list Chassis "$(chassis_uuid "$1")"; }
@@ -32,7 +57,7 @@ enable_gateway() {
 gateway_rows() { nbctl lrp-get-gateway-chassis $GATEWAY_PORT | awk '{print $1, $2}' | sort; }
 
 # gateways_match GATEWAY...: succeeds if exactly these nodes are gateways, none of them is parked,
-# and the first one hosts the port.
+# and the first one hosts the ports.
 gateways_match() {
   local gateway expected node external_ids
   expected=$(for gateway in "$@"; do
@@ -53,7 +78,7 @@ gateways_match() {
       return 1
     fi
   done
-  output_is "$(chassis_uuid "${1%:*}")" active_chassis
+  hosts_all_ports "${1%:*}"
 }
 
 # bfd_sessions_up GATEWAY...: succeeds if all BFD sessions of the first gateway are up.
@@ -68,22 +93,20 @@ bfd_sessions_up() {
   [ -n "$sessions" ] && ! grep -qvE '^$|remote_state=up.* state=up' <<<"$sessions"
 }
 
-# set_gateway_chassis GATEWAY...: replaces the port's Gateway_Chassis rows, as a CMS would.
+# set_gateway_chassis GATEWAY...: replaces the ports' Gateway_Chassis rows, as a CMS would.
 set_gateway_chassis() {
-  local gateway row id commands=()
+  local gateway row id ids=()
   for gateway in "$@"; do
     id=$(system_id "${gateway%:*}")
-    commands+=(-- lrp-set-gateway-chassis "$GATEWAY_PORT" "$id" "${gateway#*:}")
+    ids+=("$id")
+    for_each_port lrp-set-gateway-chassis "$id" "${gateway#*:}"
   done
   for row in $(gateway_rows | cut -d' ' -f1); do
     id=${row#"$GATEWAY_PORT"[-_]}
-    if [[ ${commands[*]-} != *"$id"* ]]; then
-      nbctl lrp-del-gateway-chassis $GATEWAY_PORT "$id"
+    if [[ ${ids[*]-} != *"$id"* ]]; then
+      for_each_port lrp-del-gateway-chassis "$id"
     fi
   done
-  if [ ${#commands[@]} -gt 0 ]; then
-    nbctl "${commands[@]:1}"
-  fi
 }
 
 # ensure_gateways GATEWAY...: makes exactly these nodes gateways and waits until they are stable.
@@ -102,7 +125,7 @@ ensure_gateways() {
     fi
   done
   set_gateway_chassis "$@"
-  eventually 90 "the gateways are $*" gateways_match "$@"
+  eventually $((90 + ROUTERS)) "the gateways are $*" gateways_match "$@"
   eventually 90 'the BFD sessions are up' bfd_sessions_up "$@"
   sleep "${GATEWAY_SETTLE_S:-5}"
   eventually 60 "the gateways are still $*" gateways_match "$@"

@@ -51,10 +51,10 @@ prioritize_containers() {
 
 print_result() {
   jq -r '
-    def gaps: [.gaps[] | "\(.at % 86400 | strftime("%H:%M:%S")) \(.lost)"] | join(", ");
+    def gaps: [.gaps[:40][] | "\(.at % 86400 | strftime("%H:%M:%S")) \(.lost)"] | join(", ");
     (.flows[] | "\(.traffic): lost \(.echo.lost) of \(.echo.sent)"
       + ", longest gap \(.echo.longest_gap_s) s, skipped \(.echo.skipped), gaps \(.echo | gaps)"
-      + "; stream \(.stream); new connections \(.connect)"),
+      + "; stream \(.stream); new connections \(.connect); download \(.download)"),
     "took \(.took_s) s; changed \(.changed); \(.notes)"
     | "      " + .' "$RUN_DIR/result"
 }
@@ -67,11 +67,15 @@ measure() {
   mkdir -p "$RUN_DIR"
   touch "$RUN_DIR/notes"
 
+  if ((ROUTERS > 0)) && [[ $TRAFFIC = north-south:* ]]; then
+    TRAFFIC+=" $ROUTER_TRAFFIC"
+  fi
   # shellcheck disable=SC2086 # a list
   ensure_gateways $GATEWAYS
   start_traffic
   print_state >"$RUN_DIR/before"
-  if [[ $EVENT = gateway-* || $EVENT = uplink-down ]]; then
+  # With many routers, ovn-controller would starve the kubelets.
+  if [[ $EVENT = gateway-* || $EVENT = uplink-down ]] && ((ROUTERS == 0)); then
     prioritize_containers
   fi
 
@@ -93,7 +97,7 @@ measure() {
   fi
   print_state >"$RUN_DIR/after"
   stop_traffic >"$RUN_DIR/flows"
-  jq -es 'all(.echo.sent > 0 and .stream)' "$RUN_DIR/flows" >/dev/null ||
+  jq -es 'all(.echo.sent > 0) and .[0].stream' "$RUN_DIR/flows" >/dev/null ||
     fail "the traffic generator exited early: $(cat "$RUN_DIR/flows")"
 
   jq -cs --arg event "$EVENT" --arg strategy "$STRATEGY" --arg image "$LAB_SUITE" \

@@ -1,15 +1,18 @@
 # Starts and stops test traffic. The endpoints are network namespaces in the guest: vm1 on node-a,
-# vm2 on node-b, vm3 on node-c, and `outside` on the provider network.
+# vm2 on node-b, vm3 on node-c, and `outside` on the provider network. topology/routers adds three more.
 
 # The flows, each as NAME:FROM>TO. The first one is the main flow in the report.
 TRAFFIC='east-west:vm1>vm2 north-south:vm3>outside'
-# Time between two ICMP echo requests.
-INTERVAL_US=${INTERVAL_US:-10000}
+# The flows through the other routers. They have no TCP connections.
+export ROUTER_TRAFFIC='middle-router:middle>outside last-router:last>outside inbound:outside>floating'
+# Time between two ICMP echo requests. With more flows, that rate would saturate the emulator.
+INTERVAL_US=${INTERVAL_US:-$((${ROUTERS:-0} > 0 ? 50000 : 10000))}
 
 endpoint_address() {
   case $1 in
     vm[1-9]) echo "192.168.70.1${1#vm}" ;;
     outside) echo 172.31.70.100 ;;
+    floating) echo 172.31.70.50 ;;
     *) fail "unknown endpoint: $1" ;;
   esac
 }
@@ -48,8 +51,10 @@ start_traffic() {
         echo \$! >\$1.pid
       }
       start echo $address $INTERVAL_US
+      case '$ROUTER_TRAFFIC' in *'$flow'*) exit ;; esac
       start stream $address 7070
-      case '${EVENT-}' in roll-* | kill-*) start connect $address 7070 ;; esac"
+      case '${EVENT-}' in roll-* | kill-*) start connect $address 7070 ;; esac
+      case '${EVENT-} $name' in gateway-*north-south) start download $address 7071 ;; esac"
   done
   sleep 2 # Record some undisturbed traffic first.
 }
@@ -83,7 +88,10 @@ stop_traffic() {
     guest-exec "
       cd /tmp/flows/${flow%%:*}
       result() { [ -s \$1 ] && cat \$1 || echo null; }
-      printf '{\"traffic\": \"%s\", \"echo\": %s, \"stream\": %s, \"connect\": %s}\n' \
-        ${flow%%:*} \"\$(result echo)\" \"\$(result stream)\" \"\$(result connect)\""
+      printf '{\"traffic\": \"%s\"' ${flow%%:*}
+      for mode in echo stream connect download; do
+        printf ', \"%s\": %s' \$mode \"\$(result \$mode)\"
+      done
+      echo '}'"
   done
 }

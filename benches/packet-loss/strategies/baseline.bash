@@ -41,9 +41,25 @@ remove_gateway_role() {
 evacuate_gateway() {
   remove_gateway_role "$1"
   eventually 60 "$1 no longer has enable-chassis-as-gw" lacks_gateway_option "$1"
-  nbctl lrp-del-gateway-chassis "$GATEWAY_PORT" "$(system_id "$1")"
-  eventually 60 'another gateway hosts the port' \
+  for_each_port lrp-del-gateway-chassis "$(system_id "$1")"
+  wait_for_successor "$1"
+}
+
+wait_for_successor() {
+  eventually 120 'another gateway hosts the port' \
     output_differs "$(chassis_uuid "$1")" active_chassis
+}
+
+# park NODE: lowers all of its priorities at once.
+park() {
+  for_each_port lrp-set-gateway-chassis "$(system_id "$1")" 0
+  wait_for_successor "$1"
+}
+
+unpark() {
+  # shellcheck disable=SC2086 # a list
+  set_gateway_chassis $GATEWAYS
+  eventually 120 "$1 hosts the ports" hosts_all_ports "$1"
 }
 
 daemons_gone() {

@@ -33,7 +33,7 @@ evacuate_gateway() {
   local template='{.metadata.name} {.status.conditions[?(@.type=="Complete")].status}{"\n"}'
   local updates watcher
   exec {updates}< <(
-    exec timeout 300 kubectl -n "$NAMESPACE" get jobs --watch -o jsonpath="$template" 3>&-
+    exec timeout 900 kubectl -n "$NAMESPACE" get jobs --watch -o jsonpath="$template" 3>&-
   )
   watcher=$!
   remove_gateway_role "$1"
@@ -49,7 +49,18 @@ deregister() {
 }
 
 # wait_for_phase NODE PHASE
-wait_for_phase() { k wait "ocn/$1" --for=jsonpath='{.status.drain.phase}'="$2" --timeout=360s; }
+wait_for_phase() { k wait "ocn/$1" --for=jsonpath='{.status.drain.phase}'="$2" --timeout=900s; }
+
+park() {
+  kubectl annotate node "$1" ovn.openstack.c5c3.io/park=true
+  wait_for_phase "$1" Parked
+}
+
+unpark() {
+  kubectl annotate node "$1" ovn.openstack.c5c3.io/park-
+  wait_for_phase "$1" Active
+  eventually 120 "$1 hosts the ports" hosts_all_ports "$1"
+}
 
 cordon() {
   patch_chassis '{"drain": {"onCordon": "MoveGateways"}}'
