@@ -90,9 +90,8 @@ async fn drain_with_client(nb: &Target, sb: &Target) -> Duration {
         &view,
         |_, _| Some(true),
         |port| active_ports.contains(&port.name),
-    )
-    .unwrap();
-    northbound::commit_lowering(&client, &lowering, TIMEOUT)
+    );
+    northbound::commit_steps(&client, &chassis, &lowering, TIMEOUT)
         .await
         .unwrap();
     gateways

@@ -12,7 +12,7 @@ groups:
       runbook: docs/troubleshooting.md#a-drain-is-stuck
   - alert: OVNChassisDrainSlow
     expr: |
-      time() - min by (phase) (ovn_chassis_controller_phase_start_timestamp_seconds{phase=~"MovingTraffic|ClearingFlag|RemovingRows|Stopping|Deregistering"}) > 900
+      time() - min by (phase) (ovn_chassis_controller_phase_start_timestamp_seconds{phase=~"MovingTraffic|Returning|ClearingFlag|RemovingRows|Stopping|Deregistering"}) > 900
     labels: {severity: warning}
     annotations:
       summary: A node has been in phase {{ $labels.phase }} for {{ $value | humanizeDuration }}

@@ -11,6 +11,7 @@
 //! works from its cache. It reverts shared settings that break the node, see `decide::trial`.
 
 mod args;
+mod barrier;
 mod certificate;
 mod database;
 mod decide;

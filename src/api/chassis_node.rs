@@ -187,6 +187,18 @@ impl OVNChassisNode {
         self.drain().reason.as_ref()?.parse().ok()
     }
 
+    /// Why the node's ports did not return to it, if it stays parked for that reason.
+    pub fn failed_return(&self) -> Option<&String> {
+        let id = self.spec.system_id.as_ref().filter(|_| !self.spec.park)?;
+        let mut failures = self.drain().failed_successors.iter();
+        Some(&failures.find(|failure| failure.system_id == *id)?.message)
+    }
+
+    /// Whether there is a [`Self::failed_return`].
+    pub fn has_failed_return(&self) -> bool {
+        self.failed_return().is_some()
+    }
+
     /// The conditions that the agent last reported.
     pub fn conditions(&self) -> &[Condition] {
         self.status
@@ -255,6 +267,12 @@ impl OVNChassisNode {
         self.status
             .as_ref()
             .map_or(&[], |status| &status.used_networks)
+    }
+
+    /// `status.passedBarrier`, or 0 if it is unset.
+    pub fn passed_barrier(&self) -> i64 {
+        let status = self.status.as_ref();
+        status.and_then(|status| status.passed_barrier).unwrap_or(0)
     }
 
     /// `status.revision`.
@@ -343,6 +361,8 @@ pub struct OVNChassisNodeStatus {
     /// Octavia's `o-hm0`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub internal_ports: Vec<String>,
+    /// The latest `drain.barrier` after which ovn-controller was idle.
+    pub passed_barrier: Option<i64>,
     /// UID of the pod whose agent reported this status. If another pod has taken over since, the
     /// status is stale.
     pub reported_by: Option<String>,
@@ -435,6 +455,12 @@ pub struct DrainReport {
     /// names in total. Updated at most every two seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateway_ports: Vec<GatewayPorts>,
+    /// Incremented before gateway ports move from or to the node. They move once the agent has
+    /// copied the number to `passedBarrier`.
+    pub barrier: Option<i64>,
+    /// The chassis that did not claim the ports of the current move, which was therefore undone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_successors: Vec<FailedSuccessor>,
     /// Time of the last phase change.
     pub last_transition_time: Option<Time>,
     /// Whether both databases confirmed that the node has no gateway assignments. Reset when the
@@ -466,6 +492,22 @@ pub struct GatewayPorts {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1000))]
     pub ports: Vec<String>,
+}
+
+/// A chassis that did not claim gateway ports. It is tried again once `park` or `health` changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FailedSuccessor {
+    /// The system-id of the chassis. It is the node's own if its ports did not return.
+    #[serde(rename = "systemID")]
+    pub system_id: String,
+    /// Human-readable name of the chassis, and the ports.
+    pub message: String,
+    /// The node's `spec.park` at that time.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub park: bool,
+    /// Hash of the health that the chassis reported at that time.
+    pub health: String,
 }
 
 /// A failed drain.

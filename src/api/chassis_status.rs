@@ -136,9 +136,10 @@ pub enum NodePhase {
     Active,
     /// Gateway ports are moving to other gateways. The node still advertises itself as a gateway.
     MovingTraffic,
-    /// The node has the gateway role but hosts no gateway traffic. Its priority is restored before
-    /// it becomes active again.
+    /// The node has the gateway role but hosts no gateway traffic.
     Parked,
+    /// The node's priorities are being restored, and its gateway ports are moving back.
+    Returning,
     /// The agent is removing `enable-chassis-as-gw`, so that the CMS does not recreate the node's
     /// gateway rows.
     ClearingFlag,

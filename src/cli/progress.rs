@@ -52,7 +52,7 @@ pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Re
     let rejection = CommandError::Rejected(format!("node/{name}: {description}"));
 
     if is_reached(goal, view, &drain) {
-        if goal == Goal::Parked && reason == Some(Reason::PortsNotMovable) {
+        if goal == Goal::Parked && reason != Some(Reason::Parked) {
             return Err(rejection.into());
         }
         return Ok(Progress::Done);
@@ -119,12 +119,23 @@ fn ensure_reachable(goal: Goal, view: &NodeView, initial: &NodeView) -> Result<(
             "node/{name} stays parked while it is cordoned or an autoscaler has tainted it for \
              deletion (spec.drain.onCordon). To end a cordon, run: kubectl uncordon {name}"
         ),
+        Goal::Unparked | Goal::Ready(Role::Gateway) if has_failed_return(view) => {
+            bail!("node/{name}: {}", format_drain(&view.drain()))
+        }
         Goal::Unparked if is_parked_by_uplink(view) => bail!(
             "node/{name}: {}. Its traffic returns without another unpark",
             format_drain(&view.drain())
         ),
         _ => Ok(()),
     }
+}
+
+fn has_failed_return(view: &NodeView) -> bool {
+    let chassis_node = view.chassis_node.as_ref();
+    let is_reported = view.drain().message.is_some();
+    chassis_node.is_some_and(|node| {
+        node.has_failed_return() && node.reason() == Some(Reason::MoveUndone) && is_reported
+    })
 }
 
 /// Whether the node stays parked because an uplink is down. While its daemons are starting, as
@@ -160,7 +171,8 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
         Goal::Ready(role) => {
             let has_role = spec.role == role && spec.gateway == (role == Role::Gateway);
             let is_final_phase = match phase {
-                NodePhase::Active | NodePhase::Parked => true,
+                NodePhase::Active => true,
+                NodePhase::Parked => spec.park,
                 // A former gateway stays in this phase.
                 NodePhase::Evacuated => role == Role::Chassis,
                 _ => false,
@@ -173,6 +185,7 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
             // The controller reports the remaining ports shortly after the phase.
             let is_final = match chassis_node.reason() {
                 Some(Reason::Parked) => drain.ports.is_empty(),
+                Some(Reason::MoveUndone) => !drain.ports.is_empty(),
                 reason => reason == Some(Reason::PortsNotMovable),
             };
             phase == NodePhase::Parked && drain.message.is_some() && is_final && spec.park

@@ -71,6 +71,7 @@ pub struct Counters {
     pub phases: Family<[(&'static str, String); 1], Histogram>,
     pub drains: Histogram,
     pub handovers: Counter,
+    pub port_moves: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
 /// The in-memory state of one OVNChassis that both reconcilers use. A new leader rebuilds it.

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::model::ids::SystemId;
 use crate::ovn::OvnError;
 use crate::ovn::indexed::{Affected, Index, Indexed};
-use crate::ovn::northbound::{self, GatewayIndex, Lowering, PhysicalNetworks};
+use crate::ovn::northbound::{self, GatewayIndex, PhysicalNetworks, Step};
 use crate::ovn::southbound::{self, ChassisIndex};
 use crate::ovsdb::{Client, ClientError, Endpoints, ServerVerification, Settings, TlsMaterial};
 
@@ -213,30 +213,31 @@ impl DatabaseClients {
         })
     }
 
-    /// Lowers the gateway priorities of a chassis so that its ports fail over.
-    pub async fn lower_priority(
+    /// Commits priority changes that were planned for a chassis.
+    pub async fn change_priorities(
         &self,
-        lowering: &Lowering,
+        id: &SystemId,
+        steps: &[Step],
         timeout: Duration,
     ) -> Result<(), OvnError> {
-        northbound::commit_lowering(&self.northbound.client, lowering, timeout).await?;
+        northbound::commit_steps(&self.northbound.client, id, steps, timeout).await?;
+        let mut changes = steps.iter().flat_map(|step| &step.changes);
+        let changed = changes.find(|change| change.is_effective());
         self.northbound
             .wait_for(INDEX_UPDATE_TIMEOUT, |index| {
-                let row = lowering.first_change();
-                row.is_none_or(|row| !index.is_unchanged(row))
+                changed.is_none_or(|change| !index.is_unchanged(&change.old))
             })
             .await;
         Ok(())
     }
 
-    /// Restores the original gateway priorities of a chassis.
+    /// Restores all original gateway priorities of a chassis at once.
     pub async fn restore_priority(&self, id: &SystemId, timeout: Duration) -> Result<(), OvnError> {
-        let originals = self.northbound.try_read(|index| index.originals(id))?;
-        northbound::commit_restoration(&self.northbound.client, id, &originals, timeout).await?;
-        self.northbound
-            .wait_for(INDEX_UPDATE_TIMEOUT, |index| !index.is_lowered(id))
-            .await;
-        Ok(())
+        let view = self
+            .northbound
+            .try_read(|index| index.view(id, &BTreeSet::new()))?;
+        let steps = northbound::plan_restoration(&view, |_, _| false);
+        self.change_priorities(id, &steps, timeout).await
     }
 
     /// Removes the gateway rows of a chassis and returns their number.

@@ -75,6 +75,12 @@ impl ControllerMetrics {
                 "Node handovers completed during rollouts",
                 Counter::default(),
             ),
+            port_moves: metrics.add(
+                "controller_gateway_port_moves",
+                "Gateway ports that the controller moved, by cause: drain, park, rollout, \
+                 failover, return or undo",
+                Family::default(),
+            ),
         };
 
         Self {

@@ -204,6 +204,7 @@ fn is_equivalent_successor(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
     let new_failures = new.health_failures().map(|c| (&c.type_, &c.message));
     old_failures.eq(new_failures)
         && old.failed_networks() == new.failed_networks()
+        && old.passed_barrier() == new.passed_barrier()
         && old.phase() == new.phase()
         && old.spec.role == new.spec.role
         && old.spec.park == new.spec.park

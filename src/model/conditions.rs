@@ -57,6 +57,8 @@ pub mod node {
     pub const UPLINKS_UP: &str = "UplinksUp";
     /// Reason of `Applied`: the node has conflicting settings, which were left in place.
     pub const SETTINGS_DIFFER: &str = "SettingsDiffer";
+    /// Reason of `OVSReady` and `ControllerReady`: the daemon does not answer on its control socket.
+    pub const NOT_RESPONDING: &str = "NotResponding";
     /// Reason of `OVSReady`: a restarted ovs-vswitchd is waiting for its flows to be restored.
     pub const FLOW_RESTORE_WAIT: &str = "FlowRestoreWait";
     /// Reason of `OVSReady`: the wait timed out before the flows were restored.

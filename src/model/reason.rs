@@ -23,7 +23,7 @@ pub enum Reason {
     WaitingForUplinks,
     /// The node matches its spec.
     UpToDate,
-    /// Gateway ports are moving to other chassis.
+    /// Gateway ports are moving to other chassis, or back.
     MovingTraffic,
     /// The gateway's traffic has been moved away while a rollout updates it.
     RollingGateway,
@@ -31,6 +31,8 @@ pub enum Reason {
     Parked,
     /// The gateway is parked, but no other chassis can take some of its ports.
     PortsNotMovable,
+    /// A planned move was undone, because a chassis did not claim its ports.
+    MoveUndone,
     /// The gateway is parked because it lost an uplink, or is in the hold-down time after that.
     UplinkFailed,
     /// The agent has yet to update `enable-chassis-as-gw`.
@@ -86,7 +88,7 @@ impl Reason {
             | DatabaseNotSynced
             | PodsTerminating => DEFERRED,
             MovingTraffic | RollingGateway | GatewayFlag | MovingGateways | DeletingRows => RUNNING,
-            GatewayRowsRecreated | JobNameTaken | PermissionDenied => ERROR,
+            MoveUndone | GatewayRowsRecreated | JobNameTaken | PermissionDenied => ERROR,
             JobFailed => JOB_FAILED,
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::indexed::{Affected, Index};
+use super::northbound::priority::MIN_PRIORITY;
 use super::{OvnError, commit, fetch_if_supported};
 use crate::model::ids::SystemId;
 use crate::model::links::{Links, set_entry, set_link};
@@ -32,6 +33,10 @@ pub struct ChassisIndex {
     /// The `Chassis` row that each gateway port is bound to, by the port's Northbound name.
     ports: BTreeMap<String, Option<Uuid>>,
     ports_on: Links<Uuid, String>,
+    /// The gateway ports that are bound, but whose `up` is false.
+    installing: BTreeSet<String>,
+    /// The `HA_Chassis` rows with the minimum priority, by `Chassis` row.
+    lowest_rows: Links<Uuid, Uuid>,
     /// `options:northd_internal_version` by `SB_Global` row. There is at most one.
     northd_versions: BTreeMap<Uuid, String>,
 }
@@ -59,7 +64,11 @@ impl Index for ChassisIndex {
             any_of: ["chassisredirect", "external"]
                 .map(|kind| Condition::equals("type", kind))
                 .to_vec(),
-            ..MonitorRequest::columns(&["logical_port", "chassis"])
+            ..MonitorRequest::columns(&["logical_port", "chassis", "up"])
+        };
+        let lowest_rows = MonitorRequest {
+            any_of: vec![Condition::equals("priority", MIN_PRIORITY)],
+            ..MonitorRequest::columns(&["chassis"])
         };
         BTreeMap::from([
             (
@@ -74,6 +83,7 @@ impl Index for ChassisIndex {
                 "Encap".to_owned(),
                 MonitorRequest::columns(&["chassis_name", "ip"]),
             ),
+            ("HA_Chassis".to_owned(), lowest_rows),
             ("Port_Binding".to_owned(), gateway_ports),
             (
                 "SB_Global".to_owned(),
@@ -92,6 +102,7 @@ impl Index for ChassisIndex {
         match table {
             "SB_Global" => self.set_global(uuid, row, present),
             "Port_Binding" => self.set_binding(row, present),
+            "HA_Chassis" => self.set_lowest_row(uuid, row, present),
             "Chassis" => self.set_chassis(uuid, row, present),
             "Encap" => self.set_encap(uuid, row, present),
             _ => self.set_chassis_private(uuid, row, present),
@@ -124,12 +135,31 @@ impl ChassisIndex {
         if let Some(chassis) = chassis {
             set_link(&mut self.ports_on, chassis, port.clone(), present);
         }
+        if present && chassis.is_some() && row.optional_boolean("up")? == Some(false) {
+            self.installing.insert(port.clone());
+        } else {
+            self.installing.remove(&port);
+        }
 
         let name = chassis.and_then(|chassis| self.names.get(&chassis).cloned());
         Ok(Affected {
             chassis: name.into_iter().collect(),
             ports: [port].into(),
         })
+    }
+
+    fn set_lowest_row(
+        &mut self,
+        uuid: Uuid,
+        row: &Row,
+        present: bool,
+    ) -> Result<Affected, ValueError> {
+        let Some(chassis) = row.optional_uuid("chassis")? else {
+            return Ok(Affected::default());
+        };
+        set_link(&mut self.lowest_rows, chassis, uuid, present);
+        let name = self.names.get(&chassis).cloned();
+        Ok(name.map(affects_chassis).unwrap_or_default())
     }
 
     fn set_chassis(
@@ -222,6 +252,25 @@ impl ChassisIndex {
     /// Whether the port has a binding without a chassis.
     pub fn is_unbound(&self, port: &str) -> bool {
         self.ports.get(port) == Some(&None)
+    }
+
+    /// The gateway ports that have a binding without a chassis.
+    pub fn unbound_ports(&self) -> impl Iterator<Item = &String> {
+        let ports = self.ports.iter();
+        ports.filter_map(|(port, chassis)| chassis.is_none().then_some(port))
+    }
+
+    /// The gateway ports whose chassis has claimed them, but has not installed their flows. See
+    /// `up` in the `Port_Binding` table of ovn-sb(5).
+    pub fn installing_ports(&self) -> &BTreeSet<String> {
+        &self.installing
+    }
+
+    /// The number of the chassis' `HA_Chassis` rows that have the minimum priority.
+    pub fn count_lowest_rows(&self, chassis: &SystemId) -> usize {
+        let known = self.registered.get(chassis);
+        let rows = known.and_then(|known| self.lowest_rows.get(&known.uuid));
+        rows.map_or(0, BTreeSet::len)
     }
 }
 
@@ -341,7 +390,8 @@ mod tests {
         Some(
             Row::new()
                 .with("logical_port", "cr-lrp0")
-                .with("chassis", Uuid::from_u128(chassis)),
+                .with("chassis", Uuid::from_u128(chassis))
+                .with("up", true),
         )
     }
 

@@ -347,6 +347,11 @@ impl Row {
         self.required(column, "boolean", Atom::as_boolean)
     }
 
+    /// Reads an optional boolean column.
+    pub fn optional_boolean(&self, column: &str) -> Result<Option<bool>, ValueError> {
+        self.optional(column, "boolean", Atom::as_boolean)
+    }
+
     /// Reads the `_uuid` column.
     pub fn own_uuid(&self) -> Result<Uuid, ValueError> {
         self.required("_uuid", "UUID", Atom::as_uuid)

@@ -7,6 +7,7 @@
     reason = "tests fail by panicking"
 )]
 
+mod barrier;
 mod checks;
 mod failures;
 mod fixture;

@@ -53,15 +53,18 @@ const PURE_CONTROLLER_FILES: &[&str] = &[
     "chassis/status.rs",
     "chassis/status/conditions.rs",
     "chassis/templates.rs",
+    "node/barrier.rs",
     "node/gateway_ports.rs",
     "node/health.rs",
     "node/identity.rs",
     "node/jobs.rs",
     "node/messages.rs",
+    "node/pace.rs",
     "node/phase.rs",
     "node/port_move.rs",
     "node/report.rs",
     "node/row_backoff.rs",
+    "node/undo.rs",
 ];
 
 /// Code that performs I/O or reads the clock or the environment.

@@ -147,7 +147,9 @@ fn plan_binding(replica: &Replica, uuid: Uuid, port: &Row) -> Option<Operation> 
     Some(Operation::update(
         "Port_Binding",
         vec![Condition::equals("_uuid", uuid)],
-        Row::new().with("chassis", chassis),
+        Row::new()
+            .with("chassis", chassis)
+            .with("up", desired.is_some()),
     ))
 }
 

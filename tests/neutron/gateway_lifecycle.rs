@@ -98,7 +98,7 @@ impl Scenario {
         scenario
     }
 
-    /// The gateway hosts no ports during its handover, so Neutron prefers it for a new router.
+    /// Neutron schedules new routers while the gateway's ports are moving away.
     fn rollout_during_neutron_restart(&mut self) {
         let rows_before = self.gateway_rows();
         let ports_before = self.bound_ports(2);
@@ -112,7 +112,7 @@ impl Scenario {
         });
         poll_until("the ports to move back", DEFAULT_TIMEOUT, || {
             let ports = self.bound_ports(2);
-            if ports_before.is_subset(&ports) && ports.len() == ports_before.len() + 1 {
+            if ports_before.is_subset(&ports) {
                 Ok(())
             } else {
                 Err(format!("{ports:?}, previously {ports_before:?}"))
@@ -227,8 +227,8 @@ impl Scenario {
         assert!(!chassis.contains(&self.system_ids[1]), "{chassis:?}");
     }
 
-    /// Replaces the OVS pod of an active gateway, and calls `during_handover` while its priorities
-    /// are lowered but its ports have not moved yet.
+    /// Replaces the OVS pod of an active gateway, and calls `during_handover` while the priority of
+    /// its first port is lowered but the port has not moved yet.
     fn roll_out<T>(&mut self, index: usize, during_handover: impl FnOnce(&mut Self) -> T) -> T {
         let node = NODES[index];
         assert!(!self.bound_ports(index).is_empty(), "{node} is not active");
@@ -257,9 +257,11 @@ impl Scenario {
             !self.world.is_granted(node)
         });
 
-        let mut marked_rows = self.gateway_rows();
-        marked_rows.retain(|row| row.contains("ovn-chassis"));
-        assert!(marked_rows.is_empty(), "{marked_rows:#?}");
+        poll_until("the ports to return", DEFAULT_TIMEOUT, || {
+            let mut rows = self.gateway_rows().into_iter();
+            rows.find(|row| row.contains("ovn-chassis"))
+                .map_or(Ok(()), Err)
+        });
 
         self.world.start_agent(node);
         result
@@ -336,13 +338,10 @@ impl Scenario {
     fn wait_for_lowered_priorities(&self, index: usize) {
         let system_id = &self.system_ids[index];
         let lowered = format!("{system_id},0,");
-        poll_until("priority 0 on every router", DEFAULT_TIMEOUT, || {
-            for row in self.gateway_rows() {
-                if row.contains(system_id) && !row.contains(&lowered) {
-                    return Err(row);
-                }
-            }
-            Ok(())
+        poll_until_true("the first batch", DEFAULT_TIMEOUT, || {
+            let rows = self.gateway_rows();
+            rows.iter()
+                .any(|row| row.contains(&lowered) && row.contains("ovn-chassis-priority"))
         });
     }
 

@@ -7,8 +7,8 @@ use ovn_chassis::model::ids::SystemId;
 use ovn_chassis::ovn::OvnError;
 use ovn_chassis::ovn::indexed::Indexed;
 use ovn_chassis::ovn::northbound::{
-    Candidate, GatewayIndex, GatewayView, commit_evacuation, commit_lowering, commit_restoration,
-    fetch_pins, plan_lowering,
+    Candidate, GatewayIndex, GatewayView, commit_evacuation, commit_steps, fetch_pins,
+    plan_lowering, plan_restoration,
 };
 use ovn_chassis::ovsdb::{Atom, Client, Datum, Row};
 use serde_json::Value;
@@ -218,7 +218,7 @@ async fn added_row_aborts_evacuation() {
         own: vec![],
         references: vec![],
         ports: vec![],
-        parked_successors: vec![],
+        raised: vec![],
     };
     let error = commit_evacuation(&client, &empty_view, &[], TIMEOUT)
         .await
@@ -290,6 +290,30 @@ async fn index_sees_recreated_rows() {
     assert_eq!(fetch_view(&client, &gw1()).await.ports.len(), 1);
 }
 
+async fn restore(client: &Client, chassis: &str) {
+    let view = fetch_view(client, &chassis.into()).await;
+    let steps = plan_restoration(&view, |_, _| false);
+    commit_steps(client, &view.chassis, &steps, TIMEOUT)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn concurrent_change_aborts_steps() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, client) = start_seeded(dir.path()).await;
+    let view = fetch_view(&client, &gw1()).await;
+    let steps = plan_lowering(&view, |_, _| Some(true), |_| true);
+
+    server.ctl(&["lrp-set-gateway-chassis", "lrp0", "gw2", "77"]);
+    let before = server.dump();
+    let error = commit_steps(&client, &gw1(), &steps, TIMEOUT)
+        .await
+        .unwrap_err();
+    assert!(matches!(error, OvnError::Conflict { .. }), "{error}");
+    assert_eq!(server.dump(), before);
+}
+
 #[tokio::test]
 async fn restores_raised_then_lowered() {
     let dir = tempfile::tempdir().unwrap();
@@ -305,26 +329,19 @@ async fn restores_raised_then_lowered() {
             &view,
             |_, other| Some(eligible.contains(&other.chassis.as_str())),
             |_| true,
-        )
-        .unwrap();
+        );
+        let mut changes = lowering.iter().flat_map(|step| &step.changes);
         assert!(
-            lowering
-                .raised()
-                .any(|(other, _)| other.chassis == eligible[0].into()),
+            changes.any(|change| change.is_effective() && change.old.chassis == eligible[0].into()),
             "the successor must be raised above the ineligible chassis"
         );
-        commit_lowering(&client, &lowering, TIMEOUT).await.unwrap();
+        commit_steps(&client, &view.chassis, &lowering, TIMEOUT)
+            .await
+            .unwrap();
     }
 
     for returning in ["gw1", "gw2"] {
-        let chassis = SystemId::from(returning);
-        let originals = synced_index(&client)
-            .await
-            .read(|index| index.originals(&chassis))
-            .unwrap();
-        commit_restoration(&client, &chassis, &originals, TIMEOUT)
-            .await
-            .unwrap();
+        restore(&client, returning).await;
     }
     assert_eq!(server.ctl(&["lrp-get-gateway-chassis", "lrp2"]), before);
     assert!(!server.dump().contains("ovn-chassis-"), "a marker remains");
@@ -341,17 +358,14 @@ async fn restores_parked_successor_after_evacuation() {
     for (leaving, successor) in [("gw2", "gw1"), ("gw1", "gw2")] {
         let view = fetch_view(&client, &leaving.into()).await;
         let is_successor = |_: &_, other: &Candidate| Some(other.chassis.as_str() == successor);
-        let lowering = plan_lowering(&view, is_successor, |_| true).unwrap();
-        commit_lowering(&client, &lowering, TIMEOUT).await.unwrap();
+        let lowering = plan_lowering(&view, is_successor, |_| true);
+        commit_steps(&client, &view.chassis, &lowering, TIMEOUT)
+            .await
+            .unwrap();
     }
     evacuate(&client, &gw1()).await.unwrap();
 
-    let parked = SystemId::from("gw2");
-    let index = synced_index(&client).await;
-    let originals = index.read(|index| index.originals(&parked)).unwrap();
-    commit_restoration(&client, &parked, &originals, TIMEOUT)
-        .await
-        .unwrap();
+    restore(&client, "gw2").await;
     let priorities = server.ctl(&["lrp-get-gateway-chassis", "lrp2"]);
     assert!(priorities.trim().ends_with(" 30"), "{priorities}");
     assert!(!server.dump().contains("ovn-chassis-"), "a marker remains");

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cordon::{make_healthy, wait_for_ports};
 use crate::gateways::bind_port;
-use crate::make_before_break::{priorities, wait_lowered};
+use crate::make_before_break::{move_ports, priorities, wait_lowered};
 use test_support::binaries::{ovn_chassis, tool};
 use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
@@ -27,7 +27,7 @@ pub fn spawn(world: &World, args: &str) -> Child {
         .unwrap()
 }
 
-fn spawn_in_namespace(world: &World, args: &str) -> Child {
+pub fn spawn_in_namespace(world: &World, args: &str) -> Child {
     spawn(world, &format!("{args} -n {}", world.namespace))
 }
 
@@ -46,7 +46,7 @@ pub fn assert_command(world: &World, args: &str, code: i32, expected: &[&str]) -
 }
 
 #[track_caller]
-fn assert_exit(child: Child, code: i32, expected: &[&str]) -> String {
+pub fn assert_exit(child: Child, code: i32, expected: &[&str]) -> String {
     let (status, output) = wait_for_output(child);
     assert_eq!(status, code, "{output}");
     for fragment in expected {
@@ -475,9 +475,10 @@ fn park_survives_interruptions() {
     for node in ["parked-a", "parked-b"] {
         make_healthy(&mut world, node);
     }
-    assert_command(
-        &world,
-        "unpark parked-a parked-b",
+    let unpark = spawn_in_namespace(&world, "unpark parked-a parked-b");
+    move_ports(&world, &["lr0-p0"], &a);
+    assert_exit(
+        unpark,
         0,
         &["node/parked-a unparked", "node/parked-b unparked"],
     );

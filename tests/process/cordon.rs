@@ -13,7 +13,7 @@ use test_support::proxy::ProxyMode;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true, timers};
 
-const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
+pub const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
 const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
 
 fn set_cordoned(world: &World, node: &str, is_cordoned: bool) {
@@ -52,7 +52,7 @@ pub fn wait_for_reason(world: &World, node: &str, phase: &str, reason: &str) -> 
 }
 
 #[track_caller]
-fn wait_for_phase(world: &World, node: &str, phase: &str) {
+pub fn wait_for_phase(world: &World, node: &str, phase: &str) {
     poll_until(&format!("{node} to be {phase}"), DEFAULT_TIMEOUT, || {
         let record = world.node_status(node).unwrap_or_default();
         if record["phase"] == phase {
@@ -146,6 +146,7 @@ fn cordon_moves_traffic_and_back() {
 
     make_healthy(&mut world, "cordon-a");
     wait_restored(&world, &a, &[9]);
+    bind_port(&world, "lr0-p0", &a);
     wait_for_phase(&world, "cordon-a", "Active");
 }
 

@@ -101,7 +101,7 @@ pub fn bind_port(world: &World, port: &str, chassis: &str) {
     if let Some(binding) = find_southbound_row(world, "port_binding", &port_column) {
         world
             .central
-            .sbctl(&["set", "port_binding", &binding, &chassis_column]);
+            .sbctl(&["set", "port_binding", &binding, &chassis_column, "up=true"]);
         return;
     }
 
@@ -124,6 +124,14 @@ pub fn bind_port(world: &World, port: &str, chassis: &str) {
         "datapath=@dp",
         &chassis_column,
     ]);
+}
+
+/// Unbinds the `chassisredirect` port of `port`, as the ovn-controller that loses it would.
+pub fn release_port(world: &World, port: &str) {
+    let binding = format!("cr-{port}");
+    world
+        .central
+        .sbctl(&["clear", "port_binding", &binding, "chassis"]);
 }
 
 /// Registers a chassis that has a bridge mapping for one physical network.

@@ -44,6 +44,7 @@ mod node_ownership;
 mod node_removal;
 mod node_settings;
 mod ovn_versions;
+mod paced_moves;
 mod pod_status;
 mod raft;
 mod reinstall;

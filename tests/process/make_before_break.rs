@@ -16,8 +16,8 @@ use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 use crate::gateways::{
-    VACATED_SETTLE_PERIOD, bind_port, connect_to_physnet1, find_southbound_row, has_gateway_flag,
-    patch_spec, register_with_network, single_gateway, wait_for_bindings, wait_for_message,
+    VACATED_SETTLE_PERIOD, bind_port, connect_to_physnet1, has_gateway_flag, patch_spec,
+    register_with_network, release_port, single_gateway, wait_for_bindings, wait_for_message,
 };
 use crate::history;
 
@@ -99,6 +99,46 @@ pub fn wait_restored(world: &World, chassis: &str, expected: &[i64]) {
     });
 }
 
+/// Returns whether `chassis` has the highest priority for `port`. A port without Gateway_Chassis
+/// rows must use the only HA chassis group.
+pub fn is_preferred(world: &World, port: &str, chassis: &str) -> bool {
+    let candidates = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
+    if let Some(first) = candidates.lines().next() {
+        return first.contains(chassis);
+    }
+    let own = read_rows(world, "ha_chassis", chassis);
+    let all = world
+        .central
+        .nbctl(&["--bare", "--columns=priority", "list", "ha_chassis"]);
+    let highest = all
+        .split_whitespace()
+        .map(|text| text.parse().unwrap())
+        .max();
+    own.first().map(|row| row.priority) == highest
+}
+
+#[track_caller]
+pub fn wait_preferred(world: &World, port: &str, chassis: &str) {
+    poll_until_true(
+        &format!("{port} to be given to {chassis}"),
+        DEFAULT_TIMEOUT,
+        || is_preferred(world, port, chassis),
+    );
+}
+
+/// Binds each port to `chassis` once that has the highest priority, as OVN would. `ports` must be
+/// sorted, because they move in that order.
+#[track_caller]
+pub fn move_ports(world: &World, ports: &[&str], chassis: &str) {
+    for port in ports {
+        wait_preferred(world, port, chassis);
+        bind_port(world, port, chassis);
+    }
+}
+
+/// The ports of [`gateway_with_ports`].
+const PORTS: [&str; 3] = ["group-port", "lr0-p0", "lr1-p0"];
+
 /// Starts a gateway that hosts three ports, which the chassis `other` can take over.
 ///
 /// `lr0-p0` has ordinary Gateway_Chassis rows, `other` has priority 0 on `lr1-p0`, and
@@ -115,7 +155,7 @@ fn gateway_with_ports(test: &str, node: &str) -> (World, String) {
 
 /// Binds the ports of [`gateway_with_ports`] to `chassis`.
 fn bind_all(world: &World, chassis: &str) {
-    for port in ["lr0-p0", "lr1-p0", "group-port"] {
+    for port in PORTS {
         bind_port(world, port, chassis);
     }
 }
@@ -169,9 +209,7 @@ fn waits_for_bound_port_without_row() {
         .nbctl(&["lrp-del-gateway-chassis", "lr0-p0", &id]);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &id);
-    bind_port(&world, "lr1-p0", "other");
-    bind_port(&world, "group-port", "other");
+    move_ports(&world, &["group-port", "lr1-p0"], "other");
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 has not moved yet");
 
@@ -185,6 +223,8 @@ fn traffic_moves_before_flag_and_rows() {
     let (world, id) = gateway_with_ports("order", node);
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
+    wait_for_bindings(&world, node, 3);
+    move_ports(&world, &PORTS[..2], "other");
     wait_lowered(&world, &id);
     let rows = read_rows(&world, "gateway_chassis", &id);
     let saved: Vec<_> = rows.into_iter().map(|row| row.external_ids).collect();
@@ -200,20 +240,17 @@ fn traffic_moves_before_flag_and_rows() {
         });
     }
 
-    wait_for_bindings(&world, node, 3);
-    bind_port(&world, "lr0-p0", "other");
-    bind_port(&world, "lr1-p0", "other");
     wait_for_bindings(&world, node, 1);
     let record = world.node_status(node).unwrap();
     assert_eq!(record["phase"], "MovingTraffic", "{record}");
     assert_eq!(record["reason"], "MovingTraffic", "{record}");
     assert!(
-        record["message"].as_str().unwrap().contains("group-port"),
+        record["message"].as_str().unwrap().contains("lr1-p0"),
         "{record}"
     );
     assert!(has_gateway_flag(&world, node));
 
-    bind_port(&world, "group-port", "other");
+    bind_port(&world, "lr1-p0", "other");
     world.wait_evacuated(node);
     world.wait_job("evacuate", node, "Complete");
     let versions = world.recorder.object_history(OVN_CHASSIS_NODE, node);
@@ -235,18 +272,16 @@ fn flapping_binding_keeps_flag() {
     let node = "flap-a";
     let (world, id) = gateway_with_ports("flap", node);
     world.label(node, &[(GATEWAY_LABEL, None)]);
+    move_ports(&world, &PORTS[..2], "other");
     wait_lowered(&world, &id);
 
-    bind_all(&world, "other");
     bind_port(&world, "lr0-p0", &id);
+    bind_port(&world, "lr1-p0", "other");
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 has moved back");
     assert_eq!(world.node_status(node).unwrap()["gateway"], true);
 
-    let binding = find_southbound_row(&world, "port_binding", "logical_port=cr-lr0-p0").unwrap();
-    world
-        .central
-        .sbctl(&["clear", "port_binding", &binding, "chassis"]);
+    release_port(&world, "lr0-p0");
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert!(has_gateway_flag(&world, node), "lr0-p0 is unbound");
 
@@ -262,7 +297,7 @@ fn canceled_drain_restores_priorities() {
     let original_other = priorities(&world, "other");
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &id);
+    wait_preferred(&world, "group-port", "other");
     world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
     wait_restored(&world, &id, &original);
     assert_eq!(priorities(&world, "other"), original_other);
@@ -274,8 +309,7 @@ fn canceled_drain_restores_priorities() {
 
     // A priority that another client sets during the drain is kept.
     world.label(node, &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &id);
-    bind_port(&world, "lr0-p0", "other");
+    wait_preferred(&world, "group-port", "other");
     world
         .central
         .nbctl(&["ha-chassis-group-add-chassis", "group", &id, "5"]);
@@ -328,7 +362,7 @@ fn mutual_successors_both_drain() {
 fn draining_successor_is_reported() {
     let (world, [a, b]) = gateway_pair("blocked", ["blocked-a", "blocked-b"]);
     world.label("blocked-b", &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &b);
+    wait_preferred(&world, "lr1-p0", &a);
 
     world.label("blocked-a", &[(GATEWAY_LABEL, None)]);
     let cause = format!("the drain, rollout or hold-down of chassis {b} must");
@@ -347,8 +381,7 @@ fn draining_successor_is_reported() {
 
     // Canceling the successor's drain unblocks this one.
     world.label("blocked-b", &[(GATEWAY_LABEL, Some("true"))]);
-    wait_lowered(&world, &a);
-    bind_port(&world, "lr0-p0", &b);
+    move_ports(&world, &["lr0-p0"], &b);
     world.wait_evacuated("blocked-a");
     history::assert_invariants(&world);
 }
@@ -402,7 +435,7 @@ fn next_leader_resumes_move() {
         let start_time = world.job("evacuate", &node).unwrap()["status"]["startTime"].take();
 
         world.start_controller(&[], &[]);
-        wait_lowered(&world, &id);
+        wait_preferred(&world, "lr0-p0", "other");
         assert!(has_gateway_flag(&world, &node));
         bind_port(&world, "lr0-p0", "other");
         world.wait_evacuated(&node);

@@ -380,6 +380,43 @@ spec:
               drain:
                 description: The node's lifecycle phase and drain progress. Written by the controller.
                 properties:
+                  barrier:
+                    description: |-
+                      Incremented before gateway ports move from or to the node. They move once the agent has
+                      copied the number to `passedBarrier`.
+                    format: int64
+                    type: integer
+                  failedSuccessors:
+                    description: >-
+                      The chassis that did not claim the ports of the current move, which was
+                      therefore undone.
+                    items:
+                      description: >-
+                        A chassis that did not claim gateway ports. It is tried again once `park` or
+                        `health` changes.
+                      properties:
+                        health:
+                          description: Hash of the health that the chassis reported at that time.
+                          maxLength: 4096
+                          type: string
+                        message:
+                          description: Human-readable name of the chassis, and the ports.
+                          maxLength: 4096
+                          type: string
+                        park:
+                          description: The node's `spec.park` at that time.
+                          type: boolean
+                        systemID:
+                          description: The system-id of the chassis. It is the node's own if its ports did not return.
+                          maxLength: 4096
+                          type: string
+                      required:
+                      - health
+                      - message
+                      - systemID
+                      type: object
+                    maxItems: 64
+                    type: array
                   failure:
                     description: |-
                       Set if the drain failed. It is not retried until its Job is deleted or the node's labels
@@ -470,6 +507,7 @@ spec:
                     - Active
                     - MovingTraffic
                     - Parked
+                    - Returning
                     - ClearingFlag
                     - RemovingRows
                     - Evacuated
@@ -554,6 +592,10 @@ spec:
                 type: object
               observedGeneration:
                 description: The generation of the spec that `appliedHash` corresponds to.
+                format: int64
+                type: integer
+              passedBarrier:
+                description: The latest `drain.barrier` after which ovn-controller was idle.
                 format: int64
                 type: integer
               reportedBy:

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::args::AgentArgs;
+use super::barrier::pass_barriers;
 use super::certificate::{self, CertificateStore};
 use super::database::{LocalDatabase, monitor_database, read_system_id_file};
 use super::decide::checks::find_problems;
@@ -65,6 +66,7 @@ pub async fn run(
         ..Probes::default()
     });
     let (restart_steps, restarts) = watch::channel(());
+    let (publish_barrier, passed_barrier) = watch::channel(None);
     let (publish_report, reports) = watch::channel(None);
     let (verifier_store, verifier) = VerifierStore::load(args.revision_file());
     let (request_probes, in_trial) = watch::channel(verifier.needs_probes());
@@ -82,6 +84,7 @@ pub async fn run(
         links,
         probes: publish_probes.subscribe(),
         restarts: restarts.clone(),
+        passed_barrier,
         uplinks: UplinkMonitor::new(&args.run_dir),
         publish_report,
         request_probes,
@@ -103,9 +106,11 @@ pub async fn run(
         .fields(&format!("metadata.name={}", args.node_name))
         .page_size(1);
     let watch_task = watch_into_cache(api.clone(), watcher_config, &cache, OnMissingKind::Wait);
+    let changed = chassis_node_changed.clone();
+    let barrier_task = pass_barriers(&node.dirs, &key, &cache, changed, &publish_barrier);
     let status_task = sync_status(
         api,
-        key,
+        key.clone(),
         &args.pod_uid,
         &cache,
         chassis_node_changed,
@@ -119,6 +124,7 @@ pub async fn run(
     tokio::select! {
         never = watch_task => match never {},
         never = status_task => match never {},
+        never = barrier_task => match never {},
         never = probe_task => match never {},
         never = workload_task => match never {},
         never = restart_task => match never {},
@@ -140,6 +146,7 @@ struct Reconciler<'a> {
     links: LinkMonitor,
     probes: watch::Receiver<Probes>,
     restarts: watch::Receiver<()>,
+    passed_barrier: watch::Receiver<Option<i64>>,
     uplinks: UplinkMonitor,
     publish_report: watch::Sender<Option<Report>>,
     /// Whether a trial needs frequent probes.
@@ -183,6 +190,7 @@ impl Reconciler<'_> {
                 _ = self.chassis_node_changed.changed() => {}
                 _ = self.probes.changed() => {}
                 _ = self.restarts.changed() => {}
+                _ = self.passed_barrier.changed() => {}
                 () = self.uplinks.changed(&self.inputs.uplinks.devices) => {}
                 () = sleep_until(requeue_at) => {}
             }
@@ -215,6 +223,7 @@ impl Reconciler<'_> {
         let problems_due_at = self.update_problems(now);
 
         let mut decision = decide(&self.inputs);
+        decision.report.status.passed_barrier = *self.passed_barrier.borrow_and_update();
         self.publish_new_failure(&decision.report);
         if holds_claim {
             // Save the record before the change. Without it, our settings would look like those

@@ -36,6 +36,8 @@ pub struct Node {
     pub is_busy: bool,
     /// It is parked regardless of a rollout: on request, or because it has not yet recovered.
     pub stays_parked: bool,
+    /// Its gateway ports are moving back, or will once it has no rollout slot.
+    pub is_returning: bool,
     /// An administrator forces its drain, whatever that disconnects.
     pub is_forced: bool,
     /// It loses a role because a selector was edited, which nobody has confirmed.
@@ -153,6 +155,8 @@ struct Budget<'a> {
     busy: BTreeSet<&'a SystemId>,
     /// Chassis that have a rollout slot.
     rolling: BTreeSet<&'a SystemId>,
+    /// Chassis whose gateway ports are moving back.
+    returning: BTreeSet<&'a SystemId>,
 }
 
 impl<'a> Budget<'a> {
@@ -171,6 +175,7 @@ impl<'a> Budget<'a> {
             settings_slots: RolloutSlots::new(nodes, limits, Change::Settings),
             busy: system_ids(nodes, |node| node.is_busy),
             rolling: system_ids(nodes, |node| node.held_slot().is_some()),
+            returning: system_ids(nodes, |node| node.is_returning),
         }
     }
 
@@ -260,6 +265,14 @@ impl<'a> Budget<'a> {
     }
 
     fn may_park(&self, node: &Node, change: Change) -> bool {
+        // The node may host ports that are about to return, and those would move twice.
+        if self
+            .returning
+            .iter()
+            .any(|id| Some(*id) != node.id.as_ref())
+        {
+            return false;
+        }
         let Some(ports) = self.gateway_ports(node) else {
             // The new settings may be why the databases cannot be read. Other nodes find that out.
             return change == Change::Pods;

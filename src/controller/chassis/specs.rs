@@ -288,16 +288,24 @@ fn budget_node(
     let parking_requested = node.is_some_and(|node| facts::wants_parking(chassis, node));
     let is_recovering =
         spec.role == Role::Gateway && (!rolling.may_unpark || member.hold_down.is_some());
+    let id = facts::owned_system_id(membership.ctx, &member.chassis_node);
+    let has_failed = |id| facts::read_faults(membership.ctx, id).node.is_some();
+    let has_relapsed = rolling.phase == NodePhase::Returning && id.as_ref().is_some_and(has_failed);
+    let stays_parked = parking_requested || is_recovering || has_relapsed;
+    let may_return =
+        spec.role == Role::Gateway && !stays_parked && !member.chassis_node.has_failed_return();
     let is_overdue = rolling.has_settings_slot && rolling.slot_age >= REVERT_TIMEOUT;
 
     budget::Node {
-        id: facts::owned_system_id(membership.ctx, &member.chassis_node),
+        id,
         desired_role: node.map_or(Role::None, |node| chassis.desired_role(node)),
         role: spec.role,
         is_deleted: node.is_none(),
         is_replaced: node.is_none() && facts::is_replaced(membership.ctx, &member.chassis_node),
         is_busy: is_in_transition || is_losing_gateway_role,
-        stays_parked: parking_requested || is_recovering,
+        stays_parked,
+        is_returning: may_return
+            && matches!(rolling.phase, NodePhase::Parked | NodePhase::Returning),
         is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
         has_unconfirmed_edit: false,
         must_park_first: rolling.needs_parking(),
@@ -368,7 +376,7 @@ fn gave_up_gateway_role(node: &OVNChassisNode, since: Timestamp) -> bool {
     if node.spec.role == Role::Gateway {
         return false;
     }
-    if node.phase().is_evacuating() || node.phase() == NodePhase::Parked {
+    if (NodePhase::MovingTraffic..=NodePhase::RemovingRows).contains(&node.phase()) {
         return true;
     }
     let drain = node.drain();

@@ -7,12 +7,18 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use super::gateway_ports::{Availability, FailoverCause, FailoverPlan, Peer, plan_failover};
+use super::gateway_ports::{
+    Availability, FailoverCause, FailoverPlan, Peer, ReturnPlan, plan_failover, plan_return,
+};
 use super::health::{self, Faults};
 use super::hostname;
 use super::identity::{self, Holder, IdentityError};
 use super::jobs::{self, Jobs};
-use crate::api::{GatewayPorts, NodePhase, OVNChassis, OVNChassisNode, RevisionState, Role};
+use super::pace::Bindings;
+use super::undo::{self, Description};
+use crate::api::{
+    FailedSuccessor, GatewayPorts, NodePhase, OVNChassis, OVNChassisNode, RevisionState, Role,
+};
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
 use crate::k8s::nodes::{is_annotated, is_cordoned, system_uuid};
@@ -21,6 +27,7 @@ use crate::model::ids::{NodeName, SystemId};
 use crate::model::lists::format_name_list;
 use crate::model::names::{JobKind, PARK_ANNOTATION};
 use crate::ovn::indexed::NotSynced;
+use crate::ovn::northbound::Step;
 
 /// The maximum number of port names in `status.drain.gatewayPorts`, across all entries.
 const MAX_PORT_NAMES: usize = 1000;
@@ -219,6 +226,16 @@ pub fn display_name(ctx: &Context, id: &SystemId) -> String {
     }
 }
 
+/// Describes a chassis for [`undo`].
+pub fn describe(ctx: &Context, id: &SystemId) -> Description {
+    let chassis_nodes = ctx.chassis_nodes_with_id(id);
+    let health = chassis_nodes.first().map(|node| health::hash(node));
+    Description {
+        name: display_name(ctx, id),
+        health: health.unwrap_or_default(),
+    }
+}
+
 /// Returns whether a registered chassis can take gateway ports now. With `must_yield`, it has to
 /// take them even while it is moving its own.
 fn availability(ctx: &Context, id: &SystemId, must_yield: bool) -> Availability {
@@ -241,8 +258,8 @@ fn availability(ctx: &Context, id: &SystemId, must_yield: bool) -> Availability 
     let is_inconclusive = peer
         .revision_status()
         .is_some_and(|revision| revision.state == RevisionState::Inconclusive);
-    let wants_parking =
-        spec.handover.is_none() && (gateway_wants_parking(ctx, &peer) || has_lost_uplink);
+    let wants_parking = spec.handover.is_none()
+        && (gateway_wants_parking(ctx, &peer) || has_lost_uplink || peer.has_failed_return());
 
     match phase {
         NodePhase::MovingTraffic | NodePhase::Parked if wants_parking && !is_losing_role => {
@@ -271,13 +288,21 @@ fn failed_over_networks(ctx: &Context, chassis_node: &OVNChassisNode) -> BTreeSe
 }
 
 /// Returns the faults of a chassis. One that this controller does not manage counts as healthy.
-fn read_faults(ctx: &Context, id: &SystemId) -> Faults {
+pub fn read_faults(ctx: &Context, id: &SystemId) -> Faults {
     let Some(peer) = ctx.chassis_nodes_with_id(id).into_iter().next() else {
         return Faults::default();
     };
     let now = call::now();
     let southbound_since = ctx.shared_state(&peer.owner()).southbound_since;
     health::find_faults(&peer, southbound_since.unwrap_or(now), now)
+}
+
+/// Returns why a chassis is not trusted to claim ports: it is among the `failures` of the node
+/// that they leave, or its own did not return.
+fn find_unclaimed(ctx: &Context, failures: &[FailedSuccessor], id: &SystemId) -> Option<String> {
+    let peer = ctx.chassis_nodes_with_id(id).into_iter().next();
+    let failure = undo::find_failure(failures, id);
+    failure.or_else(|| peer.as_ref()?.failed_return()).cloned()
 }
 
 /// Returns whether a plan depends on the physical network of each port. These take a query, which
@@ -329,12 +354,40 @@ pub fn read_failover_plan(
     moving: &BTreeSet<String>,
     wants_parking: bool,
 ) -> Result<FailoverPlan, PlanError> {
+    let own = ctx.chassis_nodes_with_id(chassis).into_iter().next();
+    let stays_gateway = own
+        .as_ref()
+        .is_some_and(|own| own.spec.role == Role::Gateway);
+    let failed_networks = own.as_ref().map(|own| failed_over_networks(ctx, own));
+    let failed_networks = failed_networks.unwrap_or_default();
+    let failures = own
+        .as_ref()
+        .map(|own| undo::current_failures(own, |id| describe(ctx, id)));
+    let failures = failures.unwrap_or_default();
+    let cause = FailoverCause {
+        wants_parking,
+        may_undo: stays_gateway
+            && failed_networks.is_empty()
+            && read_faults(ctx, chassis).node.is_none(),
+        failed_networks,
+    };
+
     let bound = databases.southbound.try_read(|index| {
-        let in_transit = moving.iter().filter(|port| index.is_unbound(port)).cloned();
-        in_transit
-            .chain(index.ports_on(chassis))
-            .collect::<BTreeSet<_>>()
+        let unbound: Vec<_> = index.unbound_ports().cloned().collect();
+        (index.ports_on(chassis), unbound)
     });
+    // `moving` lacks the ports that a previous leader has moved, and those that did not return.
+    let has_failed_return = undo::find_failure(&failures, chassis).is_some();
+    let bound = databases.northbound.try_read(|index| {
+        let is_own = |port: &str| {
+            let row = index.row_of(port, chassis).filter(|_| stays_gateway);
+            row.is_some_and(|row| row.is_lowered() || has_failed_return)
+        };
+        let (mut bound, mut unbound) = bound?;
+        unbound.retain(|port| moving.contains(port) || is_own(port));
+        bound.extend(unbound);
+        Ok::<_, NotSynced>(bound)
+    })?;
 
     // Another client may have removed the gateway row of a port that is still bound to the chassis,
     // so ports are also looked up by name.
@@ -358,22 +411,20 @@ pub fn read_failover_plan(
         let must_yield = chassis < id && !wants_parking;
         let availability = availability(ctx, id, must_yield);
         if let Some(networks) = read_networks(databases, id) {
-            peers.insert(
-                id.clone(),
-                Peer {
-                    availability,
-                    networks,
-                    faults: read_faults(ctx, id),
-                },
-            );
+            let mut faults = read_faults(ctx, id);
+            if cause.failed_networks.is_empty() {
+                // A port that has lost its uplink has nothing to lose by another attempt.
+                faults.node = faults.node.or_else(|| find_unclaimed(ctx, &failures, id));
+            }
+            let peer = Peer {
+                availability,
+                networks,
+                faults,
+            };
+            peers.insert(id.clone(), peer);
         }
     }
 
-    let own = ctx.chassis_nodes_with_id(chassis).into_iter().next();
-    let cause = FailoverCause {
-        wants_parking,
-        failed_networks: own.map_or_else(BTreeSet::new, |own| failed_over_networks(ctx, &own)),
-    };
     let own_networks = read_networks(databases, chassis).unwrap_or_default();
     let networks = if needs_networks(&own_networks, &cause, &peers) {
         databases.networks().ok_or(PlanError::NetworksPending)?
@@ -382,6 +433,66 @@ pub fn read_failover_plan(
     };
 
     Ok(plan_failover(&view, &networks, &bound, &peers, &cause))
+}
+
+/// Plans the return of a chassis' gateway ports from the current contents of both databases.
+///
+/// # Errors
+///
+/// Fails while a database cannot be read.
+pub fn read_return_plan(
+    databases: &DatabaseClients,
+    chassis: &SystemId,
+) -> Result<ReturnPlan, NotSynced> {
+    let view = databases
+        .northbound
+        .try_read(|index| index.view(chassis, &BTreeSet::new()))?;
+    let hosts = databases.southbound.try_read(|index| {
+        let mut hosts = BTreeMap::new();
+        for port in &view.ports {
+            let host = index.bound_chassis(&port.name);
+            if host.is_some() || index.is_unbound(&port.name) {
+                hosts.insert(port.name.clone(), host.cloned());
+            }
+        }
+        hosts
+    })?;
+    Ok(plan_return(&view, &hosts))
+}
+
+/// Returns what the Southbound database shows of a move of the chassis' ports. It is empty while
+/// the database cannot be read.
+pub fn read_bindings(databases: &DatabaseClients, chassis: &SystemId) -> Bindings {
+    let bindings = databases.southbound.read(|index| Bindings {
+        unbound: index.unbound_ports().cloned().collect(),
+        installing: index.installing_ports().clone(),
+        lowest_rows: index.count_lowest_rows(chassis),
+    });
+    bindings.unwrap_or_default()
+}
+
+/// Returns `status.passedBarrier` of each node that `steps` move ports from or to.
+pub fn read_passed_barriers(
+    ctx: &Context,
+    databases: &DatabaseClients,
+    steps: &[Step],
+) -> BTreeMap<SystemId, i64> {
+    let changes = steps.iter().flat_map(|step| &step.changes);
+    let mut ids: BTreeSet<_> = changes.map(|change| change.old.chassis.clone()).collect();
+    databases.southbound.read(|index| {
+        let ports = steps.iter().flat_map(|step| &step.ports);
+        ids.extend(ports.filter_map(|port| index.bound_chassis(port)).cloned());
+    });
+
+    let mut passed = BTreeMap::new();
+    for id in ids {
+        if let Some(chassis_node) = ctx.chassis_nodes_with_id(&id).first()
+            && ctx.node_of(chassis_node).is_some()
+        {
+            passed.insert(id, chassis_node.passed_barrier());
+        }
+    }
+    passed
 }
 
 /// The gateway ports that a chassis hosts.

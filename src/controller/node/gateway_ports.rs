@@ -1,13 +1,14 @@
 //! Plans the failover of a chassis' gateway ports: which have to move, and which chassis can take
-//! them. This module is pure.
+//! them. It also plans their return. This module is pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::health::Faults;
 use crate::model::ids::SystemId;
 use crate::model::lists::{format_count, format_name_list};
+use crate::ovn::northbound::priority::{Change, MIN_PRIORITY};
 use crate::ovn::northbound::{
-    Candidate, GatewayPort, GatewayView, Lowering, PhysicalNetworks, plan_lowering,
+    Candidate, GatewayPort, GatewayView, PhysicalNetworks, Step, plan_lowering, plan_restoration,
 };
 use crate::ovsdb::Uuid;
 
@@ -60,6 +61,8 @@ pub struct FailoverCause {
     pub wants_parking: bool,
     /// The physical networks that it cannot reach. Their ports go to any chassis that can.
     pub failed_networks: BTreeSet<String>,
+    /// The node stays a gateway and still forwards, so it gets back the ports that nobody takes.
+    pub may_undo: bool,
 }
 
 /// What happens to the gateway ports of a chassis when it stops hosting them.
@@ -80,8 +83,12 @@ pub struct FailoverPlan {
     pub busy: BTreeSet<SystemId>,
     /// The chassis that get ports only because no other is left.
     pub last_resort: BTreeSet<SystemId>,
-    /// The priority changes that make the successors take over. `None` if none is needed.
-    pub lowering: Option<Lowering>,
+    /// The priority changes that make the successors take over.
+    pub lowering: Vec<Step>,
+    /// The ports in `bound` whose priorities have changed, and which a successor has yet to claim.
+    pub in_transit: BTreeSet<String>,
+    /// The priority changes that give the chassis back the ports whose move has no successor left.
+    pub undo: Vec<Step>,
     /// The chassis has the highest priority for a port that others could take, so that port would
     /// return after a failover.
     pub would_fail_back: bool,
@@ -155,7 +162,61 @@ pub fn plan_failover(
         |port: &GatewayPort, candidate: &Candidate| planner.may_take_now(port, candidate),
         |port| bound.contains(&port.name),
     );
-    planner.plan
+
+    let mut plan = planner.plan;
+    for port in plan.lowering.iter().flat_map(|step| &step.ports) {
+        plan.in_transit.remove(port);
+    }
+    if cause.may_undo && !plan.stranded.is_empty() {
+        plan.undo = plan_restoration(northbound, |port, _| {
+            let is_stranded = !plan.successors.contains_key(&port.name);
+            is_stranded && bound.contains(&port.name) && is_lowered(port, &northbound.chassis)
+        });
+        plan.undo.retain(|step| !step.ports.is_empty());
+    }
+    plan
+}
+
+fn is_lowered(port: &GatewayPort, chassis: &SystemId) -> bool {
+    let mut rows = port.effective().into_iter();
+    rows.any(|row| row.chassis == *chassis && row.is_lowered())
+}
+
+/// What is left to do until a chassis has its gateway ports back.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReturnPlan {
+    pub restoration: Vec<Step>,
+    /// The ports that are unbound, or on a candidate that the chassis already outranks.
+    pub absent: BTreeSet<String>,
+}
+
+/// Plans the return of the gateway ports of `northbound.chassis`. `hosts` has the chassis that each
+/// port with a Southbound row is bound to.
+pub fn plan_return(
+    northbound: &GatewayView,
+    hosts: &BTreeMap<String, Option<SystemId>>,
+) -> ReturnPlan {
+    let is_absent = |port: &GatewayPort, rows: Vec<&Candidate>| {
+        let priority = |id: &SystemId| {
+            let rows = rows.iter().filter(|row| row.chassis == *id);
+            rows.map(|row| row.priority).max()
+        };
+        match hosts.get(&port.name) {
+            Some(Some(host)) => priority(&northbound.chassis) > priority(host),
+            Some(None) => true,
+            None => false,
+        }
+    };
+
+    let restoration = plan_restoration(northbound, |port, changes: &[Change]| {
+        is_absent(port, changes.iter().map(|change| &change.new).collect())
+    });
+    let ports = northbound.ports.iter();
+    let absent = ports.filter(|port| is_absent(port, port.effective()));
+    ReturnPlan {
+        restoration,
+        absent: absent.map(|port| port.name.clone()).collect(),
+    }
 }
 
 /// Maps the row of each candidate that lacks the physical network of a port to that network.
@@ -239,7 +300,8 @@ impl Planner<'_> {
 
         // Among equal priorities, OVN may choose either chassis.
         let mut effective = port.effective().into_iter();
-        if let Some(own) = effective.find(|candidate| candidate.chassis == *self.chassis)
+        let own = effective.find(|candidate| candidate.chassis == *self.chassis);
+        if let Some(own) = own
             && let Some(successor) = preferred.first()
             && own.priority >= successor.priority
         {
@@ -252,6 +314,12 @@ impl Planner<'_> {
                 self.plan.busy.extend(system_ids(&successors));
             } else if best != Availability::Available {
                 self.plan.last_resort.extend(system_ids(&preferred));
+            }
+            // A successor that has become busy since the lowering must still claim the port in time.
+            let is_outranked =
+                |own: &Candidate| own.priority == MIN_PRIORITY && !preferred.is_empty();
+            if own.is_some_and(|own| own.is_lowered() || is_outranked(own)) {
+                self.plan.in_transit.insert(port.name.clone());
             }
         }
         self.plan

@@ -9,9 +9,11 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use crate::api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec};
 use crate::controller::chassis::rollout::UNHEALTHY_GRACE_PERIOD;
 use crate::model::conditions::node::{
-    CONTROLLER_READY, NOT_OBSERVED, OVS_READY, TUNNELS_READY, UPLINKS_READY, UPLINKS_UP,
+    CONTROLLER_READY, HEALTH, NOT_OBSERVED, NOT_RESPONDING, OVS_READY, TUNNELS_READY,
+    UPLINKS_READY, UPLINKS_UP, VERSIONS_COMPATIBLE,
 };
 use crate::model::conditions::reported_age;
+use crate::model::hash::hash8;
 use crate::model::lists::truncate_text;
 
 /// How long a failure counts as part of a handover. The agent waits up to a minute for the flows,
@@ -55,7 +57,10 @@ pub fn find_faults(node: &OVNChassisNode, southbound_since: Timestamp, now: Time
             since = since.max(southbound_since);
             grace_period = UNHEALTHY_GRACE_PERIOD;
         }
-        if node.spec.handover.is_some() {
+        // ovn-controller does not respond while it computes flows, which a move of ports causes.
+        let may_be_computing =
+            condition.type_ == CONTROLLER_READY && condition.reason == NOT_RESPONDING;
+        if node.spec.handover.is_some() || may_be_computing {
             grace_period = HANDOVER_GRACE_PERIOD;
         }
 
@@ -70,6 +75,22 @@ pub fn find_faults(node: &OVNChassisNode, southbound_since: Timestamp, now: Time
         }
     }
     faults
+}
+
+/// Returns a hash that changes whenever the node's health does, and with each new agent.
+pub fn hash(node: &OVNChassisNode) -> String {
+    let status = node.status.as_ref();
+    let mut text = format!(
+        "{:?}",
+        status.and_then(|status| status.reported_by.as_ref())
+    );
+    for type_ in HEALTH.into_iter().chain([VERSIONS_COMPATIBLE]) {
+        if let Some(condition) = node.condition(type_) {
+            let time = condition.last_transition_time.0;
+            text += &format!(" {type_} {} {time}", condition.status);
+        }
+    }
+    hash8(&text)
 }
 
 /// Returns whether ovs-vswitchd has ever run on the node.
@@ -225,6 +246,13 @@ mod tests {
         let node = node(&[DISCONNECTED, TUNNELS_UP], &[]);
         let faults = find_faults(&node, time(100), time(114));
         assert!(faults.is_recovering && faults.node.is_none());
+    }
+
+    #[test]
+    fn ovn_controller_gets_time_to_compute() {
+        let node = node(&["ControllerReady False NotResponding", TUNNELS_UP], &[]);
+        assert!(find_faults(&node, time(0), time(89)).is_recovering);
+        assert!(find_faults(&node, time(0), time(90)).node.is_some());
     }
 
     #[test]

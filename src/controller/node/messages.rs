@@ -50,6 +50,8 @@ pub fn default_reason(phase: NodePhase, observed: &Observation) -> Reason {
         MovingTraffic | Parked if observed.wants_parking => Reason::Parked,
         MovingTraffic | Parked if observed.is_parked_for_uplink() => Reason::UplinkFailed,
         MovingTraffic if observed.facts.role != Role::Gateway => Reason::MovingTraffic,
+        MovingTraffic | Parked if observed.chassis_node.has_failed_return() => Reason::MoveUndone,
+        Returning => Reason::MovingTraffic,
         MovingTraffic | Parked => Reason::RollingGateway,
         ClearingFlag => Reason::GatewayFlag,
         RemovingRows => Reason::MovingGateways,
@@ -78,9 +80,13 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
         MovingTraffic | Parked if reason == Reason::UplinkFailed => {
             return explain_failover(observed, &last_error);
         }
+        MovingTraffic | Parked if reason == Reason::MoveUndone => {
+            let retry = "it stays parked until its health changes, or it is parked and unparked";
+            join(&[&format_undone(observed), retry, &last_error])
+        }
         MovingTraffic => {
             if let Some(plan) = &observed.failover {
-                return explain_move(reason, plan, &last_error);
+                return explain_move(observed, reason, plan, &last_error);
             }
             let unknown = format_list(
                 "cannot determine yet which gateway ports have to move",
@@ -98,7 +104,11 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
             let cause = failure.map(health::quote).unwrap_or_default();
             return Explanation::new(Reason::Parked, join(&[message, &cause]));
         }
-        Parked => join(&["restoring the gateway priority", &last_error]),
+        Parked | Returning => {
+            let moved = format_moved(observed);
+            let restoring = "restoring the gateway priority";
+            join(&[&moved, restoring, database_error, &last_error])
+        }
         ClearingFlag => "waiting for the node's agent to remove the gateway flag".into(),
         RemovingRows if are_rows_handled => {
             let pending = match &observed.failover {
@@ -114,7 +124,32 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
     Explanation::new(reason, message)
 }
 
-fn explain_move(reason: Reason, plan: &FailoverPlan, last_error: &str) -> Explanation {
+/// Formats how many ports have moved, and which nodes the next batch waits for.
+fn format_moved(observed: &Observation) -> String {
+    let idle = format_list(
+        "waiting for an idle ovn-controller on",
+        &observed.awaited_nodes,
+    );
+    let moved: usize = observed.moved_ports.values().sum();
+    if moved == 0 {
+        return idle;
+    }
+    let total = format_count(moved + observed.progress.remaining.len(), "gateway port");
+    join(&[&format!("{moved} of {total} moved"), &idle])
+}
+
+fn format_undone(observed: &Observation) -> String {
+    let failures = observed.failed_successors.iter();
+    let messages: Vec<_> = failures.map(|failure| failure.message.clone()).collect();
+    format_list("the move was undone", &messages)
+}
+
+fn explain_move(
+    observed: &Observation,
+    reason: Reason,
+    plan: &FailoverPlan,
+    last_error: &str,
+) -> Explanation {
     let subject = match reason {
         Reason::Parked => "parking is waiting",
         Reason::RollingGateway => "the rollout is waiting",
@@ -133,7 +168,8 @@ fn explain_move(reason: Reason, plan: &FailoverPlan, last_error: &str) -> Explan
         &last_resort,
     );
 
-    Explanation::new(reason, join(&[&progress, &last_resort, last_error]))
+    let moved = format_moved(observed);
+    Explanation::new(reason, join(&[&moved, &progress, &last_resort, last_error]))
         .with_ports(plan.bound.clone())
 }
 
@@ -184,7 +220,7 @@ fn explain_parked_by_user(observed: &Observation, last_error: &str) -> Explanati
     let plan = match &observed.failover {
         // It has taken ports as a last resort, or a successor has appeared for those that it kept.
         Some(plan) if !plan.bound.is_empty() => {
-            return explain_move(Reason::Parked, plan, last_error);
+            return explain_move(observed, Reason::Parked, plan, last_error);
         }
         Some(plan) => plan,
         None if database_error.is_empty() => &FailoverPlan::default(),
@@ -202,7 +238,12 @@ fn explain_parked_by_user(observed: &Observation, last_error: &str) -> Explanati
     }
 
     let message = format!("it keeps {}", format_unmovable(plan));
-    Explanation::new(Reason::PortsNotMovable, message).with_ports(stranded)
+    if observed.failed_successors.is_empty() {
+        return Explanation::new(Reason::PortsNotMovable, message).with_ports(stranded);
+    }
+    let retry = "the move was undone, and is retried when their health changes, or when this node \
+        is unparked and parked again";
+    Explanation::new(Reason::MoveUndone, join(&[&message, retry])).with_ports(stranded)
 }
 
 /// Explains what keeps the node's settings from taking effect, if anything does.

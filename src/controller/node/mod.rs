@@ -4,6 +4,7 @@
 //! [`phase::next`] chooses. It ends after the first write, and the next iteration observes the node
 //! again. Every step is idempotent, so a new leader resumes from the stored phase.
 
+pub mod barrier;
 pub mod certificates;
 pub mod facts;
 pub mod gateway_ports;
@@ -16,12 +17,14 @@ mod messages;
 mod objects;
 pub mod observation;
 mod orphan;
+pub mod pace;
 pub mod phase;
 pub mod port_move;
 pub mod report;
 pub mod row_backoff;
 pub mod state;
 mod transactions;
+pub mod undo;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,6 +34,7 @@ use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use tokio::sync::MutexGuard;
 
+use self::barrier::Passage;
 use self::objects::{delete_chassis_node, patch_drain_status};
 use self::observation::Observation;
 use self::phase::Next;
@@ -190,6 +194,7 @@ impl Iteration<'_> {
 
         if objects::sync_node_metadata(ctx, &self.observed).await?
             || self.clear_failure().await?
+            || self.sync_failed_successors().await?
             || self.sync_certificate().await?
             || job_sync::sync(ctx, &self.observed).await?
         {
@@ -205,7 +210,7 @@ impl Iteration<'_> {
         // A failed drain stops, but not a failover.
         let is_failing_over = phase == NodePhase::MovingTraffic
             && self.observed.has_lost_uplink
-            && self.observed.facts.should_lower;
+            && self.observed.facts.has_priority_changes;
         if self.observed.chassis_node.drain().failure.is_some() && !is_failing_over {
             self.update_status(None).await?;
             return Ok(Outcome::Done(Action::await_change()));
@@ -213,6 +218,10 @@ impl Iteration<'_> {
 
         let name = &self.observed.name;
         match phase::next(phase, &self.observed.facts) {
+            Next::Wait(_) if matches!(self.observed.passage, Passage::Ask(_)) => {
+                self.request_barrier().await?;
+                return Ok(Outcome::Changed);
+            }
             Next::Enter(next) => {
                 self.enter(next).await?;
                 return Ok(Outcome::Changed);
@@ -306,6 +315,51 @@ impl Iteration<'_> {
         self.state.phase.timeout_restarted_at = Some(Instant::now());
         self.state.phase.last_error = None;
         Ok(true)
+    }
+
+    /// Stores which chassis did not claim their ports, and forgets those that get another attempt.
+    async fn sync_failed_successors(&self) -> Result<bool> {
+        let Self { ctx, observed, .. } = self;
+        let chassis_node = &observed.chassis_node;
+        let unclaimed = observed.unclaimed_ports();
+        let new = undo::new_failures(chassis_node, &unclaimed, |id| facts::describe(ctx, id));
+        if new.is_empty() && observed.failed_successors == chassis_node.drain().failed_successors {
+            return Ok(false);
+        }
+
+        let drain = DrainReport {
+            failed_successors: [&observed.failed_successors[..], &new].concat(),
+            ..chassis_node.drain().clone()
+        };
+        patch_drain_status(ctx, chassis_node, drain).await?;
+        for failure in new {
+            let event = report::undoing(observed, &failure);
+            ctx.events
+                .publish_later(reference(&*observed.chassis), event);
+        }
+        Ok(true)
+    }
+
+    /// Asks the agents at both ends of the next batch to report when ovn-controller is idle.
+    async fn request_barrier(&mut self) -> Result<()> {
+        let Passage::Ask(ids) = &self.observed.passage else {
+            return Ok(());
+        };
+        for id in ids {
+            let Some(node) = self.ctx.chassis_nodes_with_id(id).into_iter().next() else {
+                continue;
+            };
+            let number = node.drain().barrier.unwrap_or(0).saturating_add(1);
+            let drain = DrainReport {
+                barrier: Some(number),
+                ..node.drain().clone()
+            };
+            patch_drain_status(self.ctx, &node, drain).await?;
+
+            let barrier = &mut self.state.port_move.barrier;
+            barrier.record_request(id.clone(), number, Instant::now());
+        }
+        Ok(())
     }
 
     async fn sync_certificate(&mut self) -> Result<bool> {

@@ -9,16 +9,18 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 
-use super::facts::{self, ADDRESSES_UNKNOWN, AddressConflict};
+use super::barrier::Passage;
+use super::facts::{self, ADDRESSES_UNKNOWN, AddressConflict, PlanError};
 use super::gateway_ports::FailoverPlan;
 use super::health;
 use super::identity::IdentityError;
 use super::jobs::Jobs;
 use super::phase::{Facts, GatewayRows, PortStatus};
-use super::port_move::{self, PortMove, Tracking};
+use super::port_move::{Departure, Direction, PortMove, Progress, Tracking};
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
-use crate::api::{LastGateway, NodePhase, OVNChassis, OVNChassisNode, Role};
+use super::undo;
+use crate::api::{FailedSuccessor, LastGateway, NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::controller::chassis::budget::Hold;
 use crate::controller::chassis::status::is_record_current;
 use crate::controller::context::Context;
@@ -54,6 +56,14 @@ pub struct Observation {
     pub databases: Option<Arc<DatabaseClients>>,
     /// `None` while the ports do not have to move, or the databases cannot be read.
     pub failover: Option<FailoverPlan>,
+    /// How far the ports have moved, in either direction.
+    pub progress: Progress,
+    /// Whether the transaction in `progress` may be committed.
+    pub passage: Passage,
+    /// The names of the nodes that `passage` waits for.
+    pub awaited_nodes: Vec<String>,
+    /// The entries of `status.drain.failedSuccessors` that still apply.
+    pub failed_successors: Vec<FailedSuccessor>,
     /// The number of gateway ports that are bound to the node.
     pub bindings: Option<usize>,
     /// The number of ports that have moved, by the node that hosts them now.
@@ -122,6 +132,10 @@ impl Observation {
             id: facts::owned_system_id(ctx, &chassis_node),
             databases: shared.databases.clone(),
             failover: None,
+            progress: Progress::default(),
+            passage: Passage::default(),
+            awaited_nodes: Vec::new(),
+            failed_successors: undo::current_failures(&chassis_node, |id| facts::describe(ctx, id)),
             bindings: None,
             moved_ports: BTreeMap::new(),
             database_error,
@@ -150,6 +164,7 @@ impl Observation {
         observation.read_ports(ctx, &mut state.port_move);
 
         state.phase.set_blocked(observation.is_blocked);
+        state.phase.record_progress(state.port_move.progressed_at());
         observation
     }
 
@@ -245,7 +260,7 @@ impl Observation {
         let facts = &mut self.facts;
         facts.role = spec.role;
         // A failover does not wait for the chassis reconciler to write `spec.park`.
-        facts.must_park = spec.park || self.has_lost_uplink;
+        facts.must_park = spec.park || self.has_lost_uplink || chassis_node.has_failed_return();
         facts.pods = self.pods.len();
         facts.is_gateway = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
@@ -261,28 +276,27 @@ impl Observation {
 
     /// Sets the facts about the gateway ports, in the phases in which they have to move.
     fn read_ports(&mut self, ctx: &Context, port_move: &mut PortMove) {
-        let (Some(databases), Some(id)) = (&self.databases, &self.id) else {
+        let (Some(databases), Some(id)) = (self.databases.clone(), self.id.clone()) else {
             return;
         };
         let spec = &self.chassis_node.spec;
-        let wants_parking = self.wants_parking || self.is_parked_for_uplink();
         let only_for_handover = spec.handover.is_some() && !self.has_lost_uplink;
-        match Tracking::for_node(
-            self.phase,
-            spec.role,
-            self.facts.must_park,
-            only_for_handover,
-        ) {
-            Tracking::Update => {}
-            Tracking::Suspend => return port_move.suspend(),
-            Tracking::Reset => return port_move.reset(),
-        }
+        let must_park = self.facts.must_park;
+        let direction =
+            match Tracking::for_node(self.phase, spec.role, must_park, only_for_handover) {
+                Tracking::Update(direction) => direction,
+                Tracking::Suspend => return port_move.suspend(),
+                Tracking::Reset => return port_move.reset(),
+            };
+        port_move.set_direction(direction);
 
         for port in port_move.ports() {
             let host = databases
                 .southbound
                 .read(|index| index.bound_chassis(port).cloned());
-            if let Some(host) = host.flatten() {
+            if let Some(host) = host.flatten()
+                && (host == id) == (direction == Direction::Back)
+            {
                 *self
                     .moved_ports
                     .entry(facts::display_name(ctx, &host))
@@ -290,37 +304,84 @@ impl Observation {
             }
         }
 
-        let mut plan =
-            match facts::read_failover_plan(ctx, databases, id, port_move.ports(), wants_parking) {
-                Ok(plan) => plan,
-                Err(error) => {
-                    self.database_error = Some(error.to_string());
-                    return;
-                }
-            };
+        let progress = match direction {
+            Direction::Away => self.read_departure(ctx, &databases, &id, port_move),
+            Direction::Back => read_return(&databases, &id, port_move),
+        };
+        match progress {
+            Ok(progress) => self.progress = progress,
+            Err(error) => {
+                self.database_error = Some(error.to_string());
+                return port_move.restart_timeouts();
+            }
+        }
 
-        let stays_gateway = spec.role == Role::Gateway;
+        let transaction = self.progress.transaction.as_ref();
+        if let Some(batch) = transaction.filter(|transaction| transaction.is_batch()) {
+            let passed = facts::read_passed_barriers(ctx, &databases, &batch.steps);
+            self.passage = port_move.barrier.check(&passed, Instant::now());
+        }
+
+        self.facts.ports = self.progress.status;
+        self.facts.has_priority_changes = transaction.is_some() && self.passage == Passage::Passed;
+        if let Passage::Wait(ids, delay) = self.passage.clone() {
+            self.awaited_nodes = ids.iter().map(|id| facts::display_name(ctx, id)).collect();
+            self.requeue(delay);
+        }
+        if let Some(delay) = self.progress.requeue_after {
+            self.requeue(delay);
+        }
+    }
+
+    fn read_departure(
+        &mut self,
+        ctx: &Context,
+        databases: &DatabaseClients,
+        id: &SystemId,
+        port_move: &mut PortMove,
+    ) -> Result<Progress, PlanError> {
+        let wants_parking = self.wants_parking || self.is_parked_for_uplink();
+        let mut plan =
+            facts::read_failover_plan(ctx, databases, id, port_move.ports(), wants_parking)?;
+
+        let stays_gateway = self.facts.role == Role::Gateway;
         if self.phase == NodePhase::MovingTraffic && !stays_gateway && self.holds_last_gateway() {
             // The successor of these ports went down after the drain was allowed to start. They
             // wait for another one.
             plan.bound.extend(plan.stranded_names());
         }
 
-        let input = port_move::Input {
+        let input = Departure {
             plan: &plan,
             stays_gateway,
             is_lowered: self.facts.is_lowered == Some(true),
+            is_lost: self.facts.is_lost,
             wants_parking,
         };
-        let progress = port_move.update(input, Instant::now());
+        let bindings = facts::read_bindings(databases, id);
+        let progress = port_move.update_departure(input, &bindings, Instant::now());
 
-        self.facts.ports = progress.status;
-        self.facts.should_lower = progress.should_lower;
-        if let Some(delay) = progress.requeue_after {
-            self.requeue(delay);
-        }
         self.is_blocked |= !plan.busy.is_empty();
         self.failover = Some(plan);
+        Ok(progress)
+    }
+
+    /// Returns the ports that were not claimed in time, by the chassis that should have done so.
+    pub fn unclaimed_ports(&self) -> BTreeMap<SystemId, Vec<String>> {
+        let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for port in &self.progress.unclaimed {
+            let chassis = match &self.failover {
+                Some(plan) => plan.successors.get(port).and_then(|ids| ids.first()),
+                None => self.id.as_ref(),
+            };
+            if let Some(chassis) = chassis {
+                by_chassis
+                    .entry(chassis.clone())
+                    .or_default()
+                    .push(port.clone());
+            }
+        }
+        by_chassis
     }
 
     /// Returns whether a drain must wait rather than leave ports without a gateway.
@@ -331,6 +392,16 @@ impl Observation {
         self.chassis.last_gateway() == Some(LastGateway::Hold)
             && !is_annotated(node, FORCE_DRAIN_ANNOTATION)
     }
+}
+
+fn read_return(
+    databases: &DatabaseClients,
+    id: &SystemId,
+    port_move: &mut PortMove,
+) -> Result<Progress, PlanError> {
+    let plan = facts::read_return_plan(databases, id)?;
+    let bindings = facts::read_bindings(databases, id);
+    Ok(port_move.update_return(&plan, &bindings, Instant::now()))
 }
 
 /// Returns whether the agent has applied the current generation of the spec.

@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! Pending ──► Active ──► MovingTraffic ──► ClearingFlag ──► RemovingRows ──► Evacuated
-//!              ▲  │            │                                                 │
-//!              └──┼─ Parked ◄──┘ a rollout or a cordon                           │
+//!              ▲  │            │ a rollout, a cordon or a lost uplink            │
+//!      Returning ◄┼─ Parked ◄──┘                                                 │
 //!                 └──────────────────────► Stopping ◄────────────────────────────┘
 //!                                             └─► Deregistering ──► Gone      the node leaves
 //! ```
@@ -37,8 +37,8 @@ pub enum GatewayRows {
     BackingOff,
 }
 
-/// How far the gateway ports have moved off a node. Ports that no other chassis can take are
-/// ignored.
+/// How far the gateway ports have moved off a node, or back. Ports that no other chassis can take
+/// are ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PortStatus {
     /// The databases cannot be read, or the ports are not tracked in this phase.
@@ -52,6 +52,10 @@ pub enum PortStatus {
     Settling,
     /// No port is bound to the node, and none is expected to return.
     Vacated,
+    /// Priorities remain to be restored, or ports to arrive.
+    Returning,
+    /// The priorities are restored, and the ports are back.
+    Returned,
 }
 
 /// The observed state of one node. `None` means "cannot be read now", never "absent".
@@ -59,7 +63,7 @@ pub enum PortStatus {
 pub struct Facts {
     /// `spec.role`: the role that the labels request, as far as the disruption budget allows.
     pub role: Role,
-    /// `spec.park`, or a lost uplink: the gateway must not host traffic for now.
+    /// `spec.park`, a lost uplink or a failed return: the gateway must not host traffic for now.
     pub must_park: bool,
     /// The node is a gateway according to its spec or the OVNChassis status, or it leaves and was
     /// a gateway before this controller adopted it.
@@ -82,9 +86,8 @@ pub struct Facts {
     pub is_confirmed: bool,
     /// Some Northbound rows of the chassis have a lower priority than before its traffic was moved.
     pub is_lowered: Option<bool>,
-    /// Lowering the priority would move ports off the node, or prevent them from failing back to a
-    /// parked node. A cordoned gateway never takes ports from another cordoned one.
-    pub should_lower: bool,
+    /// Some priority changes are due: see [`super::port_move`].
+    pub has_priority_changes: bool,
     /// The progress of the gateway ports that have to move.
     pub ports: PortStatus,
     /// The number of Southbound rows (`Chassis`, `Chassis_Private`) of the chassis. A node without
@@ -95,10 +98,8 @@ pub struct Facts {
 /// A change to the OVN databases. Each is one guarded transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Lower the gateway priority of the chassis below that of the other candidates.
-    LowerPriority,
-    /// Restore the original gateway priority of the chassis.
-    RestorePriority,
+    /// Lower or restore the gateway priorities that are due.
+    ChangePriorities,
     /// Remove the gateway rows of the chassis from the Northbound database.
     RemoveGatewayRows,
     /// Delete the chassis from the Southbound database.
@@ -136,28 +137,37 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
             Present | GatewayRows::Unknown => Enter(RemovingRows),
             Absent | BackingOff => Enter(Stopping),
         },
-        // The previous owner of the node did not restore its priority.
-        Pending if stays_gateway && facts.is_lowered == Some(true) => Enter(Parked),
+        // The node's previous owner did not restore its priority, or a backup of the Northbound
+        // database has brought a lowered one back.
+        Pending | Active if stays_gateway && facts.is_lowered == Some(true) => Enter(Parked),
         Pending if facts.is_applied => Enter(Active),
         Pending => Wait("the node's agent"),
         Active => Wait("a change"),
 
         MovingTraffic if keeps_traffic => Enter(Parked),
-        MovingTraffic | Parked if facts.should_lower && !keeps_traffic => Do(Work::LowerPriority),
+        Parked if !stays_gateway => Enter(MovingTraffic),
+        Returning if !keeps_traffic => Enter(MovingTraffic),
+        MovingTraffic | Parked | Returning if facts.has_priority_changes => {
+            Do(Work::ChangePriorities)
+        }
         MovingTraffic => match facts.ports {
             PortStatus::Vacated if stays_gateway => Enter(Parked),
             PortStatus::Vacated => Enter(ClearingFlag),
             _ if facts.is_lost => Enter(ClearingFlag),
-            PortStatus::Bound | PortStatus::WouldFailBack | PortStatus::Settling => OTHER_GATEWAYS,
             PortStatus::Unknown => SOUTHBOUND,
+            _ => OTHER_GATEWAYS,
         },
 
-        Parked if !stays_gateway => Enter(MovingTraffic),
         Parked if facts.must_park => Wait("the reason for parking to end"),
         Parked => match facts.is_lowered {
             Some(false) => Enter(Active),
-            Some(true) => Do(Work::RestorePriority),
+            Some(true) => Enter(Returning),
             None => NORTHBOUND,
+        },
+        Returning => match facts.ports {
+            PortStatus::Returned => Enter(Active),
+            PortStatus::Unknown => SOUTHBOUND,
+            _ => Wait("the node's ports to return"),
         },
 
         ClearingFlag | RemovingRows | Evacuated if stays_gateway => Enter(Parked),
@@ -206,7 +216,7 @@ pub fn announces_gateway(phase: Phase, facts: &Facts) -> bool {
     match phase {
         // Only `ClearingFlag` removes the flag. It is set again only after the status has cleared
         // `gatewayEvacuated`.
-        Phase::Pending | Phase::Active | Phase::Parked => {
+        Phase::Pending | Phase::Active | Phase::Parked | Phase::Returning => {
             facts.is_gateway || (facts.role == Role::Gateway && !facts.is_reported_evacuated)
         }
         Phase::MovingTraffic => true,

@@ -1,43 +1,46 @@
-//! Tracks the gateway ports of a node while they move to other chassis.
+//! Tracks the gateway ports of a node while they move away or return, and chooses the priority
+//! changes that are due.
 //!
-//! One read of the Southbound database is not enough to call a move finished, because a port
-//! binding can flap. [`PortMove`] therefore records how long the ports have been bound to the node
-//! or absent from it:
-//!
-//! ```text
-//!            ┌──► Bound { since } ──┐   the last port leaves
-//! Untracked ─┤         ▲            ▼
-//!            │         └───── Vacated { since }
-//!            └──────────────────────▲
-//! ```
+//! 1. Ports that are down move at once: all after the loss of an uplink, otherwise the unbound ones.
+//! 2. Ports that carry traffic move in batches (see [`super::pace`] and [`super::barrier`]).
+//! 3. Rows that move no port change last. ovn-controller processes these too, which would delay a
+//!    batch.
 //!
 //! This module is pure: the caller passes the current time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::gateway_ports::FailoverPlan;
+use super::barrier::Barrier;
+use super::gateway_ports::{FailoverPlan, ReturnPlan};
+use super::pace::{Bindings, Pace, Pacer, time_until};
 use super::phase::PortStatus;
 use crate::api::{NodePhase, Role};
-use crate::ops::PolicyTimer;
+use crate::ovn::northbound::Step;
 
 /// How long the Southbound database must show that all ports have left. A binding flaps in about a
 /// third of all moves.
 const VACATED_SETTLE_PERIOD: Duration = Duration::from_secs(1);
-/// How long ports must be bound to a node that stays a gateway before its priority is lowered.
-/// After the rollout of another gateway they fail back on their own.
-const BOUND_SETTLE_PERIOD: PolicyTimer =
-    PolicyTimer::new("BOUND_SETTLE_PERIOD", Duration::from_secs(5));
 /// How often to check for a successor while ports are waiting for one.
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check for a successor while a parked node hosts ports that no chassis could take.
 const STRANDED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Where the ports of a node move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Direction {
+    /// Its priorities are lowered.
+    #[default]
+    Away,
+    /// Its priorities are restored.
+    Back,
+}
+
 /// What to do with a [`PortMove`] in the node's current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tracking {
-    /// The ports have to move: call [`PortMove::update`].
-    Update,
+    /// The ports have to move: call [`PortMove::update_departure`] or [`PortMove::update_return`].
+    Update(Direction),
     /// The ports need not move now, but a drain may follow: call [`PortMove::suspend`].
     Suspend,
     /// No move is in progress: call [`PortMove::reset`].
@@ -51,10 +54,11 @@ impl Tracking {
         use NodePhase::*;
 
         match phase {
-            MovingTraffic | RemovingRows => Self::Update,
-            Pending | Active if role == Role::None => Self::Update,
-            Parked if must_park && !in_handover => Self::Update,
+            MovingTraffic | RemovingRows => Self::Update(Direction::Away),
+            Pending | Active if role == Role::None => Self::Update(Direction::Away),
+            Parked if must_park && !in_handover => Self::Update(Direction::Away),
             Parked => Self::Suspend,
+            Returning => Self::Update(Direction::Back),
             Pending | Active | ClearingFlag | Evacuated | Stopping | Deregistering | Gone => {
                 Self::Reset
             }
@@ -62,58 +66,108 @@ impl Tracking {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
-    /// The ports have not been read since the move began or was suspended.
-    #[default]
-    Untracked,
-    /// At least one port that has to move is bound to the node.
-    Bound { since: Instant },
-    /// No port that has to move is bound to the node.
-    Vacated { since: Instant },
-}
-
-/// The input of [`PortMove::update`].
+/// The input of [`PortMove::update_departure`].
 #[derive(Clone, Copy, Debug)]
-pub struct Input<'a> {
+pub struct Departure<'a> {
     /// The ports as both databases show them now.
     pub plan: &'a FailoverPlan,
     /// The node keeps the gateway role, so it is being parked rather than drained.
     pub stays_gateway: bool,
     /// The gateway priority of the chassis is known to be lowered.
     pub is_lowered: bool,
+    /// See [`super::phase::Facts::is_lost`].
+    pub is_lost: bool,
     /// See [`super::gateway_ports::FailoverCause::wants_parking`].
     pub wants_parking: bool,
 }
 
-/// The result of [`PortMove::update`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Priority changes that are due.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transaction {
+    pub direction: Direction,
+    pub steps: Vec<Step>,
+    /// Set for a batch: [`Bindings::lowest_rows`] at the time of the decision.
+    batch: Option<usize>,
+}
+
+impl Transaction {
+    fn at_once<'a>(
+        direction: Direction,
+        steps: impl IntoIterator<Item = &'a Step>,
+    ) -> Option<Self> {
+        let steps: Vec<_> = steps.into_iter().cloned().collect();
+        let batch = None;
+        (!steps.is_empty()).then_some(Self {
+            direction,
+            steps,
+            batch,
+        })
+    }
+
+    /// Whether its ports carry traffic, so that it has to pass the [`Barrier`].
+    pub fn is_batch(&self) -> bool {
+        self.batch.is_some()
+    }
+
+    /// The ports that it moves.
+    pub fn ports(&self) -> impl Iterator<Item = &String> {
+        self.steps.iter().flat_map(|step| &step.ports)
+    }
+}
+
+/// How far a move has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// How far the move has come.
     pub status: PortStatus,
-    /// See [`super::phase::Facts::should_lower`].
-    pub should_lower: bool,
+    pub transaction: Option<Transaction>,
+    /// The ports that have yet to move or arrive.
+    pub remaining: Vec<String>,
+    /// The ports that were not claimed in time.
+    pub unclaimed: Vec<String>,
     /// When the result may change without an event that triggers a reconcile.
     pub requeue_after: Option<Duration>,
+}
+
+impl Progress {
+    fn requeue(&mut self, delay: Option<Duration>) {
+        self.requeue_after = self.requeue_after.into_iter().chain(delay).min();
+    }
 }
 
 /// The state of the move of one node's gateway ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortMove {
-    state: State,
+    direction: Direction,
     ports: BTreeSet<String>,
+    pacer: Pacer,
+    pub barrier: Barrier,
+    /// Since when no port that has to move away has been bound to the node.
+    vacated_since: Option<Instant>,
 }
 
 impl PortMove {
-    /// Returns all ports that have been bound to the node since the move began.
+    /// Returns the ports that have been bound to the node since they began to move away, or those
+    /// that were sent back since the return began.
     pub fn ports(&self) -> &BTreeSet<String> {
         &self.ports
+    }
+
+    /// Returns when the current batch last made progress.
+    pub fn progressed_at(&self) -> Option<Instant> {
+        self.pacer.progressed_at()
+    }
+
+    /// Records that the ports cannot be observed, which is not the fault of a successor.
+    pub fn restart_timeouts(&mut self) {
+        self.pacer.restart_timeouts();
     }
 
     /// Stops the timers. The port names are kept, because the result of a subsequent drain reports
     /// where they went.
     pub fn suspend(&mut self) {
-        self.state = State::Untracked;
+        self.pacer = Pacer::default();
+        self.barrier = Barrier::default();
+        self.vacated_since = None;
     }
 
     /// Discards the move.
@@ -121,93 +175,149 @@ impl PortMove {
         *self = Self::default();
     }
 
-    /// Records the current location of the ports and returns the progress of the move.
-    pub fn update(&mut self, input: Input<'_>, now: Instant) -> Progress {
+    /// Discards the move unless it goes in this direction.
+    pub fn set_direction(&mut self, direction: Direction) {
+        if self.direction != direction {
+            self.reset();
+            self.direction = direction;
+        }
+    }
+
+    /// Records the current location of the ports that move away.
+    pub fn update_departure(
+        &mut self,
+        input: Departure<'_>,
+        bindings: &Bindings,
+        now: Instant,
+    ) -> Progress {
         let plan = input.plan;
         self.ports.extend(plan.bound.iter().cloned());
 
-        let is_vacated = plan.bound.is_empty();
-        let elapsed = self.transition(is_vacated, now);
-        let mut progress = if is_vacated {
-            self.vacated_progress(input, elapsed)
-        } else {
-            bound_progress(input, elapsed)
-        };
+        // A drain deletes the rows anyway, and a standby keeps its priority if it can.
+        let lowers_all_rows = input.stays_gateway && (input.is_lowered || plan.would_fail_back);
+        let steps = plan.lowering.iter();
+        let steps = steps.filter(|step| lowers_all_rows || !step.ports.is_empty());
+        let (mut progress, is_ready) = self.pace(steps, &plan.in_transit, bindings, now);
 
-        progress.should_lower &= plan.lowering.is_some();
-        let timers = [progress.requeue_after, poll_interval(input)];
-        progress.requeue_after = timers.into_iter().flatten().min();
-        progress
-    }
-
-    /// Enters the state that matches the bindings, and returns the time spent in it.
-    fn transition(&mut self, is_vacated: bool, now: Instant) -> Duration {
-        match (self.state, is_vacated) {
-            (State::Bound { since }, false) | (State::Vacated { since }, true) => {
-                return now.saturating_duration_since(since);
-            }
-            (_, false) => self.state = State::Bound { since: now },
-            (_, true) => self.state = State::Vacated { since: now },
+        if plan.is_urgent || input.is_lost {
+            // Even a standby must not be OVN's next choice while it has no uplink.
+            progress.transaction = Transaction::at_once(Direction::Away, &plan.lowering);
+            progress.unclaimed.clear();
+        } else if !plan.undo.is_empty() {
+            progress.transaction = Transaction::at_once(Direction::Back, &plan.undo);
         }
-        Duration::ZERO
-    }
 
-    fn vacated_progress(&self, input: Input<'_>, elapsed: Duration) -> Progress {
-        // A binding can only flap if something has moved.
-        let has_moved = input.is_lowered || !self.ports.is_empty();
-        let settles_in = if has_moved {
-            remaining(VACATED_SETTLE_PERIOD, elapsed)
-        } else {
-            None
-        };
-
-        let would_fail_back = input.stays_gateway && input.plan.would_fail_back;
-        let status = if would_fail_back {
+        let settles_in = self.update_settling(input, now);
+        progress.status = if !plan.bound.is_empty() {
+            PortStatus::Bound
+        } else if input.stays_gateway && plan.would_fail_back {
             PortStatus::WouldFailBack
-        } else if settles_in.is_some() {
+        } else if settles_in.is_some() || !is_ready {
             PortStatus::Settling
         } else {
             PortStatus::Vacated
         };
+        progress.remaining.clone_from(&plan.bound);
+        progress.requeue(settles_in);
+        progress.requeue(poll_interval(input));
+        progress
+    }
 
-        Progress {
-            status,
-            // Even a standby must not be OVN's next choice while it has no uplink.
-            should_lower: would_fail_back || input.plan.is_urgent,
-            requeue_after: settles_in,
+    /// Returns how much longer the last port that has left may still flap back.
+    fn update_settling(&mut self, input: Departure<'_>, now: Instant) -> Option<Duration> {
+        if !input.plan.bound.is_empty() {
+            self.vacated_since = None;
+            return None;
+        }
+        let since = *self.vacated_since.get_or_insert(now);
+        let has_moved = input.is_lowered || !self.ports.is_empty();
+        time_until(since + VACATED_SETTLE_PERIOD, now).filter(|_| has_moved)
+    }
+
+    /// Records the current location of the ports that return.
+    pub fn update_return(
+        &mut self,
+        plan: &ReturnPlan,
+        bindings: &Bindings,
+        now: Instant,
+    ) -> Progress {
+        let in_transit = &plan.absent & &self.ports;
+        let steps = plan.restoration.iter();
+        let (mut progress, is_ready) = self.pace(steps.clone(), &in_transit, bindings, now);
+
+        progress.status = if is_ready && plan.restoration.is_empty() {
+            PortStatus::Returned
+        } else {
+            PortStatus::Returning
+        };
+        let waiting = steps.flat_map(|step| &step.ports);
+        progress.remaining = in_transit.iter().chain(waiting).cloned().collect();
+        progress
+    }
+
+    /// Chooses the steps that are due. Also returns whether the last batch has arrived.
+    fn pace<'a>(
+        &mut self,
+        steps: impl Iterator<Item = &'a Step> + Clone,
+        in_transit: &BTreeSet<String>,
+        bindings: &Bindings,
+        now: Instant,
+    ) -> (Progress, bool) {
+        let direction = self.direction;
+        let moving = steps.clone().filter(|step| !step.ports.is_empty());
+        let is_down = |step: &&Step| step.ports.iter().all(|p| bindings.unbound.contains(p));
+        let mut progress = Progress {
+            transaction: Transaction::at_once(direction, moving.clone().filter(is_down)),
+            ..Progress::default()
+        };
+
+        let pace = self.pacer.update(in_transit, bindings, now);
+        let is_ready = pace == Pace::Ready;
+        if !is_ready {
+            self.barrier.invalidate();
+        }
+        match pace {
+            Pace::Wait(delay) => progress.requeue_after = Some(delay),
+            Pace::Stalled(ports) => progress.unclaimed = ports,
+            Pace::Ready if progress.transaction.is_some() => {}
+            Pace::Ready if moving.clone().next().is_none() => {
+                progress.transaction = Transaction::at_once(direction, steps);
+            }
+            Pace::Ready => {
+                progress.transaction = Some(Transaction {
+                    direction,
+                    steps: self.pacer.select(moving),
+                    batch: Some(bindings.lowest_rows),
+                });
+            }
+        }
+        (progress, is_ready)
+    }
+
+    /// Records that a transaction was committed.
+    pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
+        self.barrier.invalidate();
+        if let Some(lowest_rows) = transaction.batch {
+            let ports: BTreeSet<_> = transaction.ports().cloned().collect();
+            self.ports.extend(ports.iter().cloned());
+            self.pacer.start(ports, lowest_rows, now);
+        } else {
+            // Its ports may have another successor now, which gets the full time to claim them.
+            self.pacer = Pacer::default();
         }
     }
 }
 
-fn bound_progress(input: Input<'_>, elapsed: Duration) -> Progress {
-    let settles_in = if input.stays_gateway && !input.plan.is_urgent {
-        remaining(BOUND_SETTLE_PERIOD.get(), elapsed)
-    } else {
-        None
-    };
-
-    Progress {
-        status: PortStatus::Bound,
-        should_lower: settles_in.is_none(),
-        requeue_after: settles_in,
-    }
-}
-
 /// Polling is needed because another chassis can also become available when a grace period ends.
-fn poll_interval(input: Input<'_>) -> Option<Duration> {
+fn poll_interval(input: Departure<'_>) -> Option<Duration> {
     let plan = input.plan;
-    if !plan.bound.is_empty() && plan.lowering.is_none() {
+    if !plan.bound.is_empty() && plan.lowering.is_empty() {
         Some(SUCCESSOR_POLL_INTERVAL)
     } else if input.wants_parking && !plan.stranded.is_empty() {
         Some(STRANDED_POLL_INTERVAL)
     } else {
         None
     }
-}
-
-/// Returns the rest of `period`, or `None` once it is over.
-fn remaining(period: Duration, elapsed: Duration) -> Option<Duration> {
-    (elapsed < period).then(|| period - elapsed)
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ use super::messages::{self, Explanation, format_last_error, format_list, join};
 use super::observation::Observation;
 use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
-use crate::api::{DrainFailure, DrainReport, MAX_STATUS_STRING_LENGTH, OVNChassisNode, Role};
+use crate::api::{
+    DrainFailure, DrainReport, FailedSuccessor, MAX_STATUS_STRING_LENGTH, OVNChassisNode, Role,
+};
 use crate::k8s::KubeError;
 use crate::k8s::events::{normal, warning};
 use crate::model::conditions::node::APPLIED;
@@ -81,9 +83,18 @@ pub fn entering(
     }
 
     match next {
-        Pending | Active | MovingTraffic | Parked => {
+        MovingTraffic | Parked => {
             drain.ports.clear();
             results.clear();
+        }
+        Pending | Active | Returning => {
+            drain.ports.clear();
+            drain.failed_successors.clear();
+            results.clear();
+            if observed.phase == Returning {
+                let note = format!("restored the gateway priority of node {name}");
+                events.push(normal("GatewayPriorityRestored", &note));
+            }
         }
         ClearingFlag => {
             for (successor, ports) in &observed.moved_ports {
@@ -139,6 +150,15 @@ pub fn entering(
         drain.ports.clone_from(&previous.ports);
     }
     Transition { drain, events }
+}
+
+/// Builds the event about a chassis that did not claim the node's ports.
+pub fn undoing(observed: &Observation, failure: &FailedSuccessor) -> Event {
+    let note = format!(
+        "undoing the move of gateway ports of node {}: {}",
+        observed.name, failure.message
+    );
+    warning(Reason::MoveUndone.as_str(), &note)
 }
 
 /// Returns the failover plan if entering `next` leaves ports without a gateway.
@@ -245,6 +265,7 @@ pub fn waiting(
         drain.ports = ports;
     }
     drain.remaining_bindings = match observed.bindings {
+        _ if observed.phase == Returning => None,
         Some(bindings) if (MovingTraffic..=Evacuated).contains(&observed.phase) => {
             Some(i32::try_from(bindings).unwrap_or(i32::MAX))
         }

@@ -67,6 +67,11 @@ impl PhaseState {
         age
     }
 
+    /// Restarts the timeout of the phase at the time of the latest progress, if there was any.
+    pub fn record_progress(&mut self, time: Option<Instant>) {
+        self.timeout_restarted_at = self.timeout_restarted_at.max(time);
+    }
+
     /// Restarts the timeout of the phase while the node is blocked, and once more afterwards,
     /// because the time since the last blocked reconcile does not count either.
     pub fn set_blocked(&mut self, is_blocked: bool) {

@@ -6,8 +6,9 @@ use super::facts::{self, ADDRESSES_UNKNOWN};
 use super::hostname;
 use super::observation::Observation;
 use super::phase::Work;
+use super::port_move::{Direction, Transaction};
 use super::state::NodeState;
-use crate::api::{LastGateway, NodePhase, OVNChassisNode};
+use crate::api::{LastGateway, NodePhase, OVNChassisNode, Role};
 use crate::controller::context::Context;
 use crate::k8s::Result;
 use crate::k8s::events::{normal, reference};
@@ -40,24 +41,30 @@ pub async fn run(
     let timeout = time_left.clamp(MIN_TRANSACTION_TIMEOUT, TRANSACTION_TIMEOUT);
 
     let event = match work {
-        Work::LowerPriority => {
-            let failover = observed.failover.as_ref();
-            let Some(lowering) = failover.and_then(|plan| plan.lowering.as_ref()) else {
+        Work::ChangePriorities => {
+            let Some(transaction) = &observed.progress.transaction else {
                 return Ok(());
             };
-            fail_point("before-lowering");
-            databases.lower_priority(lowering, timeout).await?;
-            fail_point("priority-lowered");
+            let is_lowering = transaction.direction == Direction::Away;
+            if is_lowering {
+                fail_point("before-lowering");
+            }
+            databases
+                .change_priorities(id, &transaction.steps, timeout)
+                .await?;
+            fail_point(if is_lowering {
+                "priority-lowered"
+            } else {
+                "priority-restored"
+            });
 
-            let note = format!("lowered the gateway priority of node {name} to move its ports");
+            state.port_move.record_commit(transaction, Instant::now());
+            count_moves(ctx, observed, transaction);
+            if !is_lowering || observed.facts.is_lowered == Some(true) {
+                return Ok(());
+            }
+            let note = format!("lowering the gateway priority of node {name} to move its ports");
             normal("GatewayPriorityLowered", &note)
-        }
-        Work::RestorePriority => {
-            databases.restore_priority(id, timeout).await?;
-            fail_point("priority-restored");
-
-            let note = format!("restored the gateway priority of node {name}");
-            normal("GatewayPriorityRestored", &note)
         }
         Work::RemoveGatewayRows => {
             let is_evacuation = observed.phase == NodePhase::RemovingRows;
@@ -91,6 +98,23 @@ pub async fn run(
     Ok(())
 }
 
+fn count_moves(ctx: &Context, observed: &Observation, transaction: &Transaction) {
+    let cause = match transaction.direction {
+        Direction::Back if observed.phase == NodePhase::Returning => "return",
+        Direction::Back => "undo",
+        _ if observed.has_lost_uplink => "failover",
+        _ if observed.facts.role != Role::Gateway => "drain",
+        _ if observed.chassis_node.has_failed_return() => "undo",
+        _ if observed.is_parked_for_uplink() => "failover",
+        _ if observed.wants_parking => "park",
+        _ => "rollout",
+    };
+    let ports = transaction.ports().count();
+    tracing::info!(node = %observed.name, cause, ports, "changed gateway priorities");
+    let counter = ctx.counters.port_moves.get_or_create(&[("cause", cause)]);
+    counter.inc_by(ports as u64);
+}
+
 /// Restores the gateway priority of an orphaned node.
 ///
 /// # Errors
@@ -105,7 +129,7 @@ pub async fn restore_orphan_priority(
         return Ok(());
     };
     let phase = chassis_node.phase();
-    let may_be_lowered = phase.is_evacuating() || phase == NodePhase::Parked;
+    let may_be_lowered = (NodePhase::MovingTraffic..=NodePhase::RemovingRows).contains(&phase);
 
     let Some(databases) = ctx.databases(&chassis_node.owner()) else {
         if may_be_lowered {

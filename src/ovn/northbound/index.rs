@@ -9,22 +9,7 @@ use crate::model::links::{Links, set_entry, set_link};
 use crate::ovn::indexed::{Affected, Index};
 use crate::ovsdb::{Condition, Datum, MonitorRequest, Row, Uuid, ValueError};
 
-use super::priority::{
-    ORIGINAL_PRIORITY_KEY, Originals, RAISED_FOR_KEY, RAISED_KEY, parse_original, parse_raised,
-};
-use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView};
-
-/// A `Gateway_Chassis` or `HA_Chassis` row with the markers left by a priority change.
-#[derive(Debug, Clone)]
-struct CandidateRow {
-    candidate: Candidate,
-    /// The priority before the row was lowered.
-    original: Option<i64>,
-    /// The chassis on whose behalf the row was raised.
-    raised_for: Option<SystemId>,
-    /// The priority before and after the row was raised.
-    raised: Option<(i64, i64)>,
-}
+use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers};
 
 /// A port, which references `Gateway_Chassis` rows and a group, or a group, which references
 /// `HA_Chassis` rows.
@@ -45,7 +30,7 @@ fn linked<'a, K: Ord>(
 /// Maps chassis to their gateway rows, and those rows to groups and ports.
 #[derive(Debug, Default)]
 pub struct GatewayIndex {
-    rows: BTreeMap<Uuid, CandidateRow>,
+    rows: BTreeMap<Uuid, Candidate>,
     rows_by_chassis: Links<SystemId, Uuid>,
     raised_for: Links<SystemId, Uuid>,
     parents: BTreeMap<Uuid, Parent>,
@@ -106,12 +91,12 @@ impl Index for GatewayIndex {
             let row = parse_candidate(table, uuid, row)?;
             set_link(
                 &mut self.rows_by_chassis,
-                row.candidate.chassis.clone(),
+                row.chassis.clone(),
                 uuid,
                 present,
             );
-            if let Some(other) = &row.raised_for {
-                set_link(&mut self.raised_for, other.clone(), uuid, present);
+            if let Some(other) = raised_for(&row) {
+                set_link(&mut self.raised_for, other, uuid, present);
             }
             set_entry(&mut self.rows, uuid, row, present);
         } else {
@@ -138,8 +123,8 @@ impl GatewayIndex {
     fn related_chassis(&self, uuid: Uuid) -> BTreeSet<SystemId> {
         let mut found = BTreeSet::new();
         if let Some(row) = self.rows.get(&uuid) {
-            found.insert(row.candidate.chassis.clone());
-            found.extend(row.raised_for.clone());
+            found.insert(row.chassis.clone());
+            found.extend(raised_for(row));
         }
 
         let parents = linked(&self.referenced_by, &uuid).chain([uuid]);
@@ -167,7 +152,7 @@ impl GatewayIndex {
             .iter()
             .chain(group_members)
             .filter_map(|row| self.rows.get(row));
-        rows.map(|row| row.candidate.clone()).collect()
+        rows.cloned().collect()
     }
 
     /// The candidate chassis of the named gateway port.
@@ -179,6 +164,13 @@ impl GatewayIndex {
             .collect()
     }
 
+    /// A row that makes the chassis a candidate for the named gateway port.
+    pub fn row_of(&self, port: &str, chassis: &SystemId) -> Option<Candidate> {
+        linked(&self.ports_by_name, &port.to_owned())
+            .flat_map(|port| self.candidates(port))
+            .find(|candidate| candidate.chassis == *chassis)
+    }
+
     /// The other chassis that are candidates for the same ports as `chassis`.
     pub fn peers_of(&self, chassis: &SystemId) -> BTreeSet<SystemId> {
         let rows = linked(&self.rows_by_chassis, chassis);
@@ -187,10 +179,9 @@ impl GatewayIndex {
         peers
     }
 
-    /// Whether the row still exists and has the observed priority.
+    /// Whether the row still exists as it was observed.
     pub fn is_unchanged(&self, candidate: &Candidate) -> bool {
-        let row = self.rows.get(&candidate.row);
-        row.is_some_and(|row| row.candidate.priority == candidate.priority)
+        self.rows.get(&candidate.row) == Some(candidate)
     }
 
     /// The number of rows that name the chassis or were raised on its behalf.
@@ -200,36 +191,15 @@ impl GatewayIndex {
 
     /// Whether the chassis' priority was lowered and has not been restored.
     pub fn is_lowered(&self, chassis: &SystemId) -> bool {
-        self.raised_for.contains_key(chassis) || !self.originals(chassis).lowered.is_empty()
-    }
-
-    /// The priorities to restore for the chassis.
-    pub fn originals(&self, chassis: &SystemId) -> Originals {
-        let mut originals = Originals::default();
-        for row in self.linked_rows(&self.rows_by_chassis, chassis) {
-            let Some(original) = row.original else {
-                continue;
-            };
-            let table = row.candidate.table();
-            originals.lowered.insert((table, original));
-            if row.candidate.is_raised_from_minimum() {
-                let entry = (table, original, row.candidate.priority);
-                originals.lowered_then_raised.insert(entry);
-            }
-        }
-        for row in self.linked_rows(&self.raised_for, chassis) {
-            if let Some((from, to)) = row.raised {
-                originals.raised.insert((row.candidate.table(), from, to));
-            }
-        }
-        originals
+        let mut own = self.linked_rows(&self.rows_by_chassis, chassis);
+        self.raised_for.contains_key(chassis) || own.any(|row| row.markers.original.is_some())
     }
 
     /// Takes a snapshot of the ports that list the chassis as a candidate, plus `extra_ports`.
     pub fn view(&self, chassis: &SystemId, extra_ports: &BTreeSet<String>) -> GatewayView {
         let own: Vec<Candidate> = self
             .linked_rows(&self.rows_by_chassis, chassis)
-            .map(|row| row.candidate.clone())
+            .cloned()
             .collect();
 
         let mut references = Vec::new();
@@ -252,18 +222,13 @@ impl GatewayIndex {
             .collect();
         ports.sort_by(|a, b| a.name.cmp(&b.name).then(a.uuid.cmp(&b.uuid)));
 
-        let parked_successors = self
-            .linked_rows(&self.raised_for, chassis)
-            .filter(|row| row.original.is_some() && row.candidate.is_raised_from_minimum())
-            .map(|row| row.candidate.clone())
-            .collect();
-
+        let raised = self.linked_rows(&self.raised_for, chassis);
         GatewayView {
             chassis: chassis.clone(),
             own,
             references,
             ports,
-            parked_successors,
+            raised: raised.cloned().collect(),
         }
     }
 
@@ -271,7 +236,7 @@ impl GatewayIndex {
         &self,
         links: &Links<SystemId, Uuid>,
         chassis: &SystemId,
-    ) -> impl Iterator<Item = &CandidateRow> {
+    ) -> impl Iterator<Item = &Candidate> {
         linked(links, chassis).filter_map(|uuid| self.rows.get(&uuid))
     }
 
@@ -282,25 +247,19 @@ impl GatewayIndex {
     }
 }
 
-fn parse_candidate(table: &str, uuid: Uuid, row: &Row) -> Result<CandidateRow, ValueError> {
-    let priority = row.integer("priority")?;
-    let original = row.map_entry("external_ids", ORIGINAL_PRIORITY_KEY)?;
-    let raised = row.map_entry("external_ids", RAISED_KEY)?;
-    let raised = raised.and_then(parse_raised);
-    let raised_for = row.map_entry("external_ids", RAISED_FOR_KEY)?;
+/// Returns the chassis on whose behalf a row was raised.
+fn raised_for(row: &Candidate) -> Option<SystemId> {
+    let raise = row.markers.raise.as_ref()?;
+    Some(raise.on_behalf_of.clone())
+}
 
-    let candidate = Candidate {
-        priority,
+fn parse_candidate(table: &str, uuid: Uuid, row: &Row) -> Result<Candidate, ValueError> {
+    Ok(Candidate {
+        priority: row.integer("priority")?,
         chassis: SystemId::new(row.text("chassis_name")?),
         row: uuid,
         in_group: table == "HA_Chassis",
-        raised_from: raised.and_then(|(from, to)| (to == priority).then_some(from)),
-    };
-    Ok(CandidateRow {
-        candidate,
-        original: original.and_then(parse_original),
-        raised_for: raised_for.map(SystemId::new),
-        raised,
+        markers: Markers::parse(row)?,
     })
 }
 
@@ -328,6 +287,7 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
 mod tests {
     use super::*;
     use crate::ovn::indexed::tests::Database;
+    use crate::ovn::northbound::priority::{ORIGINAL_PRIORITY_KEY, RAISED_FOR_KEY, RAISED_KEY};
 
     fn candidate(chassis: &str, priority: i64, markers: &[(&str, &str)]) -> Option<Row> {
         let markers = Datum::map(markers.iter().copied());
@@ -431,10 +391,6 @@ mod tests {
             candidate("gw2", 0, &[(ORIGINAL_PRIORITY_KEY, "9")]),
         );
         assert!(northbound.index.is_lowered(&gw2) && !northbound.index.is_lowered(&"gw1".into()));
-        assert_eq!(
-            northbound.index.originals(&gw2).lowered,
-            BTreeSet::from([("Gateway_Chassis", 9)])
-        );
 
         northbound.put("Gateway_Chassis", 2, None);
         northbound.put(
@@ -443,10 +399,6 @@ mod tests {
             candidate("gw1", 5, &[(RAISED_FOR_KEY, "gw2"), (RAISED_KEY, "1 to 5")]),
         );
         assert!(northbound.index.is_lowered(&gw2) && northbound.index.count(&gw2) == 1);
-        assert_eq!(
-            northbound.index.originals(&gw2).raised,
-            BTreeSet::from([("Gateway_Chassis", 1, 5)])
-        );
 
         northbound.put("Gateway_Chassis", 1, candidate("gw1", 5, &[]));
         assert!(!northbound.index.is_lowered(&gw2) && northbound.index.count(&gw2) == 0);

@@ -6,7 +6,7 @@ mod queries;
 pub mod view;
 
 pub use index::GatewayIndex;
-pub use priority::{Lowering, commit_lowering, commit_restoration, plan_lowering};
+pub use priority::{Step, commit_steps, plan_lowering, plan_restoration};
 pub use queries::{PhysicalNetworks, fetch_networks, fetch_pins};
 pub use view::{Candidate, GatewayPort, GatewayView};
 

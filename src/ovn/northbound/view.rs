@@ -21,8 +21,23 @@ pub struct Candidate {
     pub row: Uuid,
     /// Whether the row is in `HA_Chassis`.
     pub in_group: bool,
-    /// The earlier priority, if the current one is the result of raising the row.
-    pub raised_from: Option<i64>,
+    pub markers: Markers,
+}
+
+/// The earlier priorities that a row records in its `external_ids`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Markers {
+    /// The priority before the row was lowered.
+    pub original: Option<i64>,
+    pub raise: Option<Raise>,
+}
+
+/// A row was raised so that it takes over from another chassis.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Raise {
+    pub on_behalf_of: SystemId,
+    pub from: i64,
+    pub to: i64,
 }
 
 impl Candidate {
@@ -106,8 +121,8 @@ pub struct GatewayView {
     pub references: Vec<(Uuid, Candidate)>,
     /// The ports that list the chassis as a candidate or were requested by name, sorted by name.
     pub ports: Vec<GatewayPort>,
-    /// The lowered rows of parked gateways that were raised to take ports from the chassis.
-    pub parked_successors: Vec<Candidate>,
+    /// The rows that were raised to take ports from the chassis.
+    pub raised: Vec<Candidate>,
 }
 
 impl GatewayView {
@@ -148,6 +163,7 @@ impl GatewayView {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::ovn::northbound::Step;
 
     fn parse_port(number: usize, spec: &str) -> GatewayPort {
         let mut candidates = Vec::new();
@@ -162,7 +178,7 @@ pub(crate) mod tests {
                     chassis: chassis.into(),
                     row: Uuid::from_u128((first_row + offset) as u128),
                     in_group,
-                    raised_from: None,
+                    markers: Markers::default(),
                 });
             }
         }
@@ -179,20 +195,36 @@ pub(crate) mod tests {
             .enumerate()
             .map(|(number, spec)| parse_port(number, spec))
             .collect();
-        let own: BTreeSet<_> = ports
-            .iter()
-            .flat_map(|port| &port.candidates)
-            .filter(|candidate| candidate.chassis == "gw1".into())
+        from_ports(ports)
+    }
+
+    fn from_ports(ports: Vec<GatewayPort>) -> GatewayView {
+        let rows: BTreeSet<_> = ports.iter().flat_map(|port| &port.candidates).collect();
+        let (own, mut raised): (Vec<_>, Vec<_>) = rows
+            .into_iter()
             .cloned()
-            .collect();
+            .partition(|row| row.chassis == "gw1".into());
+        raised.retain(|row| row.markers.raise.is_some());
 
         GatewayView {
-            parked_successors: Vec::new(),
             chassis: "gw1".into(),
-            own: own.into_iter().collect(),
+            own,
             references: vec![],
             ports,
+            raised,
         }
+    }
+
+    /// Changes the rows as the commit of `steps` would.
+    pub fn apply(view: &mut GatewayView, steps: &[Step]) {
+        let changes = steps.iter().flat_map(|step| &step.changes);
+        let rows: BTreeMap<_, _> = changes.map(|c| (c.old.row, &c.new)).collect();
+        let ports = view.ports.iter().map(|port| {
+            let candidates = port.candidates.iter();
+            let candidates = candidates.map(|old| rows.get(&old.row).copied().unwrap_or(old));
+            GatewayPort::new(port.uuid, port.name.clone(), candidates.cloned().collect())
+        });
+        *view = from_ports(ports.collect());
     }
 
     #[test]

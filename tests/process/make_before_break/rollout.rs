@@ -7,8 +7,8 @@ use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 use super::{
-    bind_all, gateway_with_ports, priorities, replace_leader, wait_for_crash, wait_lowered,
-    wait_restored,
+    PORTS, gateway_with_ports, move_ports, priorities, replace_leader, wait_for_crash,
+    wait_lowered, wait_preferred, wait_restored,
 };
 use crate::cordon::make_healthy;
 use crate::gateways::{bind_port, has_gateway_flag, wait_for_message};
@@ -70,9 +70,9 @@ fn traffic_moves_away_and_back() {
     let old_pod = world.add_daemon_pod(node, "ovs");
     let new_pod = add_standby(&world, node);
 
-    wait_lowered(&world, &id);
+    wait_preferred(&world, PORTS[0], "other");
     assert!(!world.is_granted(node), "the ports have not moved yet");
-    bind_all(&world, "other");
+    move_ports(&world, &PORTS, "other");
     poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted(node));
     assert!(has_gateway_flag(&world, node));
     assert_eq!(world.node_status(node).unwrap()["gateway"], true);
@@ -87,6 +87,7 @@ fn traffic_moves_away_and_back() {
     );
 
     world.fake_healthy_agent(node, &new_pod);
+    move_ports(&world, &PORTS, &id);
     wait_restored(&world, &id, &original);
     poll_until_true("the grant to be removed", DEFAULT_TIMEOUT, || {
         !world.is_granted(node)
@@ -104,10 +105,10 @@ fn priorities_survive_leader_crashes() {
     let old_pod = world.add_daemon_pod(node, "ovs");
     let new_pod = add_standby(&world, node);
     wait_for_crash(&mut world);
-    wait_lowered(&world, &id);
+    wait_preferred(&world, PORTS[0], "other");
 
     replace_leader(&mut world, None);
-    bind_all(&world, "other");
+    move_ports(&world, &PORTS, "other");
     poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted(node));
     world.controllers.last_mut().unwrap().kill();
     world.set_pod_status(&new_pod, "True", json!({"running": {}}));
@@ -121,6 +122,7 @@ fn priorities_survive_leader_crashes() {
     poll_until_true("the grant to be removed", DEFAULT_TIMEOUT, || {
         !world.is_granted(node)
     });
+    move_ports(&world, &PORTS, &id);
     wait_restored(&world, &id, &original);
     assert_eq!(priorities(&world, "other"), original_other);
     assert!(has_gateway_flag(&world, node));
@@ -136,13 +138,14 @@ fn rollback_restores_priorities() {
 
     for after_grant in [false, true] {
         let new_pod = add_standby(&world, node);
-        wait_lowered(&world, &id);
+        wait_preferred(&world, PORTS[0], "other");
         if after_grant {
-            bind_all(&world, "other");
+            move_ports(&world, &PORTS, "other");
             poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted(node));
         }
 
         world.force_delete_pod(&new_pod);
+        move_ports(&world, &PORTS, &id);
         wait_restored(&world, &id, &original);
         assert_eq!(
             priorities(&world, "other"),
@@ -173,5 +176,5 @@ fn failed_image_pull_moves_no_traffic() {
     assert_eq!(priorities(&world, &id), original);
 
     world.set_pod_status(&new_pod, "False", json!({"running": {}}));
-    wait_lowered(&world, &id);
+    wait_preferred(&world, PORTS[0], "other");
 }

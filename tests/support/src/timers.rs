@@ -34,12 +34,14 @@ pub const UNPARK_DELAY: Timer = Timer::new("UNPARK_DELAY", 4000);
 pub const VERIFICATION_PERIOD: Timer = Timer::new("VERIFICATION_PERIOD", 3000);
 pub const ORPHAN_GRACE_PERIOD: Timer = Timer::new("ORPHAN_GRACE_PERIOD", 400);
 pub const HEALTHY_PROBE_INTERVAL: Timer = Timer::new("HEALTHY_PROBE_INTERVAL", 2000);
+/// Not among [`SHORT_TIMERS`], because most tests bind ports by hand.
+pub const CLAIM_TIMEOUT: Timer = Timer::new("CLAIM_TIMEOUT", 3000);
 
 /// The timers of a new [`World`](crate::world::World).
 pub const SHORT_TIMERS: [Timer; 12] = [
     // The controller
     UNPARK_DELAY,
-    Timer::new("BOUND_SETTLE_PERIOD", 1500),
+    Timer::new("BARRIER_TIMEOUT", 1000),
     Timer::new("RESYNC_INTERVAL", 3000),
     Timer::new("PORTS_REFRESH_INTERVAL", 4000),
     Timer::new("SECRET_POLL_INTERVAL", 2000),

@@ -246,6 +246,12 @@ impl World {
         self.timers.retain(|other| other.name != timer.name);
     }
 
+    /// Sets `timer` in the processes that are started from now on.
+    pub fn use_timer(&mut self, timer: Timer) {
+        self.use_default_timer(timer);
+        self.timers.push(timer);
+    }
+
     /// Starts another controller replica and returns its index. If no other is running, it becomes
     /// the leader without waiting for the Lease to expire.
     pub fn start_controller(&mut self, arguments: &[&str], environment: &[(&str, &str)]) -> usize {

@@ -44,7 +44,7 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
         Ok(version) => format!("Open vSwitch {version} is running"),
         Err(error) => {
             let message = format!("ovs-vswitchd is not responding: {error}");
-            return Verdict::new(false, "NotResponding", message);
+            return Verdict::new(false, node::NOT_RESPONDING, message);
         }
     };
 
@@ -108,7 +108,7 @@ pub(super) fn controller_ready(inputs: &Inputs) -> Verdict {
         Ok(status) => status,
         Err(error) => {
             let message = format!("ovn-controller is not responding: {error}");
-            return Verdict::new(false, "NotResponding", message);
+            return Verdict::new(false, node::NOT_RESPONDING, message);
         }
     };
     if status != "connected" {

@@ -1,7 +1,7 @@
 use rstest::rstest;
 
 use super::*;
-use crate::ovn::northbound::view::tests::view;
+use crate::ovn::northbound::view::tests::{apply, view};
 
 /// Derives the state of a peer from its name. `unmapped` has no bridge mapping for the physical
 /// network of the ports, `lost1` has lost its uplink to it, and `lost2` has lost another one.
@@ -40,7 +40,7 @@ pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> Failover
         wants_parking,
         ..FailoverCause::default()
     };
-    plan_with(ports, bound, &cause)
+    plan_with(&view(ports), bound, &cause)
 }
 
 /// Like [`plan_for`], for a gateway that has lost its uplink to `network`.
@@ -48,12 +48,13 @@ pub fn plan_after_loss(network: &str, ports: &[&str], bound: &[&str]) -> Failove
     let cause = FailoverCause {
         wants_parking: true,
         failed_networks: [network.to_owned()].into(),
+        may_undo: false,
     };
-    plan_with(ports, bound, &cause)
+    plan_with(&view(ports), bound, &cause)
 }
 
-fn plan_with(ports: &[&str], bound: &[&str], cause: &FailoverCause) -> FailoverPlan {
-    let northbound = view(ports);
+/// Plans a failover to peers whose state follows from their names.
+pub fn plan_with(northbound: &GatewayView, bound: &[&str], cause: &FailoverCause) -> FailoverPlan {
     let peers = northbound
         .other_chassis()
         .into_iter()
@@ -70,7 +71,7 @@ fn plan_with(ports: &[&str], bound: &[&str], cause: &FailoverCause) -> FailoverP
     };
     let bound = bound.iter().map(ToString::to_string).collect();
 
-    plan_failover(&northbound, &networks, &bound, &peers, cause)
+    plan_failover(northbound, &networks, &bound, &peers, cause)
 }
 
 /// Summarizes a plan in one line.
@@ -85,10 +86,12 @@ fn summarize(plan: &FailoverPlan) -> String {
     for id in &plan.last_resort {
         parts.push(format!("last resort {id}"));
     }
-    if let Some(lowering) = &plan.lowering {
+    if !plan.lowering.is_empty() {
         parts.push("lowered".to_owned());
-        for (candidate, priority) in lowering.raised() {
-            parts.push(format!("{} raised to {priority}", candidate.chassis));
+    }
+    for Change { old, new } in plan.lowering.iter().flat_map(|step| &step.changes) {
+        if new.priority > old.priority {
+            parts.push(format!("{} raised to {}", old.chassis, new.priority));
         }
     }
     if plan.would_fail_back {
@@ -203,7 +206,7 @@ fn fails_over_after_uplink_loss(#[case] lost: &str, #[case] port: &str, #[case] 
     let plan = plan_after_loss(lost, &[port], &["lrp-0"]);
     let summary = summarize(&plan);
     assert!(summary.contains(expected), "{summary}");
-    assert_eq!(plan.lowering.is_some(), expected.contains("lowered"));
+    assert_eq!(!plan.lowering.is_empty(), expected.contains("lowered"));
 }
 
 #[test]
@@ -217,4 +220,27 @@ fn unknown_network_avoids_any_failed_uplink() {
         &FailoverCause::default(),
     );
     assert_eq!(plan.stranded_names(), ["lrp-0"]);
+}
+
+#[rstest]
+#[case::in_transit(true, &["lrp-0"], 1)]
+#[case::already_moved(true, &[], 0)]
+#[case::no_longer_forwards(false, &["lrp-0"], 0)]
+fn undoes_move_without_successor(
+    #[case] may_undo: bool,
+    #[case] bound: &[&str],
+    #[case] steps: usize,
+) {
+    // The move began while the successor was healthy.
+    let mut northbound = view(&["gw1 2, isolated 1"]);
+    let lowering = plan_lowering(&northbound, |_, _| Some(true), |_| true);
+    apply(&mut northbound, &lowering);
+
+    let cause = FailoverCause {
+        may_undo,
+        ..FailoverCause::default()
+    };
+    let plan = plan_with(&northbound, bound, &cause);
+    assert_eq!(plan.undo.len(), steps);
+    assert_eq!(plan.in_transit, BTreeSet::new());
 }

@@ -41,8 +41,9 @@ impl Model {
 
         match next(self.phase, &self.facts) {
             Next::Enter(phase) => self.enter(phase),
-            Next::Do(Work::LowerPriority) => self.facts.is_lowered = Some(true),
-            Next::Do(Work::RestorePriority) => self.facts.is_lowered = Some(false),
+            Next::Do(Work::ChangePriorities) => {
+                self.facts.is_lowered = Some(self.phase != Phase::Returning);
+            }
             Next::Do(Work::RemoveGatewayRows) => {
                 self.facts.gateway_rows = GatewayRows::Absent;
                 self.facts.is_lowered = Some(false);
@@ -104,12 +105,21 @@ impl Model {
         let facts = &mut self.facts;
         facts.is_gateway = self.flag_in_spec || self.flag_on_node;
         facts.is_applied = self.flag_in_spec == self.flag_on_node && facts.pods > 0;
-        facts.should_lower =
-            facts.gateway_rows != GatewayRows::Absent && facts.is_lowered == Some(false);
-        facts.ports = if facts.should_lower || !self.ports_move {
-            PortStatus::Bound
-        } else {
-            PortStatus::Vacated
+
+        let is_returning = self.phase == Phase::Returning;
+        let has_rows = facts.gateway_rows != GatewayRows::Absent;
+        let is_departing = self.phase != Phase::Parked || facts.must_park;
+        let should_lower = is_departing && has_rows && facts.is_lowered == Some(false);
+        facts.ports = match facts.is_lowered {
+            Some(true) if is_returning => PortStatus::Returning,
+            _ if is_returning => PortStatus::Returned,
+            _ if should_lower || !self.ports_move => PortStatus::Bound,
+            _ => PortStatus::Vacated,
+        };
+        facts.has_priority_changes = match facts.ports {
+            PortStatus::Returning => true,
+            PortStatus::Returned => false,
+            _ => should_lower,
         };
     }
 
@@ -177,12 +187,14 @@ fn parked_gateway_keeps_its_rows() {
 
 #[test]
 fn restores_leftover_priority() {
-    let mut model = Model::new(Role::Gateway);
-    model.phase = Phase::Pending;
-    model.facts.is_lowered = Some(true);
+    for phase in [Phase::Pending, Phase::Active] {
+        let mut model = Model::new(Role::Gateway);
+        model.phase = phase;
+        model.facts.is_lowered = Some(true);
 
-    assert_eq!(model.settle(), Phase::Active);
-    assert_eq!(model.facts.is_lowered, Some(false));
+        assert_eq!(model.settle(), Phase::Active);
+        assert_eq!(model.facts.is_lowered, Some(false));
+    }
 }
 
 #[test]

@@ -1,0 +1,57 @@
+//! Tells the controller when `ovn-controller` is idle, so that the next batch of gateway ports can
+//! move. The controller asks by incrementing `status.drain.barrier`.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use crate::api::OVNChassisNode;
+use crate::hook::daemon::Daemon;
+use crate::k8s::{Cache, ObjectKey};
+use crate::ovs::rundir::RunDirs;
+
+/// How long `ovn-controller` must keep responding, and how long one response may take.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A daemon logs a warning for each request that it answers too late, so this is generous.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Publishes each new barrier once `ovn-controller` has been idle after the request.
+pub async fn pass_barriers(
+    dirs: &RunDirs,
+    key: &ObjectKey,
+    cache: &Cache<OVNChassisNode>,
+    mut changed: watch::Receiver<()>,
+    publish: &watch::Sender<Option<i64>>,
+) -> Infallible {
+    loop {
+        changed.mark_unchanged();
+        let barrier = cache.get(key).and_then(|node| node.drain().barrier);
+        if barrier == *publish.borrow() {
+            // The sender outlives this loop, so `changed` cannot fail.
+            let _ = changed.changed().await;
+            continue;
+        }
+        wait_until_idle(dirs).await;
+        publish.send_replace(barrier);
+    }
+}
+
+/// `ovn-controller` serves its control socket only between two iterations of its main loop. If it
+/// is not running, the requests fail at once, and there is no work to wait for.
+async fn wait_until_idle(dirs: &RunDirs) {
+    let mut idle_since = Instant::now();
+    loop {
+        let sent_at = Instant::now();
+        let request = Daemon::OvnController.call_any_instance(dirs, "version", REQUEST_TIMEOUT);
+        let _ = request.await;
+
+        if sent_at.elapsed() >= IDLE_PERIOD {
+            idle_since = Instant::now();
+        } else if idle_since.elapsed() >= IDLE_PERIOD {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

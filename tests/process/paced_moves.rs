@@ -1,0 +1,254 @@
+//! Planned moves go in batches, and are undone if a batch is not claimed.
+
+use serde_json::json;
+use test_support::central::Topology;
+use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::timers;
+use test_support::world::{GATEWAY_LABEL, World};
+
+use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
+use crate::cordon::{PARK_ANNOTATION, annotate, wait_for_phase, wait_for_reason};
+use crate::failover::report;
+use crate::gateways::{VACATED_SETTLE_PERIOD, bind_port, release_port, wait_for_message};
+use crate::make_before_break::{move_ports, priorities, wait_preferred, wait_restored};
+use crate::monitoring::scrape;
+
+const PORTS: [&str; 4] = ["lr0-p0", "lr0-p1", "lr0-p2", "lr0-p3"];
+
+/// Creates healthy gateways with stopped agents and the priorities 9, 6 and 3. The first hosts
+/// [`PORTS`]. The controller gets `flags`, and `timers` in addition to the short ones.
+fn gateways<const N: usize>(
+    nodes: [&str; N],
+    flags: &[&str],
+    timers: &[timers::Timer],
+) -> (World, [String; N]) {
+    let mut world = World::new(nodes[0], Topology::default().without_northd());
+    for timer in timers {
+        world.use_timer(*timer);
+    }
+    world.create_chassis(json!({}));
+    world.start_controller(flags, &[]);
+    for node in nodes {
+        world.add_node(node, true, true);
+        world.start_agent(node);
+    }
+    for node in nodes {
+        world.wait_gateway(node);
+        world.node_mut(node).agent.as_mut().unwrap().kill();
+        report(&world, node, &[]);
+    }
+
+    let ids = nodes.map(|node| world.recorded_system_id(node));
+    let candidates: Vec<_> = ids.iter().map(String::as_str).zip([9, 6, 3]).collect();
+    world
+        .central
+        .seed_chassis(&ids.each_ref().map(String::as_str));
+    world.seed_gateway_ports("lr0", PORTS.len(), &candidates);
+    for port in &PORTS[1..] {
+        bind_port(&world, port, &ids[0]);
+    }
+    world.reconcile_rows_of(&ids[0], || bind_port(&world, PORTS[0], &ids[0]));
+    (world, ids)
+}
+
+#[test]
+fn ports_leave_and_return_in_batches() {
+    let (world, [a, b]) = gateways(["batch-a", "batch-b"], &[], &[]);
+
+    let park = spawn_in_namespace(&world, "park batch-a");
+    wait_preferred(&world, PORTS[0], &b);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
+    assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
+    bind_port(&world, PORTS[0], &b);
+    wait_for_message(&world, "batch-a", &["1 of 4 gateway ports moved"]);
+    assert_command(&world, "status", 0, &["1 of 4 gateway ports moved"]);
+    move_ports(&world, &PORTS[1..], &b);
+    assert_exit(park, 0, &["node/batch-a parked"]);
+
+    let unpark = spawn_in_namespace(&world, "unpark batch-a");
+    wait_preferred(&world, PORTS[0], &a);
+    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
+    assert_eq!(priorities(&world, &a), [0, 0, 0, 9]);
+    wait_for_phase(&world, "batch-a", "Returning");
+    move_ports(&world, &PORTS, &a);
+    assert_exit(unpark, 0, &["node/batch-a unparked"]);
+    wait_restored(&world, &a, &[9; 4]);
+
+    let metrics = scrape(&world);
+    for cause in ["park", "return"] {
+        let series = format!("gateway_port_moves_total{{cause=\"{cause}\"}}");
+        assert_eq!(metrics[&series], 4.0, "{cause}");
+    }
+}
+
+#[test]
+fn batch_waits_until_both_gateways_are_idle() {
+    let nodes = ["idle-a", "idle-b"];
+    let timer = timers::Timer::new("BARRIER_TIMEOUT", 600_000);
+    let (world, [a, b]) = gateways(nodes, &[], &[timer]);
+    let pass_barrier = |node: &str, number: i64| {
+        let status = json!({"passedBarrier": number});
+        world
+            .kube
+            .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+    };
+
+    annotate(&world, "idle-a", PARK_ANNOTATION, Some("true"));
+    wait_for_message(&world, "idle-a", &["idle ovn-controller on: idle-"]);
+    pass_barrier("idle-b", 1);
+    wait_for_message(&world, "idle-a", &["idle ovn-controller on: idle-a;"]);
+    assert_eq!(priorities(&world, &a), [9; 4]);
+    pass_barrier("idle-a", 1);
+    move_ports(&world, &PORTS[..1], &b);
+
+    pass_barrier("idle-a", 2);
+    wait_for_message(
+        &world,
+        "idle-a",
+        &["1 of 4", "idle ovn-controller on: idle-b;"],
+    );
+    assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
+    pass_barrier("idle-b", 2);
+    wait_preferred(&world, PORTS[1], &b);
+}
+
+#[test]
+fn unclaimed_park_is_undone() {
+    let (mut world, [a, b]) = gateways(["undo-a", "undo-b"], &[], &[timers::CLAIM_TIMEOUT]);
+
+    let park = spawn_in_namespace(&world, "park undo-a");
+    wait_preferred(&world, PORTS[0], &b);
+    release_port(&world, PORTS[0]);
+    let cause = "undo-b: did not claim 1 gateway port within 3s (lr0-p0)";
+    assert_exit(park, 3, &[cause, "the move was undone"]);
+    wait_restored(&world, &a, &[9; 4]);
+    bind_port(&world, PORTS[0], &a);
+    world.wait_condition_message("MaintenanceReady", "False", "MaintenanceError", &[cause]);
+    wait_for_message(&world, "undo-a", &["undoing the move", cause]);
+
+    // Neither time nor a new leader is a reason for another attempt.
+    world.restart_controller();
+    world.wait_reconciled_after(timers::CLAIM_TIMEOUT.length);
+    assert_eq!(priorities(&world, &a), [9; 4]);
+
+    // A change of the successor's health is.
+    report(&world, "undo-b", &["tunnels"]);
+    wait_for_reason(&world, "undo-a", "Parked", "PortsNotMovable");
+    report(&world, "undo-b", &[]);
+    wait_preferred(&world, PORTS[0], &b);
+}
+
+#[test]
+fn unclaimed_ports_go_to_the_next_gateway() {
+    let nodes = ["third-a", "third-b", "third-c"];
+    let (world, [_, b, c]) = gateways(nodes, &[], &[timers::CLAIM_TIMEOUT]);
+
+    annotate(&world, "third-a", PARK_ANNOTATION, Some("true"));
+    wait_preferred(&world, PORTS[0], &b);
+    release_port(&world, PORTS[0]);
+    move_ports(&world, &PORTS, &c);
+    wait_for_reason(&world, "third-a", "Parked", "Parked");
+}
+
+#[test]
+fn unclaimed_return_is_undone() {
+    let (world, [a, b]) = gateways(["back-a", "back-b"], &[], &[timers::CLAIM_TIMEOUT]);
+    annotate(&world, "back-a", PARK_ANNOTATION, Some("true"));
+    move_ports(&world, &PORTS, &b);
+    wait_for_phase(&world, "back-a", "Parked");
+
+    // Even a gateway that is parked itself gets the port back.
+    assert_command(&world, "park back-b", 3, &[]);
+    let unpark = spawn_in_namespace(&world, "unpark back-a");
+    wait_preferred(&world, PORTS[0], &a);
+    release_port(&world, PORTS[0]);
+    move_ports(&world, &PORTS[..1], &b);
+    assert_exit(unpark, 1, &["back-a: did not claim", "stays parked"]);
+    wait_for_reason(&world, "back-a", "Parked", "MoveUndone");
+    assert_eq!(priorities(&world, &a), [0; 4]);
+    let drain = world.chassis_node("back-a").unwrap()["status"]["drain"].take();
+    assert_eq!(drain["failedSuccessors"].as_array().unwrap().len(), 1);
+    assert_command(&world, "unpark back-b", 0, &[]);
+
+    // A new request is a reason for another attempt.
+    assert_command(&world, "park back-a", 0, &[]);
+    annotate(&world, "back-a", PARK_ANNOTATION, None);
+    move_ports(&world, &PORTS, &a);
+    wait_for_phase(&world, "back-a", "Active");
+}
+
+#[test]
+fn return_stops_if_the_node_fails() {
+    let (world, [a, b]) = gateways(["relapse-a", "relapse-b"], &[], &[]);
+    annotate(&world, "relapse-a", PARK_ANNOTATION, Some("true"));
+    move_ports(&world, &PORTS, &b);
+    wait_for_phase(&world, "relapse-a", "Parked");
+    annotate(&world, "relapse-a", PARK_ANNOTATION, None);
+    wait_preferred(&world, PORTS[0], &a);
+
+    report(&world, "relapse-a", &["tunnels"]);
+    wait_for_phase(&world, "relapse-a", "Parked");
+    assert_eq!(priorities(&world, &a), [0; 4]);
+}
+
+#[test]
+fn port_that_is_already_down_holds_no_other() {
+    let (world, [a, b]) = gateways(["down-a", "down-b"], &[], &[]);
+    world.reconcile_rows_of(&a, || release_port(&world, PORTS[0]));
+
+    annotate(&world, "down-a", PARK_ANNOTATION, Some("true"));
+    move_ports(&world, &PORTS[1..], &b);
+}
+
+#[test]
+fn drain_is_never_undone() {
+    let (world, [a, b]) = gateways(["keep-a", "keep-b"], &[], &[timers::CLAIM_TIMEOUT]);
+
+    world.label("keep-a", &[(GATEWAY_LABEL, None)]);
+    wait_preferred(&world, PORTS[0], &b);
+    release_port(&world, PORTS[0]);
+    world.wait_reconciled_after(timers::CLAIM_TIMEOUT.length);
+    assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
+
+    move_ports(&world, &PORTS, &b);
+    wait_for_phase(&world, "keep-a", "ClearingFlag");
+}
+
+#[test]
+fn progress_extends_the_deadline_of_a_drain() {
+    let flags = ["--job-deadline-seconds", "6"];
+    let (mut world, [_, b]) = gateways(["slow-a", "slow-b"], &flags, &[]);
+    world.node_mut("slow-a").agent.as_mut().unwrap().respawn();
+
+    world.label("slow-a", &[(GATEWAY_LABEL, None)]);
+    for port in PORTS {
+        wait_preferred(&world, port, &b);
+        // Together, the four ports take longer than the deadline.
+        std::thread::sleep(std::time::Duration::from_millis(1600));
+        bind_port(&world, port, &b);
+    }
+    world.wait_job("evacuate", "slow-a", "Complete");
+}
+
+#[test]
+fn restored_backup_leaves_no_priority_lowered() {
+    let (world, [a, b]) = gateways(["backup-a", "backup-b"], &[], &[]);
+
+    // The row as it was while the node was parked.
+    let condition = format!("chassis_name={a}");
+    let rows = world.central.nbctl(&[
+        "--bare",
+        "--columns=_uuid",
+        "find",
+        "gateway_chassis",
+        &condition,
+    ]);
+    let row = rows.lines().next().unwrap();
+    let marker = "external_ids:ovn-chassis-priority=9";
+    world
+        .central
+        .nbctl(&["set", "gateway_chassis", row, "priority=0", marker]);
+    wait_restored(&world, &a, &[9; 4]);
+    assert_eq!(priorities(&world, &b), [6; 4]);
+    wait_for_phase(&world, "backup-a", "Active");
+}
