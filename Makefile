@@ -15,7 +15,7 @@ RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
 	$(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
 
-.PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos fuzz \
+.PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos model fuzz \
 	bench bench-packet-loss scale lint golden packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
@@ -44,6 +44,9 @@ test-neutron: ## Test with Neutron writing to the Northbound database
 
 chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
 	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::selected_sequences
+
+model: ## Check gateway placement against random histories in virtual time (N=5000 histories)
+	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib controller::tests::
 
 fuzz: ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 seconds each)
 	FUZZ_SECONDS=$(or $(DURATION),300) $(CARGO_TEST) --lib \

@@ -272,3 +272,29 @@ tests:
       exp_annotations:
         summary: 2 gateway ports of OVNChassis n/c have no healthy standby
         runbook: docs/troubleshooting.md#a-gateway-port-has-no-standby
+- name: a gateway port is down
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_controller_gateway_ports_unserved{namespace="n", chassis="c"}', values: 0x5 3 0x5 3x10}
+  alert_rule_test:
+  - {alertname: OVNChassisGatewayPortDown, eval_time: 7m}
+  - alertname: OVNChassisGatewayPortDown
+    eval_time: 15m
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: n, chassis: c}
+      exp_annotations:
+        summary: 3 gateway ports in the cloud of OVNChassis n/c carry no traffic
+        runbook: docs/troubleshooting.md#a-gateway-port-carries-no-traffic
+- name: a gateway is silent
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_controller_gateway_silent{namespace="n", node="a"}', values: 0x5 1x1 0x5 1x10}
+  alert_rule_test:
+  - {alertname: OVNChassisGatewaySilent, eval_time: 7m}
+  - alertname: OVNChassisGatewaySilent
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, node: a}
+      exp_annotations:
+        summary: The agent of gateway a does not report, so the node gets no ports and its failures go unnoticed
+        runbook: docs/troubleshooting.md#a-node-is-not-ready

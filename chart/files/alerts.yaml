@@ -134,6 +134,20 @@ groups:
     annotations:
       summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} is suspended, so its nodes neither drain nor fail over
       runbook: docs/troubleshooting.md#an-ovnchassis-is-suspended
+  - alert: OVNChassisGatewayPortDown
+    expr: max by (namespace, chassis) (ovn_chassis_controller_gateway_ports_unserved) > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $value }} gateway ports in the cloud of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} carry no traffic"
+      runbook: docs/troubleshooting.md#a-gateway-port-carries-no-traffic
+  - alert: OVNChassisGatewaySilent
+    expr: max by (namespace, node) (ovn_chassis_controller_gateway_silent) > 0
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: The agent of gateway {{ $labels.node }} does not report, so the node gets no ports and its failures go unnoticed
+      runbook: docs/troubleshooting.md#a-node-is-not-ready
   - alert: OVNChassisGatewayWithoutStandby
     expr: max by (namespace, chassis) (ovn_chassis_controller_gateway_ports_without_standby) > 0
     for: 10m

@@ -38,16 +38,17 @@ pub async fn pass_barriers(
     }
 }
 
-/// `ovn-controller` serves its control socket only between two iterations of its main loop. If it
-/// is not running, the requests fail at once, and there is no work to wait for.
+/// `ovn-controller` serves its control socket only between two iterations of its main loop. One
+/// that is not running or not connected would miss the move, which the last report may not show yet.
 async fn wait_until_idle(dirs: &RunDirs) {
     let mut idle_since = Instant::now();
     loop {
         let sent_at = Instant::now();
-        let request = Daemon::OvnController.call_any_instance(dirs, "version", REQUEST_TIMEOUT);
-        let _ = request.await;
+        let request =
+            Daemon::OvnController.call_any_instance(dirs, "connection-status", REQUEST_TIMEOUT);
+        let is_connected = request.await.is_ok_and(|status| status == "connected");
 
-        if sent_at.elapsed() >= IDLE_PERIOD {
+        if !is_connected || sent_at.elapsed() >= IDLE_PERIOD {
             idle_since = Instant::now();
         } else if idle_since.elapsed() >= IDLE_PERIOD {
             return;

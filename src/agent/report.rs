@@ -1,7 +1,10 @@
 //! Updates the OVNChassisNode status with server-side apply whenever it changes.
+//!
+//! The agent of a node with gateway rows also updates it regularly, so that the controller can tell
+//! a current report from a stale one.
 
 use std::convert::Infallible;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use backon::BackoffBuilder;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -21,8 +24,11 @@ use crate::k8s::{Cache, Decoded, ObjectKey, Result, call};
 use crate::model::conditions::{ConditionSpec, set_condition};
 use crate::model::lists::truncate_text;
 use crate::model::names::AGENT_FIELD_MANAGER;
-use crate::ops::format_error_chain;
 use crate::ops::one_thread::sleep_until;
+use crate::ops::{PolicyTimer, format_error_chain};
+
+const HEARTBEAT_INTERVAL: PolicyTimer =
+    PolicyTimer::new("HEARTBEAT_INTERVAL", Duration::from_secs(10));
 
 /// Returns the agent's part of the status, or `None` if it is up to date.
 ///
@@ -102,13 +108,20 @@ pub async fn sync_status(
     metrics: &AgentMetrics,
 ) -> Infallible {
     let mut delays = BACKOFF.build();
+    let mut heartbeat_at = Instant::now();
     loop {
         let report = reports.borrow_and_update().clone();
         changed.mark_unchanged();
 
-        let mut retry_at = None;
-        if let Some(report) = report
-            && let Some(chassis_node) = cache.get(&key)
+        let chassis_node = cache.get(&key);
+        let needs_heartbeats = chassis_node
+            .as_ref()
+            .is_some_and(|node| node.drain().placement.has_gateway_rows);
+        let is_due = needs_heartbeats && Instant::now() >= heartbeat_at;
+
+        let mut retry_at = (needs_heartbeats && !is_due).then_some(heartbeat_at);
+        if let Some(chassis_node) = chassis_node
+            && let Some(report) = report.map(|report| with_heartbeat(report, &chassis_node, is_due))
             && !is_stale(&report, &chassis_node)
             && let Some(status) =
                 plan_status(&report, pod, chassis_node.status.as_ref(), &Time(now()))
@@ -117,6 +130,10 @@ pub async fn sync_status(
                 Ok(Decoded(updated)) => {
                     count_outcome(&metrics.reports, true);
                     delays = BACKOFF.build();
+                    if is_due {
+                        heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL.get();
+                        retry_at = Some(heartbeat_at);
+                    }
                     cache.put(updated);
                 }
                 Err(error) if error.is_not_found() => tracing::debug!("{error}"),
@@ -137,6 +154,13 @@ pub async fn sync_status(
             () = sleep_until(retry_at) => {}
         }
     }
+}
+
+/// Copies the stored heartbeat into the report, and increments it if the next one is due.
+fn with_heartbeat(mut report: Report, chassis_node: &OVNChassisNode, is_due: bool) -> Report {
+    let heartbeat = chassis_node.heartbeat().wrapping_add(is_due.into());
+    report.status.heartbeat = (heartbeat != 0).then_some(heartbeat);
+    report
 }
 
 /// Whether the report is for an older generation. The reconcile loop is about to replace it.

@@ -89,7 +89,7 @@ impl VerifierStore {
         }
         self.contents.verifier.clone_from(verifier);
         self.contents.spec = verifier.is_in_trial().then(|| OVNChassisNodeSpec {
-            park: false,
+            hold: None,
             handover: None,
             certificate: None,
             ..chassis_node.spec.clone()

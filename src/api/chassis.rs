@@ -321,12 +321,12 @@ impl OVNChassis {
             .is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways)
     }
 
-    /// Whether losing an uplink moves a gateway's traffic away.
-    pub fn parks_on_uplink_failure(&self) -> bool {
+    /// Whether a gateway that stops forwarding loses its ports.
+    pub fn fails_over(&self) -> bool {
         self.spec
             .drain
             .as_ref()
-            .is_none_or(|drain| drain.on_uplink_failure == OnUplinkFailure::MoveGateways)
+            .is_none_or(|drain| drain.on_failure == OnFailure::MoveGateways)
     }
 
     /// The value of `spec.drain.lastGateway`.
@@ -465,16 +465,16 @@ pub struct DrainPolicy {
     /// gateway rows and registration. `Ignore` does nothing. Defaults to `Ignore`.
     #[serde(default)]
     pub on_cordon: OnCordon,
-    /// What to do when a gateway loses an uplink. `MoveGateways` immediately moves its traffic to
-    /// healthy gateways, and moves it back after a hold-down time. `Ignore` only reports the
-    /// failure. Defaults to `MoveGateways`.
+    /// What to do when a gateway stops forwarding, for example because it has lost an uplink.
+    /// `MoveGateways` immediately moves its traffic to healthy gateways, and moves it back after a
+    /// hold-down time. `Ignore` only reports the failure. Defaults to `MoveGateways`.
     #[serde(default)]
-    pub on_uplink_failure: OnUplinkFailure,
+    pub on_failure: OnFailure,
 }
 
-/// What happens to the traffic of a gateway that has lost an uplink.
+/// What happens to the traffic of a gateway that has stopped forwarding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum OnUplinkFailure {
+pub enum OnFailure {
     Ignore,
     #[default]
     MoveGateways,

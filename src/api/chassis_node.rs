@@ -10,9 +10,10 @@ use serde_with::skip_serializing_none;
 
 use super::chassis::DatapathType;
 use super::chassis_status::{NodePhase, Role};
-use super::revision::{RevisionState, RevisionStatus, SharedSettings};
+use super::drain::DrainReport;
+use super::placement::ParkingCause;
+use super::revision::{RevisionStatus, SharedSettings};
 use super::serialization::is_false;
-use crate::model::conditions::node::{CONTROLLER_READY, HEALTH, OVS_READY};
 use crate::model::lists::{format_count, truncate_text};
 use crate::model::names::{FINALIZER, ObjectKey};
 use crate::model::reason::Reason;
@@ -103,9 +104,8 @@ pub struct OVNChassisNodeSpec {
     /// policy: `Gateway`, `Chassis` or `None`.
     #[serde(default)]
     pub role: Role,
-    /// Whether gateway traffic must be temporarily moved off the node.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub park: bool,
+    /// Set while the node keeps a role that its labels no longer select.
+    pub hold: Option<RoleHold>,
     /// Whether to set `enable-chassis-as-gw`.
     #[serde(default)]
     pub gateway: bool,
@@ -187,16 +187,42 @@ impl OVNChassisNode {
         self.drain().reason.as_ref()?.parse().ok()
     }
 
-    /// Why the node's ports did not return to it, if it stays parked for that reason.
-    pub fn failed_return(&self) -> Option<&String> {
-        let id = self.spec.system_id.as_ref().filter(|_| !self.spec.park)?;
-        let mut failures = self.drain().failed_successors.iter();
-        Some(&failures.find(|failure| failure.system_id == *id)?.message)
+    /// The reason of `spec.hold`.
+    pub fn hold_reason(&self) -> Option<HoldReason> {
+        Some(self.spec.hold.as_ref()?.reason)
     }
 
-    /// Whether there is a [`Self::failed_return`].
-    pub fn has_failed_return(&self) -> bool {
-        self.failed_return().is_some()
+    /// Whether the node may host gateway ports: it is a gateway, or it has gateway rows without that
+    /// role, as the host of an external port may.
+    pub fn is_candidate(&self) -> bool {
+        let has_rows = self.drain().placement.has_gateway_rows;
+        self.spec.gateway || (has_rows && self.phase() < NodePhase::ClearingFlag)
+    }
+
+    /// Whether its gateway rows, if it has any, stay. Otherwise a drain removes them.
+    pub fn keeps_rows(&self) -> bool {
+        match self.spec.role {
+            Role::Gateway => true,
+            Role::Chassis => !self.spec.gateway && self.phase() < NodePhase::ClearingFlag,
+            Role::None => false,
+        }
+    }
+
+    /// Whether the node hosts gateway ports or soon may, and is not being drained.
+    pub fn can_be_parked(&self) -> bool {
+        self.spec.role == Role::Gateway || (self.keeps_rows() && self.is_candidate())
+    }
+
+    /// Why the node is parked, if it is.
+    pub fn parking_cause(&self) -> Option<ParkingCause> {
+        Some(self.drain().placement.parking.as_ref()?.cause)
+    }
+
+    /// Why the node's ports did not return to it, if it stays parked for that reason.
+    pub fn failed_return(&self) -> Option<&String> {
+        let id = self.spec.system_id.as_ref()?;
+        let mut failures = self.drain().placement.failed_successors.iter();
+        Some(&failures.find(|failure| failure.system_id == *id)?.message)
     }
 
     /// The conditions that the agent last reported.
@@ -230,31 +256,6 @@ impl OVNChassisNode {
             .is_some_and(|status| status.applied_hash.as_ref() == Some(&self.spec.config_hash))
     }
 
-    /// Whether the agent reports the node as healthy with the current settings.
-    pub fn is_ready(&self) -> bool {
-        let state = self.revision_status().map(|revision| revision.state);
-        let is_reverted = matches!(
-            state,
-            Some(RevisionState::Failed | RevisionState::Inconclusive)
-        );
-        self.has_current_settings() && !is_reverted && self.is_healthy()
-    }
-
-    /// Whether the daemons run, and the agent reports no failed uplinks or tunnels.
-    pub fn is_healthy(&self) -> bool {
-        self.is_condition_true(OVS_READY)
-            && self.is_condition_true(CONTROLLER_READY)
-            && self.health_failures().next().is_none()
-    }
-
-    /// The health conditions that are not true, starting with the most fundamental one.
-    pub fn health_failures(&self) -> impl Iterator<Item = &Condition> {
-        HEALTH
-            .iter()
-            .filter_map(|type_| self.condition(type_))
-            .filter(|condition| condition.status != "True")
-    }
-
     /// `status.failedNetworks`.
     pub fn failed_networks(&self) -> &[String] {
         self.status
@@ -280,9 +281,47 @@ impl OVNChassisNode {
         self.status.as_ref()?.revision.as_ref()
     }
 
-    fn is_condition_true(&self, type_: &str) -> bool {
-        self.condition(type_)
-            .is_some_and(|condition| condition.status == "True")
+    /// `status.heartbeat`, or 0 if it is unset.
+    pub fn heartbeat(&self) -> i64 {
+        let status = self.status.as_ref();
+        status.and_then(|status| status.heartbeat).unwrap_or(0)
+    }
+
+    /// `status.reportedBy`.
+    pub fn reported_by(&self) -> Option<&String> {
+        self.status.as_ref()?.reported_by.as_ref()
+    }
+}
+
+/// Why a node keeps a role that its labels no longer select.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RoleHold {
+    /// Machine-readable reason for the hold.
+    pub reason: HoldReason,
+    /// Human-readable details, and how to end the hold.
+    pub message: String,
+    /// Up to 64 of the gateway ports that cannot move.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<String>,
+}
+
+/// The limit that holds a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum HoldReason {
+    LastGateway,
+    SuccessorBusy,
+    DisruptionBudgetExceeded,
+    SelectorChanged,
+}
+
+impl From<HoldReason> for Reason {
+    fn from(reason: HoldReason) -> Self {
+        match reason {
+            HoldReason::LastGateway => Self::LastGateway,
+            HoldReason::SuccessorBusy => Self::SuccessorBusy,
+            HoldReason::DisruptionBudgetExceeded => Self::DisruptionBudgetExceeded,
+            HoldReason::SelectorChanged => Self::SelectorChanged,
+        }
     }
 }
 
@@ -306,6 +345,9 @@ pub struct NodeCertificate {
 pub struct Handover {
     /// Name of the settings revision that the slot is for. Unset if it is for pods.
     pub revision: Option<String>,
+    /// Whether the node's gateway ports must move away before it is updated.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub park: bool,
     /// When the node last got a grant or new settings.
     pub last_change_time: Option<Time>,
     /// UIDs of the pods that may become ready and take over.
@@ -363,6 +405,8 @@ pub struct OVNChassisNodeStatus {
     pub internal_ports: Vec<String>,
     /// The latest `drain.barrier` after which ovn-controller was idle.
     pub passed_barrier: Option<i64>,
+    /// Incremented every ten seconds while `drain.hasGatewayRows` is set.
+    pub heartbeat: Option<i64>,
     /// UID of the pod whose agent reported this status. If another pod has taken over since, the
     /// status is stale.
     pub reported_by: Option<String>,
@@ -433,96 +477,4 @@ pub struct NodeVersions {
     pub ovn: Option<String>,
     /// Version of the agent.
     pub agent: Option<String>,
-}
-
-/// The lifecycle phase and drain progress of a node.
-#[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct DrainReport {
-    /// The current phase.
-    pub phase: Option<NodePhase>,
-    /// Machine-readable, CamelCase reason for the phase.
-    pub reason: Option<String>,
-    /// Human-readable details about the phase.
-    pub message: Option<String>,
-    /// Number of gateway ports that are still bound to the node.
-    pub remaining_bindings: Option<i32>,
-    /// Up to 64 affected ports: those still bound to the node, or those left without a gateway.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ports: Vec<String>,
-    /// The gateway ports that the node currently hosts, grouped by successor. Lists at most 1,000
-    /// names in total. Updated at most every two seconds.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub gateway_ports: Vec<GatewayPorts>,
-    /// Incremented before gateway ports move from or to the node. They move once the agent has
-    /// copied the number to `passedBarrier`.
-    pub barrier: Option<i64>,
-    /// The chassis that did not claim the ports of the current move, which was therefore undone.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub failed_successors: Vec<FailedSuccessor>,
-    /// Time of the last phase change.
-    pub last_transition_time: Option<Time>,
-    /// Whether both databases confirmed that the node has no gateway assignments. Reset when the
-    /// node becomes a gateway again.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub gateway_evacuated: bool,
-    /// Human-readable summary of the last drain, such as `1 port moved to node-b, 2 Northbound rows
-    /// removed`.
-    pub result: Option<String>,
-    /// Set if the drain failed. It is not retried until its Job is deleted or the node's labels
-    /// change.
-    pub failure: Option<DrainFailure>,
-}
-
-/// Gateway ports that have the same successor.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct GatewayPorts {
-    /// The node that would take over the ports, or the system-id of a chassis that is not a node.
-    /// Unset if there is no successor.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<String>,
-    /// If there is no successor because other gateways are unhealthy, their names and the causes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub message: Option<String>,
-    /// Number of ports.
-    pub count: i32,
-    /// Names of the ports.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 1000))]
-    pub ports: Vec<String>,
-}
-
-/// A chassis that did not claim gateway ports. It is tried again once `park` or `health` changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct FailedSuccessor {
-    /// The system-id of the chassis. It is the node's own if its ports did not return.
-    #[serde(rename = "systemID")]
-    pub system_id: String,
-    /// Human-readable name of the chassis, and the ports.
-    pub message: String,
-    /// The node's `spec.park` at that time.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub park: bool,
-    /// Hash of the health that the chassis reported at that time.
-    pub health: String,
-}
-
-/// A failed drain.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct DrainFailure {
-    /// Name of the Job that represents the drain.
-    pub job: String,
-    /// UID of the Job. A new Job with the same name is a new attempt.
-    pub uid: String,
-    /// Machine-readable, CamelCase reason for the failure.
-    pub reason: String,
-    /// Human-readable details about the failure.
-    pub message: String,
-    /// The node's desired role at the time of the failure.
-    #[serde(default)]
-    pub role: Role,
 }

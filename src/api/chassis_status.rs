@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use super::placement::UnservedPorts;
 use super::rollout::RolloutStatus;
 use super::serialization::is_false;
 
@@ -18,9 +19,9 @@ use super::serialization::is_false;
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisStatus {
     /// The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-    /// `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`,
-    /// `ObjectsReadable`, and `Ready`, which summarizes them. `VersionsCompatible` is a warning and
-    /// does not affect `Ready`.
+    /// `ControllerReady`, `UplinksReady`, `TunnelsReady`, `GatewaysReady`, `MaintenanceReady`,
+    /// `RolloutReady`, `ObjectsReadable`, and `Ready`, which summarizes them. `VersionsCompatible`
+    /// is a warning and does not affect `Ready`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -55,6 +56,8 @@ pub struct OVNChassisStatus {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     #[schemars(length(max = 1000))]
     pub departed: Vec<DepartedNode>,
+    /// The gateway ports that are bound nowhere, or to a node that does not forward.
+    pub unserved_ports: Option<UnservedPorts>,
     /// The annotation `ovn.openstack.c5c3.io/allow-leaving`, as the controller last saw it.
     pub allow_leaving: Option<AllowLeaving>,
     /// The desired, the last good and any failed revision of the settings and of the pods.
@@ -136,7 +139,7 @@ pub enum NodePhase {
     Active,
     /// Gateway ports are moving to other gateways. The node still advertises itself as a gateway.
     MovingTraffic,
-    /// The node has the gateway role but hosts no gateway traffic.
+    /// The node keeps its gateway rows but hosts no gateway traffic.
     Parked,
     /// The node's priorities are being restored, and its gateway ports are moving back.
     Returning,

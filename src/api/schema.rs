@@ -66,7 +66,7 @@ mod tests {
     #[case::nested_field(
         "drain",
         json!({"properties": {"onCordon": {}}}),
-        &["spec.drain.lastGateway", "spec.drain.onUplinkFailure"]
+        &["spec.drain.lastGateway", "spec.drain.onFailure"]
     )]
     #[case::map_values("nodeSelector", json!({}), &["spec.nodeSelector[]"])]
     #[case::preserved("ovs", json!({"x-kubernetes-preserve-unknown-fields": true}), &[])]

@@ -46,14 +46,15 @@ pub enum Command {
     /// Move gateway traffic off nodes temporarily, for example for a reboot.
     ///
     /// The nodes stay registered and keep their gateway rows.
-    Park(target::NodeArgs),
+    Park(park::ParkArgs),
     /// Let parked nodes take gateway traffic again.
     Unpark(target::NodeArgs),
     /// Show the active node of each gateway port, and the node that it fails over to.
     Ports(ports::PortsArgs),
     /// Show the chassis nodes, with the cause of each problem.
     ///
-    /// Exits with status 1 if a node is not ready or a rollout has stopped.
+    /// Exits with status 1 if no controller is running, a node is not ready, a gateway port carries
+    /// no traffic, or a rollout has stopped.
     Status(status::StatusArgs),
     /// Print a shell completion script: `source <(ovn-chassis completion bash)`.
     Completion { shell: clap_complete::Shell },

@@ -1,6 +1,7 @@
 //! `ovn-chassis park` and `ovn-chassis unpark`.
 
 use anyhow::{Result, ensure};
+use clap::Args;
 use serde_json::{Value, json};
 
 use super::output::print_line;
@@ -8,15 +9,24 @@ use super::progress::Goal;
 use super::runner::Runner;
 use super::target::NodeArgs;
 use super::view::NodeView;
-use crate::api::Role;
-use crate::model::names::PARK_ANNOTATION;
+use crate::model::names::{PARK_ANNOTATION, PARK_FORCED};
+
+/// Flags of `park`.
+#[derive(Debug, Args)]
+pub struct ParkArgs {
+    #[command(flatten)]
+    nodes: NodeArgs,
+    /// Move the gateway ports even if the node or others would not follow, which cuts traffic.
+    #[arg(long)]
+    force: bool,
+}
 
 /// Parks all nodes at once, so that none takes over the traffic of another.
-pub async fn park(args: NodeArgs) -> Result<()> {
-    let (runner, views) = Runner::connect(&args).await?;
+pub async fn park(args: ParkArgs) -> Result<()> {
+    let (runner, views) = Runner::connect(&args.nodes).await?;
     runner
         .run(&views, views.len(), "unpark", |view| {
-            park_node(&runner, view)
+            park_node(&runner, view, args.force)
         })
         .await
 }
@@ -31,8 +41,8 @@ pub async fn unpark(args: NodeArgs) -> Result<()> {
         .await
 }
 
-async fn park_node(runner: &Runner, mut view: NodeView) -> Result<()> {
-    if view.role() != Role::Gateway {
+async fn park_node(runner: &Runner, mut view: NodeView, force: bool) -> Result<()> {
+    if !view.may_host_ports() {
         let name = &view.name;
         ensure!(
             !view.is_recorded_as_gateway(),
@@ -43,16 +53,16 @@ async fn park_node(runner: &Runner, mut view: NodeView) -> Result<()> {
         return Ok(());
     }
 
-    let patch = annotation_patch(Some("true"));
+    let patch = annotation_patch(Some(if force { PARK_FORCED } else { "true" }));
     runner.patch_node(&mut view, patch, "parking").await?;
-    runner.wait_for(&mut view, Goal::Parked, false).await?;
+    runner.wait_for(&mut view, Goal::Parked, force).await?;
     runner.report_result(&view.name, "parked");
     Ok(())
 }
 
 async fn unpark_node(runner: &Runner, mut view: NodeView) -> Result<()> {
     let patch = annotation_patch(None);
-    if view.role() != Role::Gateway {
+    if !view.may_host_ports() {
         runner.cluster.patch_node(&mut view, patch).await?;
         print_skipped(&view);
         return Ok(());

@@ -9,6 +9,8 @@ use super::output::CommandError;
 use super::progress::Goal;
 use super::view::{Labels, NodeView};
 use crate::api::GatewayPorts;
+use crate::model::conditions::chassis::VERSIONS_COMPATIBLE;
+use crate::model::conditions::versions::PINNED;
 use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION};
 
@@ -180,6 +182,16 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
         }
     }
 
+    let groups = view.drain().gateway_ports;
+    let moving = groups.iter().filter(|group| group.next.is_some());
+    let moving: usize = moving
+        .map(|group| group.count.unsigned_abs() as usize)
+        .sum();
+    if let Some(obstacle) = find_obstacle(view).filter(|_| moving > 0) {
+        let ports = format_count(moving, "gateway port");
+        lines.push(format!("{ports} whose move would cut traffic: {obstacle}"));
+    }
+
     if !gateway_only
         && let Some(chassis_node) = &view.chassis_node
         && let Some(status) = &chassis_node.status
@@ -187,6 +199,16 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
         lines.extend(status.describe_workloads());
     }
     lines
+}
+
+/// Describes why the node, or others, would not follow a move of its gateway ports.
+fn find_obstacle(view: &NodeView) -> Option<String> {
+    if let Some(cause) = view.health()?.lasting_cause() {
+        return Some(format!("the node may not release them: {cause}"));
+    }
+    let mut conditions = view.chassis.status_or_default().conditions.iter();
+    let pause = conditions.find(|c| c.type_ == VERSIONS_COMPATIBLE && c.reason == PINNED)?;
+    Some(pause.message.clone())
 }
 
 /// Whether the node's agent has yet to report how many virtual machines it has.
@@ -291,6 +313,7 @@ mod tests {
     use kube::ResourceExt;
 
     use super::*;
+    use crate::controller::health;
 
     fn gateway() -> NodeView {
         NodeView::labeled(&["n", "g"])
@@ -386,7 +409,9 @@ mod tests {
             {"count": 2, "ports": ["p0", "p1"]},
             {"next": "b", "count": 1, "ports": ["p2"]},
         ]);
-        let view = gateway().with_status(json!({
+        let conditions = |changes| json!(health::tests::node(changes, &[]).conditions());
+        let mut view = gateway().with_status(json!({
+            "conditions": conditions(&[]),
             "workloads": 3,
             "drain": {"phase": "Active", "gatewayPorts": ports},
         }));
@@ -397,6 +422,13 @@ mod tests {
         let disruptions = describe_disruptions(&view, false);
         assert_eq!(disruptions, [stranded, "3 virtual machines"]);
         assert_eq!(describe_disruptions(&view, true), [stranded]);
+
+        let hung = conditions(&["ControllerReady False NotResponding"]);
+        let status = view.chassis_node.as_mut().unwrap().status.as_mut().unwrap();
+        status.conditions = serde_json::from_value(hung).unwrap();
+        let cut = "1 gateway port whose move would cut traffic: the node may not release them: \
+            NotResponding";
+        assert_eq!(describe_disruptions(&view, true), [stranded, cut]);
     }
 
     #[test]

@@ -1,12 +1,15 @@
 //! `ovn-chassis ports`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 use clap::Args;
 
 use super::output::{format_table, print_line, printable};
 use super::target::{Cluster, Target};
+use crate::model::lists::format_name_list;
+
+const NONE: &str = "<none>";
 
 /// Flags of `ports`.
 #[derive(Debug, Args)]
@@ -17,7 +20,7 @@ pub struct PortsArgs {
     target: Target,
 }
 
-/// Prints one line for each gateway port that is active on a node.
+/// Prints one line for each gateway port that is active on a node, or carries no traffic.
 pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
     let chassis = cluster.list_chassis().await?;
@@ -28,7 +31,7 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     for node in cluster.list_chassis_nodes(&chassis, &[]).await? {
         let active = &node.spec.node_name;
         for group in &node.drain().gateway_ports {
-            let successor = group.next.as_deref().unwrap_or("<none>");
+            let successor = group.next.as_deref().unwrap_or(NONE);
             unlisted += (group.count.unsigned_abs() as usize).saturating_sub(group.ports.len());
             for port in &group.ports {
                 if args.port.as_ref().is_none_or(|name| name == port) {
@@ -38,22 +41,42 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
             }
         }
     }
-    let unlisted_note = (unlisted > 0)
-        .then(|| format!("{unlisted} more ports are not shown: each node lists at most 1,000"));
+
+    // Every OVNChassis of a cloud lists the ports that are bound nowhere.
+    let mut unserved = BTreeMap::new();
+    for all in chassis
+        .iter()
+        .flat_map(|c| &c.status_or_default().unserved_ports)
+    {
+        unlisted += (all.count.unsigned_abs() as usize).saturating_sub(all.ports.len());
+        unserved.extend(all.ports.iter().map(|port| (&port.name, port)));
+    }
+    unserved.retain(|name, _| args.port.as_ref().is_none_or(|port| port == *name));
+    for port in unserved.values().filter(|port| port.node.is_none()) {
+        rows.push(vec![port.name.clone(), NONE.to_owned(), NONE.to_owned()]);
+    }
+    let unlisted_note = (unlisted > 0).then(|| {
+        format!("{unlisted} more ports are not shown, because the status is limited in size")
+    });
 
     if let Some(port) = &args.port
         && rows.is_empty()
     {
         let note = unlisted_note.map_or_else(String::new, |note| format!("; {note}"));
         bail!(
-            "gateway port {port} not found on any node: it is unbound, is on another chassis, or \
-             was only just bound. Use its Northbound name, without the prefix cr-{note}"
+            "gateway port {port} not found on any node: it is on another chassis, or has only just \
+             moved. Use its Northbound name, without the prefix cr-{note}"
         );
     }
 
     rows.sort();
     for line in format_table(&["PORT", "NODE", "SUCCESSOR"], &rows) {
         print_line(&line);
+    }
+    if !unserved.is_empty() {
+        let ports: Vec<_> = unserved.values().map(|port| port.describe()).collect();
+        let ports = printable(&format_name_list(&ports));
+        eprintln!("Warning: gateway ports carry no traffic: {ports}");
     }
     for fault in faults {
         let fault = printable(&fault);

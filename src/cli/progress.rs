@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 
 use super::output::CommandError;
 use super::view::NodeView;
-use crate::api::{DrainFailure, DrainReport, NodePhase, OVNChassisNode, Role};
+use crate::api::{DrainFailure, DrainReport, NodePhase, OVNChassisNode, ParkingCause, Role};
 use crate::model::conditions::node::UPLINKS_READY;
 use crate::model::lists::format_count;
 use crate::model::reason::Reason;
@@ -58,6 +58,12 @@ pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Re
         return Ok(Progress::Done);
     }
     ensure_reachable(goal, view, initial)?;
+
+    let is_blocked = reason == Some(Reason::MoveBlocked);
+    if goal == Goal::Parked && is_blocked && drain.phase != Some(NodePhase::Returning) && !force {
+        let hint = "They move by themselves once that is fixed. To move them now, use --force";
+        return Err(CommandError::Rejected(format!("node/{name}: {description}. {hint}")).into());
+    }
 
     // Without any ports, it is not yet known whether this is the last gateway of one.
     if reason == Some(Reason::LastGateway) && drain.ports.is_empty() {
@@ -122,7 +128,7 @@ fn ensure_reachable(goal: Goal, view: &NodeView, initial: &NodeView) -> Result<(
         Goal::Unparked | Goal::Ready(Role::Gateway) if has_failed_return(view) => {
             bail!("node/{name}: {}", format_drain(&view.drain()))
         }
-        Goal::Unparked if is_parked_by_uplink(view) => bail!(
+        Goal::Unparked if cannot_return(view) => bail!(
             "node/{name}: {}. Its traffic returns without another unpark",
             format_drain(&view.drain())
         ),
@@ -134,19 +140,23 @@ fn has_failed_return(view: &NodeView) -> bool {
     let chassis_node = view.chassis_node.as_ref();
     let is_reported = view.drain().message.is_some();
     chassis_node.is_some_and(|node| {
-        node.has_failed_return() && node.reason() == Some(Reason::MoveUndone) && is_reported
+        node.failed_return().is_some() && node.reason() == Some(Reason::MoveUndone) && is_reported
     })
 }
 
-/// Whether the node stays parked because an uplink is down. While its daemons are starting, as
+/// Whether the return is blocked, or an uplink is down. While the node's daemons are starting, as
 /// after a reboot, the uplink may still come up.
-fn is_parked_by_uplink(view: &NodeView) -> bool {
-    view.chassis_node.as_ref().is_some_and(|node| {
-        let failure = node.health_failures().next();
-        node.reason() == Some(Reason::UplinkFailed)
-            && !node.failed_networks().is_empty()
-            && failure.is_some_and(|condition| condition.type_ == UPLINKS_READY)
-    })
+fn cannot_return(view: &NodeView) -> bool {
+    let (Some(node), Some(health)) = (&view.chassis_node, view.health()) else {
+        return false;
+    };
+    let has_lost_uplink = !health.failed_networks.is_empty()
+        && health.faults.first().map(|fault| fault.type_) == Some(UPLINKS_READY);
+    match node.reason() {
+        Some(Reason::MoveBlocked) => node.phase() == NodePhase::Returning,
+        Some(Reason::GatewayFailed) => has_lost_uplink,
+        _ => false,
+    }
 }
 
 fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
@@ -155,6 +165,7 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
     };
     let spec = &chassis_node.spec;
     let phase = drain.phase.unwrap_or_default();
+    let cause = chassis_node.parking_cause();
 
     match goal {
         Goal::Evacuated => {
@@ -172,13 +183,16 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
             let has_role = spec.role == role && spec.gateway == (role == Role::Gateway);
             let is_final_phase = match phase {
                 NodePhase::Active => true,
-                NodePhase::Parked => spec.park,
+                NodePhase::Parked => {
+                    matches!(cause, Some(ParkingCause::Request | ParkingCause::Cordon))
+                }
                 // A former gateway stays in this phase.
                 NodePhase::Evacuated => role == Role::Chassis,
                 _ => false,
             };
             // A node that has reverted a revision still takes its role.
-            let is_working = chassis_node.has_current_settings() && chassis_node.is_healthy();
+            let is_healthy = view.health().is_some_and(|health| health.is_healthy());
+            let is_working = chassis_node.has_current_settings() && is_healthy;
             has_role && is_working && is_final_phase
         }
         Goal::Parked => {
@@ -188,9 +202,10 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
                 Some(Reason::MoveUndone) => !drain.ports.is_empty(),
                 reason => reason == Some(Reason::PortsNotMovable),
             };
-            phase == NodePhase::Parked && drain.message.is_some() && is_final && spec.park
+            let is_requested = cause == Some(ParkingCause::Request);
+            phase == NodePhase::Parked && drain.message.is_some() && is_final && is_requested
         }
-        Goal::Unparked => phase == NodePhase::Active && !spec.park,
+        Goal::Unparked => phase == NodePhase::Active && cause.is_none(),
     }
 }
 

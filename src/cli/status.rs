@@ -1,6 +1,6 @@
 //! `ovn-chassis status`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
@@ -17,15 +17,17 @@ use serde::Serialize;
 use super::output::{format_table, printable};
 use super::progress::format_drain;
 use super::target::{Cluster, Target, list};
-use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
-use crate::k8s::call::now;
+use super::view::assess_node;
+use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role, UnservedPort};
+use crate::controller::health;
+use crate::k8s::pods::PodView;
 use crate::k8s::{ObjectKey, lease, pods};
 use crate::model::conditions::chassis::{
-    CENTRAL_READY, MAINTENANCE_READY, NODE_LIST_ERROR, NODE_OWNED_ELSEWHERE, NODES_ERROR,
-    NODES_READY, OBJECTS_READABLE, ROLLOUT_READY, SPEC_ACCEPTED,
+    CENTRAL_READY, GATEWAYS_READY, MAINTENANCE_READY, NODE_LIST_ERROR, NODE_OWNED_ELSEWHERE,
+    NODES_ERROR, NODES_READY, OBJECTS_READABLE, ROLLOUT_READY, SPEC_ACCEPTED,
 };
 use crate::model::conditions::rollout::COMPLETE;
-use crate::model::lists::format_count;
+use crate::model::lists::{format_count, format_name_list};
 use crate::model::reason::Reason;
 
 /// How long `--watch` collects related changes before it prints them.
@@ -92,12 +94,12 @@ struct Row {
 }
 
 impl Row {
-    /// `pod_problem` is set if the agent's pod is not ready, so that its report may be stale.
-    fn new(node: &OVNChassisNode, pod_problem: Option<&String>) -> Self {
+    fn new(node: &OVNChassisNode, pods: &[PodView]) -> Self {
+        let health = assess_node(node, pods);
         let status = node.status.clone().unwrap_or_default();
         let versions = status.versions.unwrap_or_default();
         let drain = node.drain();
-        let mut problems = Vec::from_iter(pod_problem.cloned());
+        let mut problems = Vec::from_iter(health.absence.clone());
         problems.extend(describe_problems(node));
 
         Self {
@@ -105,7 +107,7 @@ impl Row {
             chassis: node.owner().to_string(),
             role: node.spec.role,
             phase: drain.phase.unwrap_or_default(),
-            ready: pod_problem.is_none() && node.is_ready(),
+            ready: health::is_ready(node, &health),
             system_id: node.spec.system_id.clone(),
             tunnel_address: status.observed.and_then(|observed| observed.encap_ip),
             ovs_version: versions.ovs,
@@ -144,8 +146,8 @@ fn format_optional(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Prints the nodes. Without `--watch`, fails if no controller is running, a node is not ready or a
-/// rollout has stopped.
+/// Prints the nodes. Without `--watch`, fails if no controller is running, a node is not ready, a
+/// gateway port carries no traffic, or a rollout has stopped.
 pub async fn run(args: StatusArgs) -> Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
     let events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
@@ -170,7 +172,12 @@ pub async fn run(args: StatusArgs) -> Result<()> {
             has_controller?;
             ensure_reconciled(&chassis)?;
             ensure_ready(&rows)?;
-            return ensure_no_stopped_rollout(&chassis);
+            ensure_true(
+                &chassis,
+                GATEWAYS_READY,
+                "has gateway ports that carry no traffic",
+            )?;
+            return ensure_true(&chassis, ROLLOUT_READY, "has a rollout that has stopped");
         }
         if let Err(error) = has_controller {
             eprintln!("Warning: {error}");
@@ -191,18 +198,19 @@ async fn fetch_rows(
         .labels(&pods::label_selector())
         .fields(pods::NO_MIRROR_PODS);
 
-    let mut pod_problems = BTreeMap::new();
+    let mut all_pods = Vec::new();
     for namespace in BTreeSet::from_iter(chassis.iter().map(ResourceExt::namespace)) {
         let api = cluster.api_in::<Pod>(namespace.as_deref().unwrap_or_default());
         // A user who may not list pods still sees the agents' last reports.
-        let pods = list(&api, &params).await.unwrap_or_default();
-        pod_problems.extend(pods::unreachable_agents(&pods, now()));
+        all_pods.extend(list(&api, &params).await.unwrap_or_default());
     }
 
-    Ok(nodes
-        .iter()
-        .map(|node| Row::new(node, pod_problems.get(&node.spec.node_name)))
-        .collect())
+    let mut pods_by_node = pods::group_by_node(&all_pods);
+    let rows = nodes.iter().map(|node| {
+        let pods = pods_by_node.remove(node.spec.node_name.as_str());
+        Row::new(node, &pods.unwrap_or_default())
+    });
+    Ok(rows.collect())
 }
 
 async fn ensure_controller(cluster: &Cluster, chassis: &[OVNChassis]) -> Result<()> {
@@ -251,12 +259,13 @@ fn ensure_ready(rows: &[Row]) -> Result<()> {
     Ok(())
 }
 
-fn ensure_no_stopped_rollout(chassis: &[OVNChassis]) -> Result<()> {
+/// Fails with `problem` if an OVNChassis has a condition of this type that is False.
+fn ensure_true(chassis: &[OVNChassis], type_: &str, problem: &str) -> Result<()> {
     for chassis in chassis {
         let mut conditions = chassis.status_or_default().conditions.iter();
         ensure!(
-            !conditions.any(|c| c.type_ == ROLLOUT_READY && c.status == "False"),
-            "a rollout of OVNChassis {} has stopped",
+            !conditions.any(|c| c.type_ == type_ && c.status == "False"),
+            "OVNChassis {} {problem}",
             ObjectKey::from_object(chassis)
         );
     }
@@ -357,6 +366,13 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
             lines.push(format!("  {}: {message}", condition.reason));
         }
     }
+
+    if let Some(unserved) = &status.unserved_ports {
+        let count = format_count(unserved.count.unsigned_abs() as usize, "gateway port");
+        let ports: Vec<_> = unserved.ports.iter().map(UnservedPort::describe).collect();
+        let ports = printable(&format_name_list(&ports));
+        lines.push(format!("  PortsUnserved: no traffic on {count}: {ports}"));
+    }
     lines
 }
 
@@ -367,6 +383,7 @@ mod tests {
 
     use super::*;
     use crate::cli::view::NodeView;
+    use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 
     fn condition(type_: &str, status: &str) -> Value {
         json!({
@@ -392,11 +409,11 @@ mod tests {
 
     #[test]
     fn shows_problems_with_hints() {
-        let healthy = Row::new(&chassis_node("True", Reason::UpToDate), None);
+        let healthy = Row::new(&chassis_node("True", Reason::UpToDate), &[]);
         assert!(healthy.ready);
         assert!(healthy.problems.is_empty(), "{healthy:?}");
 
-        let broken = Row::new(&chassis_node("False", Reason::DatabaseNotSynced), None);
+        let broken = Row::new(&chassis_node("False", Reason::DatabaseNotSynced), &[]);
         assert!(!broken.ready);
         let hint = "Active; check the database's Raft cluster";
         assert_eq!(broken.problems, ["Stopped: start it", hint]);
@@ -428,9 +445,17 @@ mod tests {
 
     #[test]
     fn unready_pod_overrides_report() {
-        let problem = "pod p is not ready".to_owned();
-        let row = Row::new(&chassis_node("True", Reason::UpToDate), Some(&problem));
+        let pod = json!({
+            "metadata": {
+                "name": "p",
+                "labels": {COMPONENT_LABEL: COMPONENT_OVS},
+                "creationTimestamp": "2026-01-01T00:00:00Z",
+            },
+        });
+        let pod = PodView::from_pod(&serde_json::from_value(pod).unwrap());
+        let row = Row::new(&chassis_node("True", Reason::UpToDate), &[pod]);
         assert!(!row.ready);
+        let problem = "pod p has not been ready since 2026-01-01T00:00:00Z";
         assert_eq!(row.problems, [problem]);
     }
 }

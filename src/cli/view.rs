@@ -3,18 +3,33 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use crate::api::{
     DeletionPolicy, DepartedNode, DrainReport, NodeRecord, OVNChassis, OVNChassisNode, Role,
     Selectors,
 };
+use crate::controller::health::{Assessment, Evidence, assess};
 use crate::k8s::ObjectKey;
+use crate::k8s::call::now;
 use crate::k8s::nodes::{is_annotated, is_cordoned};
+use crate::k8s::pods::PodView;
 use crate::model::names::{DRAINED_LABELS_ANNOTATION, PARK_ANNOTATION};
 
 /// Labels, or an equality-based selector.
 pub type Labels = BTreeMap<String, String>;
+
+/// Assesses a node as the controller does. Without `pods`, their readiness is not considered.
+pub fn assess_node(chassis_node: &OVNChassisNode, pods: &[PodView]) -> Assessment {
+    assess(Evidence {
+        chassis_node,
+        is_node_deleted: false,
+        pods,
+        southbound_since: Some(Timestamp::MIN),
+        now: now(),
+    })
+}
 
 /// A Node, its OVNChassisNode and its OVNChassis, as last seen.
 #[derive(Clone, Debug)]
@@ -115,8 +130,23 @@ impl NodeView {
         self.chassis.parks_on_cordon() && self.node.as_ref().is_some_and(is_cordoned)
     }
 
-    /// Whether the Node's `Ready` condition is False or Unknown.
+    /// The health of the node, if it has an OVNChassisNode.
+    pub fn health(&self) -> Option<Assessment> {
+        Some(assess_node(self.chassis_node.as_ref()?, &[]))
+    }
+
+    /// Whether the node has the gateway role, or gateway rows without it.
+    pub fn may_host_ports(&self) -> bool {
+        let mut chassis_node = self.chassis_node.iter();
+        let is_host = self.role() == Role::Chassis && !self.is_recorded_as_gateway();
+        self.role() == Role::Gateway || (is_host && chassis_node.any(|node| node.can_be_parked()))
+    }
+
+    /// Whether the agent is silent, or the Node's `Ready` condition is False or Unknown.
     pub fn is_down(&self) -> bool {
+        if self.health().is_some_and(|health| health.absence.is_some()) {
+            return true;
+        }
         let Some(status) = self.node.as_ref().and_then(|node| node.status.as_ref()) else {
             return false;
         };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
@@ -21,7 +21,6 @@ use super::resources::ControllerImage;
 use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
 use crate::controller::chassis::acceptance::{self, Suspension};
-use crate::controller::chassis::budget::Hold;
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::{
     ApiServer, Cache, Events, IndexKey, KubeError, ObjectKey, Reconciler, Result, pods,
@@ -86,11 +85,6 @@ pub struct SharedState {
     pub held_certificates: BTreeSet<String>,
     /// Set if cert-manager is not installed. No certificate is requested before this time.
     pub cert_manager_retry_at: Option<Timestamp>,
-    /// Why a node keeps a role although its label was removed, by node name. `None` until this
-    /// leader has evaluated the disruption budget.
-    pub held: Option<BTreeMap<String, Hold>>,
-    /// The hold-down time of each gateway that is parked because it lost an uplink, by node name.
-    pub hold_downs: BTreeMap<String, Duration>,
     /// When the Southbound database became readable.
     pub southbound_since: Option<Timestamp>,
     /// Why pods cannot start, by node name.
@@ -283,10 +277,24 @@ impl Context {
     ///
     /// # Errors
     ///
-    /// Also fails if the API server prunes the entire patch because the CRD is outdated.
+    /// See [`Self::patch_chassis_node`].
     pub async fn patch_spec(&self, chassis_node: &OVNChassisNode, patch: Value) -> Result<()> {
+        self.patch_chassis_node(chassis_node, json!({ "spec": patch }))
+            .await
+    }
+
+    /// Applies a merge patch that changes an OVNChassisNode.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the API server prunes the entire patch because the CRD is outdated.
+    pub async fn patch_chassis_node(
+        &self,
+        chassis_node: &OVNChassisNode,
+        patch: Value,
+    ) -> Result<()> {
         self.api
-            .patch(&self.chassis_nodes, chassis_node, json!({ "spec": patch }))
+            .patch(&self.chassis_nodes, chassis_node, patch)
             .await?;
 
         let key = ObjectKey::from_object(chassis_node);

@@ -61,7 +61,7 @@ pub struct DatabaseConfig {
 pub enum Change {
     Northbound(Affected),
     Southbound(Affected),
-    /// A connection was established or lost, or a background query finished.
+    /// A connection was established or lost, or a background query has a new result.
     Connection,
 }
 
@@ -86,6 +86,12 @@ struct CachedQuery<T> {
     finished_at: Option<Instant>,
     is_running: bool,
     result: Option<T>,
+}
+
+impl<T> CachedQuery<T> {
+    fn age(&self) -> Duration {
+        self.finished_at.map_or(Duration::MAX, |at| at.elapsed())
+    }
 }
 
 /// Connects to a database and monitors it into an index.
@@ -158,11 +164,11 @@ impl DatabaseClients {
         fetch: F,
     ) -> Option<T>
     where
-        T: Clone + Send + 'static,
+        T: Clone + PartialEq + Send + 'static,
         F: Future<Output = Option<T>> + Send + 'static,
     {
         let mut cached = query.lock();
-        let age = cached.finished_at.map_or(Duration::MAX, |at| at.elapsed());
+        let age = cached.age();
 
         if !cached.is_running && age >= QUERY_REFRESH_INTERVAL {
             cached.is_running = true;
@@ -170,12 +176,16 @@ impl DatabaseClients {
             let notify = self.notify.clone();
             tokio::spawn(async move {
                 let result = fetch.await;
-                *query.lock() = CachedQuery {
+                let refreshed = CachedQuery {
                     finished_at: Some(Instant::now()),
                     is_running: false,
-                    result,
+                    result: result.clone(),
                 };
-                notify(Change::Connection);
+                let previous = std::mem::replace(&mut *query.lock(), refreshed);
+                let was_usable = previous.result.is_some() && previous.age() < max_age;
+                if !was_usable || previous.result != result {
+                    notify(Change::Connection);
+                }
             });
         }
 

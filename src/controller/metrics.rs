@@ -46,6 +46,8 @@ pub struct ControllerMetrics {
     failed_rollouts: Gauges,
     gateway_ports: Gauges,
     ports_without_standby: Gauges,
+    unserved_ports: Gauges,
+    silent_gateways: Gauges,
     handovers_in_progress: Gauge,
     recreated_registrations: Gauge,
     database_connected: Gauges,
@@ -125,6 +127,16 @@ impl ControllerMetrics {
                 "Gateway ports that no healthy gateway could take over",
                 Gauges::default(),
             ),
+            unserved_ports: metrics.add(
+                "controller_gateway_ports_unserved",
+                "Gateway ports that are bound nowhere, or to a node that does not forward",
+                Gauges::default(),
+            ),
+            silent_gateways: metrics.add(
+                "controller_gateway_silent",
+                "1 while the agent of a node with gateway rows sends no heartbeats",
+                Gauges::default(),
+            ),
             handovers_in_progress: metrics.add(
                 "controller_handovers_in_progress",
                 "Nodes that hold a rollout slot",
@@ -172,6 +184,8 @@ impl ControllerMetrics {
         self.failed_rollouts.clear();
         self.gateway_ports.clear();
         self.ports_without_standby.clear();
+        self.unserved_ports.clear();
+        self.silent_gateways.clear();
         self.database_connected.clear();
         self.certificate_expiry.clear();
         self.certificate_held.clear();
@@ -239,6 +253,9 @@ impl ControllerMetrics {
             with_labels(&self.certificate_held, &[namespace, ("secret", secret)]).set(1);
         }
 
+        let unserved = status.unserved_ports.as_ref().map_or(0, |all| all.count);
+        with_labels(&self.unserved_ports, &[namespace, name]).set(unserved.into());
+
         let failed_drains = with_labels(&self.failed_drains, &[namespace, name]);
         let without_standby = with_labels(&self.ports_without_standby, &[namespace, name]);
         for node in ctx.chassis_nodes_of(&key) {
@@ -268,7 +285,7 @@ impl ControllerMetrics {
             }
         }
 
-        if node.spec.gateway {
+        if node.is_candidate() {
             let ports = drain
                 .gateway_ports
                 .iter()
@@ -276,6 +293,8 @@ impl ControllerMetrics {
                 .sum();
             let labels = [("namespace", namespace), ("node", &node.spec.node_name)];
             with_labels(&self.gateway_ports, &labels).set(ports);
+            let is_silent = drain.placement.missed_heartbeat.is_some();
+            with_labels(&self.silent_gateways, &labels).set(is_silent.into());
         }
     }
 }

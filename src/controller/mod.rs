@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Node labels ─► chassis reconciler ─► OVNChassisNode.spec ─► node reconciler ─► OVN databases,
-//!                (budget, rollout)     (role, park, handover) (facts, phase)     agent settings
+//!                (budget, rollout)     (role, hold, handover) (facts, phase)     agent settings
 //!                        ▲                                           │
 //!                        └──────────── status.drain.phase ◄──────────┘
 //! ```
@@ -13,9 +13,12 @@
 
 mod central;
 mod chassis;
+mod cloud;
 mod context;
 mod databases;
 mod dns;
+mod gateway;
+pub mod health;
 mod metrics;
 mod node;
 pub mod resources;
@@ -211,3 +214,6 @@ fn build_context(
         shared_states: Default::default(),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -9,8 +9,10 @@ use kube::ResourceExt;
 
 use super::context::{Context, SharedState};
 use super::databases::{Change, DatabaseClients, DatabaseConfig, Listener};
-use super::{chassis, node};
-use crate::api::{CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, pruned_fields};
+use super::{chassis, health, node};
+use crate::api::{
+    CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeStatus, pruned_fields,
+};
 use crate::k8s::cache::CachedResource;
 use crate::k8s::{Cache, IndexKey, ObjectKey, nodes, pods};
 use crate::model::ids::SystemId;
@@ -194,20 +196,30 @@ pub fn chassis_node_changed(
     if !matches!(versions, [Some(old), Some(new)] if is_equivalent_successor(old, new)) {
         enqueue_peers(ctx, node);
     }
-    ctx.chassis_reconciler.enqueue([node.owner()]);
+    if !matches!(versions, [Some(old), Some(new)] if is_heartbeat(old, new)) {
+        ctx.chassis_reconciler.enqueue([node.owner()]);
+    }
     notify_if_created_or_deleted(ctx, versions);
+}
+
+/// Whether nothing but the heartbeat has changed.
+fn is_heartbeat(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
+    let without_heartbeat = |node: &OVNChassisNode| OVNChassisNodeStatus {
+        heartbeat: None,
+        ..node.status.clone().unwrap_or_default()
+    };
+    old.heartbeat() != new.heartbeat()
+        && old.metadata.generation == new.metadata.generation
+        && without_heartbeat(old) == without_heartbeat(new)
 }
 
 /// Whether two versions of a node agree in all fields that decide whether it can take over ports.
 fn is_equivalent_successor(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
-    let old_failures = old.health_failures().map(|c| (&c.type_, &c.message));
-    let new_failures = new.health_failures().map(|c| (&c.type_, &c.message));
-    old_failures.eq(new_failures)
-        && old.failed_networks() == new.failed_networks()
+    health::has_same_report(old, new)
+        && old.drain().placement == new.drain().placement
         && old.passed_barrier() == new.passed_barrier()
         && old.phase() == new.phase()
         && old.spec.role == new.spec.role
-        && old.spec.park == new.spec.park
         && old.spec.handover.is_some() == new.spec.handover.is_some()
 }
 
@@ -294,11 +306,11 @@ fn database_changed(
 }
 
 fn connection_changed(ctx: &Context, key: ObjectKey) {
-    // Active nodes never wait for a database.
+    // Active nodes wait for a database only to learn whether OVN has moved their ports.
     let waiting = ctx
         .chassis_nodes_of(&key)
         .into_iter()
-        .filter(|node| node.phase() != NodePhase::Active)
+        .filter(|node| node.phase() != NodePhase::Active || node.is_candidate())
         .map(|node| ObjectKey::from_object(&*node));
     ctx.node_reconciler.enqueue(waiting);
     ctx.chassis_reconciler.enqueue([key]);

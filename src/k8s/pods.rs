@@ -34,6 +34,8 @@ pub struct PodView {
     /// All containers are running, so the image has been pulled. A standby counts as running.
     pub running: bool,
     pub ready: bool,
+    /// Set if it is not ready.
+    pub unready: Option<Unready>,
     /// The pod has a deletion timestamp.
     pub terminating: bool,
     pub created: Option<Timestamp>,
@@ -51,6 +53,7 @@ impl PodView {
             component: label(pod, COMPONENT_LABEL).to_owned(),
             running: all_containers_running(pod),
             ready: is_ready(pod),
+            unready: Unready::from_pod(pod),
             terminating: is_terminating(pod),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
             revision: label(pod, "controller-revision-hash").to_owned(),
@@ -200,53 +203,67 @@ pub fn standbys(pods: &[PodView]) -> impl Iterator<Item = &PodView> {
         .filter(|pod| !pod.terminating && !pod.ready && older_than(pods, pod).next().is_some())
 }
 
-/// When an agent pod became unready. Ordered by the end of the grace period.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Unready<'a> {
-    grace_until: Timestamp,
-    since: Timestamp,
-    pod: &'a str,
+/// When a pod became unready. Ordered by the end of the grace period.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Unready {
+    pub grace_until: Timestamp,
+    pub since: Timestamp,
+    pub pod: String,
 }
 
-/// Returns a message, by node name, for each node whose agent pods are all unready for longer than
+impl Unready {
+    fn from_pod(pod: &Pod) -> Option<Self> {
+        let since = not_ready_since(pod)?;
+        let grace_until = since.checked_add(grace_period(pod));
+        Some(Self {
+            grace_until: grace_until.unwrap_or(Timestamp::MAX),
+            since,
+            pod: pod.name_any(),
+        })
+    }
+}
+
+/// Returns a message if the agent's pods among those of one node are all unready for longer than
 /// their grace period.
 ///
-/// Agents only report changes, so the last report of a powered-off node would otherwise be trusted
-/// forever.
-pub fn unreachable_agents<'a>(
-    pods: impl IntoIterator<Item = &'a Pod>,
-    now: Timestamp,
-) -> BTreeMap<String, String> {
-    let mut latest_by_node: BTreeMap<&str, Unready> = BTreeMap::new();
-    for pod in pods {
-        // Only the OVS pod runs an agent.
-        if label(pod, COMPONENT_LABEL) != COMPONENT_OVS {
-            continue;
-        }
-        let Some(node) = node_name(pod) else { continue };
-
-        let since = not_ready_since(pod).unwrap_or(Timestamp::MAX);
-        let unready = Unready {
-            grace_until: since
-                .checked_add(grace_period(pod))
-                .unwrap_or(Timestamp::MAX),
-            since,
-            pod: pod.metadata.name.as_deref().unwrap_or_default(),
-        };
-        let latest = latest_by_node.entry(node).or_default();
-        *latest = unready.max(*latest);
+/// Most agents only report changes, so the last report of a powered-off node would otherwise be
+/// trusted forever.
+pub fn unreachable_agent(pods: &[PodView], now: Timestamp) -> Option<String> {
+    let mut latest = None;
+    // Only the OVS pod runs an agent.
+    for pod in pods.iter().filter(|pod| pod.is_ovs()) {
+        latest = latest.max(Some(pod.unready.as_ref()?));
     }
+    let Unready { pod, since, .. } = latest.filter(|unready| unready.grace_until <= now)?;
+    Some(format!("pod {pod} has not been ready since {since}"))
+}
 
-    latest_by_node
-        .into_iter()
-        .filter(|(_, unready)| unready.grace_until <= now)
-        .map(|(node, Unready { pod, since, .. })| {
-            (
-                node.to_owned(),
-                format!("pod {pod} has not been ready since {since}"),
-            )
-        })
-        .collect()
+/// Whether one of a node's pods is stopping, or has just lost or not yet reached readiness.
+/// Standbys do not count.
+pub fn are_restarting(pods: &[PodView], now: Timestamp) -> bool {
+    pods.iter().any(|pod| match &pod.unready {
+        Some(unready) => now < unready.grace_until && older_than(pods, pod).next().is_none(),
+        None => pod.terminating,
+    })
+}
+
+/// Whether the pod with this UID exists and is not terminating. Also true without a UID.
+pub fn has_live_pod(pods: &[PodView], uid: Option<&String>) -> bool {
+    uid.is_none_or(|uid| pods.iter().any(|pod| pod.uid == *uid && !pod.terminating))
+}
+
+/// Groups pods by the node that they are bound to.
+pub fn group_by_node<'a>(
+    pods: impl IntoIterator<Item = &'a Pod>,
+) -> BTreeMap<&'a str, Vec<PodView>> {
+    let mut by_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for pod in pods {
+        if let Some(node) = node_name(pod) {
+            let views = by_node.entry(node).or_default();
+            views.push(PodView::from_pod(pod));
+        }
+    }
+    by_node
 }
 
 fn grace_period(pod: &Pod) -> SignedDuration {

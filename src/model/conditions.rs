@@ -14,6 +14,7 @@ pub mod chassis {
     pub const CONTROLLER_READY: &str = "ControllerReady";
     pub const UPLINKS_READY: &str = super::node::UPLINKS_READY;
     pub const TUNNELS_READY: &str = super::node::TUNNELS_READY;
+    pub const GATEWAYS_READY: &str = "GatewaysReady";
     pub const MAINTENANCE_READY: &str = "MaintenanceReady";
     pub const ROLLOUT_READY: &str = "RolloutReady";
     pub const OBJECTS_READABLE: &str = "ObjectsReadable";
@@ -63,6 +64,13 @@ pub mod node {
     pub const FLOW_RESTORE_WAIT: &str = "FlowRestoreWait";
     /// Reason of `OVSReady`: the wait timed out before the flows were restored.
     pub const FLOW_RESTORE_OVERDUE: &str = "FlowRestoreOverdue";
+    /// Reason of `OVSReady`: ovs-vswitchd cannot set up a bridge or a tunnel.
+    pub const INTERFACE_ERROR: &str = "InterfaceError";
+    /// Reason of `ControllerReady`: a restarted ovn-controller has not installed its flows in time.
+    pub const FLOWS_OVERDUE: &str = "FlowsOverdue";
+    /// Reason of `TunnelsReady` while it is still True: the last BFD session has just gone down.
+    /// Only nodes with gateway rows report this.
+    pub const BFD_SESSIONS_LOST: &str = "BFDSessionsLost";
 }
 
 /// Reasons of `VersionsCompatible`.

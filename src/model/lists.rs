@@ -1,5 +1,8 @@
 //! Formatting of counts, name lists and long strings for messages.
 
+/// Limit for a text that is quoted in a list, or in another message.
+pub const MAX_QUOTE_BYTES: usize = 256;
+
 /// Formats a count with a regular English noun: `1 port`, `2 ports`.
 pub fn format_count(number: usize, noun: &str) -> String {
     if number == 1 {

@@ -41,6 +41,8 @@ pub const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-co
 pub const OVERWRITE_ANNOTATION: &str = "ovn.openstack.c5c3.io/overwrite-settings";
 /// Node annotation by which an administrator temporarily moves gateway traffic off the node.
 pub const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
+/// The value of [`PARK_ANNOTATION`] that moves the ports even if that cuts their traffic.
+pub const PARK_FORCED: &str = "force";
 /// Node annotation that forces a drain even if ports lose their last gateway. The controller
 /// removes it after the drain.
 pub const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";

@@ -33,8 +33,12 @@ pub enum Reason {
     PortsNotMovable,
     /// A planned move was undone, because a chassis did not claim its ports.
     MoveUndone,
-    /// The gateway is parked because it lost an uplink, or is in the hold-down time after that.
-    UplinkFailed,
+    /// A planned move waits, because it would cut traffic.
+    MoveBlocked,
+    /// The gateway is parked because it stopped forwarding.
+    GatewayFailed,
+    /// The gateway stays parked until it has worked for the hold-down time.
+    HoldDown,
     /// The agent has yet to update `enable-chassis-as-gw`.
     GatewayFlag,
     /// The node's gateway rows are being removed from the Northbound database.
@@ -78,7 +82,9 @@ impl Reason {
             | TunnelAddressTaken | SettingsChanged | UpToDate | NorthboundConfirmed => IDLE,
             CertificateNotSigned
             | WaitingForUplinks
-            | UplinkFailed
+            | GatewayFailed
+            | HoldDown
+            | MoveBlocked
             | Parked
             | PortsNotMovable
             | LastGateway

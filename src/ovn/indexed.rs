@@ -163,7 +163,7 @@ impl<I: Index> Indexed<I> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
     use std::sync::Arc;
 

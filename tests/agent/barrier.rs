@@ -24,15 +24,16 @@ fn has_passed(fixture: &Fixture, number: i64) -> bool {
 #[test]
 fn busy_ovn_controller_holds_the_barrier() {
     let fixture = Fixture::applied("agent-barrier");
-    // Without a daemon there is nothing to wait for.
     request_barrier(&fixture, 1);
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    fixture.wait_condition("OVSReady", "True");
+    assert!(!has_passed(&fixture, 1));
+
+    let _controller = fixture.start_ovn_controller();
+    fixture.wait_condition("ControllerReady", "True");
     poll_until_true("the first barrier", DEFAULT_TIMEOUT, || {
         has_passed(&fixture, 1)
     });
-
-    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
-    let _controller = fixture.start_ovn_controller();
-    fixture.wait_condition("ControllerReady", "True");
     let pid_file = fixture
         .world
         .node(NODE)

@@ -42,29 +42,26 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The files in `src/controller` that must be pure. So must every module named `decide`.
+/// The files in `src/controller` that must be pure. So must `gateway`, and every module named
+/// `decide`.
 const PURE_CONTROLLER_FILES: &[&str] = &[
     "central/rotation.rs",
     "chassis/budget.rs",
-    "chassis/hold_down.rs",
+    "chassis/hold.rs",
+    "chassis/member.rs",
     "chassis/rollout.rs",
     "chassis/selector_edit.rs",
     "chassis/settings.rs",
     "chassis/status.rs",
     "chassis/status/conditions.rs",
     "chassis/templates.rs",
-    "node/barrier.rs",
-    "node/gateway_ports.rs",
-    "node/health.rs",
+    "health.rs",
     "node/identity.rs",
     "node/jobs.rs",
     "node/messages.rs",
-    "node/pace.rs",
     "node/phase.rs",
-    "node/port_move.rs",
     "node/report.rs",
     "node/row_backoff.rs",
-    "node/undo.rs",
 ];
 
 /// Code that performs I/O or reads the clock or the environment.
@@ -100,6 +97,7 @@ fn pure_files() -> Vec<PathBuf> {
     files.retain(|file| is_in_decide_module(file));
 
     let controller = source_dir().join("controller");
+    files.extend(rust_files(&controller.join("gateway")));
     files.extend(
         PURE_CONTROLLER_FILES
             .iter()

@@ -270,7 +270,7 @@ fn assert_rbac_restricts_agent(fixture: &Fixture, agent: &KubeApi) {
     let namespace = &fixture.namespace;
     let node = &fixture.node;
 
-    let spec = json!({"spec": {"park": true}});
+    let spec = json!({"spec": {"gateway": true}});
     let labels = json!({"metadata": {"labels": {"x": "y"}}});
     assert_forbidden(agent.try_merge(OVN_CHASSIS_NODE, namespace, node, "", &spec));
     assert_forbidden(agent.try_merge(OVN_CHASSIS_NODE, namespace, node, "", &labels));

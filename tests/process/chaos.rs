@@ -157,13 +157,13 @@ fn run_sequence(seed: u64) {
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
 fn bad_bridge_then_park_and_crashes() {
-    run_sequence(12521);
+    run_sequence(25164);
 }
 
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
-fn uplink_loss_then_crashes_and_flapping() {
-    run_sequence(696);
+fn uplink_loss_then_flapping_and_blocked_tunnels() {
+    run_sequence(33377);
 }
 
 /// Parses an environment variable that holds numbers, separated by spaces.

@@ -334,8 +334,14 @@ fn failed_successor_is_unlisted() {
     wait_for_ports(&world, "fails-a", with_successor);
 
     fail_pod(&world, &pod);
-    let without_successor = json!([{"count": 1, "ports": ["lr0-p0"]}]);
-    wait_for_ports(&world, "fails-a", without_successor);
+    poll_until("the port to lose its successor", DEFAULT_TIMEOUT, || {
+        let status = world.chassis_node("fails-a").unwrap()["status"].take();
+        let ports = &status["drain"]["gatewayPorts"][0];
+        let names_cause = ports["message"].to_string().contains(&pod);
+        (ports["next"].is_null() && names_cause)
+            .then_some(())
+            .ok_or(ports.clone())
+    });
 }
 
 #[test]

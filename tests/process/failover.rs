@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
 use test_support::kube_api::{OVN_CENTRAL, OVN_CHASSIS_NODE};
+use test_support::poll_until;
 use test_support::timers;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
 
 use crate::cli::assert_command;
 use crate::cordon::{wait_for_ports, wait_for_reason};
@@ -17,7 +17,7 @@ use crate::gateways::{
 };
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
 
-fn condition(type_: &str, reason: &str, failure: Option<&str>) -> Value {
+pub fn condition(type_: &str, reason: &str, failure: Option<&str>) -> Value {
     json!({
         "type": type_,
         "status": if failure.is_some() { "False" } else { "True" },
@@ -106,7 +106,7 @@ fn uplink_loss_fails_over_and_back() {
     report(&world, "over-a", &["physnet1"]);
     wait_lowered(&world, &a);
     bind_port(&world, "lr0-p0", &b);
-    wait_for_reason(&world, "over-a", "Parked", "UplinkFailed");
+    wait_for_reason(&world, "over-a", "Parked", "GatewayFailed");
     let cause = "over-a: no carrier";
     world.wait_condition_message("UplinksReady", "False", "NodesUnhealthy", &[cause]);
     assert_command(
@@ -118,7 +118,7 @@ fn uplink_loss_fails_over_and_back() {
     assert_command(&world, "unpark over-a", 1, &["no carrier"]);
 
     report(&world, "over-a", &[]);
-    wait_for_message(&world, "over-a", &["have been up for 15s"]);
+    wait_for_message(&world, "over-a", &["has stayed healthy for 15s"]);
     assert_eq!(priorities(&world, &a), [0]);
     wait_restored(&world, &a, &[9]);
     wait_for_message(&world, "over-a", &["hold-down is over"]);
@@ -195,18 +195,14 @@ fn ports_follow_the_working_uplink() {
     wait_for_priorities(&world, &[&a, &b], &[0, 1]);
     bind_port(&world, "lr0-p0", &b);
 
-    // So does one in its hold-down. The ports move without the chassis reconciler, which starts a
-    // hold-down only for a failure that it has seen.
-    poll_until_true("the failure to be recorded", DEFAULT_TIMEOUT, || {
-        world.chassis_node("switch-a").unwrap()["spec"]["park"] == true
-    });
+    // So does one in its hold-down.
     report(&world, "switch-b", &["physnet1"]);
     report(&world, "switch-a", &[]);
     wait_for_priorities(&world, &[&a, &b], &[1, 0]);
     bind_port(&world, "lr0-p0", &a);
 
     // The original priorities survive all of this.
-    patch_spec(&world, json!({"drain": {"onUplinkFailure": "Ignore"}}));
+    patch_spec(&world, json!({"drain": {"onFailure": "Ignore"}}));
     wait_restored(&world, &a, &[9]);
     wait_restored(&world, &b, &[6]);
 }
@@ -228,10 +224,10 @@ fn unhealthy_gateway_is_no_successor() {
     assert_command(&world, "park next-a", 3, &["lr0-p0", faults]);
     assert_eq!(priorities(&world, &a), [9]);
 
-    // The only healthy gateway is raised above the unhealthy one.
+    // The only healthy gateway gets the port. The one without tunnels is parked as well.
     report(&world, "next-c", &[]);
     report(&world, "next-a", &["physnet1"]);
-    wait_for_priorities(&world, &[&a, &b, &c], &[0, 6, 7]);
+    wait_for_priorities(&world, &[&a, &b, &c], &[0, 0, 3]);
 }
 
 #[test]

@@ -45,6 +45,7 @@ mod node_removal;
 mod node_settings;
 mod ovn_versions;
 mod paced_moves;
+mod placement;
 mod pod_status;
 mod raft;
 mod reinstall;

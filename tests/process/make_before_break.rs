@@ -365,7 +365,7 @@ fn draining_successor_is_reported() {
     wait_preferred(&world, "lr1-p0", &a);
 
     world.label("blocked-a", &[(GATEWAY_LABEL, None)]);
-    let cause = format!("the drain, rollout or hold-down of chassis {b} must");
+    let cause = format!("the drain, restart or hold-down of chassis {b} must");
     poll_until(
         "the status to name the port and the chassis",
         DEFAULT_TIMEOUT,

@@ -175,8 +175,8 @@ fn rejected_pods_are_reported() {
     world.wait_condition("MaintenanceReady", "True", "");
 }
 
-/// Returns whether the API server prunes `spec.park` from an OVNChassisNode.
-fn is_park_pruned(world: &World, node: &str) -> bool {
+/// Returns whether the API server prunes `spec.machine` from an OVNChassisNode.
+fn is_field_pruned(world: &World, node: &str) -> bool {
     let output = world.control_plane.kubectl(&[
         "patch",
         "ovnchassisnode",
@@ -185,10 +185,10 @@ fn is_park_pruned(world: &World, node: &str) -> bool {
         &world.namespace,
         "--type=merge",
         "-p",
-        r#"{"spec":{"park":true}}"#,
+        r#"{"spec":{"machine":"true"}}"#,
         "--dry-run=server",
         "-o",
-        "jsonpath={.spec.park}",
+        "jsonpath={.spec.machine}",
     ]);
     !output.unwrap().contains("true")
 }
@@ -203,17 +203,17 @@ fn outdated_crds_are_reported() {
         &[node],
     );
 
-    // Install CRDs that lack `spec.park`.
+    // Install CRDs that lack `spec.machine`.
     let crds = ControlPlane::crds();
-    let (before, rest) = crds.split_once("              park:\n").unwrap();
-    let (_, after) = rest.split_once("                type: boolean\n").unwrap();
+    let (before, rest) = crds.split_once("              machine:\n").unwrap();
+    let (_, after) = rest.split_once("                type: string\n").unwrap();
     world.control_plane.apply_crds(&format!("{before}{after}"));
     poll_until_true("the API server to prune the field", DEFAULT_TIMEOUT, || {
-        is_park_pruned(&world, node)
+        is_field_pruned(&world, node)
     });
 
-    let park = json!({"metadata": {"annotations": {"ovn.openstack.c5c3.io/park": "true"}}});
-    world.kube.merge(NODE, "", node, park);
+    let machine = json!({"nodeInfo": {"systemUUID": "0a1b2c3d"}});
+    world.kube.merge_status(NODE, "", node, machine);
     world.wait_condition_message(
         "NodesReady",
         "False",

@@ -6,12 +6,9 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::gateways::bind_port;
-use crate::rollout_order::add_surge_pods;
 use test_support::central::Topology;
 use test_support::daemon::{DaemonCommand, run};
 use test_support::kube_api::OVN_CHASSIS;
-use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 
 const CONDITION: &str = "VersionsCompatible";
@@ -81,39 +78,6 @@ fn newer_northd_is_reported_but_ready() {
 
     set_version_pin(&world);
     world.wait_condition_message(CONDITION, "False", "PausedByVersionPin", &details);
-}
-
-#[test]
-fn paused_gateway_is_not_parked() {
-    let nodes = ["paused-a", "paused-b"];
-    let mut world = World::ready(
-        "paused",
-        Topology::default().without_northd(),
-        &nodes,
-        &nodes,
-    );
-    let ids = nodes.map(|node| world.recorded_system_id(node));
-    world.central.seed_chassis(&[&ids[0], &ids[1]]);
-    world.seed_gateway_ports("lr0", 1, &[(&ids[0], 2), (&ids[1], 1)]);
-    bind_port(&world, "lr0-p0", &ids[0]);
-    for node in nodes {
-        world.add_daemon_pod(node, "ovn-controller");
-    }
-    set_version_pin(&world);
-    upgrade_northd(&mut world);
-    world.wait_condition_message(CONDITION, "False", "PausedByVersionPin", &nodes);
-
-    // A paused ovn-controller claims no ports, so the binding never moves.
-    add_surge_pods(&world, nodes[0], "ovs");
-    let spec = poll_until("the grant", DEFAULT_TIMEOUT, || {
-        let spec = world.chassis_node(nodes[0]).unwrap()["spec"].take();
-        if spec["handover"]["grants"].is_array() {
-            Ok(spec)
-        } else {
-            Err(spec)
-        }
-    });
-    assert_ne!(spec["park"], true);
 }
 
 /// The agent runs in the `ovs` pod, which may be upgraded long after the `ovn-controller` pod.

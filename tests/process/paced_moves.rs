@@ -13,11 +13,11 @@ use crate::gateways::{VACATED_SETTLE_PERIOD, bind_port, release_port, wait_for_m
 use crate::make_before_break::{move_ports, priorities, wait_preferred, wait_restored};
 use crate::monitoring::scrape;
 
-const PORTS: [&str; 4] = ["lr0-p0", "lr0-p1", "lr0-p2", "lr0-p3"];
+pub const PORTS: [&str; 4] = ["lr0-p0", "lr0-p1", "lr0-p2", "lr0-p3"];
 
 /// Creates healthy gateways with stopped agents and the priorities 9, 6 and 3. The first hosts
 /// [`PORTS`]. The controller gets `flags`, and `timers` in addition to the short ones.
-fn gateways<const N: usize>(
+pub fn gateways<const N: usize>(
     nodes: [&str; N],
     flags: &[&str],
     timers: &[timers::Timer],
@@ -218,7 +218,6 @@ fn drain_is_never_undone() {
 fn progress_extends_the_deadline_of_a_drain() {
     let flags = ["--job-deadline-seconds", "6"];
     let (mut world, [_, b]) = gateways(["slow-a", "slow-b"], &flags, &[]);
-    world.node_mut("slow-a").agent.as_mut().unwrap().respawn();
 
     world.label("slow-a", &[(GATEWAY_LABEL, None)]);
     for port in PORTS {
@@ -227,6 +226,7 @@ fn progress_extends_the_deadline_of_a_drain() {
         std::thread::sleep(std::time::Duration::from_millis(1600));
         bind_port(&world, port, &b);
     }
+    world.node_mut("slow-a").agent.as_mut().unwrap().respawn();
     world.wait_job("evacuate", "slow-a", "Complete");
 }
 

@@ -37,7 +37,7 @@ fn rollout(world: &World) -> Value {
 }
 
 /// Reports a healthy node with this result for the revision in its spec.
-fn report(world: &World, node: &str, state: &str) {
+pub fn report(world: &World, node: &str, state: &str) {
     let chassis_node = world.chassis_node(node).unwrap();
     let mut status = applied_status(&chassis_node);
     let name = revision_of(&chassis_node);
@@ -174,8 +174,9 @@ fn gateway_is_parked_for_settings() {
     assert_never_had(&world, compute, "br-new");
 
     report(&world, gateway, "Verified");
-    crate::rollout_order::wait_for_top_priority(&world, "lr0-p0", &id);
     wait_for_bridge(&world, compute, "br-new");
+    report(&world, compute, "Verified");
+    crate::rollout_order::wait_for_top_priority(&world, "lr0-p0", &id);
 }
 
 fn set_image(world: &World, tag: Option<&str>) {

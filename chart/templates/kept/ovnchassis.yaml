@@ -434,12 +434,12 @@ spec:
                     - Ignore
                     - MoveGateways
                     type: string
-                  onUplinkFailure:
+                  onFailure:
                     default: MoveGateways
                     description: |-
-                      What to do when a gateway loses an uplink. `MoveGateways` immediately moves its traffic to
-                      healthy gateways, and moves it back after a hold-down time. `Ignore` only reports the
-                      failure. Defaults to `MoveGateways`.
+                      What to do when a gateway stops forwarding, for example because it has lost an uplink.
+                      `MoveGateways` immediately moves its traffic to healthy gateways, and moves it back after a
+                      hold-down time. `Ignore` only reports the failure. Defaults to `MoveGateways`.
                     enum:
                     - Ignore
                     - MoveGateways
@@ -1075,9 +1075,9 @@ spec:
               conditions:
                 description: |-
                   The latest observations: `SpecAccepted`, `CentralReady`, `NodesReady`, `OVSReady`,
-                  `ControllerReady`, `UplinksReady`, `TunnelsReady`, `MaintenanceReady`, `RolloutReady`,
-                  `ObjectsReadable`, and `Ready`, which summarizes them. `VersionsCompatible` is a warning and
-                  does not affect `Ready`.
+                  `ControllerReady`, `UplinksReady`, `TunnelsReady`, `GatewaysReady`, `MaintenanceReady`,
+                  `RolloutReady`, `ObjectsReadable`, and `Ready`, which summarizes them. `VersionsCompatible`
+                  is a warning and does not affect `Ready`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1447,6 +1447,36 @@ spec:
                   Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
                   that the object was pruned.
                 type: boolean
+              unservedPorts:
+                description: The gateway ports that are bound nowhere, or to a node that does not forward.
+                properties:
+                  count:
+                    description: Number of ports.
+                    format: int32
+                    type: integer
+                  ports:
+                    description: Up to 256 of them, the foreign ones last.
+                    items:
+                      description: A gateway port that is bound nowhere, or to a node that does not forward.
+                      properties:
+                        foreign:
+                          description: Whether no node of this OVNChassis is among its gateway chassis.
+                          type: boolean
+                        name:
+                          description: Name of the port in the Northbound database.
+                          type: string
+                        node:
+                          description: The node that it is bound to, if any.
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    maxItems: 256
+                    type: array
+                required:
+                - count
+                - ports
+                type: object
             type: object
         required:
         - spec

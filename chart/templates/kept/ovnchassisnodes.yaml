@@ -211,6 +211,9 @@ spec:
                     description: When the node last got a grant or new settings.
                     format: date-time
                     type: string
+                  park:
+                    description: Whether the node's gateway ports must move away before it is updated.
+                    type: boolean
                   priorFailures:
                     description: |-
                       The failures that the node had before the handover, such as `TunnelsReady` or
@@ -222,6 +225,29 @@ spec:
                   revision:
                     description: Name of the settings revision that the slot is for. Unset if it is for pods.
                     type: string
+                type: object
+              hold:
+                description: Set while the node keeps a role that its labels no longer select.
+                properties:
+                  message:
+                    description: Human-readable details, and how to end the hold.
+                    type: string
+                  ports:
+                    description: Up to 64 of the gateway ports that cannot move.
+                    items:
+                      type: string
+                    type: array
+                  reason:
+                    description: Machine-readable reason for the hold.
+                    enum:
+                    - LastGateway
+                    - SuccessorBusy
+                    - DisruptionBudgetExceeded
+                    - SelectorChanged
+                    type: string
+                required:
+                - message
+                - reason
                 type: object
               hostname:
                 description: |-
@@ -260,9 +286,6 @@ spec:
                   Address of the Southbound database for ovn-controller. Unset while the central
                   is not ready.
                 type: string
-              park:
-                description: Whether gateway traffic must be temporarily moved off the node.
-                type: boolean
               remoteProbeIntervalMs:
                 default: 0
                 description: Inactivity probe interval of the Southbound connection, in milliseconds.
@@ -392,7 +415,7 @@ spec:
                       therefore undone.
                     items:
                       description: >-
-                        A chassis that did not claim gateway ports. It is tried again once `park` or
+                        A chassis that did not claim gateway ports. It is tried again once `request` or
                         `health` changes.
                       properties:
                         health:
@@ -403,9 +426,16 @@ spec:
                           description: Human-readable name of the chassis, and the ports.
                           maxLength: 4096
                           type: string
-                        park:
-                          description: The node's `spec.park` at that time.
-                          type: boolean
+                        request:
+                          description: Why a node is parked.
+                          enum:
+                          - Request
+                          - Cordon
+                          - Failure
+                          - Rollout
+                          - FailedReturn
+                          - HoldDown
+                          type: string
                         systemID:
                           description: The system-id of the chassis. It is the node's own if its ports did not return.
                           maxLength: 4096
@@ -492,6 +522,25 @@ spec:
                       type: object
                     maxItems: 64
                     type: array
+                  hasGatewayRows:
+                    description: |-
+                      Whether a `Gateway_Chassis` or `HA_Chassis` row refers to the node. Its agent then sends
+                      heartbeats.
+                    type: boolean
+                  holdDown:
+                    description: Set while recent failures are remembered.
+                    properties:
+                      doublings:
+                        description: How many times the hold-down time of 15 seconds is doubled.
+                        format: int32
+                        type: integer
+                      recoveryTime:
+                        description: When the node recovered from its latest failure. Unset until it has.
+                        format: date-time
+                        type: string
+                    required:
+                    - doublings
+                    type: object
                   lastTransitionTime:
                     description: Time of the last phase change.
                     format: date-time
@@ -500,6 +549,34 @@ spec:
                     description: Human-readable details about the phase.
                     maxLength: 4096
                     type: string
+                  missedHeartbeat:
+                    description: |-
+                      The `heartbeat` that was not followed by another within 30 seconds. While the two are equal,
+                      the rest of the agent's report is stale.
+                    format: int64
+                    type: integer
+                  parking:
+                    description: Set while the node must not host gateway ports.
+                    properties:
+                      cause:
+                        description: |-
+                          The first of these that applies: `Request`, `Cordon`, `Failure`, `Rollout`, `FailedReturn`
+                          or `HoldDown`.
+                        enum:
+                        - Request
+                        - Cordon
+                        - Failure
+                        - Rollout
+                        - FailedReturn
+                        - HoldDown
+                        type: string
+                      until:
+                        description: The end of the hold-down time. Unset while the node does not work.
+                        format: date-time
+                        type: string
+                    required:
+                    - cause
+                    type: object
                   phase:
                     description: The phase of a node in its lifecycle.
                     enum:
@@ -514,6 +591,15 @@ spec:
                     - Stopping
                     - Deregistering
                     - Gone
+                    type: string
+                  portMove:
+                    description: |-
+                      Set while gateway ports have yet to move from or to the node. No rollout starts a handover
+                      while it is `Running` on any node. `Blocked` means that the move would cut traffic.
+                    enum:
+                    - Running
+                    - Blocked
+                    - null
                     type: string
                   ports:
                     description: "Up to 64 affected ports: those still bound to the node, or those left without a gateway."
@@ -546,6 +632,10 @@ spec:
                   type: string
                 maxItems: 64
                 type: array
+              heartbeat:
+                description: Incremented every ten seconds while `drain.hasGatewayRows` is set.
+                format: int64
+                type: integer
               internalPorts:
                 description: |-
                   The first 64 such interfaces of type `internal`. They belong to services on the host, like

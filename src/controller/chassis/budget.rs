@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::rollout::{Change, Stage};
 use crate::api::Role;
-use crate::controller::node::gateway_ports::FailoverPlan;
+use crate::controller::gateway::successors::FailoverPlan;
 use crate::model::ids::SystemId;
 
 /// This many nodes may always leave within an hour, however small the cluster is.
@@ -34,8 +34,6 @@ pub struct Node {
     pub is_replaced: bool,
     /// It cannot take over gateway ports until its own drain or traffic move has finished.
     pub is_busy: bool,
-    /// It is parked regardless of a rollout: on request, or because it has not yet recovered.
-    pub stays_parked: bool,
     /// Its gateway ports are moving back, or will once it has no rollout slot.
     pub is_returning: bool,
     /// An administrator forces its drain, whatever that disconnects.
@@ -44,6 +42,12 @@ pub struct Node {
     pub has_unconfirmed_edit: bool,
     /// Its gateway traffic must move before it is updated.
     pub must_park_first: bool,
+    /// Moving its ports would cut their traffic, so it is updated without that.
+    pub restarts_in_place: bool,
+    /// It must not start a handover, because gateway ports are moving.
+    pub awaits_move: bool,
+    /// It has got a grant or settings with its rollout slot.
+    pub has_started: bool,
     pub is_healthy: bool,
     /// It does not respond, or its settings have no result in time. Its rollout slot may never be
     /// released, so it does not count against the other [`Change`].
@@ -72,6 +76,10 @@ impl Node {
         self.must_park_first || (change == Change::Settings && self.role == Role::Gateway)
     }
 
+    fn moves_ports_first(&self) -> bool {
+        self.must_park_first && !self.restarts_in_place
+    }
+
     fn gives_up_gateway_role(&self) -> bool {
         self.role == Role::Gateway && self.desired_role < Role::Gateway && !self.is_deleted
     }
@@ -79,6 +87,14 @@ impl Node {
     pub(super) fn starts_leaving(&self) -> bool {
         self.desired_role == Role::None && self.role != Role::None && !self.is_replaced
     }
+}
+
+/// A gateway of another OVNChassis that uses the same databases.
+#[derive(Clone, Debug)]
+pub struct Neighbor {
+    pub id: SystemId,
+    pub is_healthy: bool,
+    pub has_slot: bool,
 }
 
 /// The limits that apply to the whole OVNChassis.
@@ -94,9 +110,7 @@ pub struct Limits {
     pub may_drain_last_gateway: Option<bool>,
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub max_unavailable: usize,
-    /// The version pin has paused a gateway. It claims no ports until it is upgraded, so a rollout
-    /// that waited for gateway traffic to move would never finish.
-    pub gateways_paused: bool,
+    pub neighbors: Vec<Neighbor>,
 }
 
 /// Why a node does not get the role that its labels select.
@@ -116,11 +130,13 @@ pub enum Hold {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub role: Role,
-    /// Its gateway traffic must move to other gateways.
+    /// Its gateway traffic must move to other gateways for its slot.
     pub must_park: bool,
     /// What it may update. A gateway does so once it is parked.
     pub slot: Option<Change>,
     pub hold: Option<Hold>,
+    /// It gets no slot until one of these chassis is no longer parked or cordoned.
+    pub awaited_successors: BTreeSet<SystemId>,
 }
 
 /// Returns the possible successors for the gateway ports of a chassis, or `None` if unknown.
@@ -134,11 +150,9 @@ pub fn plan(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Deci
     let mut decisions: Vec<_> = nodes.iter().map(|node| budget.decide_role(node)).collect();
 
     let mut queue: Vec<_> = nodes.iter().zip(&mut decisions).collect();
-    queue.sort_by_cached_key(|(node, _)| budget.rank(node));
+    queue.sort_by_cached_key(|(node, _)| (!node.is_healthy, budget.rank(node)));
     for (node, decision) in queue {
-        decision.slot = node.held_slot().or_else(|| budget.reserve_slot(node));
-        decision.must_park |=
-            decision.slot.is_some() && node.must_park_first && !limits.gateways_paused;
+        budget.decide_slot(node, decision);
     }
     decisions
 }
@@ -157,6 +171,7 @@ struct Budget<'a> {
     rolling: BTreeSet<&'a SystemId>,
     /// Chassis whose gateway ports are moving back.
     returning: BTreeSet<&'a SystemId>,
+    healthy: BTreeSet<&'a SystemId>,
 }
 
 impl<'a> Budget<'a> {
@@ -166,6 +181,16 @@ impl<'a> Budget<'a> {
         let pending = nodes.iter().filter(|node| node.gives_up_gateway_role());
         let evacuations = limits.recent_evacuations + pending.count();
 
+        let mut rolling = system_ids(nodes, |node| node.held_slot().is_some());
+        let mut healthy = system_ids(nodes, |node| node.is_healthy);
+        for neighbor in &limits.neighbors {
+            if neighbor.has_slot {
+                rolling.insert(&neighbor.id);
+            } else if neighbor.is_healthy {
+                healthy.insert(&neighbor.id);
+            }
+        }
+
         Self {
             limits,
             lookup,
@@ -174,8 +199,9 @@ impl<'a> Budget<'a> {
             pod_slots: RolloutSlots::new(nodes, limits, Change::Pods),
             settings_slots: RolloutSlots::new(nodes, limits, Change::Settings),
             busy: system_ids(nodes, |node| node.is_busy),
-            rolling: system_ids(nodes, |node| node.held_slot().is_some()),
+            rolling,
             returning: system_ids(nodes, |node| node.is_returning),
+            healthy,
         }
     }
 
@@ -193,9 +219,10 @@ impl<'a> Budget<'a> {
 
         Decision {
             role,
-            must_park: role == Role::Gateway && node.stays_parked,
+            must_park: false,
             slot: None,
             hold,
+            awaited_successors: BTreeSet::new(),
         }
     }
 
@@ -245,26 +272,63 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// Gives the node a rollout slot if it waits for one that is available.
-    fn reserve_slot(&mut self, node: &'a Node) -> Option<Change> {
-        let change = CHANGES
-            .into_iter()
-            .find(|change| node.stage_of(*change) == Stage::Waiting)?;
-        let slots = match change {
-            Change::Pods => &self.pod_slots,
-            Change::Settings => &self.settings_slots,
+    /// Lets the node keep its rollout slot, or gives it one that it waits for.
+    fn decide_slot(&mut self, node: &'a Node, decision: &mut Decision) {
+        let held = node.held_slot();
+        let mut changes = CHANGES.into_iter();
+        let awaited = changes.find(|change| node.stage_of(*change) == Stage::Waiting);
+        let Some(change) = held.or(awaited) else {
+            return;
         };
-        if !slots.is_available_for(node) || (node.must_park_first && !self.may_park(node, change)) {
-            return None;
+
+        let is_next = held.is_some() || self.slots(change).is_available_for(node);
+        let must_move = is_next && node.moves_ports_first() && !node.has_started;
+        let ports = must_move.then(|| self.gateway_ports(node)).flatten();
+        // That may take days, so the node gives up its slot, and no other node yields to it.
+        decision.awaited_successors = self.find_parked_successors(ports.as_ref());
+        if !decision.awaited_successors.is_empty() || self.yields_to_neighbor(node, ports.as_ref())
+        {
+            return;
         }
 
-        self.pod_slots.reserve(node, change);
-        self.settings_slots.reserve(node, change);
-        self.rolling.extend(&node.id);
-        Some(change)
+        if held.is_none() {
+            self.slots(change).healthy_node_is_waiting |= node.is_healthy;
+            let may_move = !must_move || self.may_park(node, change, ports.as_ref());
+            if !is_next || !may_move || node.awaits_move {
+                return;
+            }
+            self.pod_slots.reserve(node, change);
+            self.settings_slots.reserve(node, change);
+            self.rolling.extend(&node.id);
+        }
+        decision.slot = Some(change);
+        decision.must_park = node.moves_ports_first();
     }
 
-    fn may_park(&self, node: &Node, change: Change) -> bool {
+    fn slots(&mut self, change: Change) -> &mut RolloutSlots {
+        match change {
+            Change::Pods => &mut self.pod_slots,
+            Change::Settings => &mut self.settings_slots,
+        }
+    }
+
+    /// Returns the successors that some of the ports depend on, and that are only parked or cordoned.
+    fn find_parked_successors(&self, ports: Option<&FailoverPlan>) -> BTreeSet<SystemId> {
+        let successors = ports.iter().flat_map(|ports| &ports.last_resort);
+        let working = successors.filter(|id| self.healthy.contains(id));
+        working.cloned().collect()
+    }
+
+    /// Two OVNChassis may give slots to each other's successors at the same time. The smaller
+    /// system-id goes first.
+    fn yields_to_neighbor(&self, node: &Node, ports: Option<&FailoverPlan>) -> bool {
+        let rolling = self.limits.neighbors.iter().filter(|other| other.has_slot);
+        let ids = rolling.map(|other| &other.id);
+        let earlier = ids.filter(|id| Some(*id) < node.id.as_ref()).collect();
+        ports.is_some_and(|ports| check_successors(ports, &earlier).is_some())
+    }
+
+    fn may_park(&self, node: &Node, change: Change, ports: Option<&FailoverPlan>) -> bool {
         // The node may host ports that are about to return, and those would move twice.
         if self
             .returning
@@ -273,13 +337,13 @@ impl<'a> Budget<'a> {
         {
             return false;
         }
-        let Some(ports) = self.gateway_ports(node) else {
+        let Some(ports) = ports else {
             // The new settings may be why the databases cannot be read. Other nodes find that out.
             return change == Change::Pods;
         };
         // A gateway and its only successors would otherwise wait for each other.
         let unavailable = &self.busy | &self.rolling;
-        check_successors(&ports, &unavailable).is_none()
+        check_successors(ports, &unavailable).is_none()
     }
 
     fn gateway_ports(&self, node: &Node) -> Option<FailoverPlan> {
@@ -361,9 +425,7 @@ impl RolloutSlots {
             wave: updated.max(1),
             free: limits.max_unavailable.max(1),
             gateway_has_slot: false,
-            healthy_node_is_waiting: nodes
-                .iter()
-                .any(|node| node.stage_of(change) == Stage::Waiting && node.is_healthy),
+            healthy_node_is_waiting: false,
         };
 
         for node in nodes {
@@ -391,4 +453,4 @@ impl RolloutSlots {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -2,73 +2,69 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::hold_down::{HoldDown, UNPARK_DELAY};
-use super::rollout::{self, Health, RollingNode};
-use super::{settings, versions};
+use super::budget::Neighbor;
+use super::member::{Member, neighbor, rolling_node};
+use super::rollout::{self, RollingNode};
+use super::settings;
 use crate::api::{NodeRecord, OVNChassis, OVNChassisNode, Role};
 use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
+use crate::controller::cloud::CachedCloud;
 use crate::controller::context::Context;
-use crate::controller::node::{facts, health};
+use crate::controller::gateway::gate::Survey;
+use crate::controller::health::{Assessment, DaemonState};
+use crate::controller::node::facts;
 use crate::controller::resources::daemon_sets;
 use crate::k8s::cache::UnreadableObject;
-use crate::k8s::events::{normal, reference, warning};
-use crate::k8s::pods::{self, PodView};
-use crate::k8s::{IndexKey, ObjectKey, call};
-use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY, TUNNELS_READY};
+use crate::k8s::{IndexKey, ObjectKey, call, pods};
 use crate::model::names::OWNER_LABEL;
 use crate::model::reason::Reason;
 
 /// The time between reconciles while a daemon that has taken over is not ready.
 const NOT_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The start times of the periods that span several reconciles.
-#[derive(Default)]
-pub struct HealthTimers {
-    /// When each parked gateway became healthy, by node name.
-    healthy_since: BTreeMap<String, Instant>,
-    /// The recent uplink failures of each gateway, by node name.
-    hold_downs: BTreeMap<String, HoldDown>,
-}
-
-/// A node that has an OVNChassisNode in this OVNChassis.
-pub struct Member {
-    pub chassis_node: Arc<OVNChassisNode>,
-    /// `None` if the Node was deleted.
-    pub node: Option<Arc<Node>>,
-    pub rolling: RollingNode,
-    /// The hold-down time of a gateway, from the loss of an uplink until the failback.
-    pub hold_down: Option<Duration>,
-}
-
 /// The nodes of an OVNChassis during one reconcile.
 pub struct Membership<'a> {
     pub ctx: &'a Context,
-    pub chassis: &'a OVNChassis,
+    pub chassis: &'a Arc<OVNChassis>,
     pub key: ObjectKey,
+    pub cloud: CachedCloud<'a>,
     /// Sorted by name.
     pub members: Vec<Member>,
+    pub neighbors: Vec<Neighbor>,
     /// Nodes that need an OVNChassisNode, sorted by name.
     pub new_nodes: Vec<Arc<Node>>,
     /// False while new ovn-controller pods must wait for the Southbound database.
     pub southbound_available: bool,
+    /// What the rollout is waiting for, as parts of a message.
+    pub delays: Vec<String>,
     /// The time until the next reconcile, unless a change triggers one earlier.
     pub requeue_after: Duration,
 }
 
 impl<'a> Membership<'a> {
     /// Creates an empty membership, which [`Self::read_members`] fills.
-    pub fn new(ctx: &'a Context, chassis: &'a OVNChassis, requeue_after: Duration) -> Self {
+    pub fn new(ctx: &'a Context, chassis: &'a Arc<OVNChassis>, requeue_after: Duration) -> Self {
+        let key = ObjectKey::from_object(&**chassis);
+        let now = call::now();
+        let databases = ctx.databases(&key);
+        let is_synced = databases.is_some_and(|databases| databases.southbound.is_synced());
+        ctx.update_shared_state(&key, |shared| {
+            shared.southbound_since = is_synced.then(|| shared.southbound_since.unwrap_or(now));
+        });
+
         Self {
             ctx,
             chassis,
-            key: ObjectKey::from_object(chassis),
+            cloud: CachedCloud::new(ctx, key.clone(), now),
+            key,
+            delays: Vec::new(),
             members: Vec::new(),
+            neighbors: Vec::new(),
             new_nodes: Vec::new(),
             southbound_available: true,
             requeue_after,
@@ -113,7 +109,8 @@ impl<'a> Membership<'a> {
     /// Iterates over the members as the rollouts of settings and templates see them.
     pub fn settings_nodes(&self) -> impl Iterator<Item = settings::Node<'_>> {
         self.members.iter().map(|member| settings::Node {
-            chassis_node: &member.chassis_node,
+            chassis_node: &member.assessed.chassis_node,
+            health: &member.assessed.health,
             rolling: &member.rolling,
             awaits_pods: false,
         })
@@ -124,126 +121,57 @@ impl<'a> Membership<'a> {
         daemon_sets::max_handovers(self.chassis, self.members.len() + self.new_nodes.len())
     }
 
-    /// Reads the members and updates `timers`. `unreachable` has an entry for each node whose
-    /// agent's pod is not ready.
-    pub fn read_members(
-        &mut self,
-        pods: &[Arc<Pod>],
-        unreachable: &BTreeMap<String, String>,
-        timers: &mut HealthTimers,
-    ) {
+    /// Returns the health of the members by node name.
+    pub fn health(&self) -> BTreeMap<&str, &Assessment> {
+        let nodes = self.members.iter().map(|member| &member.assessed);
+        nodes.map(|node| (node.name(), &node.health)).collect()
+    }
+
+    /// Reads the members. `pods` are those of the OVNChassis.
+    pub fn read_members(&mut self, pods: &[Arc<Pod>]) {
+        let ctx = self.ctx;
         let now = call::now();
-        let is_synced = self
-            .ctx
-            .databases(&self.key)
-            .is_some_and(|databases| databases.southbound.is_synced());
-        let southbound_since = self.ctx.update_shared_state(&self.key, |shared| {
-            shared.southbound_since = is_synced.then(|| shared.southbound_since.unwrap_or(now));
-            shared.southbound_since
-        });
-        let previous = std::mem::take(timers);
+        let mut pods_by_node = pods::group_by_node(pods.iter().map(Arc::as_ref));
 
-        let mut pods_by_node = group_by_node(pods);
-        let chassis_nodes = self.ctx.chassis_nodes_of(&self.key);
-        let gateways_paused = chassis_nodes
-            .iter()
-            .any(|node| is_paused_gateway(node, &pods_by_node));
+        let mut nodes = Vec::new();
+        for chassis_node in ctx.chassis_nodes_of(&self.key) {
+            let pods = pods_by_node.remove(chassis_node.spec.node_name.as_str());
+            let pods = pods.unwrap_or_default();
+            let chassis = self.chassis.clone();
+            let node = self.cloud.assess_with_pods(chassis, chassis_node, &pods);
+            nodes.push((node, pods));
+        }
+        let others = self.cloud.other_nodes();
+        self.neighbors = others.iter().filter_map(neighbor).collect();
+        let survey = Survey::new(nodes.iter().map(|(node, _)| node).chain(&others));
+        if survey.is_moving {
+            self.delays.push("gateway ports are moving".to_owned());
+        }
 
-        for chassis_node in chassis_nodes {
-            let name = chassis_node.spec.node_name.as_str();
-            let node = self.ctx.node_of(&chassis_node);
-            let mut rolling = RollingNode {
-                is_down: node.is_none() || unreachable.contains_key(name),
-                pods: pods_by_node.remove(name).unwrap_or_default(),
-                gateways_paused,
-                ..rolling_node(&chassis_node, southbound_since, now)
-            };
+        let has_southbound = ctx.shared_state(&self.key).southbound_since.is_some();
+        for (assessed, pods) in nodes {
+            let chassis_node = &assessed.chassis_node;
+            let rolling = rolling_node(&assessed, pods, &survey, now);
 
-            if chassis_node.spec.park && rolling.is_settled() {
-                let since = previous.healthy_since.get(name).copied();
-                let since = since.unwrap_or_else(Instant::now);
-                timers.healthy_since.insert(name.to_owned(), since);
-                match UNPARK_DELAY.get().checked_sub(since.elapsed()) {
-                    Some(remaining) => self.requeue_within(remaining),
-                    None => rolling.may_unpark = true,
-                }
-            }
-
-            // No watch event signals that a daemon's grace period has expired.
-            let is_not_ready = [rolling.ovs, rolling.controller].contains(&Health::NotReady);
-            if is_not_ready && is_synced && !rolling.granted.is_empty() {
+            // No watch event signals that a grace period or a hold-down time has expired.
+            let is_not_ready = [rolling.ovs, rolling.controller].contains(&DaemonState::NotReady);
+            if is_not_ready && has_southbound && !rolling.granted.is_empty() {
                 self.requeue_within(NOT_READY_POLL_INTERVAL);
             }
-
-            if rolling.has_settings_slot && rolling.parked_for_rollout {
-                let age = rolling.slot_age.unsigned_abs();
-                self.requeue_within(UNPARK_DELAY.get().checked_sub(age).unwrap_or(Duration::MAX));
+            if let Some(parking) = &chassis_node.drain().placement.parking
+                && let Some(until) = &parking.until
+                && let Ok(time_left) = until.0.duration_since(now).try_into()
+            {
+                self.requeue_within(time_left);
             }
 
-            let hold_down = self.update_hold_down(&chassis_node, &previous, timers);
-            self.check_tunnel_address(&chassis_node);
+            self.check_tunnel_address(chassis_node);
             self.members.push(Member {
-                node,
-                chassis_node,
+                id: facts::owned_system_id(ctx, chassis_node),
+                is_replaced: assessed.node.is_none() && facts::is_replaced(ctx, chassis_node),
+                assessed,
                 rolling,
-                hold_down,
             });
-        }
-        self.publish_hold_downs();
-    }
-
-    /// Records the state of a gateway's uplinks. Returns its hold-down time if it must stay parked.
-    fn update_hold_down(
-        &mut self,
-        node: &OVNChassisNode,
-        previous: &HealthTimers,
-        timers: &mut HealthTimers,
-    ) -> Option<Duration> {
-        if !self.chassis.parks_on_uplink_failure() || !node.spec.gateway {
-            return None;
-        }
-        let name = &node.spec.node_name;
-        let now = Instant::now();
-        let has_failed = health::must_fail_over(self.chassis, node);
-
-        let hold_down = HoldDown::update(previous.hold_downs.get(name).copied(), has_failed, now)?;
-        timers.hold_downs.insert(name.clone(), hold_down);
-        self.requeue_within(hold_down.remaining(now)?);
-        Some(hold_down.period())
-    }
-
-    /// Passes the hold-down times to the node reconciler, and reports failovers and failbacks.
-    fn publish_hold_downs(&self) {
-        let ctx = self.ctx;
-        let current = self
-            .members
-            .iter()
-            .filter_map(|member| Some((member.rolling.name.clone(), member.hold_down?)))
-            .collect();
-        let previous = ctx.update_shared_state(&self.key, |shared| {
-            std::mem::replace(&mut shared.hold_downs, current)
-        });
-
-        for member in &self.members {
-            let name = &member.rolling.name;
-            let node = &member.chassis_node;
-            if previous.get(name) == member.hold_down.as_ref() {
-                continue;
-            }
-            ctx.node_reconciler
-                .enqueue([ObjectKey::from_object(&**node)]);
-
-            let event = if member.hold_down.is_some() {
-                let cause = health::describe_uplinks(node);
-                let note = format!("parking node {name}, which has lost an uplink: {cause}");
-                warning("UplinkFailed", &note)
-            } else if node.spec.gateway && node.failed_networks().is_empty() {
-                let note = format!("the uplinks of node {name} are up, and its hold-down is over");
-                normal("UplinkRecovered", &note)
-            } else {
-                continue;
-            };
-            ctx.events.publish_later(reference(self.chassis), event);
         }
     }
 
@@ -368,100 +296,9 @@ fn format_owned_node(name: &str, owner: &ObjectKey, owner_exists: bool) -> Strin
     format!("{name} (OVNChassis {owner}{hint})")
 }
 
-type PodsByNode<'a> = BTreeMap<&'a str, Vec<PodView>>;
-
-fn group_by_node(pods: &[Arc<Pod>]) -> PodsByNode<'_> {
-    let mut by_node = PodsByNode::new();
-    for pod in pods {
-        if let Some(node) = pods::node_name(pod) {
-            by_node
-                .entry(node)
-                .or_default()
-                .push(PodView::from_pod(pod));
-        }
-    }
-    by_node
-}
-
-fn is_paused_gateway(node: &OVNChassisNode, pods_by_node: &PodsByNode<'_>) -> bool {
-    // The last report of a dead node must not disable parking for all others.
-    let is_alive = pods_by_node
-        .get(node.spec.node_name.as_str())
-        .is_some_and(|pods| pods.iter().any(|pod| pod.ready));
-    // The revision under test may be the cause, and the node must stay parked until it reverts.
-    let slot = node.spec.handover.as_ref();
-    let is_parked_for_settings = node.spec.park && slot.is_some_and(|slot| slot.revision.is_some());
-    node.spec.gateway && is_alive && !is_parked_for_settings && versions::is_paused(node)
-}
-
-/// Returns the part of the rollout state that the OVNChassisNode holds.
-fn rolling_node(
-    node: &OVNChassisNode,
-    southbound_since: Option<Timestamp>,
-    now: Timestamp,
-) -> RollingNode {
-    let spec = &node.spec;
-    let status = node.status.as_ref();
-    let failures = health::list_failures(node);
-    let has_blocking_failure = failures.iter().any(|failure| match &spec.handover {
-        Some(handover) => !handover.prior_failures.contains(failure),
-        None => failure == TUNNELS_READY,
-    });
-
-    let slot = spec.handover.as_ref();
-    let changed_at = slot.and_then(|slot| slot.last_change_time.as_ref());
-
-    RollingNode {
-        has_settings_slot: slot.is_some_and(|slot| slot.revision.is_some()),
-        slot_age: changed_at.map_or(SignedDuration::ZERO, |time| now.duration_since(time.0)),
-        name: spec.node_name.clone(),
-        phase: node.phase(),
-        is_gateway: spec.gateway,
-        parked_for_rollout: spec.park && spec.handover.is_some(),
-        may_unpark: !spec.park,
-        ovs: Health::from_condition(node.condition(OVS_READY), southbound_since, now),
-        controller: Health::from_condition(node.condition(CONTROLLER_READY), southbound_since, now),
-        has_failures: !failures.is_empty(),
-        has_blocking_failure,
-        reported_by: status.and_then(|status| status.reported_by.clone()),
-        granted: spec.handover.clone().unwrap_or_default().grants,
-        ..RollingNode::default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-
-    #[test]
-    fn pause_during_verification_keeps_parking() {
-        let pod = json!({
-            "spec": {"nodeName": "a", "containers": []},
-            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
-        });
-        let pods = [Arc::new(serde_json::from_value(pod).unwrap())];
-        let pods_by_node = group_by_node(&pods);
-
-        let mut node: OVNChassisNode = serde_json::from_value(json!({
-            "metadata": {"name": "a"},
-            "spec": {"chassisName": "c", "nodeName": "a", "gateway": true},
-            "status": {"conditions": [{
-                "type": "VersionsCompatible",
-                "status": "False",
-                "reason": "PausedByVersionPin",
-                "message": "",
-                "lastTransitionTime": "2026-01-01T00:00:00Z",
-            }]},
-        }))
-        .unwrap();
-        assert!(is_paused_gateway(&node, &pods_by_node));
-
-        node.spec.park = true;
-        node.spec.handover = serde_json::from_value(json!({"revision": "r"})).unwrap();
-        assert!(!is_paused_gateway(&node, &pods_by_node));
-    }
 
     #[test]
     fn suggests_recreating_deleted_owner() {

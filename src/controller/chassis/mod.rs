@@ -3,7 +3,8 @@
 
 pub mod acceptance;
 pub mod budget;
-mod hold_down;
+mod hold;
+pub mod member;
 mod membership;
 pub mod output;
 mod ownership;
@@ -24,15 +25,16 @@ use std::time::{Duration, Instant};
 use kube::runtime::controller::Action;
 use serde_json::json;
 
-use self::membership::{HealthTimers, Membership};
+use self::membership::Membership;
 use self::pod_failures::PodFailures;
 use self::revisions::Revisions;
 use self::status::ChassisFacts;
 use crate::api::{NodePhase, OVNChassis};
 use crate::controller::central::Connection;
 use crate::controller::context::Context;
+use crate::controller::gateway::unserved;
 use crate::k8s::cache::ALL_NAMESPACES;
-use crate::k8s::{ObjectKey, Result, call, earliest, finalizers_with, pods};
+use crate::k8s::{ObjectKey, Result, earliest, finalizers_with};
 use crate::model::conditions::chassis::CENTRAL_UPGRADING;
 use crate::ops::{PolicyTimer, fail_point};
 
@@ -47,7 +49,7 @@ pub struct State {
     central: Connection,
     output: output::State,
     pod_failures: PodFailures,
-    health: HealthTimers,
+    unserved_ports: unserved::Tracker,
 }
 
 /// Reconciles an OVNChassis.
@@ -77,9 +79,10 @@ pub async fn reconcile(
 /// Handles the finalizer and suspensions before the nodes.
 async fn reconcile_lifecycle(
     ctx: &Context,
-    chassis: &OVNChassis,
+    shared: &Arc<OVNChassis>,
     state: &mut State,
 ) -> Result<Action> {
+    let chassis = &**shared;
     if chassis.is_deleted()
         && ctx
             .chassis_nodes_of(&ObjectKey::from_object(chassis))
@@ -107,7 +110,7 @@ async fn reconcile_lifecycle(
         return finish_orphaning(ctx, chassis, state).await;
     }
     ownership::adopt_nodes(ctx, chassis).await?;
-    reconcile_nodes(ctx, chassis, state).await
+    reconcile_nodes(ctx, shared, state).await
 }
 
 /// Handles `--cascade=orphan`, which overrides `spec.deletionPolicy`. No dependent is applied,
@@ -125,25 +128,29 @@ async fn finish_orphaning(
     Ok(Action::requeue(state.central.refresh(ctx, chassis).await))
 }
 
-async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State) -> Result<Action> {
-    let key = ObjectKey::from_object(chassis);
+async fn reconcile_nodes(
+    ctx: &Context,
+    chassis: &Arc<OVNChassis>,
+    state: &mut State,
+) -> Result<Action> {
+    let key = ObjectKey::from_object(&**chassis);
     let (central, central_error) = state.central.connect(ctx, chassis).await;
     let pods = ctx.pods_of(&key);
-    let unready_pods = pods::unreachable_agents(pods.iter().map(Arc::as_ref), call::now());
 
     let mut membership = Membership::new(ctx, chassis, RESYNC_INTERVAL.get());
-    membership.read_members(&pods, &unready_pods, &mut state.health);
+    membership.read_members(&pods);
     let owned_elsewhere = membership.find_new_nodes();
     let waiting_for_southbound = membership.probe_southbound();
 
     let is_upgrading = matches!(central_error, Some((CENTRAL_UPGRADING, _)));
-    let revisions = Revisions::plan(&mut membership, &pods, central.as_ref(), is_upgrading);
+    let mut revisions = Revisions::plan(&mut membership, &pods, central.as_ref(), is_upgrading);
     if !chassis.orphans_nodes() && revisions.store(ctx, chassis).await? {
         return Ok(Action::requeue(Duration::ZERO));
     }
 
     let written = specs::write(&mut membership, &revisions).await;
     state.output.errors.chassis_nodes = output::rejection_message(written)?;
+    revisions.explain_delay(&membership.delays);
     // The node reconciles that were just triggered may be queued on this thread. Let them run
     // before the rendering.
     tokio::task::yield_now().await;
@@ -153,6 +160,12 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
     let (gone, nodes) = chassis_nodes
         .into_iter()
         .partition(|node| node.phase() == NodePhase::Gone);
+    let unserved_ports = state.unserved_ports.update(
+        &membership.cloud,
+        membership.members.iter().map(|member| &member.assessed),
+        chassis.status_or_default().unserved_ports.as_ref(),
+        Instant::now(),
+    );
     let facts = ChassisFacts {
         central_error,
         resolved_addresses: central.is_some().then(|| state.central.dns.addresses()),
@@ -167,7 +180,8 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
         node_list_error: ctx.nodes.access_error(ALL_NAMESPACES),
         unreadable: membership.unreadable_objects(),
         pod_failures: state.pod_failures.publish(ctx, &key),
-        unready_pods,
+        health: membership.health(),
+        unserved_ports,
         rollout: Some(revisions.condition),
         nodes,
         gone,
@@ -179,7 +193,8 @@ async fn reconcile_nodes(ctx: &Context, chassis: &OVNChassis, state: &mut State)
 
     let daemon_sets = revisions.daemon_sets;
     let output_delay = output::write(ctx, chassis, &facts, daemon_sets, &mut state.output).await?;
-    if state.pod_failures.fetch_events(ctx, &facts.pods).await {
+    let has_new_events = state.pod_failures.fetch_events(ctx, &facts.pods).await;
+    if has_new_events {
         membership.requeue_within(Duration::ZERO);
     }
 

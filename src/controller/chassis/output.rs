@@ -71,7 +71,7 @@ struct StatusWrite {
 pub async fn write(
     ctx: &Context,
     chassis: &OVNChassis,
-    facts: &ChassisFacts,
+    facts: &ChassisFacts<'_>,
     daemon_sets: Option<[DaemonSet; 2]>,
     state: &mut State,
 ) -> Result<Option<Duration>> {
@@ -122,7 +122,7 @@ struct Writer<'a> {
     ctx: &'a Context,
     chassis: &'a OVNChassis,
     key: ObjectKey,
-    facts: &'a ChassisFacts,
+    facts: &'a ChassisFacts<'a>,
     state: &'a mut State,
 }
 

@@ -136,6 +136,15 @@ impl Revisions {
         }
     }
 
+    /// Adds what the rollout is waiting for to `RolloutReady`, if one is in progress.
+    pub fn explain_delay(&mut self, delays: &[String]) {
+        if let Ok((PROGRESSING, message)) = &mut self.condition
+            && !delays.is_empty()
+        {
+            *message = format!("{message}; {}", format_name_list(delays));
+        }
+    }
+
     /// Returns the settings that `target` refers to.
     pub fn settings(&self, target: Target) -> &SharedSettings {
         match target {
@@ -271,7 +280,7 @@ fn is_tls_in_use(membership: &Membership<'_>) -> bool {
     let stable = rollout.map(|rollout| &rollout.stable_settings);
     let members = membership.members.iter();
     members
-        .map(|member| &member.chassis_node.spec.settings)
+        .map(|member| &member.assessed.chassis_node.spec.settings)
         .chain(stable)
         .any(SharedSettings::uses_tls)
 }

@@ -9,19 +9,13 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::SignedDuration;
 
-use super::hold_down::UNPARK_DELAY;
 use crate::api::NodePhase;
-use crate::k8s::pods::{PodView, older_than, standbys};
-use crate::model::conditions::node::FLOW_RESTORE_OVERDUE;
-use crate::model::conditions::reported_age;
+use crate::controller::health::DaemonState;
+use crate::k8s::pods::{PodView, has_live_pod, older_than, standbys};
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 
-/// How long a daemon may be not ready before it counts as unhealthy. This is shorter than the
-/// minute that the agent waits for flows, so that a new ovn-controller can still help.
-pub const UNHEALTHY_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(15);
 /// Limit for the length of `spec.handover.grants`.
 const MAX_GRANTS: usize = 8;
 
@@ -89,74 +83,37 @@ impl Update {
     }
 }
 
-/// The health of the datapath or of ovn-controller, as the agent reports it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Health {
-    Ready,
-    #[default]
-    NotReady,
-    /// Not ready for [`UNHEALTHY_GRACE_PERIOD`]. Only another new pod may fix it.
-    Unhealthy,
-}
-
-impl Health {
-    /// Derives the health from a condition of the OVNChassisNode.
-    ///
-    /// No daemon can be ready without the Southbound database, so the grace period only runs from
-    /// `southbound_since`, the time when the database became readable.
-    pub fn from_condition(
-        condition: Option<&Condition>,
-        southbound_since: Option<Timestamp>,
-        now: Timestamp,
-    ) -> Self {
-        let Some(condition) = condition else {
-            return Self::NotReady;
-        };
-        if condition.status == "True" {
-            return Self::Ready;
-        }
-        let Some(southbound_since) = southbound_since else {
-            return Self::NotReady;
-        };
-
-        let failing_since = condition.last_transition_time.0.max(southbound_since);
-        let agent_timed_out = condition.reason == FLOW_RESTORE_OVERDUE;
-        if agent_timed_out || reported_age(failing_since, now) >= UNHEALTHY_GRACE_PERIOD {
-            Self::Unhealthy
-        } else {
-            Self::NotReady
-        }
-    }
-}
-
 /// The rollout's view of one node.
 #[derive(Clone, Debug, Default)]
 pub struct RollingNode {
     pub name: String,
     pub pods: Vec<PodView>,
     pub phase: NodePhase,
-    /// It advertises itself as a gateway.
+    /// It may host gateway ports.
     pub is_gateway: bool,
     /// It holds a rollout slot, for which its gateway traffic has moved or is moving.
     pub parked_for_rollout: bool,
-    /// It is not parked, or has been healthy long enough to be unparked.
-    pub may_unpark: bool,
+    /// It is not parked for its slot, or has been healthy long enough to be unparked.
+    pub has_rested: bool,
     /// Ready if the datapath is running and its flows are installed.
-    pub ovs: Health,
+    pub ovs: DaemonState,
     /// Ready if ovn-controller is connected.
-    pub controller: Health,
+    pub controller: DaemonState,
     /// An uplink or the tunnels have failed.
     pub has_failures: bool,
-    /// One of these failures began during the handover. Outside a handover: the tunnels have
-    /// failed. Uplinks then have their own hold-down.
+    /// One of these failures began during the handover.
     pub has_blocking_failure: bool,
     /// The UID of the pod whose agent reported the health. `None` for an agent outside a pod.
     pub reported_by: Option<String>,
     /// The current `spec.handover.grants`.
     pub granted: Vec<String>,
-    /// See [`super::budget::Limits::gateways_paused`].
-    pub gateways_paused: bool,
-    /// Its Node is deleted, or its agent's pod has not been ready for a while.
+    /// See [`super::budget::Node::restarts_in_place`].
+    pub restarts_in_place: bool,
+    /// The move of its ports is blocked.
+    pub is_blocked: bool,
+    /// See [`super::budget::Node::awaits_move`].
+    pub awaits_move: bool,
+    /// See [`crate::controller::health::Assessment::absence`].
     pub is_down: bool,
     /// It holds a rollout slot for settings.
     pub has_settings_slot: bool,
@@ -168,7 +125,7 @@ pub struct RollingNode {
 impl RollingNode {
     /// Returns the stage of the node's pods. `new_revisions` comes from [`standby_revisions`].
     pub fn stage(&self, southbound_available: bool, new_revisions: &BTreeSet<&str>) -> Stage {
-        if self.has_slot() && !(self.is_settled() && self.may_unpark) {
+        if self.has_slot() && !(self.is_settled() && self.has_rested) {
             return Stage::TakingOver;
         }
 
@@ -190,11 +147,9 @@ impl RollingNode {
 
     /// Returns the stage of the node's settings.
     pub fn settings_stage(&self) -> Stage {
-        // The unpark delay runs during the verification. An unhealthy gateway stays parked without
-        // a slot.
-        let has_rested = self.may_unpark && self.slot_age.unsigned_abs() >= UNPARK_DELAY.get();
+        // An unhealthy gateway stays parked without a slot.
         let was_updated = !self.slot_age.is_zero();
-        let awaits_unpark = self.parked_for_rollout && was_updated && !has_rested;
+        let awaits_unpark = was_updated && !self.has_rested;
         let keeps_slot = match self.update {
             Update::Apply(_) | Update::Verifying | Update::Outdated { has_slot: true, .. } => true,
             _ => awaits_unpark && self.is_settled(),
@@ -210,7 +165,8 @@ impl RollingNode {
 
     /// Returns the settings that the node gets now, given what its rollout slot is for.
     pub fn target(&self, slot: Option<Change>) -> Option<Target> {
-        let is_due = slot == Some(Change::Settings) && !self.is_waiting_for_parking();
+        let may_start = !self.is_waiting_for_parking() && !self.awaits_move;
+        let is_due = slot == Some(Change::Settings) && may_start;
         match self.update {
             Update::Apply(target) => Some(target),
             Update::Outdated { .. } if is_due => Some(Target::Desired),
@@ -225,7 +181,7 @@ impl RollingNode {
 
         for pod in self.standbys() {
             // Replacing the datapath interrupts forwarding, so gateway traffic must move first.
-            if pod.is_ovs() && self.is_waiting_for_parking() {
+            if self.awaits_move || (pod.is_ovs() && self.is_waiting_for_parking()) {
                 continue;
             }
             if !self.is_granted(pod) && self.can_take_over(pod, southbound_available) {
@@ -245,7 +201,7 @@ impl RollingNode {
     /// Whether its gateway traffic must be elsewhere for its current or next handover.
     pub fn needs_parking(&self) -> bool {
         // A gateway that cannot be parked still counts, so that gateways go one at a time.
-        let in_progress = self.parked_for_rollout || (self.gateways_paused && self.has_slot());
+        let in_progress = self.parked_for_rollout || (self.restarts_in_place && self.has_slot());
         let for_pods = !self.has_settings_slot && self.has_standby(COMPONENT_OVS);
         let for_settings = !self.has_slot()
             && matches!(self.update, Update::Outdated { affects_traffic, .. } if affects_traffic);
@@ -259,7 +215,7 @@ impl RollingNode {
 
     /// Whether the datapath runs and ovn-controller is connected.
     pub fn has_ready_daemons(&self) -> bool {
-        self.ovs == Health::Ready && self.controller == Health::Ready
+        self.ovs == DaemonState::Ready && self.controller == DaemonState::Ready
     }
 
     /// Whether the node is as healthy as before its handover, and runs one ready pod of each
@@ -282,17 +238,19 @@ impl RollingNode {
         !self.has_settings_slot && (!self.granted.is_empty() || self.parked_for_rollout)
     }
 
-    /// A node that is changing its role gets no rollout slot.
+    /// A node that is changing its role or moving its ports gets no rollout slot. A blocked move
+    /// may be waiting for this very rollout.
     fn may_get_slot(&self) -> bool {
         match self.phase {
             NodePhase::Pending | NodePhase::Active | NodePhase::Evacuated => true,
             NodePhase::Parked => !self.parked_for_rollout,
+            NodePhase::MovingTraffic | NodePhase::Returning => self.is_blocked,
             _ => false,
         }
     }
 
     fn is_waiting_for_parking(&self) -> bool {
-        self.needs_parking() && !self.gateways_paused && self.phase != NodePhase::Parked
+        self.needs_parking() && !self.restarts_in_place && self.phase != NodePhase::Parked
     }
 
     fn standbys(&self) -> impl Iterator<Item = &PodView> {
@@ -361,24 +319,20 @@ impl RollingNode {
         };
         // An unhealthy datapath may need the new ovn-controller: the old one installs no flows
         // while northd is newer (`ovn-match-northd-version`).
-        let needs_new_pod = self.ovs == Health::Unhealthy && health != Health::NotReady;
-        (health == Health::Ready || needs_new_pod) && self.report_is_current()
+        let needs_new_pod = self.ovs == DaemonState::Unhealthy && health != DaemonState::NotReady;
+        (health == DaemonState::Ready || needs_new_pod) && self.report_is_current()
     }
 
     /// Whether the health was reported by a pod that is not terminating. The old pod's report does
     /// not apply to the new one.
     fn report_is_current(&self) -> bool {
-        let Some(uid) = &self.reported_by else {
-            return true;
-        };
-        self.pods
-            .iter()
-            .any(|pod| pod.uid == *uid && !pod.terminating)
+        has_live_pod(&self.pods, self.reported_by.as_ref())
     }
 
     /// Whether the node holds a slot, is unhealthy, and lacks the standby that may fix it.
     fn needs_standby(&self, component: &str, new_revisions: &BTreeSet<&str>) -> bool {
-        let is_unhealthy = self.ovs == Health::Unhealthy || self.controller == Health::Unhealthy;
+        let is_unhealthy =
+            self.ovs == DaemonState::Unhealthy || self.controller == DaemonState::Unhealthy;
         if !is_unhealthy || self.granted.is_empty() || self.has_standby(component) {
             return false;
         }

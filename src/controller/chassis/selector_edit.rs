@@ -9,11 +9,10 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
 use super::budget::{self, Hold, Limits};
-use crate::api::{AllowLeaving, OVNChassis, OVNChassisNode, Role, Selectors};
+use crate::api::{AllowLeaving, HoldReason, OVNChassis, OVNChassisNode, Role, Selectors};
 use crate::k8s::pods::PodView;
 use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{ALLOW_LEAVING_ANNOTATION, COMPONENT_OVS, ObjectKey};
-use crate::model::reason::Reason;
 
 /// The effect of a selector edit on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +138,7 @@ fn format_command(chassis: &OVNChassis, allow_leaving: usize) -> String {
 pub fn summarize(nodes: &[Arc<OVNChassisNode>]) -> Option<String> {
     let held: Vec<_> = nodes
         .iter()
-        .filter(|node| node.reason() == Some(Reason::SelectorChanged))
+        .filter(|node| node.hold_reason() == Some(HoldReason::SelectorChanged))
         .collect();
     let first = held.first()?;
     let names: Vec<_> = held.iter().map(|node| node.name_any()).collect();
@@ -148,7 +147,7 @@ pub fn summarize(nodes: &[Arc<OVNChassisNode>]) -> Option<String> {
         format_count(names.len(), "node"),
         format_name_list(&names),
         first.spec.node_name,
-        first.drain().message.as_deref().unwrap_or_default()
+        first.spec.hold.as_ref()?.message
     ))
 }
 

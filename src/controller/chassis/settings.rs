@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::rollout::{Health, RollingNode, Target, UNHEALTHY_GRACE_PERIOD, Update};
+use super::rollout::{RollingNode, Target, Update};
 use crate::api::{
     NodePhase, OVNChassisNode, RevisionState, Role, RolloutFailure, RolloutStatus, SharedSettings,
 };
-use crate::controller::node::health;
+use crate::controller::health::{Assessment, DaemonState, UNHEALTHY_GRACE_PERIOD};
 use crate::model::conditions::node::{APPLIED, CONTROLLER_READY, OVS_READY, TUNNELS_READY};
 use crate::model::conditions::reported_age;
 use crate::model::lists::truncate_text;
@@ -55,6 +55,7 @@ pub enum Override {
 #[derive(Clone, Copy)]
 pub struct Node<'a> {
     pub chassis_node: &'a OVNChassisNode,
+    pub health: &'a Assessment,
     pub rolling: &'a RollingNode,
     /// Its pods are about to be replaced. The new settings may depend on the new pods.
     pub awaits_pods: bool,
@@ -67,9 +68,9 @@ impl Node<'_> {
 
     /// Whether the node has never forwarded traffic with our settings, so it cannot verify any.
     fn is_new(&self) -> bool {
-        let has_run =
-            self.rolling.ovs == Health::Ready || health::has_run_datapath(self.chassis_node);
-        !has_run || self.rolling.phase == NodePhase::Pending || self.settings().ovn_remote.is_none()
+        !self.health.has_run
+            || self.rolling.phase == NodePhase::Pending
+            || self.settings().ovn_remote.is_none()
     }
 
     /// Whether it is giving up a role, which must not wait for a rollout.
@@ -108,33 +109,40 @@ impl Node<'_> {
         })
     }
 
-    /// Whether a condition has been false for longer than a restart or a leader election takes.
-    fn has_lasting_failure(&self, type_: &str, now: Timestamp) -> bool {
-        self.chassis_node.condition(type_).is_some_and(|condition| {
-            let age = reported_age(condition.last_transition_time.0, now);
-            condition.status != "True" && age >= UNHEALTHY_GRACE_PERIOD
+    /// Whether a health condition has been false for longer than a restart or a leader election
+    /// takes.
+    fn has_lasting_failure(&self, type_: &str) -> bool {
+        let fault = self.health.fault(type_);
+        fault.is_some_and(|fault| fault.age >= UNHEALTHY_GRACE_PERIOD)
+    }
+
+    /// Whether the agent has been unable to apply its settings for as long.
+    fn cannot_apply(&self, now: Timestamp) -> bool {
+        self.chassis_node.condition(APPLIED).is_some_and(|applied| {
+            let age = reported_age(applied.last_transition_time.0, now).unsigned_abs();
+            applied.status != "True" && age >= UNHEALTHY_GRACE_PERIOD
         })
     }
 
     /// Whether the node is broken in a way that the desired revision may fix.
     fn is_corrected_by(&self, rollout: &Rollout<'_>, changes: &[&str], now: Timestamp) -> bool {
         if self.is_new() {
-            return self.has_lasting_failure(APPLIED, now);
+            return self.cannot_apply(now);
         }
         let has_handover = self.chassis_node.spec.handover.is_some();
         let changes_tunnels = changes.contains(&ENCAP_TYPE) || changes.contains(&ENCAP_CIDRS);
         // A tunnel has two ends, so the revision itself may have broken it on another node.
         let may_fix_tunnels = changes_tunnels && !rollout.is_being_verified;
 
-        (!has_handover && self.has_lasting_failure(OVS_READY, now))
-            || (changes.contains(&REMOTE) && self.has_lasting_failure(CONTROLLER_READY, now))
-            || (may_fix_tunnels && self.has_lasting_failure(TUNNELS_READY, now))
+        (!has_handover && self.has_lasting_failure(OVS_READY))
+            || (changes.contains(&REMOTE) && self.has_lasting_failure(CONTROLLER_READY))
+            || (may_fix_tunnels && self.has_lasting_failure(TUNNELS_READY))
             || (changes == [MAPPINGS] && self.changes_only_failed_networks(rollout.desired))
     }
 
     /// Whether `desired` changes existing bridge mappings, and only those of failed networks.
     fn changes_only_failed_networks(&self, desired: &SharedSettings) -> bool {
-        let failed = self.chassis_node.failed_networks();
+        let failed = &self.health.failed_networks;
         let mappings = self.settings().bridge_mappings.iter();
         let mut changed = mappings
             .filter(|mapping| !desired.bridge_mappings.contains(mapping))
@@ -383,9 +391,9 @@ impl<'a> Rollout<'a> {
     /// Whether the node cannot verify the desired revision, and is unlikely to be fixed by it.
     fn cannot_verify(&self, node: &Node<'_>, status: &RolloutStatus) -> bool {
         match (node.rolling.ovs, node.rolling.controller) {
-            (Health::NotReady, _) | (_, Health::NotReady) => true,
+            (DaemonState::NotReady, _) | (_, DaemonState::NotReady) => true,
             // The Southbound database is readable, but the nodes may connect to a relay.
-            (_, Health::Unhealthy) if status.stable_revision != self.name => {
+            (_, DaemonState::Unhealthy) if status.stable_revision != self.name => {
                 let changes = changed_fields(node.settings(), self.desired);
                 changes
                     .iter()
@@ -431,8 +439,7 @@ impl<'a> Rollout<'a> {
         let changes = changed_fields(&spec.settings, self.desired);
         let is_down = node.rolling.is_down;
         // The other changes may be bad, and a disconnected node cannot verify them.
-        let needs_remote =
-            changes.contains(&REMOTE) && node.has_lasting_failure(CONTROLLER_READY, now);
+        let needs_remote = changes.contains(&REMOTE) && node.has_lasting_failure(CONTROLLER_READY);
         if needs_remote && stable_with_new_remote.is_some() && !is_down && !node.is_new() {
             return Update::Apply(Target::StableWithNewRemote);
         }

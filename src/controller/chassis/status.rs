@@ -11,13 +11,14 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{selector_edit, versions};
 use crate::api::{
-    DepartedNode, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus, Role,
+    DepartedNode, HoldReason, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus,
+    Role, UnservedPorts,
 };
+use crate::controller::health::{self, Assessment};
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::pods;
 use crate::model::conditions::{chassis, set_condition};
 use crate::model::lists::truncate_text;
-use crate::model::reason::Reason;
 
 /// Limit for any text that is copied from an agent's report.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -33,7 +34,7 @@ pub type Outcome = Result<Explanation, Explanation>;
 
 /// The observations that the status is rendered from.
 #[derive(Default)]
-pub struct ChassisFacts {
+pub struct ChassisFacts<'a> {
     /// The OVNChassisNodes that are not `Gone`, sorted by name.
     pub nodes: Vec<Arc<OVNChassisNode>>,
     /// The OVNChassisNodes in the phase `Gone`.
@@ -58,8 +59,9 @@ pub struct ChassisFacts {
     pub unreadable: Vec<UnreadableObject>,
     /// Nodes whose new ovn-controller is waiting for the Southbound database.
     pub waiting_for_southbound: Vec<String>,
-    /// A message for each node whose agent's pod is not ready, so that its report may be stale.
-    pub unready_pods: BTreeMap<String, String>,
+    /// By node name. A node that has only just got its OVNChassisNode has no entry.
+    pub health: BTreeMap<&'a str, &'a Assessment>,
+    pub unserved_ports: Option<UnservedPorts>,
     /// The condition `RolloutReady`.
     pub rollout: Option<Outcome>,
 }
@@ -103,7 +105,10 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
         return None;
     }
 
-    let is_gateway = (node.spec.gateway && node.has_gateway_flag()) || phase.is_evacuating();
+    // A host of external ports moves its traffic without being a gateway, and must not become one.
+    let is_evacuating =
+        phase.is_evacuating() && (node.spec.gateway || phase != NodePhase::MovingTraffic);
+    let is_gateway = (node.spec.gateway && node.has_gateway_flag()) || is_evacuating;
     let was_gateway = stored.is_some_and(|record| record.gateway);
     let gateway_evacuated = node.drain().gateway_evacuated;
     let status = node.status.as_ref();
@@ -129,7 +134,7 @@ pub fn is_record_current(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> 
 /// Returns the nodes that have left and not rejoined, oldest first.
 pub fn departed_nodes(
     chassis: &OVNChassis,
-    facts: &ChassisFacts,
+    facts: &ChassisFacts<'_>,
     is_replaced: impl Fn(&OVNChassisNode) -> bool,
     now: Timestamp,
 ) -> Vec<DepartedNode> {
@@ -163,13 +168,8 @@ pub fn departed_nodes(
     }
 
     // The disruption budget counts these entries, so none expires while it holds a node.
-    let mut reasons = facts.nodes.iter().filter_map(|node| node.reason());
-    let has_hold = reasons.any(|reason| {
-        matches!(
-            reason,
-            Reason::DisruptionBudgetExceeded | Reason::LastGateway | Reason::SelectorChanged
-        )
-    });
+    let mut holds = facts.nodes.iter().filter_map(|node| node.hold_reason());
+    let has_hold = holds.any(|reason| reason != HoldReason::SuccessorBusy);
     let mut departed: Vec<_> = by_name
         .into_values()
         .filter(|node| has_hold || node.returned || node.time.0 > now - DEPARTED_RETENTION_PERIOD)
@@ -194,7 +194,7 @@ pub fn format_returned(node: &DepartedNode) -> String {
 /// Renders the whole status. Fields that cannot be observed now keep their stored values.
 pub fn render(
     chassis: &OVNChassis,
-    facts: &ChassisFacts,
+    facts: &ChassisFacts<'_>,
     errors: &WriteErrors,
     departed: Vec<DepartedNode>,
     now: Timestamp,
@@ -222,9 +222,10 @@ pub fn render(
         set_condition(&mut conditions, update, generation, &Time(now));
     }
 
-    let ready_nodes = facts
-        .desired_nodes()
-        .filter(|node| node.is_ready() && !facts.unready_pods.contains_key(&node.spec.node_name));
+    let ready_nodes = facts.desired_nodes().filter(|node| {
+        let assessment = facts.health_of(node);
+        assessment.is_some_and(|assessment| health::is_ready(node, assessment))
+    });
     let image = pods::common_image(facts.pods.iter().map(Arc::as_ref));
     let client_secret = facts.client_secret.as_ref();
     let addresses = facts.resolved_addresses.as_ref();
@@ -242,13 +243,14 @@ pub fn render(
         nodes: facts.records(chassis),
         conditions,
         departed,
+        unserved_ports: facts.unserved_ports.clone(),
         allow_leaving: selector_edit::track_annotation(chassis),
         rollout: stored.rollout.clone(),
         schema_marker: stored.schema_marker,
     }
 }
 
-impl ChassisFacts {
+impl ChassisFacts<'_> {
     /// Renders `status.nodes`, sorted by name.
     fn records(&self, chassis: &OVNChassis) -> Vec<NodeRecord> {
         let mut records: Vec<_> = self
@@ -259,6 +261,10 @@ impl ChassisFacts {
             .collect();
         records.sort_by(|a, b| a.name.cmp(&b.name));
         records
+    }
+
+    fn health_of(&self, node: &OVNChassisNode) -> Option<&Assessment> {
+        self.health.get(node.spec.node_name.as_str()).copied()
     }
 
     /// The nodes that are not leaving.

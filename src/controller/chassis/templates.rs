@@ -14,12 +14,11 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::rollout::{Health, RollingNode};
+use super::rollout::RollingNode;
 use super::settings::{MAX_SYMPTOM_BYTES, Node, Override};
 use crate::api::{DatapathType, PodRollout, RolloutFailure};
-use crate::controller::node::health::{self, HANDOVER_GRACE_PERIOD};
+use crate::controller::health::{DaemonState, RESTART_GRACE_PERIOD, is_daemon};
 use crate::k8s::pods::{self, PodView};
-use crate::model::conditions::node::{CONTROLLER_READY, OVS_READY};
 use crate::model::hash::sha256_hex;
 use crate::model::lists::truncate_text;
 use crate::model::names::{COMPONENT_LABEL, TEMPLATE_HASH_ANNOTATION};
@@ -249,7 +248,7 @@ impl Rollout<'_> {
 
     /// Returns a node that worked before its handover and has not recovered, and the symptom.
     fn find_failed_handover(&self, unproven: &Templates) -> Option<(String, String)> {
-        if self.now.duration_since(self.southbound_since?) < HANDOVER_GRACE_PERIOD {
+        if !is_overdue(self.now.duration_since(self.southbound_since?)) {
             return None;
         }
         // The nodes may connect to a relay, whose outage the controller does not see.
@@ -257,7 +256,7 @@ impl Rollout<'_> {
             .rolling_nodes()
             .filter(|node| node.granted.is_empty())
             .peekable();
-        if others.peek().is_some() && others.all(|node| node.controller != Health::Ready) {
+        if others.peek().is_some() && others.all(|node| node.controller != DaemonState::Ready) {
             return None;
         }
 
@@ -266,11 +265,8 @@ impl Rollout<'_> {
             DatapathType::System => has_failed_handover(node, unproven),
             DatapathType::Netdev => has_failed_restart(node.rolling, unproven, self.now),
         })?;
-        let symptom = node
-            .chassis_node
-            .health_failures()
-            .next()
-            .map(health::quote);
+        let fault = node.health.faults.first();
+        let symptom = fault.map(|fault| fault.message.clone());
         let symptom = symptom.unwrap_or_else(|| "its new pod has not taken over".to_owned());
         Some((node.rolling.name.clone(), symptom))
     }
@@ -280,23 +276,28 @@ impl Rollout<'_> {
 fn has_failed_handover(node: &Node<'_>, unproven: &Templates) -> bool {
     let slot = node.chassis_node.spec.handover.iter();
     let mut prior_failures = slot.flat_map(|slot| &slot.prior_failures);
-    let was_broken = prior_failures.any(|type_| type_ == OVS_READY || type_ == CONTROLLER_READY);
+    let was_broken = prior_failures.any(|type_| is_daemon(type_));
 
     let rolling = node.rolling;
     let has_failed = rolling.pods.iter().any(|pod| {
         let has_recovered = rolling.has_taken_over(pod) && rolling.has_recovered();
         rolling.is_granted(pod) && is_from(pod, unproven) && !has_recovered
     });
-    has_failed && !was_broken && rolling.slot_age >= HANDOVER_GRACE_PERIOD
+    has_failed && !was_broken && is_overdue(rolling.slot_age)
 }
 
 /// Whether a node whose pods are replaced without a handover has not recovered.
 fn has_failed_restart(node: &RollingNode, unproven: &Templates, now: Timestamp) -> bool {
-    let is_overdue = node.pods.iter().any(|pod| {
+    let has_old_pod = node.pods.iter().any(|pod| {
         let age = now.duration_since(pod.created.unwrap_or(now));
-        pod.running && is_from(pod, unproven) && age >= HANDOVER_GRACE_PERIOD
+        pod.running && is_from(pod, unproven) && is_overdue(age)
     });
-    is_overdue && !node.has_ready_daemons()
+    has_old_pod && !node.has_ready_daemons()
+}
+
+/// Whether a restart should have finished after this time.
+fn is_overdue(age: SignedDuration) -> bool {
+    age.is_positive() && age.unsigned_abs() >= RESTART_GRACE_PERIOD.get()
 }
 
 fn has_failed_pull(pod: &Pod) -> bool {

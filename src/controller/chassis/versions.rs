@@ -17,13 +17,6 @@ pub fn summarize(nodes: &[&OVNChassisNode]) -> Option<ConditionSpec> {
         .find_map(|reason| summarize_reason(nodes, reason))
 }
 
-/// Whether the version pin stops the node's ovn-controller from processing changes.
-pub fn is_paused(chassis_node: &OVNChassisNode) -> bool {
-    chassis_node
-        .condition(node::VERSIONS_COMPATIBLE)
-        .is_some_and(|condition| condition.reason == PINNED)
-}
-
 fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<ConditionSpec> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for chassis_node in nodes {

@@ -73,7 +73,7 @@ fn desired_states(chassis_node: &OVNChassisNode) -> impl Iterator<Item = (JobKin
     let states = match chassis_node.phase() {
         // The node has kept or regained its role. Old Jobs are deleted, so that they are not
         // mistaken for those of the next drain.
-        _ if chassis_node.spec.role == Role::Gateway => [Absent, Absent, Absent],
+        _ if chassis_node.keeps_rows() => [Absent, Absent, Absent],
         Pending | Active | Parked | Returning => [Absent, Absent, Absent],
         MovingTraffic => [Waiting, Running, Absent],
         ClearingFlag => [Running, Running, Absent],

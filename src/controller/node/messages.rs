@@ -1,17 +1,17 @@
 //! Explains why a node is in its phase, for `status.drain`. This module is pure.
 
 use super::facts::AddressConflict;
-use super::gateway_ports::{FailoverPlan, format_waiting};
-use super::health;
 use super::observation::Observation;
 use super::phase::GatewayRows;
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
-use crate::api::Role;
-use crate::controller::chassis::budget::Hold;
+use crate::api::{ParkingCause, Role, RoleHold};
+use crate::controller::gateway::gate::Clearance;
+use crate::controller::gateway::parking::hold_down_time;
+use crate::controller::gateway::successors::{FailoverPlan, format_waiting};
+use crate::controller::health;
 use crate::model::lists::{format_count, format_name_list};
-use crate::model::names::ALLOW_LEAVING_ANNOTATION;
 use crate::model::reason::Reason;
 use crate::ops::format_error_chain;
 
@@ -42,17 +42,25 @@ impl Explanation {
     }
 }
 
+impl From<&RoleHold> for Explanation {
+    fn from(hold: &RoleHold) -> Self {
+        Self::new(hold.reason.into(), &hold.message).with_ports(hold.ports.clone())
+    }
+}
+
 /// Returns the reason for a phase in which nothing is wrong.
 pub fn default_reason(phase: NodePhase, observed: &Observation) -> Reason {
     match phase {
         Pending => Reason::SettingsChanged,
         Active => Reason::UpToDate,
-        MovingTraffic | Parked if observed.wants_parking => Reason::Parked,
-        MovingTraffic | Parked if observed.is_parked_for_uplink() => Reason::UplinkFailed,
-        MovingTraffic if observed.facts.role != Role::Gateway => Reason::MovingTraffic,
-        MovingTraffic | Parked if observed.chassis_node.has_failed_return() => Reason::MoveUndone,
-        Returning => Reason::MovingTraffic,
-        MovingTraffic | Parked => Reason::RollingGateway,
+        MovingTraffic | Parked | Returning => match observed.placement.cause() {
+            Some(ParkingCause::Request | ParkingCause::Cordon) => Reason::Parked,
+            Some(ParkingCause::Failure) => Reason::GatewayFailed,
+            Some(ParkingCause::Rollout) => Reason::RollingGateway,
+            Some(ParkingCause::FailedReturn) => Reason::MoveUndone,
+            Some(ParkingCause::HoldDown) => Reason::HoldDown,
+            None => Reason::MovingTraffic,
+        },
         ClearingFlag => Reason::GatewayFlag,
         RemovingRows => Reason::MovingGateways,
         Evacuated => Reason::NorthboundConfirmed,
@@ -71,22 +79,29 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
         GatewayRows::Absent | GatewayRows::BackingOff
     );
 
+    if let Clearance::Blocked(obstacle) = &observed.placement.clearance {
+        let message = format!("the gateway ports do not move for now, because {obstacle}");
+        let ports = observed.placement.progress.remaining.clone();
+        return Explanation::new(Reason::MoveBlocked, message).with_ports(ports);
+    }
+
     let message = match observed.phase {
         Pending | Active => {
             let settings = explain_settings(observed);
             let pod_failure = observed.pod_failure.as_deref().unwrap_or_default();
             return Explanation::new(settings.reason, join(&[pod_failure, &settings.message]));
         }
-        MovingTraffic | Parked if reason == Reason::UplinkFailed => {
+        MovingTraffic | Parked if reason == Reason::GatewayFailed => {
             return explain_failover(observed, &last_error);
         }
+        MovingTraffic | Parked if reason == Reason::HoldDown => format_hold_down(observed),
         MovingTraffic | Parked if reason == Reason::MoveUndone => {
             let retry = "it stays parked until its health changes, or it is parked and unparked";
             join(&[&format_undone(observed), retry, &last_error])
         }
         MovingTraffic => {
-            if let Some(plan) = &observed.failover {
-                return explain_move(observed, reason, plan, &last_error);
+            if let Some(plan) = &observed.placement.departure {
+                return explain_move(observed, state, reason, plan);
             }
             let unknown = format_list(
                 "cannot determine yet which gateway ports have to move",
@@ -94,24 +109,18 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
             );
             join(&[&unknown, &last_error])
         }
-        Parked if observed.wants_parking => return explain_parked_by_user(observed, &last_error),
-        Parked if observed.facts.must_park && observed.chassis_node.spec.handover.is_some() => {
+        Parked if reason == Reason::Parked => return explain_parked_by_user(observed, state),
+        Parked if reason == Reason::RollingGateway => {
             "a rollout is updating it; the gateway priority is restored once it has settled".into()
         }
-        Parked if observed.facts.must_park => {
-            let message = "gateway traffic returns once the node has stayed healthy";
-            let failure = observed.chassis_node.health_failures().next();
-            let cause = failure.map(health::quote).unwrap_or_default();
-            return Explanation::new(Reason::Parked, join(&[message, &cause]));
-        }
         Parked | Returning => {
-            let moved = format_moved(observed);
+            let moved = format_moved(observed, state);
             let restoring = "restoring the gateway priority";
             join(&[&moved, restoring, database_error, &last_error])
         }
         ClearingFlag => "waiting for the node's agent to remove the gateway flag".into(),
         RemovingRows if are_rows_handled => {
-            let pending = match &observed.failover {
+            let pending = match &observed.placement.departure {
                 Some(plan) => format_name_list(&plan.bound),
                 None => database_error.to_owned(),
             };
@@ -125,31 +134,49 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
 }
 
 /// Formats how many ports have moved, and which nodes the next batch waits for.
-fn format_moved(observed: &Observation) -> String {
-    let idle = format_list(
-        "waiting for an idle ovn-controller on",
-        &observed.awaited_nodes,
+fn format_moved(observed: &Observation, state: &NodeState) -> String {
+    let placement = &observed.placement;
+    let awaited = match &placement.clearance {
+        Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
+        Clearance::Busy(nodes, _) => format_list("waiting for an idle ovn-controller on", nodes),
+        _ => String::new(),
+    };
+    let ignored = format_list(
+        "these nodes do not follow the move",
+        &state.placement.port_move.gate.ignored_nodes,
     );
-    let moved: usize = observed.moved_ports.values().sum();
-    if moved == 0 {
-        return idle;
-    }
-    let total = format_count(moved + observed.progress.remaining.len(), "gateway port");
-    join(&[&format!("{moved} of {total} moved"), &idle])
+
+    let moved: usize = placement.moved_ports.values().sum();
+    let total = format_count(moved + placement.progress.remaining.len(), "gateway port");
+    let count = match moved {
+        0 => String::new(),
+        _ => format!("{moved} of {total} moved"),
+    };
+    join(&[&count, &awaited, &ignored])
+}
+
+fn format_hold_down(observed: &Observation) -> String {
+    let period = hold_down_time(observed.placement.status.hold_down.as_ref());
+    let message = format!(
+        "gateway traffic returns once the node has stayed healthy for {}s",
+        period.as_secs()
+    );
+    join(&[&message, observed.health.problem().unwrap_or_default()])
 }
 
 fn format_undone(observed: &Observation) -> String {
-    let failures = observed.failed_successors.iter();
+    let failures = observed.placement.status.failed_successors.iter();
     let messages: Vec<_> = failures.map(|failure| failure.message.clone()).collect();
     format_list("the move was undone", &messages)
 }
 
 fn explain_move(
     observed: &Observation,
+    state: &NodeState,
     reason: Reason,
     plan: &FailoverPlan,
-    last_error: &str,
 ) -> Explanation {
+    let last_error = &format_last_error(state);
     let subject = match reason {
         Reason::Parked => "parking is waiting",
         Reason::RollingGateway => "the rollout is waiting",
@@ -168,27 +195,19 @@ fn explain_move(
         &last_resort,
     );
 
-    let moved = format_moved(observed);
+    let moved = format_moved(observed, state);
     Explanation::new(reason, join(&[&moved, &progress, &last_resort, last_error]))
         .with_ports(plan.bound.clone())
 }
 
-/// Explains why a gateway is parked for an uplink, and which ports are still on it.
+/// Explains the failure for which a gateway is parked, and which ports are still on it.
 fn explain_failover(observed: &Observation, last_error: &str) -> Explanation {
-    let summary = match observed.hold_down {
-        Some(period) if !observed.has_lost_uplink => format!(
-            "its uplinks have recovered; gateway traffic returns once they have been up for {}s",
-            period.as_secs()
-        ),
-        _ => format!(
-            "parked until its uplinks recover: {}",
-            health::describe_uplinks(&observed.chassis_node)
-        ),
-    };
+    let cause = observed.health.problem().unwrap_or_default();
+    let summary = format!("parked until it has recovered: {cause}");
 
     let mut ports = Vec::new();
     let mut details = Vec::from_iter(observed.database_error.clone());
-    if let Some(plan) = &observed.failover {
+    if let Some(plan) = &observed.placement.departure {
         if !plan.bound.is_empty() {
             let waiting = format_waiting(&plan.bound, &plan.busy);
             details.push(format!("other chassis have yet to take over {waiting}"));
@@ -200,7 +219,7 @@ fn explain_failover(observed: &Observation, last_error: &str) -> Explanation {
     }
 
     let message = join(&[&summary, &details.join("; "), last_error]);
-    Explanation::new(Reason::UplinkFailed, message).with_ports(ports)
+    Explanation::new(Reason::GatewayFailed, message).with_ports(ports)
 }
 
 /// Formats the ports that stay on a parked gateway, and the unhealthy gateways that cause this.
@@ -215,12 +234,12 @@ fn format_unmovable(plan: &FailoverPlan) -> String {
     join(&[&ports, &format_list("unhealthy gateways", &faults)])
 }
 
-fn explain_parked_by_user(observed: &Observation, last_error: &str) -> Explanation {
+fn explain_parked_by_user(observed: &Observation, state: &NodeState) -> Explanation {
     let database_error = observed.database_error.as_deref().unwrap_or_default();
-    let plan = match &observed.failover {
+    let plan = match &observed.placement.departure {
         // It has taken ports as a last resort, or a successor has appeared for those that it kept.
         Some(plan) if !plan.bound.is_empty() => {
-            return explain_move(observed, Reason::Parked, plan, last_error);
+            return explain_move(observed, state, Reason::Parked, plan);
         }
         Some(plan) => plan,
         None if database_error.is_empty() => &FailoverPlan::default(),
@@ -238,7 +257,7 @@ fn explain_parked_by_user(observed: &Observation, last_error: &str) -> Explanati
     }
 
     let message = format!("it keeps {}", format_unmovable(plan));
-    if observed.failed_successors.is_empty() {
+    if observed.placement.status.failed_successors.is_empty() {
         return Explanation::new(Reason::PortsNotMovable, message).with_ports(stranded);
     }
     let retry = "the move was undone, and is retried when their health changes, or when this node \
@@ -264,18 +283,16 @@ fn explain_settings(observed: &Observation) -> Explanation {
 
     if observed.facts.is_applied {
         let node = &observed.chassis_node;
-        let awaits_uplinks =
-            observed.facts.role == Role::Gateway && health::awaits_uplinks(node, &node.spec, true);
-        match &observed.certificate_error {
-            Some(error) => Explanation::new(Reason::CertificateNotSigned, error),
-            None if awaits_uplinks => {
-                let message = format!(
-                    "it becomes a gateway once its declared uplinks are up: {}",
-                    health::describe_uplinks(node)
-                );
+        let uplinks = health::awaited_uplinks(node, &node.spec, true);
+        let uplinks = uplinks.filter(|_| observed.facts.role == Role::Gateway);
+        match (&observed.certificate_error, uplinks) {
+            (Some(error), _) => Explanation::new(Reason::CertificateNotSigned, error),
+            (None, Some(cause)) => {
+                let message =
+                    format!("it becomes a gateway once its declared uplinks are up: {cause}");
                 Explanation::new(Reason::WaitingForUplinks, message)
             }
-            None => Explanation::new(Reason::UpToDate, ""),
+            (None, None) => Explanation::new(Reason::UpToDate, ""),
         }
     } else if observed.chassis_node.observed().is_some() {
         Explanation::new(
@@ -324,51 +341,6 @@ fn explain_evacuated(observed: &Observation, backoff: &RowBackoff) -> Explanatio
 
     explanation.message = join(&[initial, &format!("{SINCE_DRAIN}{}", explanation.message)]);
     explanation
-}
-
-/// Explains why a node keeps a role whose label was removed.
-pub fn explain_hold(hold: &Hold) -> Explanation {
-    match hold {
-        Hold::LastGateway(ports) => {
-            let problem = if ports.is_empty() {
-                "whether ports would be left without a gateway is not known until both databases \
-                 can be read"
-                    .to_owned()
-            } else {
-                let number = format_count(ports.len(), "port");
-                format!(
-                    "{number} would be left without a gateway: {}",
-                    format_name_list(ports)
-                )
-            };
-            let message = format!(
-                "{problem}; add a gateway to them, or set spec.drain.lastGateway to Proceed"
-            );
-            Explanation::new(Reason::LastGateway, message).with_ports(ports.clone())
-        }
-        Hold::Successors(ports, successors) => {
-            let waiting = format_waiting(ports, successors);
-            let message = format!("waiting until other chassis have taken over {waiting}");
-            Explanation::new(Reason::SuccessorBusy, message).with_ports(ports.clone())
-        }
-        Hold::SelectorChanged { workloads, command } => {
-            let message = format!(
-                "spec.nodeSelector was changed and no longer selects this node, which stays \
-                 because it hosts {workloads}. Correct the selector or label the node. To \
-                 disconnect the workloads of all such nodes instead, run: {command}"
-            );
-            Explanation::new(Reason::SelectorChanged, message).with_ports(Vec::new())
-        }
-        Hold::DisruptionBudgetExceeded => {
-            let message = format!(
-                "more than a quarter of the nodes would leave within an hour, which looks like a \
-                 mistake, so this node stays. If it is intended, set how many may leave, including \
-                 those that already left: \
-                 kubectl annotate ovnchassis NAME {ALLOW_LEAVING_ANNOTATION}=N"
-            );
-            Explanation::new(Reason::DisruptionBudgetExceeded, message).with_ports(Vec::new())
-        }
-    }
 }
 
 /// Formats the error of the last transaction. Returns an empty string if there is none.

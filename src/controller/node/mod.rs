@@ -4,11 +4,8 @@
 //! [`phase::next`] chooses. It ends after the first write, and the next iteration observes the node
 //! again. Every step is idempotent, so a new leader resumes from the stored phase.
 
-pub mod barrier;
 pub mod certificates;
 pub mod facts;
-pub mod gateway_ports;
-pub mod health;
 pub mod hostname;
 pub mod identity;
 mod job_sync;
@@ -17,14 +14,11 @@ mod messages;
 mod objects;
 pub mod observation;
 mod orphan;
-pub mod pace;
 pub mod phase;
-pub mod port_move;
 pub mod report;
 pub mod row_backoff;
 pub mod state;
 mod transactions;
-pub mod undo;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,14 +28,17 @@ use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use tokio::sync::MutexGuard;
 
-use self::barrier::Passage;
 use self::objects::{delete_chassis_node, patch_drain_status};
 use self::observation::Observation;
 use self::phase::Next;
 use self::state::NodeState;
 use self::transactions::TRANSACTION_RETRY_DELAY;
 use crate::api::{DrainReport, NodePhase, OVNChassis, OVNChassisNode};
+use crate::controller::cloud::CachedCloud;
 use crate::controller::context::Context;
+use crate::controller::gateway::gate::Clearance;
+use crate::controller::gateway::plans::Source;
+use crate::controller::health;
 use crate::controller::resources::node::with_settings;
 use crate::k8s::events::reference;
 use crate::k8s::nodes::{internal_ip, is_annotated};
@@ -194,7 +191,7 @@ impl Iteration<'_> {
 
         if objects::sync_node_metadata(ctx, &self.observed).await?
             || self.clear_failure().await?
-            || self.sync_failed_successors().await?
+            || self.sync_placement().await?
             || self.sync_certificate().await?
             || job_sync::sync(ctx, &self.observed).await?
         {
@@ -209,7 +206,7 @@ impl Iteration<'_> {
         }
         // A failed drain stops, but not a failover.
         let is_failing_over = phase == NodePhase::MovingTraffic
-            && self.observed.has_lost_uplink
+            && self.observed.placement.has_outage
             && self.observed.facts.has_priority_changes;
         if self.observed.chassis_node.drain().failure.is_some() && !is_failing_over {
             self.update_status(None).await?;
@@ -218,7 +215,7 @@ impl Iteration<'_> {
 
         let name = &self.observed.name;
         match phase::next(phase, &self.observed.facts) {
-            Next::Wait(_) if matches!(self.observed.passage, Passage::Ask(_)) => {
+            Next::Wait(_) if matches!(self.observed.placement.clearance, Clearance::Ask(_)) => {
                 self.request_barrier().await?;
                 return Ok(Outcome::Changed);
             }
@@ -276,7 +273,7 @@ impl Iteration<'_> {
         let mut spec = with_settings(&observed.chassis, spec);
         let is_first_announcement = spec.gateway && !observed.facts.is_gateway;
         if is_first_announcement
-            && health::awaits_uplinks(chassis_node, &spec, observed.facts.is_applied)
+            && health::awaited_uplinks(chassis_node, &spec, observed.facts.is_applied).is_some()
         {
             spec.gateway = false;
             spec = with_settings(&observed.chassis, spec);
@@ -317,23 +314,20 @@ impl Iteration<'_> {
         Ok(true)
     }
 
-    /// Stores which chassis did not claim their ports, and forgets those that get another attempt.
-    async fn sync_failed_successors(&self) -> Result<bool> {
+    /// Stores the placement, so that it survives this leader and the other nodes can see it.
+    async fn sync_placement(&self) -> Result<bool> {
         let Self { ctx, observed, .. } = self;
-        let chassis_node = &observed.chassis_node;
-        let unclaimed = observed.unclaimed_ports();
-        let new = undo::new_failures(chassis_node, &unclaimed, |id| facts::describe(ctx, id));
-        if new.is_empty() && observed.failed_successors == chassis_node.drain().failed_successors {
+        let stored = observed.chassis_node.drain();
+        if observed.placement.status == stored.placement {
             return Ok(false);
         }
 
         let drain = DrainReport {
-            failed_successors: [&observed.failed_successors[..], &new].concat(),
-            ..chassis_node.drain().clone()
+            placement: observed.placement.status.clone(),
+            ..stored.clone()
         };
-        patch_drain_status(ctx, chassis_node, drain).await?;
-        for failure in new {
-            let event = report::undoing(observed, &failure);
+        patch_drain_status(ctx, &observed.chassis_node, drain).await?;
+        for event in report::placement_events(observed) {
             ctx.events
                 .publish_later(reference(&*observed.chassis), event);
         }
@@ -342,7 +336,7 @@ impl Iteration<'_> {
 
     /// Asks the agents at both ends of the next batch to report when ovn-controller is idle.
     async fn request_barrier(&mut self) -> Result<()> {
-        let Passage::Ask(ids) = &self.observed.passage else {
+        let Clearance::Ask(ids) = &self.observed.placement.clearance else {
             return Ok(());
         };
         for id in ids {
@@ -356,7 +350,7 @@ impl Iteration<'_> {
             };
             patch_drain_status(self.ctx, &node, drain).await?;
 
-            let barrier = &mut self.state.port_move.barrier;
+            let barrier = &mut self.state.placement.port_move.gate.barrier;
             barrier.record_request(id.clone(), number, Instant::now());
         }
         Ok(())
@@ -491,12 +485,9 @@ impl Iteration<'_> {
     /// Writes what the node is waiting for to `status.drain`. `rejection` is the error of a request
     /// that the API server rejected.
     async fn update_status(&mut self, rejection: Option<&KubeError>) -> Result<()> {
-        let Some(mut drain) = report::waiting(&self.observed, self.state, rejection) else {
-            return Ok(());
-        };
-
+        let mut drain = report::waiting(&self.observed, self.state, rejection);
         let chassis_node = &self.observed.chassis_node;
-        if chassis_node.spec.gateway || chassis_node.has_gateway_flag() {
+        if chassis_node.is_candidate() || chassis_node.has_gateway_flag() {
             self.refresh_gateway_ports(&mut drain);
         } else {
             drain.gateway_ports.clear();
@@ -505,7 +496,7 @@ impl Iteration<'_> {
     }
 
     /// Recomputes `gatewayPorts` at a limited rate. It is also recomputed periodically, because no
-    /// event signals that the pod of a successor has been unready for too long.
+    /// event signals that the restart of a successor has taken too long.
     fn refresh_gateway_ports(&mut self, drain: &mut DrainReport) {
         let observed = &mut self.observed;
         if let Some(refreshed_at) = self.state.ports_refreshed_at
@@ -514,9 +505,10 @@ impl Iteration<'_> {
             return;
         }
 
-        if let Some(databases) = &observed.databases
-            && let Some(id) = &observed.id
-            && let Some(ports) = facts::read_gateway_ports(self.ctx, databases, id)
+        let cloud = CachedCloud::new(self.ctx, observed.chassis_node.owner(), observed.now);
+        let node = cloud.assess(observed.chassis.clone(), observed.chassis_node.clone());
+        if let Some(id) = &observed.id
+            && let Some(ports) = Source::new(&cloud, &node, id, observed.now).read_hosted_ports()
         {
             if ports.is_provisional {
                 observed.requeue(MIN_PORTS_INTERVAL);

@@ -27,7 +27,7 @@ pub async fn patch_drain_status(
         return Ok(());
     };
     let patch = json!({ "status": { "drain": drain } });
-    ctx.api.patch(&ctx.chassis_nodes, chassis_node, patch).await
+    ctx.patch_chassis_node(chassis_node, patch).await
 }
 
 /// Fails with a conflict if the object has changed since `chassis_node` was read.

@@ -1,6 +1,5 @@
 //! Collects everything that one reconcile knows about a node. Nothing here blocks or writes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,27 +8,24 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 
-use super::barrier::Passage;
-use super::facts::{self, ADDRESSES_UNKNOWN, AddressConflict, PlanError};
-use super::gateway_ports::FailoverPlan;
-use super::health;
+use super::facts::{self, AddressConflict};
 use super::identity::IdentityError;
 use super::jobs::Jobs;
-use super::phase::{Facts, GatewayRows, PortStatus};
-use super::port_move::{Departure, Direction, PortMove, Progress, Tracking};
+use super::phase::{Facts, GatewayRows};
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
-use super::undo;
-use crate::api::{FailedSuccessor, LastGateway, NodePhase, OVNChassis, OVNChassisNode, Role};
-use crate::controller::chassis::budget::Hold;
+use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use crate::controller::chassis::status::is_record_current;
+use crate::controller::cloud::{ADDRESSES_UNKNOWN, CachedCloud};
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
-use crate::k8s::nodes::is_annotated;
+use crate::controller::gateway::cloud::AssessedNode;
+use crate::controller::gateway::placement::{self, Now, Placement, PlacementState};
+use crate::controller::gateway::port_move::PortStatus;
+use crate::controller::health::Assessment;
 use crate::k8s::{call, earliest, pods};
 use crate::model::conditions::node::APPLIED;
 use crate::model::ids::{NodeName, SystemId};
-use crate::model::names::FORCE_DRAIN_ANNOTATION;
 
 /// A snapshot of one node, taken at the start of a reconcile.
 pub struct Observation {
@@ -54,35 +50,15 @@ pub struct Observation {
     /// The system-id whose database rows belong to the node: see [`facts::owned_system_id`].
     pub id: Option<SystemId>,
     pub databases: Option<Arc<DatabaseClients>>,
-    /// `None` while the ports do not have to move, or the databases cannot be read.
-    pub failover: Option<FailoverPlan>,
-    /// How far the ports have moved, in either direction.
-    pub progress: Progress,
-    /// Whether the transaction in `progress` may be committed.
-    pub passage: Passage,
-    /// The names of the nodes that `passage` waits for.
-    pub awaited_nodes: Vec<String>,
-    /// The entries of `status.drain.failedSuccessors` that still apply.
-    pub failed_successors: Vec<FailedSuccessor>,
+    pub health: Assessment,
+    pub placement: Placement,
     /// The number of gateway ports that are bound to the node.
     pub bindings: Option<usize>,
-    /// The number of ports that have moved, by the node that hosts them now.
-    pub moved_ports: BTreeMap<String, usize>,
     /// Why the databases cannot be read.
     pub database_error: Option<String>,
-    /// Why the node keeps a role whose label was removed.
-    pub hold: Option<Hold>,
-    /// Whether this leader has evaluated the disruption budget. Until then, `hold` is unknown.
-    pub is_budget_evaluated: bool,
     pub address_conflict: Option<AddressConflict>,
     /// Why the node's certificate is not signed.
     pub certificate_error: Option<String>,
-    /// The user has cordoned or parked the gateway.
-    pub wants_parking: bool,
-    /// The gateway must give up its ports because it has lost an uplink.
-    pub has_lost_uplink: bool,
-    /// The hold-down time, from the loss of an uplink until the failback.
-    pub hold_down: Option<Duration>,
     /// The node is waiting for the central or another gateway, so its timeout does not run.
     is_blocked: bool,
     /// The delay until the next reconcile, unless an event triggers one earlier.
@@ -99,7 +75,9 @@ impl Observation {
     ) -> Self {
         let now = call::now();
         let shared = ctx.shared_state(&chassis_node.owner());
-        let node = ctx.node_of(&chassis_node);
+        let cloud = CachedCloud::new(ctx, chassis_node.owner(), now);
+        let assessed = cloud.assess(chassis.clone(), chassis_node.clone());
+        let node = assessed.node.clone();
         let node_name = &chassis_node.spec.node_name;
 
         let pods = ctx
@@ -131,24 +109,12 @@ impl Observation {
             identity: facts::resolve_system_id(ctx, &chassis_node, node.as_deref()),
             id: facts::owned_system_id(ctx, &chassis_node),
             databases: shared.databases.clone(),
-            failover: None,
-            progress: Progress::default(),
-            passage: Passage::default(),
-            awaited_nodes: Vec::new(),
-            failed_successors: undo::current_failures(&chassis_node, |id| facts::describe(ctx, id)),
+            health: assessed.health.clone(),
+            placement: Placement::default(),
             bindings: None,
-            moved_ports: BTreeMap::new(),
             database_error,
-            is_budget_evaluated: shared.held.is_some(),
-            hold: shared
-                .held
-                .as_ref()
-                .and_then(|held| held.get(node_name).cloned()),
             address_conflict: facts::find_address_conflict(ctx, &chassis_node),
             certificate_error: None,
-            wants_parking: facts::gateway_wants_parking(ctx, &chassis_node),
-            has_lost_uplink: health::must_fail_over(&chassis, &chassis_node),
-            hold_down: shared.hold_downs.get(node_name).copied(),
             is_blocked: shared.central.problem.is_some() || are_databases_unusable,
             requeue_after: None,
             now,
@@ -161,16 +127,12 @@ impl Observation {
         // Each of these uses facts that the previous ones have set.
         observation.read_rows(&mut state.row_backoff);
         observation.read_objects(Duration::from_secs(ctx.settings.dead_agent_wait_seconds));
-        observation.read_ports(ctx, &mut state.port_move);
+        observation.read_placement(&cloud, &assessed, &mut state.placement);
 
+        let progressed_at = state.placement.port_move.progressed_at();
         state.phase.set_blocked(observation.is_blocked);
-        state.phase.record_progress(state.port_move.progressed_at());
+        state.phase.record_progress(progressed_at);
         observation
-    }
-
-    /// Returns whether the node stays a gateway, and has lost an uplink or is in its hold-down.
-    pub fn is_parked_for_uplink(&self) -> bool {
-        self.facts.role == Role::Gateway && (self.has_lost_uplink || self.hold_down.is_some())
     }
 
     /// Requests another reconcile after `delay` at the latest.
@@ -259,8 +221,6 @@ impl Observation {
 
         let facts = &mut self.facts;
         facts.role = spec.role;
-        // A failover does not wait for the chassis reconciler to write `spec.park`.
-        facts.must_park = spec.park || self.has_lost_uplink || chassis_node.has_failed_return();
         facts.pods = self.pods.len();
         facts.is_gateway = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
@@ -274,134 +234,30 @@ impl Observation {
         }
     }
 
-    /// Sets the facts about the gateway ports, in the phases in which they have to move.
-    fn read_ports(&mut self, ctx: &Context, port_move: &mut PortMove) {
-        let (Some(databases), Some(id)) = (self.databases.clone(), self.id.clone()) else {
+    /// Decides where the node's gateway ports go, and sets the facts about them.
+    fn read_placement(
+        &mut self,
+        cloud: &CachedCloud<'_>,
+        node: &AssessedNode,
+        state: &mut PlacementState,
+    ) {
+        let Some(id) = &self.id else {
             return;
         };
-        let spec = &self.chassis_node.spec;
-        let only_for_handover = spec.handover.is_some() && !self.has_lost_uplink;
-        let must_park = self.facts.must_park;
-        let direction =
-            match Tracking::for_node(self.phase, spec.role, must_park, only_for_handover) {
-                Tracking::Update(direction) => direction,
-                Tracking::Suspend => return port_move.suspend(),
-                Tracking::Reset => return port_move.reset(),
-            };
-        port_move.set_direction(direction);
-
-        for port in port_move.ports() {
-            let host = databases
-                .southbound
-                .read(|index| index.bound_chassis(port).cloned());
-            if let Some(host) = host.flatten()
-                && (host == id) == (direction == Direction::Back)
-            {
-                *self
-                    .moved_ports
-                    .entry(facts::display_name(ctx, &host))
-                    .or_default() += 1;
-            }
-        }
-
-        let progress = match direction {
-            Direction::Away => self.read_departure(ctx, &databases, &id, port_move),
-            Direction::Back => read_return(&databases, &id, port_move),
+        let now = Now {
+            wall: self.now,
+            monotonic: Instant::now(),
         };
-        match progress {
-            Ok(progress) => self.progress = progress,
-            Err(error) => {
-                self.database_error = Some(error.to_string());
-                return port_move.restart_timeouts();
-            }
-        }
+        let placement = placement::decide(cloud, node, id, self.facts.is_lost, state, now);
 
-        let transaction = self.progress.transaction.as_ref();
-        if let Some(batch) = transaction.filter(|transaction| transaction.is_batch()) {
-            let passed = facts::read_passed_barriers(ctx, &databases, &batch.steps);
-            self.passage = port_move.barrier.check(&passed, Instant::now());
-        }
-
-        self.facts.ports = self.progress.status;
-        self.facts.has_priority_changes = transaction.is_some() && self.passage == Passage::Passed;
-        if let Passage::Wait(ids, delay) = self.passage.clone() {
-            self.awaited_nodes = ids.iter().map(|id| facts::display_name(ctx, id)).collect();
+        self.facts.add_placement(&placement);
+        self.is_blocked |= placement.is_waiting_for_others();
+        self.database_error = placement.error.clone().or(self.database_error.take());
+        if let Some(delay) = placement.requeue_after {
             self.requeue(delay);
         }
-        if let Some(delay) = self.progress.requeue_after {
-            self.requeue(delay);
-        }
+        self.placement = placement;
     }
-
-    fn read_departure(
-        &mut self,
-        ctx: &Context,
-        databases: &DatabaseClients,
-        id: &SystemId,
-        port_move: &mut PortMove,
-    ) -> Result<Progress, PlanError> {
-        let wants_parking = self.wants_parking || self.is_parked_for_uplink();
-        let mut plan =
-            facts::read_failover_plan(ctx, databases, id, port_move.ports(), wants_parking)?;
-
-        let stays_gateway = self.facts.role == Role::Gateway;
-        if self.phase == NodePhase::MovingTraffic && !stays_gateway && self.holds_last_gateway() {
-            // The successor of these ports went down after the drain was allowed to start. They
-            // wait for another one.
-            plan.bound.extend(plan.stranded_names());
-        }
-
-        let input = Departure {
-            plan: &plan,
-            stays_gateway,
-            is_lowered: self.facts.is_lowered == Some(true),
-            is_lost: self.facts.is_lost,
-            wants_parking,
-        };
-        let bindings = facts::read_bindings(databases, id);
-        let progress = port_move.update_departure(input, &bindings, Instant::now());
-
-        self.is_blocked |= !plan.busy.is_empty();
-        self.failover = Some(plan);
-        Ok(progress)
-    }
-
-    /// Returns the ports that were not claimed in time, by the chassis that should have done so.
-    pub fn unclaimed_ports(&self) -> BTreeMap<SystemId, Vec<String>> {
-        let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for port in &self.progress.unclaimed {
-            let chassis = match &self.failover {
-                Some(plan) => plan.successors.get(port).and_then(|ids| ids.first()),
-                None => self.id.as_ref(),
-            };
-            if let Some(chassis) = chassis {
-                by_chassis
-                    .entry(chassis.clone())
-                    .or_default()
-                    .push(port.clone());
-            }
-        }
-        by_chassis
-    }
-
-    /// Returns whether a drain must wait rather than leave ports without a gateway.
-    fn holds_last_gateway(&self) -> bool {
-        let Some(node) = &self.node else {
-            return false;
-        };
-        self.chassis.last_gateway() == Some(LastGateway::Hold)
-            && !is_annotated(node, FORCE_DRAIN_ANNOTATION)
-    }
-}
-
-fn read_return(
-    databases: &DatabaseClients,
-    id: &SystemId,
-    port_move: &mut PortMove,
-) -> Result<Progress, PlanError> {
-    let plan = facts::read_return_plan(databases, id)?;
-    let bindings = facts::read_bindings(databases, id);
-    Ok(port_move.update_return(&plan, &bindings, Instant::now()))
 }
 
 /// Returns whether the agent has applied the current generation of the spec.

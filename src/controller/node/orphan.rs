@@ -8,7 +8,7 @@ use super::objects::{self, delete_chassis_node, patch_drain_status, release_node
 use super::state::NodeState;
 use super::transactions::{self, TRANSACTION_RETRY_DELAY};
 use super::{facts, jobs, report};
-use crate::api::OVNChassisNode;
+use crate::api::{HoldDown, OVNChassisNode};
 use crate::controller::context::Context;
 use crate::k8s::Result;
 use crate::k8s::events::{reference, warning};
@@ -35,11 +35,10 @@ pub async fn clean_up(
     ctx.api.claim.check("restore a gateway priority")?;
 
     // The daemons keep running, so the ports would fail back to a gateway that cannot serve them.
-    let must_stay_parked = !chassis_node.has_owner()
-        && chassis_node.spec.park
-        && !chassis_node.failed_networks().is_empty();
+    let hold_down = chassis_node.drain().placement.hold_down.as_ref();
+    let must_stay_parked = !chassis_node.has_owner() && hold_down.is_some_and(HoldDown::is_failing);
     if must_stay_parked {
-        warn_not_restored(ctx, chassis_node, "it has lost an uplink").await;
+        warn_not_restored(ctx, chassis_node, "it has stopped forwarding").await;
     } else if let Err(error) = transactions::restore_orphan_priority(ctx, chassis_node).await {
         let may_connect = ctx.databases(&owner).is_some() || ctx.chassis.get(&owner).is_some();
         if may_connect && orphaned_at.elapsed() < ctx.settings.job_deadline() {

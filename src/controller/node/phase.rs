@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! Pending ──► Active ──► MovingTraffic ──► ClearingFlag ──► RemovingRows ──► Evacuated
-//!              ▲  │            │ a rollout, a cordon or a lost uplink            │
+//!              ▲  │            │ the node is parked                              │
 //!      Returning ◄┼─ Parked ◄──┘                                                 │
 //!                 └──────────────────────► Stopping ◄────────────────────────────┘
 //!                                             └─► Deregistering ──► Gone      the node leaves
@@ -17,10 +17,12 @@
 //! `Deregistering`, it goes to `Pending`.
 //!
 //! Decisions that involve several nodes are made earlier, when the chassis reconciler writes
-//! `spec.role` and `spec.park`: whether the last gateway may be drained, how many nodes may leave
-//! at once, and which node gets the next rollout slot.
+//! `spec.role` and `spec.handover`: whether the last gateway may be drained, how many nodes may
+//! leave at once, and which node gets the next rollout slot.
 
 use crate::api::{NodePhase as Phase, Role};
+use crate::controller::gateway::placement::Placement;
+use crate::controller::gateway::port_move::PortStatus;
 
 /// The Northbound rows (`Gateway_Chassis`, `HA_Chassis`) that refer to a chassis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,33 +39,12 @@ pub enum GatewayRows {
     BackingOff,
 }
 
-/// How far the gateway ports have moved off a node, or back. Ports that no other chassis can take
-/// are ignored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PortStatus {
-    /// The databases cannot be read, or the ports are not tracked in this phase.
-    #[default]
-    Unknown,
-    /// At least one port is still bound to the node.
-    Bound,
-    /// No port is bound to the node, but one would fail back because of the node's priority.
-    WouldFailBack,
-    /// The last port left so recently that its binding may still flap.
-    Settling,
-    /// No port is bound to the node, and none is expected to return.
-    Vacated,
-    /// Priorities remain to be restored, or ports to arrive.
-    Returning,
-    /// The priorities are restored, and the ports are back.
-    Returned,
-}
-
 /// The observed state of one node. `None` means "cannot be read now", never "absent".
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// `spec.role`: the role that the labels request, as far as the disruption budget allows.
     pub role: Role,
-    /// `spec.park`, a lost uplink or a failed return: the gateway must not host traffic for now.
+    /// The node must not host gateway traffic for now: see [`crate::controller::gateway::parking`].
     pub must_park: bool,
     /// The node is a gateway according to its spec or the OVNChassis status, or it leaves and was
     /// a gateway before this controller adopted it.
@@ -86,13 +67,22 @@ pub struct Facts {
     pub is_confirmed: bool,
     /// Some Northbound rows of the chassis have a lower priority than before its traffic was moved.
     pub is_lowered: Option<bool>,
-    /// Some priority changes are due: see [`super::port_move`].
+    /// Some priority changes are due.
     pub has_priority_changes: bool,
     /// The progress of the gateway ports that have to move.
     pub ports: PortStatus,
     /// The number of Southbound rows (`Chassis`, `Chassis_Private`) of the chassis. A node without
     /// a system-id has none.
     pub registration_rows: Option<usize>,
+}
+
+impl Facts {
+    /// Sets the facts that follow from the placement of the node's gateway ports.
+    pub fn add_placement(&mut self, placement: &Placement) {
+        self.must_park = placement.status.parking.is_some();
+        self.has_priority_changes = placement.transaction().is_some();
+        self.ports = placement.progress.status;
+    }
 }
 
 /// A change to the OVN databases. Each is one guarded transaction.
@@ -129,29 +119,35 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
 
     let leaves = facts.role == Role::None;
     let stays_gateway = facts.role == Role::Gateway;
-    let keeps_traffic = stays_gateway && !facts.must_park;
+    // The host of an external port has gateway rows without the gateway role.
+    let keeps_rows = stays_gateway || (facts.role == Role::Chassis && !facts.is_gateway);
+    let keeps_traffic = keeps_rows && !facts.must_park;
 
     match phase {
         Pending | Active if facts.is_gateway && !keeps_traffic => Enter(MovingTraffic),
+        Pending | Active if facts.must_park && facts.gateway_rows == Present => {
+            Enter(MovingTraffic)
+        }
         Pending | Active if leaves => match facts.gateway_rows {
-            Present | GatewayRows::Unknown => Enter(RemovingRows),
+            Present => Enter(MovingTraffic),
+            GatewayRows::Unknown => Enter(RemovingRows),
             Absent | BackingOff => Enter(Stopping),
         },
         // The node's previous owner did not restore its priority, or a backup of the Northbound
         // database has brought a lowered one back.
-        Pending | Active if stays_gateway && facts.is_lowered == Some(true) => Enter(Parked),
+        Pending | Active if facts.is_lowered == Some(true) => Enter(Parked),
         Pending if facts.is_applied => Enter(Active),
         Pending => Wait("the node's agent"),
         Active => Wait("a change"),
 
         MovingTraffic if keeps_traffic => Enter(Parked),
-        Parked if !stays_gateway => Enter(MovingTraffic),
+        Parked if !keeps_rows => Enter(MovingTraffic),
         Returning if !keeps_traffic => Enter(MovingTraffic),
         MovingTraffic | Parked | Returning if facts.has_priority_changes => {
             Do(Work::ChangePriorities)
         }
         MovingTraffic => match facts.ports {
-            PortStatus::Vacated if stays_gateway => Enter(Parked),
+            PortStatus::Vacated if keeps_rows => Enter(Parked),
             PortStatus::Vacated => Enter(ClearingFlag),
             _ if facts.is_lost => Enter(ClearingFlag),
             PortStatus::Unknown => SOUTHBOUND,
@@ -216,10 +212,13 @@ pub fn announces_gateway(phase: Phase, facts: &Facts) -> bool {
     match phase {
         // Only `ClearingFlag` removes the flag. It is set again only after the status has cleared
         // `gatewayEvacuated`.
-        Phase::Pending | Phase::Active | Phase::Parked | Phase::Returning => {
+        Phase::Pending
+        | Phase::Active
+        | Phase::MovingTraffic
+        | Phase::Parked
+        | Phase::Returning => {
             facts.is_gateway || (facts.role == Role::Gateway && !facts.is_reported_evacuated)
         }
-        Phase::MovingTraffic => true,
         Phase::ClearingFlag | Phase::RemovingRows | Phase::Evacuated => false,
         Phase::Stopping | Phase::Deregistering | Phase::Gone => false,
     }

@@ -6,15 +6,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::runtime::events::Event;
 
-use super::gateway_ports::FailoverPlan;
 use super::jobs;
 use super::messages::{self, Explanation, format_last_error, format_list, join};
 use super::observation::Observation;
 use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
 use crate::api::{
-    DrainFailure, DrainReport, FailedSuccessor, MAX_STATUS_STRING_LENGTH, OVNChassisNode, Role,
+    DrainFailure, DrainReport, HoldDown, MAX_LISTED_PORTS, MAX_STATUS_STRING_LENGTH,
+    OVNChassisNode, PlacementStatus,
 };
+use crate::controller::gateway::successors::FailoverPlan;
 use crate::k8s::KubeError;
 use crate::k8s::events::{normal, warning};
 use crate::model::conditions::node::APPLIED;
@@ -25,8 +26,6 @@ use crate::model::reason::Reason;
 use crate::ops::format_error_chain;
 use crate::ovn::northbound::priority::ORIGINAL_PRIORITY_KEY;
 
-/// The maximum number of entries in `status.drain.ports`.
-const MAX_PORTS: usize = 64;
 /// The maximum length of an agent's condition when it is quoted in a failure message.
 const MAX_CONDITION_BYTES: usize = 1024;
 
@@ -41,7 +40,7 @@ pub struct Transition {
 
 /// Truncates a report to the limits of the CRD, and unsets empty texts.
 pub fn truncate(mut drain: DrainReport) -> DrainReport {
-    drain.ports.truncate(MAX_PORTS);
+    drain.ports.truncate(MAX_LISTED_PORTS);
     drain.message = drain.message.and_then(|text| bounded_text(&text));
     drain.result = drain.result.and_then(|text| bounded_text(&text));
     drain
@@ -89,7 +88,7 @@ pub fn entering(
         }
         Pending | Active | Returning => {
             drain.ports.clear();
-            drain.failed_successors.clear();
+            drain.placement.failed_successors.clear();
             results.clear();
             if observed.phase == Returning {
                 let note = format!("restored the gateway priority of node {name}");
@@ -97,7 +96,7 @@ pub fn entering(
             }
         }
         ClearingFlag => {
-            for (successor, ports) in &observed.moved_ports {
+            for (successor, ports) in &observed.placement.moved_ports {
                 results.push(format!(
                     "{} moved to {successor}",
                     format_count(*ports, "port")
@@ -144,7 +143,7 @@ pub fn entering(
     }
     drain.result = Some(results.join(", "));
 
-    if observed.hold.is_some() || has_inherited_hold(observed) {
+    if observed.chassis_node.spec.hold.is_some() {
         drain.reason.clone_from(&previous.reason);
         drain.message.clone_from(&previous.message);
         drain.ports.clone_from(&previous.ports);
@@ -152,13 +151,31 @@ pub fn entering(
     Transition { drain, events }
 }
 
-/// Builds the event about a chassis that did not claim the node's ports.
-pub fn undoing(observed: &Observation, failure: &FailedSuccessor) -> Event {
-    let note = format!(
-        "undoing the move of gateway ports of node {}: {}",
-        observed.name, failure.message
-    );
-    warning(Reason::MoveUndone.as_str(), &note)
+/// Builds the events about the difference between the stored placement and the new one.
+pub fn placement_events(observed: &Observation) -> Vec<Event> {
+    let name = &observed.name;
+    let old = &observed.chassis_node.drain().placement;
+    let new = &observed.placement.status;
+    let is_failing = |status: &PlacementStatus| status.hold_down.iter().any(HoldDown::is_failing);
+    let mut events = Vec::new();
+
+    if is_failing(new) && !is_failing(old) {
+        let cause = observed.health.problem().unwrap_or_default();
+        let note = format!("parking node {name}, which has stopped forwarding: {cause}");
+        events.push(warning(Reason::GatewayFailed.as_str(), &note));
+    }
+    if old.parking.is_some() && new.parking.is_none() && new.hold_down.is_some() {
+        let note = format!("node {name} works, and its hold-down is over");
+        events.push(normal("GatewayRecovered", &note));
+    }
+    for failure in &new.failed_successors {
+        if !old.failed_successors.contains(failure) {
+            let cause = &failure.message;
+            let note = format!("undoing the move of gateway ports of node {name}: {cause}");
+            events.push(warning(Reason::MoveUndone.as_str(), &note));
+        }
+    }
+    events
 }
 
 /// Returns the failover plan if entering `next` leaves ports without a gateway.
@@ -173,7 +190,7 @@ fn stranding_plan(observed: &Observation, next: NodePhase) -> Option<FailoverPla
         return None;
     }
 
-    let mut plan = observed.failover.clone()?;
+    let mut plan = observed.placement.departure.clone()?;
     if observed.facts.is_lost {
         plan.strand_bound_ports();
     }
@@ -195,32 +212,13 @@ fn workloads_warning(observed: &Observation) -> Option<Event> {
     Some(warning("WorkloadsDisconnected", &note))
 }
 
-/// Returns whether a previous leader held the node and this one has not evaluated the disruption
-/// budget yet. The stored reason must stay, because the hourly limits depend on it.
-fn has_inherited_hold(observed: &Observation) -> bool {
-    let was_held = matches!(
-        observed.chassis_node.reason(),
-        Some(
-            Reason::DisruptionBudgetExceeded
-                | Reason::LastGateway
-                | Reason::SelectorChanged
-                | Reason::SuccessorBusy
-        )
-    );
-    was_held && !observed.is_budget_evaluated
-}
-
-/// Builds the report of a node that stays in its phase, or returns `None` if the stored report must
-/// be kept. `rejection` is the error of a request that the API server rejected.
+/// Builds the report of a node that stays in its phase. `rejection` is the error of a request that
+/// the API server rejected.
 pub fn waiting(
     observed: &Observation,
     state: &NodeState,
     rejection: Option<&KubeError>,
-) -> Option<DrainReport> {
-    if has_inherited_hold(observed) && rejection.is_none() {
-        return None;
-    }
-
+) -> DrainReport {
     let mut drain = observed.chassis_node.drain().clone();
     let mut explanation = match (rejection, &drain.failure) {
         (Some(error @ KubeError::AlreadyExists { .. }), _) => Explanation::new(
@@ -239,14 +237,14 @@ pub fn waiting(
         (None, None) => messages::explain_phase(observed, state),
     };
 
-    if let Some(hold) = &observed.hold
+    if let Some(hold) = &observed.chassis_node.spec.hold
         && explanation.reason != Reason::JobFailed
     {
-        let mut held = messages::explain_hold(hold);
+        let mut held = Explanation::from(hold);
         // A held gateway takes part in rollouts and failovers like any other.
         if matches!(
             explanation.reason,
-            Reason::RollingGateway | Reason::UplinkFailed
+            Reason::RollingGateway | Reason::GatewayFailed
         ) {
             held.message = join(&[&held.message, &explanation.message]);
         }
@@ -272,12 +270,12 @@ pub fn waiting(
         _ => None,
     };
     drain.last_transition_time.get_or_insert(Time(observed.now));
-    Some(drain)
+    drain
 }
 
 /// Returns a note if the node is being drained and its Job names are in use for another node.
 fn format_job_name_collision(observed: &Observation) -> Option<String> {
-    if observed.phase <= Active || observed.facts.role == Role::Gateway {
+    if observed.phase <= Active || observed.chassis_node.keeps_rows() {
         return None;
     }
 
@@ -297,10 +295,10 @@ pub fn failing(observed: &Observation, state: &NodeState, job: &Job, reason: &st
 
     let cause = if observed.phase == ClearingFlag {
         format_agent_timeout(observed)
-    } else if let Some(plan) = &observed.failover
+    } else if let Some(plan) = &observed.placement.departure
         && !plan.bound.is_empty()
     {
-        drain.ports = plan.bound.iter().take(MAX_PORTS).cloned().collect();
+        drain.ports = plan.bound.iter().take(MAX_LISTED_PORTS).cloned().collect();
         let summary = format!(
             "the Southbound database still shows {} on node {} although other chassis could take \
              over; check that they are running and reachable over their tunnels",
@@ -388,7 +386,7 @@ mod tests {
         let drain = truncate(DrainReport {
             message: Some("x".repeat(MAX_STATUS_STRING_LENGTH + 1)),
             result: Some(String::new()),
-            ports: vec!["lrp".to_owned(); MAX_PORTS + 1],
+            ports: vec!["lrp".to_owned(); MAX_LISTED_PORTS + 1],
             ..DrainReport::default()
         });
 
@@ -396,6 +394,6 @@ mod tests {
         assert!(message.starts_with("xxx"), "{message}");
         assert!(message.len() <= MAX_STATUS_STRING_LENGTH);
         assert_eq!(drain.result, None);
-        assert_eq!(drain.ports.len(), MAX_PORTS);
+        assert_eq!(drain.ports.len(), MAX_LISTED_PORTS);
     }
 }

@@ -4,16 +4,16 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::port_move::PortMove;
 use super::row_backoff::RowBackoff;
 use crate::api::{NodePhase, OVNChassisNode};
+use crate::controller::gateway::placement::PlacementState;
 use crate::ovn::OvnError;
 
 /// What the reconciler keeps for one node between reconciles.
 #[derive(Default)]
 pub struct NodeState {
     pub phase: PhaseState,
-    pub port_move: PortMove,
+    pub placement: PlacementState,
     pub row_backoff: RowBackoff,
     /// When the current drain started.
     pub drain_started_at: Option<Instant>,

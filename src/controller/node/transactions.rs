@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::facts::{self, ADDRESSES_UNKNOWN};
+use super::facts;
 use super::hostname;
 use super::observation::Observation;
 use super::phase::Work;
-use super::port_move::{Direction, Transaction};
 use super::state::NodeState;
-use crate::api::{LastGateway, NodePhase, OVNChassisNode, Role};
+use crate::api::{LastGateway, NodePhase, OVNChassisNode, ParkingCause};
+use crate::controller::cloud::ADDRESSES_UNKNOWN;
 use crate::controller::context::Context;
+use crate::controller::gateway::transaction::{Direction, Transaction};
 use crate::k8s::Result;
 use crate::k8s::events::{normal, reference};
 use crate::ops::{fail_point, format_error_chain};
@@ -42,7 +43,7 @@ pub async fn run(
 
     let event = match work {
         Work::ChangePriorities => {
-            let Some(transaction) = &observed.progress.transaction else {
+            let Some(transaction) = observed.placement.transaction() else {
                 return Ok(());
             };
             let is_lowering = transaction.direction == Direction::Away;
@@ -58,7 +59,8 @@ pub async fn run(
                 "priority-restored"
             });
 
-            state.port_move.record_commit(transaction, Instant::now());
+            let port_move = &mut state.placement.port_move;
+            port_move.record_commit(transaction, Instant::now());
             count_moves(ctx, observed, transaction);
             if !is_lowering || observed.facts.is_lowered == Some(true) {
                 return Ok(());
@@ -99,15 +101,16 @@ pub async fn run(
 }
 
 fn count_moves(ctx: &Context, observed: &Observation, transaction: &Transaction) {
-    let cause = match transaction.direction {
-        Direction::Back if observed.phase == NodePhase::Returning => "return",
-        Direction::Back => "undo",
-        _ if observed.has_lost_uplink => "failover",
-        _ if observed.facts.role != Role::Gateway => "drain",
-        _ if observed.chassis_node.has_failed_return() => "undo",
-        _ if observed.is_parked_for_uplink() => "failover",
-        _ if observed.wants_parking => "park",
-        _ => "rollout",
+    let placement = &observed.placement;
+    let cause = match (transaction.direction, placement.cause()) {
+        (Direction::Back, _) if observed.phase == NodePhase::Returning => "return",
+        (Direction::Back, _) => "undo",
+        _ if placement.has_outage => "failover",
+        (_, None) => "drain",
+        (_, Some(ParkingCause::Request | ParkingCause::Cordon)) => "park",
+        (_, Some(ParkingCause::Rollout)) => "rollout",
+        (_, Some(ParkingCause::Failure | ParkingCause::HoldDown)) => "failover",
+        (_, Some(ParkingCause::FailedReturn)) => "undo",
     };
     let ports = transaction.ports().count();
     tracing::info!(node = %observed.name, cause, ports, "changed gateway priorities");

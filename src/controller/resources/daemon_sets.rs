@@ -21,13 +21,13 @@ use serde_json::{Value, json};
 use super::pod_options::PodOptions;
 use super::{RenderContext, labels, manifest, metadata, selector_labels};
 use crate::api::{DEFAULT_SOCKET_GROUP, DatapathType, OVNChassis, UpdateStrategyType};
-use crate::controller::node::health::HANDOVER_GRACE_PERIOD;
+use crate::controller::health::RESTART_GRACE_PERIOD;
 use crate::model::names::{
     COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_DATABASE_DIRECTORY, OWNER_LABEL, ObjectKey,
 };
 
 /// The time that the controller needs to notice a failed pod and restore the template.
-const WITHDRAWAL_MARGIN_SECONDS: i64 = 30;
+const WITHDRAWAL_MARGIN_SECONDS: u64 = 30;
 
 /// Where an init container installs our binary if `spec.image` is set, as that image may lack it.
 const BINARY_DIRECTORY: &str = "/opt/ovn-chassis";
@@ -258,9 +258,9 @@ impl PodBuilder<'_> {
 
     /// Without surge pods, no grant holds a rollout back. Kubernetes then has to wait long enough
     /// for the controller to withdraw a template that does not work.
-    fn min_ready_seconds(&self) -> Option<i64> {
+    fn min_ready_seconds(&self) -> Option<u64> {
         let has_surge = self.chassis.spec.datapath_type != DatapathType::Netdev;
-        (!has_surge).then_some(HANDOVER_GRACE_PERIOD.as_secs() + WITHDRAWAL_MARGIN_SECONDS)
+        (!has_surge).then_some(RESTART_GRACE_PERIOD.get().as_secs() + WITHDRAWAL_MARGIN_SECONDS)
     }
 
     fn update_strategy(&self, component: &str) -> Value {

@@ -72,7 +72,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         chassis_name: String::new(),
         node_name: String::new(),
         role: Role::default(),
-        park: false,
+        hold: None,
         machine: None,
         node_ip: spec
             .node_ip
@@ -140,7 +140,8 @@ mod tests {
         for same in [
             OVNChassisNodeSpec {
                 role: Role::None,
-                park: true,
+                hold: serde_json::from_value(json!({"reason": "LastGateway", "message": ""}))
+                    .unwrap(),
                 ..Default::default()
             },
             OVNChassisNodeSpec {

@@ -161,7 +161,7 @@ fn fuzz_objects() {
 
         let Decoded::<Pod>(pod) = serde_json::from_str(text).unwrap();
         pods::start_failure(&pod);
-        pods::unreachable_agents([&pod], time.parse().unwrap());
+        pods::unreachable_agent(&[pods::PodView::from_pod(&pod)], time.parse().unwrap());
 
         let Decoded::<OVNChassisNode>(node) = serde_json::from_str(text).unwrap();
         let status = node.status.unwrap_or_default();

@@ -14,9 +14,11 @@ fn agent(name: &str, ready: &str, second: i64) -> Pod {
 }
 
 fn messages(pods: &[Pod]) -> Vec<String> {
-    unreachable_agents(pods, Timestamp::from_second(100).unwrap())
-        .into_values()
-        .collect()
+    let views: Vec<_> = pods.iter().map(PodView::from_pod).collect();
+    Vec::from_iter(unreachable_agent(
+        &views,
+        Timestamp::from_second(100).unwrap(),
+    ))
 }
 
 #[test]

@@ -9,6 +9,7 @@ use crate::model::links::{Links, set_entry, set_link};
 use crate::ovn::indexed::{Affected, Index};
 use crate::ovsdb::{Condition, Datum, MonitorRequest, Row, Uuid, ValueError};
 
+use super::priority::MIN_PRIORITY;
 use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers};
 
 /// A port, which references `Gateway_Chassis` rows and a group, or a group, which references
@@ -155,6 +156,11 @@ impl GatewayIndex {
         rows.cloned().collect()
     }
 
+    /// Whether there is a gateway port of this name. It may have no candidates.
+    pub fn has_port(&self, port: &str) -> bool {
+        self.ports_by_name.contains_key(port)
+    }
+
     /// The candidate chassis of the named gateway port.
     pub fn candidates_of(&self, port: &str) -> BTreeSet<SystemId> {
         let ports = linked(&self.ports_by_name, &port.to_owned());
@@ -162,6 +168,13 @@ impl GatewayIndex {
             .flat_map(|port| self.candidates(port))
             .map(|candidate| candidate.chassis)
             .collect()
+    }
+
+    /// Whether every candidate of the named gateway port has the minimum priority.
+    pub fn are_all_lowest(&self, port: &str) -> bool {
+        linked(&self.ports_by_name, &port.to_owned())
+            .flat_map(|port| self.candidates(port))
+            .all(|candidate| candidate.priority == MIN_PRIORITY)
     }
 
     /// A row that makes the chassis a candidate for the named gateway port.

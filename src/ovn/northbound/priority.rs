@@ -56,7 +56,8 @@ impl Markers {
         entries
     }
 
-    fn to_datum(&self) -> Datum {
+    /// The markers as entries of `external_ids`.
+    pub fn to_datum(&self) -> Datum {
         let entries = self.entries();
         Datum::map(entries.iter().map(|(key, value)| (*key, value.as_str())))
     }
@@ -85,7 +86,7 @@ impl Candidate {
 
     /// Whether the row had the minimum priority until it was raised, as the rows of a parked
     /// gateway have when it takes ports as a last resort.
-    fn is_raised_from_minimum(&self) -> bool {
+    pub fn is_raised_from_minimum(&self) -> bool {
         self.raised_from() == Some(MIN_PRIORITY)
     }
 
@@ -211,6 +212,9 @@ fn sort_steps(steps: impl IntoIterator<Item = Step>) -> Vec<Step> {
 /// Plans the priority changes that move gateway ports off a chassis. A row keeps its priority if
 /// one of its ports has no eligible successor.
 ///
+/// A row that was lowered changes again only for a port that the chassis hosts, even if another
+/// chassis has raised it since. Two parked chassis would otherwise keep undoing each other's changes.
+///
 /// `is_eligible` returns whether a candidate may host a port, or `None` if the candidate is not
 /// registered, in which case OVN ignores it. `is_bound_here` returns whether the chassis currently
 /// hosts a port.
@@ -233,6 +237,9 @@ pub fn plan_lowering(
             let Some(first) = own.first() else {
                 continue;
             };
+            if (first.is_lowered() || first.is_raised_from_minimum()) && !is_bound_here(port) {
+                continue;
+            }
 
             let mut eligible = Vec::new();
             let mut ineligible = Vec::new();

@@ -14,8 +14,12 @@ const DELAYS_MS: [u64; 6] = [0, 50, 300, 1000, 2000, 4000];
 const FLAP_DELAYS_MS: [u64; 6] = [0, 5, 20, 60, 150, 400];
 const FLAP_LENGTH: usize = 12;
 const DOWNTIMES_MS: [u64; 3] = [0, 1000, 5000];
-/// Each loss of an uplink doubles the hold-down time, which delays convergence.
-const MAX_UPLINK_LOSSES: usize = 3;
+/// Shorter and longer than BFD takes to notice.
+const FAULT_DURATIONS_MS: [u64; 2] = [6000, 25_000];
+/// Long enough for a gateway to count as silent.
+const SILENCE: Duration = Duration::from_secs(40);
+/// Each failure of a gateway doubles the hold-down time, which delays convergence.
+const MAX_FAILURES: usize = 3;
 
 type Node = &'static str;
 
@@ -63,6 +67,10 @@ pub enum Action {
     KillController(Duration),
     KillAgent(Node, Duration),
     KillLeader(Schema),
+    /// Sends `SIGSTOP` to `ovn-controller`, and `SIGCONT` after the given time.
+    Hang(Node, Duration),
+    /// Drops the node's tunnel packets for the given time.
+    BlockTunnels(Node, Duration),
 }
 
 /// A SplitMix64 generator, which gives unrelated sequences even for consecutive seeds.
@@ -88,7 +96,7 @@ struct Generator {
     sequence: Vec<(Action, Duration)>,
     parked: BTreeSet<Node>,
     without_uplink: BTreeSet<Node>,
-    uplink_losses: usize,
+    failures: usize,
 }
 
 impl Generator {
@@ -100,7 +108,7 @@ impl Generator {
     fn add_choice(&mut self) {
         let node = self.rng.choose(&NODES);
         let downtime = Duration::from_millis(self.rng.choose(&DOWNTIMES_MS));
-        let action = match self.rng.below(16) {
+        let action = match self.rng.below(19) {
             0..=2 => self.change_labels(node),
             3 => {
                 self.flap_labels();
@@ -111,6 +119,9 @@ impl Generator {
             8..=10 => self.change_settings(),
             11 | 12 => Action::KillController(downtime),
             13 | 14 => Action::KillAgent(node, downtime),
+            15 => Action::KillAgent(node, SILENCE),
+            16 => Action::Hang(node, self.fault_duration()),
+            17 => self.block_tunnels(node),
             _ => Action::KillLeader(self.rng.choose(&[Schema::Northbound, Schema::Southbound])),
         };
         self.push(action, &DELAYS_MS);
@@ -144,12 +155,24 @@ impl Generator {
     }
 
     fn toggle_uplink(&mut self, node: Node) -> Action {
-        if self.without_uplink.remove(node) || self.uplink_losses == MAX_UPLINK_LOSSES {
+        if self.without_uplink.remove(node) || self.failures == MAX_FAILURES {
             return Action::RestoreUplink(node);
         }
         self.without_uplink.insert(node);
-        self.uplink_losses += 1;
+        self.failures += 1;
         Action::CutUplink(node)
+    }
+
+    fn fault_duration(&mut self) -> Duration {
+        Duration::from_millis(self.rng.choose(&FAULT_DURATIONS_MS))
+    }
+
+    fn block_tunnels(&mut self, node: Node) -> Action {
+        if self.failures == MAX_FAILURES {
+            return Action::RestoreUplink(node);
+        }
+        self.failures += 1;
+        Action::BlockTunnels(node, self.fault_duration())
     }
 
     /// Most changes are interrupted by the next actions.
@@ -177,7 +200,7 @@ pub fn generate(seed: u64) -> Vec<(Action, Duration)> {
         sequence: Vec::new(),
         parked: BTreeSet::new(),
         without_uplink: BTreeSet::new(),
-        uplink_losses: 0,
+        failures: 0,
     };
     for _ in 0..generator.rng.choose(&LENGTHS) {
         generator.add_choice();

@@ -26,6 +26,10 @@ pub struct Machine {
     pods: Vec<String>,
     vswitchd: Option<Daemon>,
     pub is_uplink_cut: bool,
+    /// When its tunnels work again.
+    pub blocked_until: Option<Instant>,
+    /// When its `ovn-controller` continues.
+    hung_until: Option<Instant>,
     pub deleted_at: Option<Instant>,
 }
 
@@ -45,7 +49,7 @@ enum Process {
 // Fields are dropped in declaration order, and the world owns the directory of the others.
 pub struct Cluster {
     pub machines: BTreeMap<&'static str, Machine>,
-    _switch: Switch,
+    switch: Switch,
     empty_southbound: Server,
     pub world: World,
     /// All settings that the spec has had.
@@ -76,7 +80,7 @@ impl Cluster {
         world.create_chassis(json!({"drain": {"lastGateway": "Hold"}}));
         let mut cluster = Self {
             machines: NODES.map(|name| (name, Machine::default())).into(),
-            _switch: switch,
+            switch,
             empty_southbound,
             world,
             revisions: Vec::new(),
@@ -107,6 +111,35 @@ impl Cluster {
             Action::KillController(downtime) => self.kill(Process::Controller, downtime),
             Action::KillAgent(node, downtime) => self.kill(Process::Agent(node), downtime),
             Action::KillLeader(schema) => self.kill_leader(schema),
+            Action::Hang(node, duration) => {
+                if let Some(daemon) = &self.world.node(node).ovn_controller {
+                    daemon.pause();
+                    self.machine(node).hung_until = Some(Instant::now() + duration);
+                }
+            }
+            Action::BlockTunnels(node, duration) => {
+                self.switch.set_blocked(node, true);
+                self.machine(node).blocked_until = Some(Instant::now() + duration);
+            }
+        }
+    }
+
+    /// Whether the node's agent is killed or its `ovn-controller` hangs.
+    pub fn is_impaired(&self, node: &str) -> bool {
+        let mut killed = self.killed.iter();
+        self.machines[node].hung_until.is_some()
+            || killed.any(|(process, _)| matches!(process, Process::Agent(name) if *name == node))
+    }
+
+    fn end_faults(&mut self, node: &str, now: Instant) {
+        let is_due = |until: &mut Instant| *until <= now;
+        if self.machine(node).blocked_until.take_if(is_due).is_some() {
+            self.switch.set_blocked(node, false);
+        }
+        if self.machine(node).hung_until.take_if(is_due).is_some()
+            && let Some(daemon) = &self.world.node(node).ovn_controller
+        {
+            daemon.resume();
         }
     }
 
@@ -129,6 +162,7 @@ impl Cluster {
         }
 
         for node in NODES {
+            self.end_faults(node, now);
             if self.world.owner_label(node).is_some() {
                 self.start_pods(node);
             } else {

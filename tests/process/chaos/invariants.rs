@@ -134,8 +134,11 @@ impl Invariants {
         working.retain(|node| snapshot.nodes[node].can_forward);
         let is_served = state.bound_to.is_some_and(|node| working.contains(&node));
 
-        self.outages
-            .update(port, !is_served && !working.is_empty(), snapshot.at);
+        // Nothing moves off a gateway that cannot report, or to one that hangs.
+        let mut gateways = state.priorities.keys();
+        let has_excuse = gateways.any(|node| snapshot.nodes[node].is_impaired);
+        let is_down = !is_served && !working.is_empty() && !has_excuse;
+        self.outages.update(port, is_down, snapshot.at);
         assert!(
             !self.outages.has_lasted(port, OUTAGE_TIMEOUT, snapshot.at),
             "{port} has been down for {OUTAGE_TIMEOUT:?}, although {working:?} work: {state:?}"

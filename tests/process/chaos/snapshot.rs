@@ -26,8 +26,10 @@ pub struct NodeState {
     pub chassis_node: Value,
     pub system_id: String,
     pub is_registered: bool,
-    /// Whether its daemons run and its uplink has carrier.
+    /// Whether its daemons run and its uplink and its tunnels work.
     pub is_connected: bool,
+    /// See [`Cluster::is_impaired`].
+    pub is_impaired: bool,
     pub deleted_at: Option<Instant>,
     pub has_gateway_flag: bool,
     /// The revision in its Open vSwitch database.
@@ -42,6 +44,7 @@ impl NodeState {
     /// Whether it can forward packets, and reports that.
     pub fn is_healthy(&self) -> bool {
         self.can_forward
+            && !self.is_impaired
             && HEALTH_CONDITIONS.iter().all(|type_| {
                 condition(&self.chassis_node, type_).is_some_and(|found| found["status"] == "True")
             })
@@ -53,7 +56,7 @@ impl NodeState {
         self.is_healthy()
             && self.has_gateway_flag
             && spec["role"] == "Gateway"
-            && spec["park"] != true
+            && self.chassis_node["status"]["drain"]["parking"].is_null()
             && spec["handover"].is_null()
             && self.chassis_node["status"]["drain"]["phase"] == "Active"
     }
@@ -160,7 +163,8 @@ fn read_node(
         parse_revision(chassis_node["spec"]["externalIDs"][REVISION_KEY].as_str());
 
     let is_registered = chassis.iter().any(|row| row["name"] == system_id);
-    let is_connected = machine.is_running() && !machine.is_uplink_cut;
+    let is_connected =
+        machine.is_running() && !machine.is_uplink_cut && machine.blocked_until.is_none();
     let has_good_settings =
         applied_revision.is_some_and(|index| cluster.revisions[index].is_good());
     NodeState {
@@ -168,6 +172,7 @@ fn read_node(
         system_id: system_id.to_owned(),
         is_registered,
         is_connected,
+        is_impaired: cluster.is_impaired(name),
         deleted_at: machine.deleted_at,
         has_gateway_flag: cms_options.is_some_and(|text| text.contains("enable-chassis-as-gw")),
         applied_revision,

@@ -132,6 +132,23 @@ impl Switch {
         }
     }
 
+    /// Drops or passes the packets that a node sends.
+    pub fn set_blocked(&self, node: &str, is_blocked: bool) {
+        let arguments = match is_blocked {
+            true => [
+                "add-flow",
+                "switch",
+                &format!("in_port={node},actions=drop"),
+            ],
+            false => ["del-flows", "switch", &format!("in_port={node}")],
+        };
+        let mut ofctl = Command::new("ovs-ofctl");
+        ofctl
+            .env("OVS_RUNDIR", &self.host.ovs_rundir)
+            .args(arguments);
+        run(&mut ofctl, DEFAULT_TIMEOUT).unwrap();
+    }
+
     /// Connects a node to this switch, and plugs in its uplink and its workload by hand.
     pub fn connect(&self, node: &mut SimNode, number: usize) {
         let name = node.name.clone();

@@ -50,7 +50,7 @@ fn successor_in_handover_is_avoided() {
         }
     });
     bind_port(&world, "lr1-p0", "other");
-    let cause = format!("the drain, rollout or hold-down of chassis {b} must");
+    let cause = format!("the drain, restart or hold-down of chassis {b} must");
     wait_for_message(&world, draining, &["lr0-p0", &cause]);
 
     world.set_pod_status(&new_pod, "True", json!({"running": {}}));

@@ -36,12 +36,20 @@ pub const ORPHAN_GRACE_PERIOD: Timer = Timer::new("ORPHAN_GRACE_PERIOD", 400);
 pub const HEALTHY_PROBE_INTERVAL: Timer = Timer::new("HEALTHY_PROBE_INTERVAL", 2000);
 /// Not among [`SHORT_TIMERS`], because most tests bind ports by hand.
 pub const CLAIM_TIMEOUT: Timer = Timer::new("CLAIM_TIMEOUT", 3000);
+pub const RESTART_GRACE_PERIOD: Timer = Timer::new("RESTART_GRACE_PERIOD", 5000);
+/// With both, an agent counts as silent soon after it has stopped.
+pub const HEARTBEATS: [Timer; 2] = [
+    Timer::new("HEARTBEAT_INTERVAL", 500),
+    Timer::new("HEARTBEAT_TIMEOUT", 5000),
+];
 
 /// The timers of a new [`World`](crate::world::World).
-pub const SHORT_TIMERS: [Timer; 12] = [
+pub const SHORT_TIMERS: [Timer; 13] = [
     // The controller
     UNPARK_DELAY,
     Timer::new("BARRIER_TIMEOUT", 1000),
+    // Many tests stop an agent, and report on its behalf.
+    Timer::new("HEARTBEAT_TIMEOUT", 3_600_000),
     Timer::new("RESYNC_INTERVAL", 3000),
     Timer::new("PORTS_REFRESH_INTERVAL", 4000),
     Timer::new("SECRET_POLL_INTERVAL", 2000),

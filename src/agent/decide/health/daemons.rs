@@ -75,7 +75,7 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
             .map(|broken| format!("{} on {}: {}", broken.name, broken.bridge, broken.error))
             .collect();
         let message = format!("{running}, but cannot set up {}", format_name_list(&broken));
-        return Verdict::new(false, "InterfaceError", message);
+        return Verdict::new(false, node::INTERFACE_ERROR, message);
     }
 
     if let Some(record) = record
@@ -131,7 +131,7 @@ pub(super) fn controller_ready(inputs: &Inputs) -> Verdict {
             let message = "ovn-controller is connected to the Southbound database, but has not \
                 installed its flows in br-int since it started: see the logs of its pod (with \
                 ovn-match-northd-version it waits for a northd of its own version)";
-            Verdict::new(false, "FlowsOverdue", message)
+            Verdict::new(false, node::FLOWS_OVERDUE, message)
         }
         None => {
             let message = "ovn-controller is connected to the Southbound database";

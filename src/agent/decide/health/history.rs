@@ -81,9 +81,9 @@ impl HealthHistory {
             return networks_due_at;
         }
 
-        let tunnels_due_at = self
-            .tunnels
-            .update(&links.bfd_sessions, &spec.node_name, now);
+        let tunnels_due_at =
+            self.tunnels
+                .update(&links.bfd_sessions, observation.chassis_node, now);
         [lacp_due_at, networks_due_at, tunnels_due_at]
             .into_iter()
             .flatten()

@@ -391,6 +391,26 @@ fn reports_when_all_sessions_are_down() {
     assert_eq!(node.tunnels(TICK_INTERVAL), "TunnelsUp");
 }
 
+#[rstest]
+#[case::gateway(true, "up", "BFDSessionsLost")]
+#[case::compute_node(false, "up", "TunnelsUp")]
+#[case::new_sessions(true, "init", "TunnelsUp")]
+fn gateway_reports_lost_sessions_at_once(
+    #[case] has_rows: bool,
+    #[case] previous: &str,
+    #[case] expected: &str,
+) {
+    let mut node = Node::gateway(vec![]);
+    let status = node.inputs.chassis_node.status.get_or_insert_default();
+    let drain = status.drain.get_or_insert_default();
+    drain.placement.has_gateway_rows = has_rows;
+
+    node.set_sessions(&[(previous, 2)]);
+    assert_eq!(node.tunnels(TICK_INTERVAL), "TunnelsUp");
+    node.set_sessions(&[("down", 2)]);
+    assert_eq!(node.tunnels(Duration::ZERO), expected);
+}
+
 #[test]
 fn nodes_report_a_shared_failure_at_different_times() {
     let early_reports = (0..100).filter(|index| {

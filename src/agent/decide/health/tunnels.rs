@@ -2,6 +2,9 @@
 //!
 //! A session that is down does not show which end has failed. A node therefore reports a failure
 //! only if it has several sessions and none of them is up.
+//!
+//! OVN moves the ports of a gateway long before that failure is reported. A node with gateway rows
+//! therefore tells at once that it has lost its sessions, so that it does not get the ports back.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,6 +27,9 @@ pub(super) const MAX_JITTER: Duration = Duration::from_secs(10);
 pub(super) struct Tunnels {
     has_failed: bool,
     down_since: Option<Instant>,
+    /// A session has been up since there have been enough of them.
+    was_up: bool,
+    is_gateway: bool,
 }
 
 impl Tunnels {
@@ -32,7 +38,7 @@ impl Tunnels {
         let condition = chassis_node.condition(node::TUNNELS_READY);
         Self {
             has_failed: condition.is_some_and(|condition| condition.status == "False"),
-            down_since: None,
+            ..Self::default()
         }
     }
 
@@ -44,14 +50,18 @@ impl Tunnels {
     pub(super) fn update(
         &mut self,
         sessions: &BTreeMap<String, usize>,
-        node_name: &str,
+        chassis_node: &OVNChassisNode,
         now: Instant,
     ) -> Option<Instant> {
         let total: usize = sessions.values().sum();
         if total < MIN_SESSIONS || sessions.contains_key("up") {
-            *self = Self::default();
+            *self = Self {
+                was_up: total >= MIN_SESSIONS,
+                ..Self::default()
+            };
             return None;
         }
+        self.is_gateway = chassis_node.drain().placement.has_gateway_rows;
 
         let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
         if total - unknown < MIN_SESSIONS {
@@ -59,7 +69,8 @@ impl Tunnels {
             return None;
         }
 
-        let due_at = *self.down_since.get_or_insert(now) + GRACE_PERIOD + jitter(node_name);
+        let delay = GRACE_PERIOD + jitter(&chassis_node.spec.node_name);
+        let due_at = *self.down_since.get_or_insert(now) + delay;
         self.has_failed |= now >= due_at;
         (!self.has_failed).then_some(due_at)
     }
@@ -70,6 +81,13 @@ impl Tunnels {
                 through its tunnels: check the tunnel network and its firewalls, and whether the \
                 gateways are running";
             return Verdict::new(false, "BFDSessionsDown", message);
+        }
+        if self.is_gateway && self.was_up && self.down_since.is_some() {
+            return Verdict::new(
+                true,
+                node::BFD_SESSIONS_LOST,
+                "all BFD sessions have gone down",
+            );
         }
         let message = "BFD shows no failure of this node's tunnels";
         Verdict::new(true, "TunnelsUp", message)

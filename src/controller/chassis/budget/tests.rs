@@ -21,7 +21,7 @@ pub fn limits() -> Limits {
         allow_leaving: 0,
         may_drain_last_gateway: None,
         max_unavailable: 4,
-        gateways_paused: false,
+        neighbors: Vec::new(),
     }
 }
 
@@ -193,13 +193,72 @@ fn rollout_waits_for_busy_successor() {
     }
 }
 
-#[test]
-fn parks_without_a_rollout() {
-    let parked = Node {
-        stays_parked: true,
+/// The only successor of `a` is `b`, which is parked.
+fn parked_successor(_: &SystemId) -> Option<FailoverPlan> {
+    let mut ports = port_with(vec!["b".into()])?;
+    ports.last_resort.insert("b".into());
+    Some(ports)
+}
+
+#[rstest]
+#[case::waits(Waiting, |_: &mut [Node; 2]| {}, None)]
+#[case::gives_up_its_slot(TakingOver, |_: &mut [Node; 2]| {}, None)]
+#[case::has_started(TakingOver, |nodes: &mut [Node; 2]| nodes[0].has_started = true, Some(true))]
+#[case::successor_failed(Waiting, |nodes: &mut [Node; 2]| nodes[1].is_healthy = false, Some(true))]
+#[case::in_place(Waiting, |nodes: &mut [Node; 2]| nodes[0].restarts_in_place = true, Some(false))]
+fn rollout_waits_for_parked_successor(
+    #[case] stage: Stage,
+    #[case] change: fn(&mut [Node; 2]),
+    #[case] must_park: Option<bool>,
+) {
+    let mut nodes = ["a", "b"].map(|id| Node {
+        id: Some(id.into()),
+        ..node(Role::Gateway)
+    });
+    nodes[0].stage = stage;
+    change(&mut nodes);
+
+    let decision = plan(&nodes, &limits(), &parked_successor).remove(0);
+    assert_eq!(decision.slot.map(|_| decision.must_park), must_park);
+    assert_eq!(decision.awaited_successors.is_empty(), must_park.is_some());
+}
+
+#[rstest]
+#[case::parked("a", Waiting, false, false)]
+#[case::rolling("a", Waiting, true, false)]
+#[case::goes_first("a", TakingOver, true, true)]
+#[case::yields("c", TakingOver, true, false)]
+fn successor_in_another_chassis_counts(
+    #[case] id: &str,
+    #[case] stage: Stage,
+    #[case] has_slot: bool,
+    #[case] gets_slot: bool,
+) {
+    let gateway = Node {
+        id: Some(id.into()),
+        stage,
         ..node(Role::Gateway)
     };
-    assert!(plan(&[parked], &limits(), &no_ports)[0].must_park);
+    let neighbor = Neighbor {
+        id: "b".into(),
+        is_healthy: true,
+        has_slot,
+    };
+    let limits = Limits {
+        neighbors: vec![neighbor],
+        ..limits()
+    };
+    let decision = plan(&[gateway], &limits, &parked_successor).remove(0);
+    assert_eq!(decision.slot.is_some(), gets_slot);
+}
+
+#[test]
+fn no_slot_while_ports_move() {
+    let waiting = Node {
+        awaits_move: true,
+        ..outdated(Role::Chassis)
+    };
+    assert_eq!(slots(&[waiting], &limits(), &no_ports), [None]);
 }
 
 #[test]

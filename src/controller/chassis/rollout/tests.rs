@@ -1,7 +1,7 @@
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use rstest::rstest;
 
-use super::Health::{NotReady, Ready, Unhealthy};
+use super::DaemonState::{NotReady, Ready, Unhealthy};
 use super::*;
 use crate::api::Role;
 use crate::controller::chassis::budget::{self, Limits};
@@ -12,6 +12,7 @@ fn pod(uid: &str, component: &str, ready: bool, created: i64) -> PodView {
         component: component.into(),
         running: true,
         ready,
+        unready: None,
         terminating: false,
         created: Timestamp::new(created, 0).ok(),
         revision: String::new(),
@@ -40,7 +41,7 @@ fn node(name: &str, pods: Vec<PodView>, granted: &[&str]) -> RollingNode {
         name: name.into(),
         pods,
         phase: NodePhase::Active,
-        may_unpark: true,
+        has_rested: true,
         ovs: Ready,
         controller: Ready,
         granted: granted.iter().map(|uid| (*uid).to_owned()).collect(),
@@ -132,8 +133,8 @@ fn ovs_hands_over_first() {
 #[case::may_fix_controller(Ready, NotReady, None, "a: o-new c-new")]
 #[case::may_fix_flows(Unhealthy, Ready, None, "a: o-new c-new")]
 fn controller_follows_ovs(
-    #[case] ovs_health: Health,
-    #[case] controller_health: Health,
+    #[case] ovs_health: DaemonState,
+    #[case] controller_health: DaemonState,
     #[case] reported_by: Option<&str>,
     #[case] expected: &str,
 ) {
@@ -182,7 +183,7 @@ fn fixed_image_gets_a_grant() {
 #[case::stale_report(Ready, Some("a-old"), "a: a-new")]
 #[case::current_report(Ready, Some("a-new"), "b: b-new")]
 fn releases_slot_when_healthy(
-    #[case] controller_health: Health,
+    #[case] controller_health: DaemonState,
     #[case] reported_by: Option<&str>,
     #[case] expected: &str,
 ) {
@@ -215,10 +216,10 @@ fn deleted_standby_keeps_the_slot() {
 fn gateway_keeps_slot_until_unpark() {
     let updated = node("a", vec![ovs("a-new", true, 2)], &["a-new"]);
     let mut first = gateway(updated, NodePhase::Parked, true);
-    first.may_unpark = false;
+    first.has_rested = false;
     assert_grants_with_next(&first, "a: a-new");
 
-    first.may_unpark = true;
+    first.has_rested = true;
     assert_grants_with_next(&first, "b: b-new");
 }
 
@@ -252,33 +253,11 @@ fn first_pod_needs_no_grant() {
     assert_grants(&node("a", vec![ovs("p", false, 1)], &[]), "");
 }
 
-fn at(second: i64) -> Timestamp {
-    Timestamp::new(second, 0).unwrap()
-}
-
-#[rstest]
-#[case("False", Some(0), 114, NotReady)]
-#[case("False", Some(0), 115, Unhealthy)]
-#[case("True", Some(0), 115, Ready)]
-#[case("False", None, 400, NotReady)]
-#[case("False", Some(400), 414, NotReady)]
-#[case("False", Some(400), 415, Unhealthy)]
-fn unhealthy_after_grace_period(
-    #[case] status: &str,
-    #[case] southbound_since: Option<i64>,
-    #[case] now: i64,
-    #[case] expected: Health,
-) {
-    let condition = Condition {
-        type_: "OVSReady".into(),
-        status: status.into(),
-        reason: "NotConnected".into(),
-        message: String::new(),
-        observed_generation: None,
-        last_transition_time: Time(at(100)),
-    };
-    let health = Health::from_condition(Some(&condition), southbound_since.map(at), at(now));
-    assert_eq!(health, expected);
+#[test]
+fn no_grant_while_ports_move() {
+    let mut node = with_controller_standby(vec![ovs("o-new", true, 2)], &["o-new"]);
+    node.awaits_move = true;
+    assert_grants(&node, "a: o-new");
 }
 
 #[test]
@@ -361,13 +340,8 @@ fn settings_slot_is_released_before_pods() {
 
 #[rstest]
 #[case::resting(Stage::TakingOver, |_: &mut RollingNode| {})]
-#[case::rested(Stage::New, |node: &mut RollingNode| node.slot_age = SignedDuration::from_secs(15))]
-#[case::held_down(Stage::TakingOver, |node: &mut RollingNode| {
-    node.slot_age = SignedDuration::from_secs(15);
-    node.may_unpark = false;
-})]
+#[case::rested(Stage::New, |node: &mut RollingNode| node.has_rested = true)]
 #[case::not_updated(Stage::New, |node: &mut RollingNode| node.slot_age = SignedDuration::ZERO)]
-#[case::not_parked(Stage::New, |node: &mut RollingNode| node.parked_for_rollout = false)]
 #[case::unhealthy(Stage::New, |node: &mut RollingNode| node.controller = NotReady)]
 fn verified_gateway_keeps_slot_until_unpark(
     #[case] expected: Stage,
@@ -376,6 +350,7 @@ fn verified_gateway_keeps_slot_until_unpark(
     let mut node = RollingNode {
         has_settings_slot: true,
         slot_age: SignedDuration::from_secs(14),
+        has_rested: false,
         update: Update::Verified,
         ..gateway(
             node("a", vec![ovs("o", true, 1)], &[]),

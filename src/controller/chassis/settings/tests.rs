@@ -4,6 +4,8 @@ use serde_json::json;
 use super::RevisionState::{Failed, Inconclusive, Verified, Verifying};
 use super::*;
 use crate::api::{BridgeMapping, RevisionStatus};
+use crate::controller::health::assess;
+use crate::controller::health::tests::evidence;
 
 const OUTDATED: Update = Update::Outdated {
     affects_traffic: true,
@@ -54,8 +56,8 @@ fn node(settings: SharedSettings, state: RevisionState) -> TestNode {
     let rolling = RollingNode {
         name: "a".into(),
         phase: NodePhase::Active,
-        ovs: Health::Ready,
-        controller: Health::Ready,
+        ovs: DaemonState::Ready,
+        controller: DaemonState::Ready,
         ..RollingNode::default()
     };
     TestNode {
@@ -97,7 +99,7 @@ impl TestNode {
         });
         let status = self.chassis_node.status.as_mut().unwrap();
         status.conditions = vec![serde_json::from_value(condition).unwrap()];
-        self.rolling.controller = Health::NotReady;
+        self.rolling.controller = DaemonState::NotReady;
         self
     }
 }
@@ -120,7 +122,13 @@ fn run_from(
     nodes: &[TestNode],
     request: Override,
 ) -> (RolloutStatus, Vec<Update>) {
-    let nodes = nodes.iter().map(|node| Node {
+    let health = nodes.iter().map(|node| Assessment {
+        has_run: true,
+        ..assess(evidence(&node.chassis_node, now().as_second()))
+    });
+    let health = Vec::from_iter(health);
+    let nodes = nodes.iter().zip(&health).map(|(node, health)| Node {
+        health,
         chassis_node: &node.chassis_node,
         rolling: &node.rolling,
         awaits_pods: false,
@@ -232,7 +240,7 @@ fn peer_of_first_node_waits() {
     };
     let mut peer = node(old(), Verified).disconnected(15);
     peer.chassis_node.status.as_mut().unwrap().conditions[0].type_ = TUNNELS_READY.into();
-    peer.rolling.controller = Health::Ready;
+    peer.rolling.controller = DaemonState::Ready;
     let nodes = [peer, node(desired.clone(), Verifying).with_slot(20)];
 
     assert_eq!(run(&desired, &nodes).1, [OUTDATED, Update::Verifying]);
@@ -293,7 +301,7 @@ fn address_arrives_without_other_changes(#[case] network: &str, #[case] next: Up
 fn relay_outage_admits_only_a_fix() {
     let mut nodes = [old(), new()].map(|settings| node(settings, Verified).disconnected(900));
     for node in &mut nodes {
-        node.rolling.controller = Health::Unhealthy;
+        node.rolling.controller = DaemonState::Unhealthy;
     }
     assert_eq!(run(&new(), &nodes).1, [Update::Deferred, Update::None]);
     assert_eq!(run(&old(), &nodes).1, [Update::None, OUTDATED]);

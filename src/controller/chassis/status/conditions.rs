@@ -1,14 +1,15 @@
 //! Aggregates the state of the nodes into the conditions of an OVNChassis. Pure.
 
 use super::{ChassisFacts, Explanation, MAX_MESSAGE_BYTES, Outcome, WriteErrors, format_returned};
-use crate::api::{DepartedNode, OVNChassisNode};
+use crate::api::{DepartedNode, OVNChassisNode, UnservedPort};
 use crate::controller::chassis::selector_edit;
+use crate::controller::health::Assessment;
 use crate::k8s::cache::UnreadableObject;
 use crate::model::conditions::{ConditionSpec, chassis, maintenance, node};
 use crate::model::lists::{format_count, format_name_list, truncate_text};
 use crate::model::reason::Reason;
 
-impl ChassisFacts {
+impl ChassisFacts<'_> {
     /// Returns the conditions that make up `Ready`, followed by `Ready` itself.
     pub(super) fn conditions(
         &self,
@@ -26,6 +27,7 @@ impl ChassisFacts {
             condition(chassis::CONTROLLER_READY, controller),
             self.health_condition(chassis::UPLINKS_READY),
             self.health_condition(chassis::TUNNELS_READY),
+            condition(chassis::GATEWAYS_READY, self.gateways_ready()),
             condition(chassis::MAINTENANCE_READY, maintenance),
         ];
         let rollout = self.rollout.clone();
@@ -49,6 +51,17 @@ impl ChassisFacts {
         }
         let message = format!("ignoring fields of {}", format_name_list(&objects));
         Err(("UnreadableFields", message))
+    }
+
+    fn gateways_ready(&self) -> Outcome {
+        let ports = self.unserved_ports.iter().flat_map(|all| &all.ports);
+        let own = ports.filter(|port| !port.foreign);
+        let own: Vec<_> = own.map(UnservedPort::describe).collect();
+        if own.is_empty() {
+            return Ok(("PortsServed", String::new()));
+        }
+        let message = format!("gateway ports carry no traffic: {}", format_name_list(&own));
+        Err(("PortsUnserved", message))
     }
 
     fn central_ready(&self) -> Outcome {
@@ -144,9 +157,8 @@ impl ChassisFacts {
     fn health_condition(&self, type_: &'static str) -> ConditionSpec {
         let mut failures = Vec::new();
         for node in self.desired_nodes() {
-            if let Some(failure) = node.health_failures().find(|c| c.type_ == type_) {
-                let message = truncate_text(&failure.message, MAX_MESSAGE_BYTES);
-                failures.push(format!("{}: {message}", node.spec.node_name));
+            if let Some(fault) = self.health_of(node).and_then(|health| health.fault(type_)) {
+                failures.push(format!("{}: {}", node.spec.node_name, fault.message));
             }
         }
         if failures.is_empty() {
@@ -162,13 +174,13 @@ impl ChassisFacts {
     /// Describes why a node's daemon is not ready, or returns `None` if it is.
     fn daemon_failure(&self, node: &OVNChassisNode, type_: &str) -> Option<String> {
         let name = &node.spec.node_name;
-        let unready_pod = self.unready_pods.get(name);
-        let message = match (node.condition(type_), unready_pod) {
-            (Some(condition), _) if condition.status == "True" => unready_pod?.clone(),
-            // The agent's message is more specific than the readiness of its pod.
-            (Some(condition), _) => truncate_text(&condition.message, MAX_MESSAGE_BYTES),
-            (None, Some(pod_message)) => format!("not reported yet; {pod_message}"),
-            (None, None) => "not reported yet".to_owned(),
+        let message = match self.health_of(node) {
+            Some(health) => match (health.fault(type_), &health.absence) {
+                (None, absence) => absence.clone()?,
+                (Some(fault), None) => fault.message.clone(),
+                (Some(fault), Some(absence)) => format!("{}; {absence}", fault.message),
+            },
+            None => "not reported yet".to_owned(),
         };
 
         Some(match self.pod_failures.get(name) {
@@ -185,7 +197,7 @@ impl ChassisFacts {
         let mut states: Vec<Explanation> = self
             .nodes
             .iter()
-            .filter_map(|node| maintenance_state(node))
+            .filter_map(|node| maintenance_state(node, self.health_of(node)))
             .collect();
         if !self.waiting_for_southbound.is_empty() {
             let message = format!(
@@ -252,9 +264,9 @@ fn has_pending_settings(node: &OVNChassisNode) -> bool {
 }
 
 /// Returns a node's contribution to `MaintenanceReady`, if any.
-fn maintenance_state(node: &OVNChassisNode) -> Option<Explanation> {
+fn maintenance_state(node: &OVNChassisNode, health: Option<&Assessment>) -> Option<Explanation> {
     let reason = node.reason().map_or(maintenance::IDLE, Reason::maintenance);
-    let handover = describe_unready_handover(node);
+    let handover = health.and_then(|health| describe_unready_handover(node, health));
     if reason == maintenance::IDLE && handover.is_none() {
         return None;
     }
@@ -268,11 +280,10 @@ fn maintenance_state(node: &OVNChassisNode) -> Option<Explanation> {
     Some((reason, format!("{name}: {}", details.join("; "))))
 }
 
-fn describe_unready_handover(node: &OVNChassisNode) -> Option<String> {
+fn describe_unready_handover(node: &OVNChassisNode, health: &Assessment) -> Option<String> {
     let slot = node.spec.handover.as_ref();
     slot.filter(|slot| slot.revision.is_none())?;
-    let condition = node.health_failures().next()?;
-    let message = truncate_text(&condition.message, MAX_MESSAGE_BYTES);
+    let message = &health.faults.first()?.message;
     Some(format!("the new pods are not ready yet: {message}"))
 }
 

@@ -2,6 +2,9 @@ use rstest::rstest;
 
 use super::*;
 use crate::api::{Handover, OVNChassisNode};
+use crate::controller::health::assess;
+use crate::controller::health::tests::evidence;
+use crate::model::conditions::node::OVS_READY;
 
 fn templates(hash: &str) -> Templates {
     let template = json!({
@@ -48,8 +51,8 @@ impl Case {
         let rolling = RollingNode {
             name: "a".into(),
             pods: pods.iter().map(|pod| PodView::from_pod(pod)).collect(),
-            ovs: Health::Ready,
-            controller: Health::Ready,
+            ovs: DaemonState::Ready,
+            controller: DaemonState::Ready,
             ..RollingNode::default()
         };
         Self {
@@ -69,6 +72,7 @@ impl Case {
     fn advance_from(&self, status: PodRollout, seconds: i64) -> PodRollout {
         let node = Node {
             chassis_node: &self.chassis_node,
+            health: &assess(evidence(&self.chassis_node, seconds)),
             rolling: &self.rolling,
             awaits_pods: false,
         };
@@ -125,7 +129,7 @@ fn fails_if_node_does_not_recover(
     #[case] fails: bool,
 ) {
     let mut case = Case::new(&["Ready"]);
-    case.rolling.ovs = Health::Unhealthy;
+    case.rolling.ovs = DaemonState::Unhealthy;
     case.rolling.granted = vec!["new".into()];
     case.rolling.slot_age = SignedDuration::from_secs(age);
     case.southbound_since = case.southbound_since.filter(|_| has_southbound);
@@ -145,7 +149,7 @@ fn fails_if_node_does_not_recover(
 fn userspace_datapath_fails_without_grant(#[case] age: i64, #[case] fails: bool) {
     let mut case = Case::new(&["Ready"]);
     case.chassis_node.spec.datapath_type = DatapathType::Netdev;
-    case.rolling.ovs = Health::Unhealthy;
+    case.rolling.ovs = DaemonState::Unhealthy;
     case.southbound_since = Some(Timestamp::new(-1000, 0).unwrap());
     assert_eq!(case.advance(age).failure.is_some(), fails);
 }

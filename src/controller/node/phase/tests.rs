@@ -186,6 +186,18 @@ fn parked_gateway_keeps_its_rows() {
 }
 
 #[test]
+fn host_of_external_ports_is_parked_without_a_drain() {
+    let mut model = Model::new(Role::Chassis);
+    model.facts.gateway_rows = GatewayRows::Present;
+    assert_eq!(model.settle_parked(true), Phase::Parked);
+    assert_eq!(model.facts.is_lowered, Some(true));
+    assert!(!model.flag_in_spec);
+
+    assert_eq!(model.settle_parked(false), Phase::Active);
+    assert_eq!(model.facts.gateway_rows, GatewayRows::Present);
+}
+
+#[test]
 fn restores_leftover_priority() {
     for phase in [Phase::Pending, Phase::Active] {
         let mut model = Model::new(Role::Gateway);

@@ -2,6 +2,9 @@ use rstest::rstest;
 use serde_json::json;
 
 use super::*;
+use crate::api::UnservedPorts;
+use crate::controller::health::tests::evidence;
+use crate::controller::health::{assess, is_ready};
 
 fn chassis_node(reason: Reason) -> OVNChassisNode {
     let conditions = [node::OVS_READY, node::CONTROLLER_READY].map(|type_| {
@@ -24,14 +27,16 @@ fn chassis_node(reason: Reason) -> OVNChassisNode {
     .unwrap()
 }
 
-fn facts_with(node: OVNChassisNode) -> ChassisFacts {
+fn facts_with(node: OVNChassisNode) -> ChassisFacts<'static> {
+    let health = Box::leak(Box::new(assess(evidence(&node, 0))));
     ChassisFacts {
+        health: [("a", &*health)].into(),
         nodes: vec![node.into()],
         ..ChassisFacts::default()
     }
 }
 
-fn healthy_facts() -> ChassisFacts {
+fn healthy_facts() -> ChassisFacts<'static> {
     facts_with(chassis_node(Reason::UpToDate))
 }
 
@@ -40,7 +45,7 @@ fn forbidden() -> String {
 }
 
 /// Formats the conditions as `Type=Reason`, with a `!` before those that are not True.
-fn summarize(facts: &ChassisFacts, errors: &WriteErrors) -> Vec<String> {
+fn summarize(facts: &ChassisFacts<'_>, errors: &WriteErrors) -> Vec<String> {
     let conditions = facts.conditions(errors, &[]);
     conditions
         .iter()
@@ -53,7 +58,7 @@ fn summarize(facts: &ChassisFacts, errors: &WriteErrors) -> Vec<String> {
 
 /// Checks one condition, and that `Ready` follows it. The reasons are part of the API.
 #[track_caller]
-fn assert_condition(facts: &ChassisFacts, errors: &WriteErrors, expected: &str) {
+fn assert_condition(facts: &ChassisFacts<'_>, errors: &WriteErrors, expected: &str) {
     let summary = summarize(facts, errors);
     assert!(summary.iter().any(|c| c == expected), "{summary:?}");
 
@@ -70,6 +75,7 @@ fn healthy_chassis_is_ready() {
         "ControllerReady=DaemonSetReady",
         "UplinksReady=NodesHealthy",
         "TunnelsReady=NodesHealthy",
+        "GatewaysReady=PortsServed",
         "MaintenanceReady=MaintenanceIdle",
         "ObjectsReadable=AllReadable",
         "Ready=AllReady",
@@ -90,8 +96,10 @@ fn reports_observed_problems() {
     facts.node_list_error = Some(forbidden());
     assert_condition(&facts, &errors, "!NodesReady=NodeListError");
 
-    let mut facts = healthy_facts();
-    facts.unready_pods.insert("a".into(), forbidden());
+    let mut silent = chassis_node(Reason::UpToDate);
+    let drain = silent.status.as_mut().unwrap().drain.as_mut().unwrap();
+    drain.placement.missed_heartbeat = Some(0);
+    let facts = facts_with(silent);
     assert_condition(&facts, &errors, "!OVSReady=DaemonSetProgressing");
 
     let facts = ChassisFacts::default();
@@ -113,6 +121,19 @@ fn reports_failed_links(#[values(node::UPLINKS_READY, node::TUNNELS_READY)] type
     assert_condition(&facts, &WriteErrors::default(), &expected);
     let message = facts.health_condition(type_).message;
     assert_eq!(message, "not ready on 1 of 1 node: a: down");
+}
+
+#[rstest]
+#[case::own(false, "!GatewaysReady=PortsUnserved")]
+#[case::foreign(true, "GatewaysReady=PortsServed")]
+fn reports_unserved_ports(#[case] foreign: bool, #[case] expected: &str) {
+    let mut facts = healthy_facts();
+    let ports = vec![UnservedPort {
+        foreign,
+        ..UnservedPort::default()
+    }];
+    facts.unserved_ports = Some(UnservedPorts { count: 1, ports });
+    assert_condition(&facts, &WriteErrors::default(), expected);
 }
 
 #[test]
@@ -164,10 +185,10 @@ fn rollout_names_unready_node() {
 #[case("Verified", true)]
 #[case("Failed", false)]
 #[case("Inconclusive", false)]
-fn reverted_node_is_not_ready(#[case] state: &str, #[case] is_ready: bool) {
+fn reverted_node_is_not_ready(#[case] state: &str, #[case] expected: bool) {
     let mut node = chassis_node(Reason::UpToDate);
     let status = node.status.as_mut().unwrap();
     status.applied_hash = Some(node.spec.config_hash.clone());
     status.revision = serde_json::from_value(json!({"name": "r", "state": state})).unwrap();
-    assert_eq!(node.is_ready(), is_ready);
+    assert_eq!(is_ready(&node, &assess(evidence(&node, 0))), expected);
 }

@@ -3,9 +3,9 @@ use std::collections::BTreeMap;
 use rstest::rstest;
 
 use super::*;
-use crate::controller::node::gateway_ports::tests::{plan_after_loss, plan_for, plan_with};
-use crate::controller::node::gateway_ports::{FailoverCause, plan_return};
-use crate::controller::node::pace::CLAIM_TIMEOUT;
+use crate::controller::gateway::pace::CLAIM_TIMEOUT;
+use crate::controller::gateway::successors::tests::{plan_after_loss, plan_for, plan_with};
+use crate::controller::gateway::successors::{FailoverCause, plan_return};
 use crate::model::ids::SystemId;
 use crate::ovn::northbound::GatewayView;
 use crate::ovn::northbound::view::tests::{apply, view};
@@ -23,17 +23,15 @@ fn vacated() -> FailoverPlan {
 fn draining(plan: &FailoverPlan) -> Departure<'_> {
     Departure {
         plan,
-        stays_gateway: false,
+        keeps_rows: false,
         is_lowered: false,
         is_lost: false,
-        wants_parking: false,
     }
 }
 
 fn parking(plan: &FailoverPlan) -> Departure<'_> {
     Departure {
-        stays_gateway: true,
-        wants_parking: true,
+        keeps_rows: true,
         ..draining(plan)
     }
 }

@@ -7,37 +7,37 @@ use crate::ovn::northbound::view::tests::{apply, view};
 /// network of the ports, `lost1` has lost its uplink to it, and `lost2` has lost another one.
 fn peer(id: &SystemId) -> Peer {
     let availability = match id.as_str() {
-        "dead" => Availability::Down,
+        "dead" => Availability::Unregistered,
         "cordoned" | "lost1" | "lost2" => Availability::LastResort,
         "busy" => Availability::Busy,
+        "restarting" => Availability::Restarting,
+        "silent" => Availability::Unknown,
+        "isolated" => Availability::Unhealthy,
         _ => Availability::Available,
     };
     let networks = match id.as_str() {
         "unmapped" => BTreeSet::new(),
         _ => BTreeSet::from(["physnet1".to_owned()]),
     };
-    let mut faults = Faults::default();
-    match id.as_str() {
-        "isolated" => faults.node = Some("isolated: no tunnels".to_owned()),
-        "restarting" => faults.is_recovering = true,
-        "lost1" | "lost2" => {
-            faults.networks = [id.as_str().replace("lost", "physnet")].into();
-            faults.uplinks = Some(format!("{id}: no carrier"));
-        }
-        _ => {}
-    }
+    let failed_network = id.as_str().strip_prefix("lost");
+    let problem = match id.as_str() {
+        "isolated" => Some("no tunnels"),
+        "silent" => Some("no report"),
+        _ => failed_network.map(|_| "no carrier"),
+    };
     Peer {
         availability,
         networks,
-        faults,
+        failed_networks: BTreeSet::from_iter(failed_network.map(|n| format!("physnet{n}"))),
+        problem: problem.map(|problem| format!("{id}: {problem}")),
     }
 }
 
 /// Plans the failover of `gw1`. Each entry of `ports` lists the candidates of one port with their
 /// priorities. The ports are named `lrp-0`, `lrp-1` and so on.
-pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> FailoverPlan {
+pub fn plan_for(ports: &[&str], bound: &[&str], is_parking: bool) -> FailoverPlan {
     let cause = FailoverCause {
-        wants_parking,
+        is_parking,
         ..FailoverCause::default()
     };
     plan_with(&view(ports), bound, &cause)
@@ -46,9 +46,13 @@ pub fn plan_for(ports: &[&str], bound: &[&str], wants_parking: bool) -> Failover
 /// Like [`plan_for`], for a gateway that has lost its uplink to `network`.
 pub fn plan_after_loss(network: &str, ports: &[&str], bound: &[&str]) -> FailoverPlan {
     let cause = FailoverCause {
-        wants_parking: true,
-        failed_networks: [network.to_owned()].into(),
-        may_undo: false,
+        is_parking: true,
+        outage: Some(Outage {
+            networks: [network.to_owned()].into(),
+            is_certain: true,
+            ..Outage::default()
+        }),
+        ..FailoverCause::default()
     };
     plan_with(&view(ports), bound, &cause)
 }
@@ -125,7 +129,7 @@ fn summarize(plan: &FailoverPlan) -> String {
 #[case::waits_for_busy_peer(
     &["gw1 3, unmapped 2, busy 1"],
     &["lrp-0"],
-    "1 gateway port: lrp-0; the drain, rollout or hold-down of chassis busy must finish first"
+    "1 gateway port: lrp-0; the drain, restart or hold-down of chassis busy must finish first"
 )]
 #[case::skips_cordoned_peer(
     &["gw1 3, cordoned 2, gw2 1"],
@@ -155,6 +159,11 @@ fn summarize(plan: &FailoverPlan) -> String {
     &["gw1 3, isolated 2, lost1 1"],
     &["lrp-0"],
     "1 port will be left without a healthy gateway (isolated: no tunnels, lost1: no carrier): lrp-0"
+)]
+#[case::silent_peer(
+    &["gw1 2, silent 1"],
+    &["lrp-0"],
+    "1 port will be left without a healthy gateway (silent: no report): lrp-0"
 )]
 #[case::only_busy_peer(&["gw1 2, busy 1"], &[], "")]
 #[case::no_peer(&["gw1 2"], &[], "1 port will be left without any gateway: lrp-0")]
@@ -199,6 +208,8 @@ fn lost_node_strands_bound_ports() {
 #[case::lost_another_uplink("physnet1", "gw1 2, lost2 0", "lowered; lost2 raised to 1")]
 #[case::lost_the_same_uplink("physnet1", "gw1 2, lost1 0", "healthy gateway (lost1: no carrier)")]
 #[case::restarting("physnet1", "gw1 2, restarting 1", "restarting must finish first")]
+#[case::unknown_last("physnet1", "gw1 3, silent 2, busy 1", "lowered; busy raised to 3")]
+#[case::unknown_at_all("physnet1", "gw1 2, silent 1", "lowered")]
 #[case::working_port_moves("physnet2", "gw1 2, gw2 1", "lowered")]
 #[case::working_port_stays("physnet2", "gw1 2, lost2 1", "not cordoned or parked")]
 #[case::working_port_waits("physnet2", "gw1 2, busy 1", "busy must finish first")]
@@ -207,6 +218,28 @@ fn fails_over_after_uplink_loss(#[case] lost: &str, #[case] port: &str, #[case] 
     let summary = summarize(&plan);
     assert!(summary.contains(expected), "{summary}");
     assert_eq!(!plan.lowering.is_empty(), expected.contains("lowered"));
+}
+
+#[test]
+fn displaced_port_stays_where_it_is() {
+    let cause = FailoverCause {
+        is_parking: true,
+        outage: Some(Outage {
+            displaced: [("lrp-0".to_owned(), "restarting".into())].into(),
+            ..Outage::default()
+        }),
+        ..FailoverCause::default()
+    };
+    let plan = plan_with(&view(&["gw1 3, restarting 2, gw2 1"]), &[], &cause);
+    assert_eq!(summarize(&plan), "lowered; fails back");
+}
+
+#[rstest]
+#[case("physnet1", 2)]
+#[case("physnet2", 0)]
+fn only_ports_that_are_cut_off_are_urgent(#[case] failed: &str, #[case] urgent: usize) {
+    let plan = plan_after_loss(failed, &["gw1 2, gw2 1"; 2], &["lrp-0", "lrp-1"]);
+    assert_eq!((plan.lowering.len(), plan.urgent.len()), (2, urgent));
 }
 
 #[test]

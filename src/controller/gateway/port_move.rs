@@ -1,8 +1,8 @@
 //! Tracks the gateway ports of a node while they move away or return, and chooses the priority
 //! changes that are due.
 //!
-//! 1. Ports that are down move at once: all after the loss of an uplink, otherwise the unbound ones.
-//! 2. Ports that carry traffic move in batches (see [`super::pace`] and [`super::barrier`]).
+//! 1. Ports that are down move at once: those that a failure has cut off, and the unbound ones.
+//! 2. Ports that carry traffic move in batches (see [`super::pace`] and [`super::gate`]).
 //! 3. Rows that move no port change last. ovn-controller processes these too, which would delay a
 //!    batch.
 //!
@@ -11,10 +11,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::barrier::Barrier;
-use super::gateway_ports::{FailoverPlan, ReturnPlan};
+use super::gate::Gate;
 use super::pace::{Bindings, Pace, Pacer, time_until};
-use super::phase::PortStatus;
+use super::successors::{FailoverPlan, ReturnPlan};
+use super::transaction::{Direction, Transaction};
 use crate::api::{NodePhase, Role};
 use crate::ovn::northbound::Step;
 
@@ -26,14 +26,25 @@ const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check for a successor while a parked node hosts ports that no chassis could take.
 const STRANDED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the ports of a node move.
+/// How far the gateway ports have moved off a node, or back. Ports that no other chassis can take
+/// are ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Direction {
-    /// Its priorities are lowered.
+pub enum PortStatus {
+    /// The databases cannot be read, or the ports are not tracked in this phase.
     #[default]
-    Away,
-    /// Its priorities are restored.
-    Back,
+    Unknown,
+    /// At least one port is still bound to the node.
+    Bound,
+    /// No port is bound to the node, but one would fail back because of the node's priority.
+    WouldFailBack,
+    /// The last port left so recently that its binding may still flap.
+    Settling,
+    /// No port is bound to the node, and none is expected to return.
+    Vacated,
+    /// Priorities remain to be restored, or ports to arrive.
+    Returning,
+    /// The priorities are restored, and the ports are back.
+    Returned,
 }
 
 /// What to do with a [`PortMove`] in the node's current phase.
@@ -71,48 +82,12 @@ impl Tracking {
 pub struct Departure<'a> {
     /// The ports as both databases show them now.
     pub plan: &'a FailoverPlan,
-    /// The node keeps the gateway role, so it is being parked rather than drained.
-    pub stays_gateway: bool,
+    /// The node keeps its rows, so it is being parked rather than drained.
+    pub keeps_rows: bool,
     /// The gateway priority of the chassis is known to be lowered.
     pub is_lowered: bool,
-    /// See [`super::phase::Facts::is_lost`].
+    /// The node leaves and is no longer waited for.
     pub is_lost: bool,
-    /// See [`super::gateway_ports::FailoverCause::wants_parking`].
-    pub wants_parking: bool,
-}
-
-/// Priority changes that are due.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Transaction {
-    pub direction: Direction,
-    pub steps: Vec<Step>,
-    /// Set for a batch: [`Bindings::lowest_rows`] at the time of the decision.
-    batch: Option<usize>,
-}
-
-impl Transaction {
-    fn at_once<'a>(
-        direction: Direction,
-        steps: impl IntoIterator<Item = &'a Step>,
-    ) -> Option<Self> {
-        let steps: Vec<_> = steps.into_iter().cloned().collect();
-        let batch = None;
-        (!steps.is_empty()).then_some(Self {
-            direction,
-            steps,
-            batch,
-        })
-    }
-
-    /// Whether its ports carry traffic, so that it has to pass the [`Barrier`].
-    pub fn is_batch(&self) -> bool {
-        self.batch.is_some()
-    }
-
-    /// The ports that it moves.
-    pub fn ports(&self) -> impl Iterator<Item = &String> {
-        self.steps.iter().flat_map(|step| &step.ports)
-    }
 }
 
 /// How far a move has come.
@@ -122,6 +97,8 @@ pub struct Progress {
     pub transaction: Option<Transaction>,
     /// The ports that have yet to move or arrive.
     pub remaining: Vec<String>,
+    /// Ports are on their way, and not overdue.
+    pub is_in_transit: bool,
     /// The ports that were not claimed in time.
     pub unclaimed: Vec<String>,
     /// When the result may change without an event that triggers a reconcile.
@@ -140,7 +117,7 @@ pub struct PortMove {
     direction: Direction,
     ports: BTreeSet<String>,
     pacer: Pacer,
-    pub barrier: Barrier,
+    pub gate: Gate,
     /// Since when no port that has to move away has been bound to the node.
     vacated_since: Option<Instant>,
 }
@@ -166,7 +143,7 @@ impl PortMove {
     /// where they went.
     pub fn suspend(&mut self) {
         self.pacer = Pacer::default();
-        self.barrier = Barrier::default();
+        self.gate = Gate::default();
         self.vacated_since = None;
     }
 
@@ -194,15 +171,16 @@ impl PortMove {
         self.ports.extend(plan.bound.iter().cloned());
 
         // A drain deletes the rows anyway, and a standby keeps its priority if it can.
-        let lowers_all_rows = input.stays_gateway && (input.is_lowered || plan.would_fail_back);
+        let lowers_all_rows = input.keeps_rows && (input.is_lowered || plan.would_fail_back);
         let steps = plan.lowering.iter();
         let steps = steps.filter(|step| lowers_all_rows || !step.ports.is_empty());
         let (mut progress, is_ready) = self.pace(steps, &plan.in_transit, bindings, now);
 
-        if plan.is_urgent || input.is_lost {
-            // Even a standby must not be OVN's next choice while it has no uplink.
+        if input.is_lost {
             progress.transaction = Transaction::at_once(Direction::Away, &plan.lowering);
-            progress.unclaimed.clear();
+        } else if !plan.urgent.is_empty() {
+            // Even a standby must not be OVN's next choice while it does not forward.
+            progress.transaction = Transaction::at_once(Direction::Away, &plan.urgent);
         } else if !plan.undo.is_empty() {
             progress.transaction = Transaction::at_once(Direction::Back, &plan.undo);
         }
@@ -210,7 +188,7 @@ impl PortMove {
         let settles_in = self.update_settling(input, now);
         progress.status = if !plan.bound.is_empty() {
             PortStatus::Bound
-        } else if input.stays_gateway && plan.would_fail_back {
+        } else if input.keeps_rows && plan.would_fail_back {
             PortStatus::WouldFailBack
         } else if settles_in.is_some() || !is_ready {
             PortStatus::Settling
@@ -274,10 +252,13 @@ impl PortMove {
         let pace = self.pacer.update(in_transit, bindings, now);
         let is_ready = pace == Pace::Ready;
         if !is_ready {
-            self.barrier.invalidate();
+            self.gate.barrier.invalidate();
         }
         match pace {
-            Pace::Wait(delay) => progress.requeue_after = Some(delay),
+            Pace::Wait(delay) => {
+                progress.is_in_transit = true;
+                progress.requeue_after = Some(delay);
+            }
             Pace::Stalled(ports) => progress.unclaimed = ports,
             Pace::Ready if progress.transaction.is_some() => {}
             Pace::Ready if moving.clone().next().is_none() => {
@@ -296,10 +277,10 @@ impl PortMove {
 
     /// Records that a transaction was committed.
     pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
-        self.barrier.invalidate();
+        self.gate.record_commit();
+        let ports: BTreeSet<_> = transaction.ports().cloned().collect();
+        self.ports.extend(ports.iter().cloned());
         if let Some(lowest_rows) = transaction.batch {
-            let ports: BTreeSet<_> = transaction.ports().cloned().collect();
-            self.ports.extend(ports.iter().cloned());
             self.pacer.start(ports, lowest_rows, now);
         } else {
             // Its ports may have another successor now, which gets the full time to claim them.
@@ -313,7 +294,7 @@ fn poll_interval(input: Departure<'_>) -> Option<Duration> {
     let plan = input.plan;
     if !plan.bound.is_empty() && plan.lowering.is_empty() {
         Some(SUCCESSOR_POLL_INTERVAL)
-    } else if input.wants_parking && !plan.stranded.is_empty() {
+    } else if input.keeps_rows && !plan.stranded.is_empty() {
         Some(STRANDED_POLL_INTERVAL)
     } else {
         None

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::health::Faults;
 use crate::model::ids::SystemId;
 use crate::model::lists::{format_count, format_name_list};
 use crate::ovn::northbound::priority::{Change, MIN_PRIORITY};
@@ -13,55 +12,66 @@ use crate::ovn::northbound::{
 use crate::ovsdb::Uuid;
 
 /// Whether another chassis can take gateway ports, in order of preference.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Availability {
-    /// It can take ports now.
+    /// It can take ports now. So can a chassis that this controller does not manage.
+    #[default]
     Available,
-    /// It gets a port only if no other chassis can take it: its node is cordoned, parked or already
-    /// drained, or is itself waiting for this chassis.
+    /// It is cordoned, parked or already drained, or is itself waiting for this chassis. It gets a
+    /// port only from a drain or a failover, and only if no other chassis can take it.
     LastResort,
     /// It is being drained or rolled out, or is about to be unparked. Ports wait until that has
-    /// finished, unless they have lost their uplink.
+    /// finished, unless they are cut off.
     Busy,
-    /// It is restarting. All ports wait for it.
-    Recovering,
-    /// It cannot forward, but OVN may still choose it.
+    /// All ports wait for it.
+    Restarting,
+    /// It is not known to work. It gets only ports that are cut off.
+    Unknown,
+    /// It does not forward or does not follow, but OVN may still choose it.
     Unhealthy,
-    /// It is not registered, or known to be down. OVN skips it.
-    Down,
+    /// OVN skips it.
+    Unregistered,
 }
 
 /// Another gateway chassis that is a candidate for some of the ports.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Peer {
-    /// Its availability if it is healthy.
     pub availability: Availability,
     /// The physical networks for which it has a bridge mapping.
     pub networks: BTreeSet<String>,
-    pub faults: Faults,
+    /// Those on which it does not forward.
+    pub failed_networks: BTreeSet<String>,
+    /// What is wrong with it, as `NODE: CAUSE`.
+    pub problem: Option<String>,
 }
 
-impl Peer {
-    /// Its availability, given its health.
-    pub fn effective_availability(&self) -> Availability {
-        if self.faults.node.is_some() {
-            self.availability.max(Availability::Unhealthy)
-        } else if self.faults.is_recovering {
-            self.availability.max(Availability::Recovering)
-        } else {
-            self.availability
-        }
+/// A failure that cuts ports of a chassis off. They go to any chassis that can take them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outage {
+    /// It cuts off all ports, not only those on `networks` and the `displaced` ones.
+    pub is_total: bool,
+    pub networks: BTreeSet<String>,
+    /// A current report says that it does not forward. Only then is an unknown successor better.
+    pub is_certain: bool,
+    /// The ports that OVN has moved already, and their hosts.
+    pub displaced: BTreeMap<String, SystemId>,
+}
+
+impl Outage {
+    fn affects(&self, port: &str, network: Option<&String>) -> bool {
+        self.is_total || self.displaced.contains_key(port) || is_cut_off(network, &self.networks)
     }
 }
 
 /// Why the ports of a chassis move.
 #[derive(Clone, Debug, Default)]
 pub struct FailoverCause {
-    /// The node is parked for an unknown time: on request, or because it lost an uplink.
-    pub wants_parking: bool,
-    /// The physical networks that it cannot reach. Their ports go to any chassis that can.
-    pub failed_networks: BTreeSet<String>,
-    /// The node stays a gateway and still forwards, so it gets back the ports that nobody takes.
+    /// The chassis keeps its rows, so ports without a good successor can stay.
+    pub is_parking: bool,
+    pub outage: Option<Outage>,
+    /// The ports that it did not claim when they returned. They are cut off, as in an outage.
+    pub unclaimed: BTreeSet<String>,
+    /// The chassis keeps its rows and still forwards, so it gets back the ports that nobody takes.
     pub may_undo: bool,
 }
 
@@ -75,8 +85,6 @@ pub struct FailoverPlan {
     pub stranded: BTreeMap<String, Vec<String>>,
     /// The unhealthy gateways that could otherwise take stranded ports, as `NODE: CAUSE`.
     pub faults: BTreeSet<String>,
-    /// The chassis has lost an uplink, so its priority must be lowered without delay.
-    pub is_urgent: bool,
     /// The chassis that can take each port, in order of preference.
     pub successors: BTreeMap<String, Vec<SystemId>>,
     /// The busy chassis that ports in `bound` wait for, because no other chassis can take them.
@@ -85,6 +93,8 @@ pub struct FailoverPlan {
     pub last_resort: BTreeSet<SystemId>,
     /// The priority changes that make the successors take over.
     pub lowering: Vec<Step>,
+    /// The part of `lowering` for the ports that are cut off. It must not be delayed.
+    pub urgent: Vec<Step>,
     /// The ports in `bound` whose priorities have changed, and which a successor has yet to claim.
     pub in_transit: BTreeSet<String>,
     /// The priority changes that give the chassis back the ports whose move has no successor left.
@@ -142,16 +152,15 @@ pub fn plan_failover(
         chassis: &northbound.chassis,
         bound,
         peers,
-        wants_parking: cause.wants_parking,
+        cause,
         missing_networks: find_missing_networks(northbound, networks, peers),
         failed_rows: BTreeSet::new(),
         urgent_rows: BTreeSet::new(),
         best_availability: BTreeMap::new(),
         plan: FailoverPlan::default(),
     };
-    planner.plan.is_urgent = !cause.failed_networks.is_empty();
     for port in &northbound.ports {
-        planner.add_uplink_failures(port, networks.get(port), &cause.failed_networks);
+        planner.add_failures(port, networks.get(port));
     }
     for port in &northbound.ports {
         planner.add_port(port);
@@ -164,8 +173,14 @@ pub fn plan_failover(
     );
 
     let mut plan = planner.plan;
-    for port in plan.lowering.iter().flat_map(|step| &step.ports) {
-        plan.in_transit.remove(port);
+    for step in &plan.lowering {
+        for port in &step.ports {
+            plan.in_transit.remove(port);
+        }
+        let mut rows = step.changes.iter().map(|change| &change.old.row);
+        if rows.any(|row| planner.urgent_rows.contains(row)) {
+            plan.urgent.push(step.clone());
+        }
     }
     if cause.may_undo && !plan.stranded.is_empty() {
         plan.undo = plan_restoration(northbound, |port, _| {
@@ -196,16 +211,14 @@ pub fn plan_return(
     northbound: &GatewayView,
     hosts: &BTreeMap<String, Option<SystemId>>,
 ) -> ReturnPlan {
-    let is_absent = |port: &GatewayPort, rows: Vec<&Candidate>| {
-        let priority = |id: &SystemId| {
-            let rows = rows.iter().filter(|row| row.chassis == *id);
-            rows.map(|row| row.priority).max()
-        };
-        match hosts.get(&port.name) {
-            Some(Some(host)) => priority(&northbound.chassis) > priority(host),
-            Some(None) => true,
-            None => false,
-        }
+    let chassis = &northbound.chassis;
+    let is_absent = |port: &GatewayPort, rows: Vec<&Candidate>| match hosts.get(&port.name) {
+        Some(Some(host)) => outranks(&rows, chassis, host),
+        // Otherwise it is another candidate that fails to claim the port.
+        Some(None) => !rows
+            .iter()
+            .any(|row| outranks(&rows, &row.chassis, chassis)),
+        None => false,
     };
 
     let restoration = plan_restoration(northbound, |port, changes: &[Change]| {
@@ -217,6 +230,15 @@ pub fn plan_return(
         restoration,
         absent: absent.map(|port| port.name.clone()).collect(),
     }
+}
+
+/// Whether `chassis` has a higher priority among the `rows` of a port than `other`.
+pub fn outranks(rows: &[&Candidate], chassis: &SystemId, other: &SystemId) -> bool {
+    let priority = |id: &SystemId| {
+        let rows = rows.iter().filter(|row| row.chassis == *id);
+        rows.map(|row| row.priority).max()
+    };
+    priority(chassis) > priority(other)
 }
 
 /// Maps the row of each candidate that lacks the physical network of a port to that network.
@@ -245,7 +267,7 @@ fn find_missing_networks<'a>(
 
 /// Returns whether a port is cut off by the `failed` networks. If its network is unknown, as that
 /// of a new router may be, any failure counts.
-fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
+pub fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
     network.map_or(!failed.is_empty(), |network| failed.contains(network))
 }
 
@@ -254,12 +276,12 @@ struct Planner<'a> {
     chassis: &'a SystemId,
     bound: &'a BTreeSet<String>,
     peers: &'a BTreeMap<SystemId, Peer>,
-    wants_parking: bool,
+    cause: &'a FailoverCause,
     /// See [`find_missing_networks`].
     missing_networks: BTreeMap<Uuid, &'a String>,
     /// The rows of the candidates that have lost the uplink for one of the row's ports.
     failed_rows: BTreeSet<Uuid>,
-    /// The rows of all candidates for the ports whose uplink this chassis has lost.
+    /// The rows of all candidates for the ports that are cut off.
     urgent_rows: BTreeSet<Uuid>,
     /// The availability of the best successor of each port.
     best_availability: BTreeMap<Uuid, Availability>,
@@ -267,18 +289,16 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn add_uplink_failures(
-        &mut self,
-        port: &GatewayPort,
-        network: Option<&String>,
-        own_failures: &BTreeSet<String>,
-    ) {
+    fn add_failures(&mut self, port: &GatewayPort, network: Option<&String>) {
+        let mut outage = self.cause.outage.iter();
+        let is_urgent = outage.any(|own| own.affects(&port.name, network))
+            || self.cause.unclaimed.contains(&port.name);
         for candidate in port.others(self.chassis) {
             let peer = self.peers.get(&candidate.chassis);
-            if peer.is_some_and(|peer| is_cut_off(network, &peer.faults.networks)) {
+            if peer.is_some_and(|peer| is_cut_off(network, &peer.failed_networks)) {
                 self.failed_rows.insert(candidate.row);
             }
-            if is_cut_off(network, own_failures) {
+            if is_urgent {
                 self.urgent_rows.insert(candidate.row);
             }
         }
@@ -304,6 +324,7 @@ impl Planner<'_> {
         if let Some(own) = own
             && let Some(successor) = preferred.first()
             && own.priority >= successor.priority
+            && !own.is_raised_from_minimum()
         {
             self.plan.would_fail_back = true;
         }
@@ -333,14 +354,14 @@ impl Planner<'_> {
             .iter()
             .any(|own| own.chassis == *self.chassis);
         // Parking removes no rows, so it only affects the ports that are bound to the chassis.
-        let is_affected = !self.wants_parking || self.bound.contains(&port.name);
+        let is_affected = !self.cause.is_parking || self.bound.contains(&port.name);
         if !is_candidate || !is_affected {
             return;
         }
 
         let missing_network = candidates
             .iter()
-            .find(|candidate| self.availability(candidate) != Availability::Down)
+            .find(|candidate| self.availability(candidate) != Availability::Unregistered)
             .and_then(|candidate| self.missing_networks.get(&candidate.row));
         let faults: Vec<_> = candidates
             .iter()
@@ -368,45 +389,54 @@ impl Planner<'_> {
     }
 
     fn availability(&self, candidate: &Candidate) -> Availability {
-        match self.peers.get(&candidate.chassis) {
-            Some(peer) => peer.effective_availability(),
-            None => Availability::Down,
-        }
+        let peer = self.peers.get(&candidate.chassis);
+        peer.map_or(Availability::Unregistered, |peer| peer.availability)
     }
 
     /// Returns the failure that keeps a candidate from taking its port, if any.
     fn fault(&self, candidate: &Candidate) -> Option<&String> {
-        let faults = &self.peers.get(&candidate.chassis)?.faults;
-        let has_lost_uplink = self.failed_rows.contains(&candidate.row);
-        let uplinks = faults.uplinks.as_ref().filter(|_| has_lost_uplink);
-        faults.node.as_ref().or(uplinks)
+        let peer = self.peers.get(&candidate.chassis)?;
+        let has_failed =
+            peer.availability >= Availability::Unknown || self.failed_rows.contains(&candidate.row);
+        peer.problem.as_ref().filter(|_| has_failed)
     }
 
     /// Returns whether a candidate can take its port, now or once it is no longer busy.
     fn can_take(&self, candidate: &Candidate) -> bool {
         let row = &candidate.row;
-        match self.availability(candidate) {
-            Availability::Unhealthy | Availability::Down => false,
-            // Two parked chassis would pass a port back and forth forever. A port that has lost its
-            // uplink does not come back.
-            Availability::LastResort if self.wants_parking && !self.urgent_rows.contains(row) => {
-                false
+        let is_urgent = self.urgent_rows.contains(row);
+        let is_acceptable = match self.availability(candidate) {
+            Availability::Available | Availability::Busy | Availability::Restarting => true,
+            // Two parked chassis would pass a port back and forth forever. A port that is cut off
+            // does not come back.
+            Availability::LastResort => is_urgent || !self.cause.is_parking,
+            Availability::Unknown => {
+                is_urgent && self.cause.outage.iter().all(|own| own.is_certain)
             }
-            _ => !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row),
-        }
+            Availability::Unhealthy | Availability::Unregistered => false,
+        };
+        is_acceptable && !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row)
+    }
+
+    /// Returns whether OVN has moved the port to the candidate already.
+    fn is_host(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
+        let mut outage = self.cause.outage.iter();
+        outage.any(|own| own.displaced.get(&port.name) == Some(&candidate.chassis))
     }
 
     /// Returns whether a candidate may take a port now, or `None` if OVN skips it anyway.
     fn may_take_now(&self, port: &GatewayPort, candidate: &Candidate) -> Option<bool> {
         let availability = self.availability(candidate);
         let is_best = self.best_availability.get(&port.uuid) == Some(&availability);
+
         let is_eligible = match availability {
-            // If only its agent is down, the last report may still be true.
-            Availability::Down if self.fault(candidate).is_none() => return None,
+            Availability::Unregistered => return None,
+            // The port would move a second time.
+            _ if self.is_host(port, candidate) => true,
             Availability::Available => true,
-            Availability::LastResort => is_best,
+            Availability::LastResort | Availability::Unknown => is_best,
             Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),
-            Availability::Recovering | Availability::Unhealthy | Availability::Down => false,
+            Availability::Restarting | Availability::Unhealthy => false,
         };
         Some(is_eligible && self.can_take(candidate))
     }
@@ -432,7 +462,7 @@ pub fn format_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
 
     let busy: Vec<_> = busy.iter().map(|id| format!("chassis {id}")).collect();
     format!(
-        "{waiting}; the drain, rollout or hold-down of {} must finish first",
+        "{waiting}; the drain, restart or hold-down of {} must finish first",
         format_name_list(&busy)
     )
 }

@@ -1,0 +1,184 @@
+//! One node of an OVNChassis, as the rollout and the disruption budget see it. Pure.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+use super::budget::{self, Decision, Neighbor};
+use super::rollout::{Change, RollingNode, Stage};
+use super::settings::REVERT_TIMEOUT;
+use crate::api::{Handover, MoveState, NodePhase, ParkingCause, Role};
+use crate::controller::gateway::cloud::AssessedNode;
+use crate::controller::gateway::gate::Survey;
+use crate::controller::gateway::parking;
+use crate::controller::health::is_daemon;
+use crate::k8s::nodes::is_annotated;
+use crate::k8s::pods::PodView;
+use crate::model::ids::SystemId;
+use crate::model::names::FORCE_DRAIN_ANNOTATION;
+
+/// A node that has an OVNChassisNode in this OVNChassis.
+pub struct Member {
+    pub assessed: AssessedNode,
+    pub rolling: RollingNode,
+    /// The system-id whose database rows belong to the node.
+    pub id: Option<SystemId>,
+    /// The Node was deleted, and its machine has rejoined under another name.
+    pub is_replaced: bool,
+}
+
+/// Returns the rollout state of a node with these pods.
+pub fn rolling_node(
+    node: &AssessedNode,
+    pods: Vec<PodView>,
+    survey: &Survey,
+    now: Timestamp,
+) -> RollingNode {
+    let chassis_node = &node.chassis_node;
+    let health = &node.health;
+    let phase = chassis_node.phase();
+    let slot = chassis_node.spec.handover.as_ref();
+    let changed_at = slot.and_then(|slot| slot.last_change_time.as_ref());
+
+    let mut failures = health.list_failures();
+    failures.retain(|failure| !is_daemon(failure));
+    let is_new_failure = |failure| slot.is_some_and(|slot| !slot.prior_failures.contains(failure));
+
+    let is_gateway = chassis_node.is_candidate();
+    let parked_for_rollout = slot.is_some_and(|slot| slot.park);
+    let has_moved = parked_for_rollout && phase == NodePhase::Parked;
+
+    RollingNode {
+        name: node.name().to_owned(),
+        pods,
+        phase,
+        is_gateway,
+        parked_for_rollout,
+        has_rested: !parked_for_rollout || has_rested(node, now),
+        ovs: health.ovs,
+        controller: health.controller,
+        has_failures: !failures.is_empty(),
+        has_blocking_failure: failures.iter().any(is_new_failure),
+        reported_by: chassis_node.reported_by().cloned(),
+        granted: slot.map(|slot| slot.grants.clone()).unwrap_or_default(),
+        restarts_in_place: is_gateway && !has_moved && survey.find_obstacle(node).is_some(),
+        is_blocked: chassis_node.drain().placement.port_move == Some(MoveState::Blocked),
+        // A node that does not follow anyway loses nothing by a handover, which may be the cure.
+        awaits_move: survey.is_moving && health.follows.is_yes(),
+        is_down: health.absence.is_some(),
+        has_settings_slot: slot.is_some_and(|slot| slot.revision.is_some()),
+        slot_age: changed_at.map_or(SignedDuration::ZERO, |time| now.duration_since(time.0)),
+        update: Default::default(),
+    }
+}
+
+/// Returns the budget's view of a node of another OVNChassis, if it may host gateway ports.
+pub fn neighbor(node: &AssessedNode) -> Option<Neighbor> {
+    let spec = &node.chassis_node.spec;
+    let id = spec.system_id.as_ref()?;
+    node.chassis_node.is_candidate().then(|| Neighbor {
+        id: SystemId::new(id),
+        is_healthy: node.health.is_healthy(),
+        has_slot: spec.handover.is_some(),
+    })
+}
+
+/// Whether the hold-down time is over, or is not going to start. In that case the node stays parked
+/// without its slot.
+fn has_rested(node: &AssessedNode, now: Timestamp) -> bool {
+    let parking = node.chassis_node.drain().placement.parking.as_ref();
+    let will_rest =
+        node.chassis_node.can_be_parked() && (parking::is_fit(node) || node.health.is_restarting);
+    !will_rest || parking.is_some_and(|parking| parking.has_rested(now))
+}
+
+impl Member {
+    /// `new_revisions` comes from [`super::rollout::standby_revisions`].
+    pub fn budget_node(
+        &self,
+        southbound_available: bool,
+        new_revisions: &BTreeSet<&str>,
+    ) -> budget::Node {
+        let AssessedNode {
+            chassis,
+            chassis_node,
+            node,
+            ..
+        } = &self.assessed;
+        let spec = &chassis_node.spec;
+        let placement = &chassis_node.drain().placement;
+        let rolling = &self.rolling;
+        let node = node.as_deref();
+
+        let is_in_transition = rolling.phase != NodePhase::Parked
+            && (placement.parking.is_some() || !rolling.phase.is_steady());
+        let is_losing_gateway_role = spec.gateway && spec.role < Role::Gateway;
+        let may_return = placement.parking.as_ref().is_none_or(|parking| {
+            let is_ending = matches!(
+                parking.cause,
+                ParkingCause::Rollout | ParkingCause::HoldDown
+            );
+            is_ending && parking.until.is_some()
+        });
+        let is_away = matches!(rolling.phase, NodePhase::Parked | NodePhase::Returning);
+        let is_overdue = rolling.has_settings_slot && rolling.slot_age >= REVERT_TIMEOUT;
+
+        budget::Node {
+            id: self.id.clone(),
+            desired_role: node.map_or(Role::None, |node| chassis.desired_role(node)),
+            role: spec.role,
+            is_deleted: node.is_none(),
+            is_replaced: self.is_replaced,
+            is_busy: (is_in_transition && !rolling.is_blocked) || is_losing_gateway_role,
+            is_returning: is_away && may_return && !rolling.is_blocked,
+            is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
+            has_unconfirmed_edit: false,
+            must_park_first: rolling.needs_parking(),
+            restarts_in_place: rolling.restarts_in_place,
+            awaits_move: rolling.awaits_move,
+            has_started: spec
+                .handover
+                .iter()
+                .any(|slot| slot.last_change_time.is_some()),
+            is_healthy: rolling.is_healthy(),
+            stage: rolling.stage(southbound_available, new_revisions),
+            settings_stage: rolling.settings_stage(),
+            is_stuck: rolling.is_down || is_overdue,
+        }
+    }
+
+    /// Returns `spec.handover`. `revision` is the name of the desired settings.
+    ///
+    /// A gateway's slot starts without grants or new settings, because its traffic must move first.
+    pub fn desired_slot(
+        &self,
+        decision: &Decision,
+        revision: &str,
+        southbound_available: bool,
+        now: Timestamp,
+    ) -> Option<Handover> {
+        let change = decision.slot?;
+        let rolling = &self.rolling;
+        let is_kept = match change {
+            Change::Pods => !rolling.has_settings_slot,
+            Change::Settings => rolling.settings_stage() == Stage::TakingOver,
+        };
+        let kept = self.assessed.chassis_node.spec.handover.clone();
+        let mut slot = kept.filter(|_| is_kept).unwrap_or_else(|| Handover {
+            revision: (change == Change::Settings).then(|| revision.to_owned()),
+            prior_failures: self.assessed.health.list_failures(),
+            ..Handover::default()
+        });
+
+        slot.park = decision.must_park;
+        if change == Change::Pods {
+            slot.grants = rolling.grants(southbound_available);
+        }
+        let has_new_grant = slot.grants.iter().any(|uid| !rolling.granted.contains(uid));
+        if has_new_grant || rolling.target(Some(change)).is_some() {
+            slot.last_change_time = Some(Time(now));
+        }
+        Some(slot)
+    }
+}
