@@ -28,6 +28,7 @@ tests:
   - {series: 'ovn_chassis_agent_conntrack_entries_limit{node="a"}', values: 1000x90}
   alert_rule_test:
   - {alertname: OVNChassisUplinkDown, eval_time: 80m}
+  - {alertname: OVNChassisProbeUnanswered, eval_time: 80m}
   - {alertname: OVNChassisTunnelsDown, eval_time: 80m}
   - {alertname: OVNChassisAgentDown, eval_time: 80m}
   - {alertname: OVNChassisConntrackNearlyFull, eval_time: 80m}
@@ -104,7 +105,16 @@ tests:
   - {series: 'ovn_chassis_agent_uplink_up{node="refused", network="ext"}', values: 1x30}
   - {series: 'ovn_chassis_agent_uplink_needed{node="refused", network="ext"}', values: 1x30}
   - {series: 'ovn_chassis_agent_condition{node="refused", condition="UplinksReady"}', values: 0x30}
+  - {series: 'ovn_chassis_agent_probe_answered{node="b", network="ext"}', values: 0x30}
+  - {series: 'ovn_chassis_agent_probe_answered{node="brief", network="ext"}', values: 1x19 0 1x10}
   alert_rule_test:
+  - alertname: OVNChassisProbeUnanswered
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: critical, node: b, network: ext}
+      exp_annotations:
+        summary: The probe of physical network ext gets no answer on node b
+        runbook: docs/provider-networks.md#probe-the-network
   - alertname: OVNChassisUplinkDown
     eval_time: 20m
     exp_alerts:

@@ -37,6 +37,13 @@ groups:
     annotations:
       summary: The uplink of physical network {{ $labels.network }} is down on node {{ $labels.node }}
       runbook: docs/troubleshooting.md#a-node-is-not-ready
+  - alert: OVNChassisProbeUnanswered
+    expr: min by (node, network) (ovn_chassis_agent_probe_answered) == 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: The probe of physical network {{ $labels.network }} gets no answer on node {{ $labels.node }}
+      runbook: docs/provider-networks.md#probe-the-network
   - alert: OVNChassisTunnelsDown
     expr: min by (node) (ovn_chassis_agent_condition{condition="TunnelsReady"}) == 0
     for: 2m

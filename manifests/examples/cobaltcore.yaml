@@ -28,3 +28,5 @@ spec:
     bridge: br-ex
     # The NIC, bond or VLAN device that leads to this network. It must not have an IP address.
     # interface: eth1
+    # The upstream router. A gateway that gets no answer from it loses its ports to one that does.
+    # probe: {address: 203.0.113.1}

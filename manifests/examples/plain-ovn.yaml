@@ -25,6 +25,8 @@ spec:
     bridge: br-ex
     # The NIC, bond or VLAN device that leads to this network. It must not have an IP address.
     # interface: eth1
+    # The upstream router. A gateway that gets no answer from it loses its ports to one that does.
+    # probe: {address: 203.0.113.1}
   # Tunnels use the Node's InternalIP, unless you specify a tunnel network:
   # encapCIDRs: [10.20.0.0/24]
   # If the hosts already keep conf.db outside /var/lib/openvswitch, set this now. It is immutable:

@@ -23,6 +23,8 @@ spec:
     bridge: br-ex
     # The NIC, bond or VLAN device that leads to this network. It must not have an IP address.
     # interface: eth1
+    # The upstream router. A gateway that gets no answer from it loses its ports to one that does.
+    # probe: {address: 203.0.113.1}
   # A certificate that grants access to the Southbound database only. By default, the nodes use the
   # central's certificate (see docs/security.md).
   # nodeClientSecretName: ovn-node-client

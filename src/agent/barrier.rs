@@ -1,11 +1,13 @@
-//! Tells the controller when `ovn-controller` is idle, so that the next batch of gateway ports can
-//! move. The controller asks by incrementing `status.drain.barrier`.
+//! Tells the controller when `ovn-controller` is idle and the results of the gateway probes are
+//! current, so that gateway ports can move. The controller asks by incrementing
+//! `status.drain.barrier`.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::gateway_probe::history::{ProbeResult, ProbeResults};
 use crate::api::OVNChassisNode;
 use crate::hook::daemon::Daemon;
 use crate::k8s::{Cache, ObjectKey};
@@ -17,12 +19,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A daemon logs a warning for each request that it answers too late, so this is generous.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Publishes each new barrier once `ovn-controller` has been idle after the request.
+/// Publishes each new barrier once both have been the case after the request.
 pub async fn pass_barriers(
     dirs: &RunDirs,
     key: &ObjectKey,
     cache: &Cache<OVNChassisNode>,
     mut changed: watch::Receiver<()>,
+    probes: watch::Receiver<ProbeResults>,
     publish: &watch::Sender<Option<i64>>,
 ) -> Infallible {
     loop {
@@ -33,7 +36,13 @@ pub async fn pass_barriers(
             let _ = changed.changed().await;
             continue;
         }
+
+        let requested_at = Instant::now();
+        let is_old = |result: &ProbeResult| result.is_older_than(requested_at);
         wait_until_idle(dirs).await;
+        while probes.borrow().values().any(is_old) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         publish.send_replace(barrier);
     }
 }

@@ -16,6 +16,7 @@ mod certificate;
 mod database;
 mod decide;
 mod devices;
+mod gateway_probe;
 mod host;
 mod links;
 pub mod metrics;

@@ -5,6 +5,8 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::probe::GatewayProbe;
+
 /// Maps a physical network to a bridge.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -33,6 +35,10 @@ pub struct BridgeMapping {
         .message("spec.bridgeMappings[].interface must be the name of a NIC, bond or VLAN device: \
             1 to 15 letters, digits, '_', '.' and '-', and not br-int, lo or ovs-system"))]
     pub interface: Option<String>,
+    /// An address that gateways probe, to detect a network that fails behind a working link. A
+    /// gateway that gets no answer loses its ports to one that does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<GatewayProbe>,
 }
 
 /// Tunnel protocol between chassis.

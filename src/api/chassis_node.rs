@@ -12,6 +12,7 @@ use super::chassis::DatapathType;
 use super::chassis_status::{NodePhase, Role};
 use super::drain::DrainReport;
 use super::placement::ParkingCause;
+use super::probe::{ProbeFailure, ProbeState, ProbeStatus};
 use super::revision::{RevisionStatus, SharedSettings};
 use super::serialization::is_false;
 use crate::model::lists::{format_count, truncate_text};
@@ -263,6 +264,23 @@ impl OVNChassisNode {
             .map_or(&[], |status| &status.failed_networks)
     }
 
+    /// `status.probes`.
+    pub fn probes(&self) -> &[ProbeStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.probes)
+    }
+
+    /// The entry of `status.probes` for a physical network.
+    pub fn probe(&self, network: &str) -> Option<&ProbeStatus> {
+        self.probes().iter().find(|probe| probe.network == network)
+    }
+
+    /// The entry of `status.drain.probeFailures` for a physical network, unless it is outdated.
+    pub fn probe_failure(&self, network: &str) -> Option<&ProbeFailure> {
+        let is_answered = self.probe(network)?.state == ProbeState::Answered;
+        let mut failures = self.drain().placement.probe_failures.iter();
+        failures.find(|failure| failure.network == network && !is_answered)
+    }
+
     /// `status.usedNetworks`.
     pub fn used_networks(&self) -> &[String] {
         self.status
@@ -384,6 +402,10 @@ pub struct OVNChassisNodeStatus {
     /// or missing. See the condition `UplinksReady`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_networks: Vec<String>,
+    /// The result of each `bridgeMappings[].probe`, if the node may host gateway ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub probes: Vec<ProbeStatus>,
     /// The physical networks that OVN has connected on this node, because a local workload or
     /// gateway port uses them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -403,7 +425,7 @@ pub struct OVNChassisNodeStatus {
     /// Octavia's `o-hm0`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub internal_ports: Vec<String>,
-    /// The latest `drain.barrier` after which ovn-controller was idle.
+    /// The latest `drain.barrier` after which ovn-controller was idle, and `probes` was current.
     pub passed_barrier: Option<i64>,
     /// Incremented every ten seconds while `drain.hasGatewayRows` is set.
     pub heartbeat: Option<i64>,

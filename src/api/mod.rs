@@ -10,6 +10,7 @@ mod chassis_node;
 mod chassis_status;
 mod drain;
 mod placement;
+mod probe;
 mod revision;
 mod rollout;
 mod schema;
@@ -28,6 +29,7 @@ pub use chassis_node::*;
 pub use chassis_status::*;
 pub use drain::*;
 pub use placement::*;
+pub use probe::*;
 pub use revision::*;
 pub use rollout::*;
 pub use schema::pruned_fields;
@@ -89,7 +91,7 @@ const MAX_STATUS_LIST_ITEMS: i64 = 64;
 
 /// The `maxLength` of the names in an agent's lists, and of a condition's fields except `message`.
 pub const MAX_STATUS_NAME_LENGTH: usize = 256;
-const MAX_STATUS_CONDITIONS: i64 = 12;
+const MAX_STATUS_CONDITIONS: i64 = 10;
 
 /// Limits the lists that an agent writes. With the default limits, it could fill its object up to
 /// the 1.5 MiB that etcd accepts, and no write of the controller would fit.
@@ -108,10 +110,10 @@ fn limit_agent_lists(status: &mut JSONSchemaProps) {
             continue;
         };
 
-        list.max_items = Some(MAX_STATUS_CONDITIONS);
+        list.max_items.get_or_insert(MAX_STATUS_CONDITIONS);
         for (name, field) in condition {
             if name != "message" && field.type_.as_deref() == Some("string") {
-                field.max_length = max_length;
+                field.max_length = field.max_length.or(max_length);
             }
         }
     }

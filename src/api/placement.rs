@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use super::probe::ProbeFailure;
 use super::serialization::is_false;
 
 /// The fields of `status.drain` that decide where the node's gateway ports go.
@@ -20,6 +21,10 @@ pub struct PlacementStatus {
     /// The `heartbeat` that was not followed by another within 30 seconds. While the two are equal,
     /// the rest of the agent's report is stale.
     pub missed_heartbeat: Option<i64>,
+    /// The probes that other gateways get answers to, but this one does not. It does not forward on
+    /// these networks until it reports `Answered`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub probe_failures: Vec<ProbeFailure>,
     /// Set while the node must not host gateway ports.
     pub parking: Option<Parking>,
     /// Set while recent failures are remembered.

@@ -72,7 +72,7 @@ mod tests {
     #[case::preserved("ovs", json!({"x-kubernetes-preserve-unknown-fields": true}), &[])]
     #[case::list_item(
         "bridgeMappings",
-        json!({"items": {"properties": {"bridge": {}}}}),
+        json!({"items": {"properties": {"bridge": {}, "probe": {"x-kubernetes-preserve-unknown-fields": true}}}}),
         &["spec.bridgeMappings[].interface", "spec.bridgeMappings[].physicalNetwork"]
     )]
     fn finds_pruned_fields(#[case] field: &str, #[case] schema: Value, #[case] expected: &[&str]) {

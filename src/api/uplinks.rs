@@ -93,6 +93,7 @@ mod tests {
                 physical_network: network.to_owned(),
                 bridge: format!("br-{network}"),
                 interface: interface.map(str::to_owned),
+                probe: None,
             });
         OVNChassisNodeSpec {
             uplink_overrides: Some(overrides.to_owned()),

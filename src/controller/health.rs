@@ -11,7 +11,7 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::api::{OVNChassisNode, OVNChassisNodeSpec, RevisionState};
+use crate::api::{OVNChassisNode, OVNChassisNodeSpec, ProbeStatus, RevisionState};
 use crate::k8s::pods::{self, PodView};
 use crate::model::conditions::node::{
     BFD_SESSIONS_LOST, CONTROLLER_READY, FLOW_RESTORE_OVERDUE, FLOWS_OVERDUE, HEALTH,
@@ -87,7 +87,7 @@ pub enum DaemonState {
     Unhealthy,
 }
 
-/// A health condition that is not True.
+/// A health condition that is not True. A failed probe counts as a failure of `UplinksReady`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// One of [`HEALTH`].
@@ -274,7 +274,14 @@ impl<'a> Evidence<'a> {
     fn list_faults(&self) -> Vec<Fault> {
         let faults = HEALTH.into_iter().filter_map(|type_| {
             let (message, age) = match self.chassis_node.condition(type_) {
-                Some(condition) if condition.status == "True" => return None,
+                Some(condition) if condition.status == "True" => {
+                    let probe = failed_probes(self.chassis_node).next();
+                    let failure = probe.filter(|_| type_ == UPLINKS_READY)?.describe_failure();
+                    (
+                        format!("{failure}, but answers other gateways"),
+                        Duration::ZERO,
+                    )
+                }
                 Some(condition) => (quote(condition), self.age(condition.last_transition_time.0)),
                 None if is_daemon(type_) => (NOT_REPORTED.to_owned(), Duration::ZERO),
                 None => return None,
@@ -357,8 +364,15 @@ fn quote(condition: &Condition) -> String {
     truncate_text(&condition.message, MAX_CAUSE_BYTES)
 }
 
+/// Returns the probes that get no answer on the node, but do on another gateway.
+fn failed_probes(node: &OVNChassisNode) -> impl Iterator<Item = &ProbeStatus> {
+    let probes = node.probes().iter();
+    probes.filter(|probe| node.probe_failure(&probe.network).is_some())
+}
+
 fn find_failed_networks(node: &OVNChassisNode) -> BTreeSet<String> {
-    let failed = node.failed_networks().iter();
+    let unanswered = failed_probes(node).map(|probe| &probe.network);
+    let failed = node.failed_networks().iter().chain(unanswered);
     failed
         .filter(|network| node.spec.settings.maps(network))
         .cloned()
@@ -397,6 +411,7 @@ pub fn has_same_report(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
     let mut types = HEALTH.into_iter().chain([VERSIONS_COMPATIBLE]);
     types.all(|type_| summarize(old, type_) == summarize(new, type_))
         && old.failed_networks() == new.failed_networks()
+        && old.probes() == new.probes()
 }
 
 /// Returns what a node that is not a gateway yet has to wait for, if its declared uplinks are not

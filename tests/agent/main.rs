@@ -11,6 +11,7 @@ mod barrier;
 mod checks;
 mod failures;
 mod fixture;
+mod gateway_probe;
 mod health;
 mod metrics;
 mod packets;

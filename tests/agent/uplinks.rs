@@ -16,12 +16,12 @@ fn try_ip(command: &str) -> Result<String, CommandError> {
 }
 
 #[track_caller]
-fn ip(command: &str) -> String {
+pub fn ip(command: &str) -> String {
     try_ip(command).unwrap()
 }
 
 /// A network device that is deleted on drop.
-struct Device(&'static str);
+pub struct Device(&'static str);
 
 impl Device {
     fn create(name: &'static str, command: &str) -> Self {
@@ -31,7 +31,7 @@ impl Device {
         Self(name)
     }
 
-    fn veth(name: &'static str) -> Self {
+    pub fn veth(name: &'static str) -> Self {
         let command = format!("link add name {name} type veth peer name {name}-p");
         let device = Self::create(name, &command);
         ip(&format!("link set {name}-p up"));

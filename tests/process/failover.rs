@@ -252,3 +252,47 @@ fn gateway_waits_for_declared_uplink() {
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
 }
+
+/// Reports the state of a probe of `physnet1`.
+fn report_probe(world: &World, node: &str, state: &str) {
+    let probe = json!({"network": "physnet1", "target": "192.0.2.1", "state": state});
+    let status = json!({"probes": [probe]});
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+}
+
+/// Waits until the node's agent is asked to pass a barrier, and returns its number.
+fn wait_for_barrier(world: &World, node: &str) -> i64 {
+    poll_until("a barrier", DEFAULT_TIMEOUT, || {
+        let status = world.chassis_node(node).unwrap()["status"].take();
+        status["drain"]["barrier"].as_i64().ok_or(status)
+    })
+}
+
+#[test]
+fn failed_probe_moves_ports_only_to_a_witness() {
+    let nodes = ["probe-a", "probe-b", "probe-c"];
+    let (world, [a, b, c]) = gateways("probe", nodes);
+    for node in nodes {
+        report_probe(&world, node, "Answered");
+    }
+
+    // Both others report answers, but only the last one has had any since.
+    report_probe(&world, "probe-a", "Unanswered");
+    wait_for_barrier(&world, "probe-b");
+    let status = json!({"passedBarrier": wait_for_barrier(&world, "probe-c")});
+    assert_eq!(priorities(&world, &a), [9]);
+    world
+        .kube
+        .merge_status(OVN_CHASSIS_NODE, &world.namespace, "probe-c", status);
+    wait_for_priorities(&world, &[&a, &b, &c], &[0, 6, 7]);
+    let cause = "probe-a: physical network physnet1: 192.0.2.1 does not answer the probe";
+    world.wait_condition_message("UplinksReady", "False", "NodesUnhealthy", &[cause]);
+
+    report_probe(&world, "probe-b", "Unanswered");
+    report_probe(&world, "probe-c", "Unanswered");
+    let cause = "192.0.2.1 does not answer the probe of any gateway";
+    world.wait_condition_message("GatewaysReady", "False", "ProbeUnanswered", &[cause]);
+    world.wait_condition_message("UplinksReady", "True", "NodesHealthy", &[]);
+}

@@ -278,6 +278,13 @@ fn invalid_specs() -> Vec<(&'static str, Value, &'static str)> {
             "not be br-int",
         ),
         (
+            "probe of a network",
+            json!({"bridgeMappings": [
+                {"physicalNetwork": "a", "bridge": "br-a", "probe": {"address": "192.0.2.1/24"}},
+            ]}),
+            "probe.address must be a unicast address",
+        ),
+        (
             "bridge of 16 characters",
             mappings(&[("physnet1", "br-3456789abcdef")]),
             "1 to 15 letters",

@@ -39,7 +39,8 @@ force_settings() { patch_chassis "$1" && force_revision; }
 # bridge_mapping NETWORK BRIDGE [INTERFACE]: prints the JSON for patch_chassis.
 bridge_mapping() {
   jq -cn --arg physicalNetwork "$1" --arg bridge "$2" --arg interface "${3-}" \
-    '{bridgeMappings: [{$physicalNetwork, $bridge, $interface} | del(.[] | select(. == ""))]}'
+    --arg address "$UPSTREAM_ROUTER" '{bridgeMappings: [
+      {$physicalNetwork, $bridge, $interface, probe: {$address}} | del(.[] | select(. == ""))]}'
 }
 
 # southbound_for_nodes [ADDRESS]: prints the JSON for patch_chassis. No ADDRESS unsets the field.

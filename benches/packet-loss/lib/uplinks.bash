@@ -2,6 +2,7 @@
 
 # The NIC that connects each node to the provider network.
 UPLINK=eth1
+export UPSTREAM_ROUTER=172.31.70.254
 # The bond events use a node that is not a gateway, because the traffic of a gateway would move away
 # before its restart.
 BOND_NODE='node-c'
@@ -19,6 +20,35 @@ switch_port() {
 
 # set_carrier NODE up|down: changes the switch's end of the link.
 set_carrier() { guest-exec "ip link set $(switch_port "$1") $2"; }
+
+# set_forwarding NODE up|down: while it is down, the switch drops all frames but keeps the carrier.
+set_forwarding() {
+  local master='master provider'
+  if [ "$2" = down ]; then
+    master=nomaster
+  fi
+  guest-exec "ip link set $(switch_port "$1") $master"
+}
+
+# interrupt_uplink set_carrier|set_forwarding: cuts node-a off for $UPLINK_OUTAGE_S seconds. The
+# report lists the longest gap during the outage as gap_away_s, and the longest after it as
+# gap_back_s.
+interrupt_uplink() {
+  local restored_at
+  # shellcheck disable=SC2064 # the argument is gone when the trap runs
+  trap "$1 node-a up" EXIT
+  "$1" node-a down
+  sleep "${UPLINK_OUTAGE_S:-20}"
+  # The traffic generator uses the guest's clock.
+  restored_at=$(guest-exec 'date +%s.%N')
+  "$1" node-a up
+  record restored_at "$restored_at"
+
+  # Flap damping delays the failback further with each repetition.
+  # shellcheck disable=SC2086 # a list
+  eventually 360 'the gateway port is back' gateways_match $GATEWAYS
+  wait_for_recovery
+}
 
 # uplink_ports NODE: prints the ports of br-ex, except for OVN's patch ports.
 uplink_ports() { guest-exec -n "$1" 'ovs-vsctl --timeout=20 list-ports br-ex' | sed '/^patch-/d'; }

@@ -101,6 +101,31 @@ spec:
                           spec.bridgeMappings[].physicalNetwork must be 1 to 64 letters, digits, '_', '.'
                           and '-', and not start with '.' or '-'
                         rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$')
+                    probe:
+                      description: |-
+                        An address that gateways probe, to detect a network that fails behind a working link. A
+                        gateway that gets no answer loses its ports to one that does.
+                      properties:
+                        address:
+                          description: IPv4 or IPv6 address of a device on the network, such as the upstream router.
+                          maxLength: 45
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              spec.bridgeMappings[].probe.address must be a unicast address without a prefix
+                              length, like 203.0.113.1 or fe80::1
+                            rule: isIP(self) && (ip(self).isGlobalUnicast() || ip(self).isLinkLocalUnicast())
+                        vlanID:
+                          description: >-
+                            The VLAN ID with which the uplink reaches the address. If unset, probes are not
+                            tagged.
+                          format: int32
+                          maximum: 4094.0
+                          minimum: 1.0
+                          type: integer
+                      required:
+                      - address
+                      type: object
                   required:
                   - bridge
                   - physicalNetwork
@@ -1358,6 +1383,31 @@ spec:
                                   spec.bridgeMappings[].physicalNetwork must be 1 to 64 letters, digits, '_', '.'
                                   and '-', and not start with '.' or '-'
                                 rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$')
+                            probe:
+                              description: |-
+                                An address that gateways probe, to detect a network that fails behind a working link. A
+                                gateway that gets no answer loses its ports to one that does.
+                              properties:
+                                address:
+                                  description: IPv4 or IPv6 address of a device on the network, such as the upstream router.
+                                  maxLength: 45
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: >-
+                                      spec.bridgeMappings[].probe.address must be a unicast address without a prefix
+                                      length, like 203.0.113.1 or fe80::1
+                                    rule: isIP(self) && (ip(self).isGlobalUnicast() || ip(self).isLinkLocalUnicast())
+                                vlanID:
+                                  description: >-
+                                    The VLAN ID with which the uplink reaches the address. If unset, probes are not
+                                    tagged.
+                                  format: int32
+                                  maximum: 4094.0
+                                  minimum: 1.0
+                                  type: integer
+                              required:
+                              - address
+                              type: object
                           required:
                           - bridge
                           - physicalNetwork

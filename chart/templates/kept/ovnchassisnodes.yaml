@@ -118,6 +118,31 @@ spec:
                           spec.bridgeMappings[].physicalNetwork must be 1 to 64 letters, digits, '_', '.'
                           and '-', and not start with '.' or '-'
                         rule: self.matches('^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$')
+                    probe:
+                      description: |-
+                        An address that gateways probe, to detect a network that fails behind a working link. A
+                        gateway that gets no answer loses its ports to one that does.
+                      properties:
+                        address:
+                          description: IPv4 or IPv6 address of a device on the network, such as the upstream router.
+                          maxLength: 45
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              spec.bridgeMappings[].probe.address must be a unicast address without a prefix
+                              length, like 203.0.113.1 or fe80::1
+                            rule: isIP(self) && (ip(self).isGlobalUnicast() || ip(self).isLinkLocalUnicast())
+                        vlanID:
+                          description: >-
+                            The VLAN ID with which the uplink reaches the address. If unset, probes are not
+                            tagged.
+                          format: int32
+                          maximum: 4094.0
+                          minimum: 1.0
+                          type: integer
+                      required:
+                      - address
+                      type: object
                   required:
                   - bridge
                   - physicalNetwork
@@ -395,7 +420,7 @@ spec:
                   - status
                   - type
                   type: object
-                maxItems: 12
+                maxItems: 10
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
@@ -608,6 +633,32 @@ spec:
                       type: string
                     maxItems: 64
                     type: array
+                  probeFailures:
+                    description: |-
+                      The probes that other gateways get answers to, but this one does not. It does not forward on
+                      these networks until it reports `Answered`.
+                    items:
+                      description: A probe that gets no answer on this node, but does on others.
+                      properties:
+                        network:
+                          description: Name of the physical network.
+                          maxLength: 4096
+                          type: string
+                        witnesses:
+                          description: |-
+                            The system-ids of the gateways that were answered after the failure began. Only they get
+                            the node's ports on this network.
+                          items:
+                            maxLength: 4096
+                            type: string
+                          maxItems: 1024
+                          type: array
+                      required:
+                      - network
+                      - witnesses
+                      type: object
+                    maxItems: 64
+                    type: array
                   reason:
                     description: Machine-readable, CamelCase reason for the phase.
                     maxLength: 4096
@@ -685,9 +736,41 @@ spec:
                 format: int64
                 type: integer
               passedBarrier:
-                description: The latest `drain.barrier` after which ovn-controller was idle.
+                description: >-
+                  The latest `drain.barrier` after which ovn-controller was idle, and `probes`
+                  was current.
                 format: int64
                 type: integer
+              probes:
+                description: The result of each `bridgeMappings[].probe`, if the node may host gateway ports.
+                items:
+                  description: The result of a gateway's probe of one physical network.
+                  properties:
+                    network:
+                      description: Name of the physical network.
+                      maxLength: 64
+                      type: string
+                    state:
+                      description: |-
+                        `Unanswered` after two seconds without an answer, and `Answered` after five seconds with
+                        answers. `Unknown` until then, and while the uplink is down.
+                      enum:
+                      - Answered
+                      - Unanswered
+                      - Unknown
+                      maxLength: 256
+                      type: string
+                    target:
+                      description: The address that is probed, and its VLAN.
+                      maxLength: 64
+                      type: string
+                  required:
+                  - network
+                  - state
+                  - target
+                  type: object
+                maxItems: 64
+                type: array
               reportedBy:
                 description: |-
                   UID of the pod whose agent reported this status. If another pod has taken over since, the

@@ -137,6 +137,7 @@ mod tests {
                     interface: None,
                     physical_network: "ext".into(),
                     bridge: "br-ex".into(),
+                    probe: None,
                 }],
                 ..tests::spec().settings
             },

@@ -11,6 +11,7 @@ use super::trial::Verifier;
 use super::used_networks::UsedNetworks;
 use crate::agent::database::LocalDatabase;
 use crate::agent::devices::UplinkInputs;
+use crate::agent::gateway_probe::history::ProbeResults;
 use crate::agent::links::Links;
 use crate::agent::probe::Probes;
 use crate::api::{OVNChassisNode, OVNChassisNodeStatus};
@@ -49,6 +50,7 @@ pub struct Inputs {
     /// The record of this database or of the previous one.
     pub record: Option<Record>,
     pub probes: Probes,
+    pub gateway_probes: ProbeResults,
     pub problems: Problems,
     pub uplinks: UplinkInputs,
     /// `None` unless the node has its own certificate.

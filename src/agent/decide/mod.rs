@@ -6,6 +6,7 @@ pub mod certificate;
 pub mod change;
 pub mod checks;
 pub mod desired;
+pub mod gateway_probe;
 pub mod health;
 pub mod hostname;
 mod inputs;
@@ -189,6 +190,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
             agent: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }),
         revision: inputs.verifier.status(),
+        probes: gateway_probe::list_statuses(inputs),
         ..OVNChassisNodeStatus::default()
     };
     if let Some(names) = &inputs.used_networks.names {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::applied::{SettingsPlan, plan_settings};
+use super::gateway_probe;
 use super::health::{self, NodeHealth};
 use super::inputs::Inputs;
 use super::ovn_versions;
@@ -55,13 +56,16 @@ fn collect_signals(
     plan: &SettingsPlan,
 ) -> Signals {
     let health = health::assess(inputs, None);
+    let gateway_probes = gateway_probe::list_statuses(inputs);
     let mut networks = BTreeMap::new();
     for (name, bridge) in database.bridge_mappings() {
         let mut uplinks = health.datapath.uplinks.iter();
+        let probe = gateway_probes.iter().find(|probe| probe.network == name);
         let network = Network {
             bridge: bridge.to_owned(),
             has_patch_port: links.has_localnet_port(bridge),
             has_uplink: uplinks.any(|uplink| uplink.network == name && uplink.is_up),
+            probe: probe.cloned().unwrap_or_default(),
         };
         networks.insert(name.to_owned(), network);
     }

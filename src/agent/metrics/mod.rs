@@ -7,6 +7,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::decide::Report;
+use crate::api::ProbeState;
 use crate::ops::Metrics;
 use crate::ovs::rundir::RunDirs;
 use datapath::DatapathMetrics;
@@ -20,6 +21,7 @@ pub struct AgentMetrics {
     pub(super) reports: Family<Label, Counter>,
     pub(super) repairs: Counter,
     conditions: Family<Label, Gauge>,
+    probes: Family<[(&'static str, String); 1], Gauge>,
     datapath: DatapathMetrics,
 }
 
@@ -47,6 +49,11 @@ impl AgentMetrics {
                 "1 while the condition is true",
                 Family::default(),
             ),
+            probes: metrics.add(
+                "agent_probe_answered",
+                "1 while the gateway's probe of the physical network is answered, 0 while it is not",
+                Family::default(),
+            ),
             datapath: DatapathMetrics::register(metrics),
         }
     }
@@ -70,6 +77,14 @@ impl AgentMetrics {
             self.conditions
                 .get_or_create(&[("condition", condition.type_)])
                 .set(i64::from(condition.status));
+        }
+
+        self.probes.clear();
+        let probes = report.status.probes.iter();
+        for probe in probes.filter(|probe| probe.state != ProbeState::Unknown) {
+            self.probes
+                .get_or_create(&[("network", probe.network.clone())])
+                .set(i64::from(probe.state == ProbeState::Answered));
         }
     }
 }

@@ -18,7 +18,9 @@ use super::database::{LocalDatabase, monitor_database, read_system_id_file};
 use super::decide::checks::find_problems;
 use super::decide::record::Record;
 use super::decide::trial::{self, Verifier};
-use super::decide::{DatabaseError, Inputs, Report, decide, observe};
+use super::decide::{DatabaseError, Inputs, Report, decide, gateway_probe, observe};
+use super::gateway_probe::history::{ProbeResults, Target};
+use super::gateway_probe::probe_networks;
 use super::host::{read_addresses, read_hostname};
 use super::links::{LinkMonitor, Links};
 use super::metrics::AgentMetrics;
@@ -67,6 +69,8 @@ pub async fn run(
     });
     let (restart_steps, restarts) = watch::channel(());
     let (publish_barrier, passed_barrier) = watch::channel(None);
+    let (publish_targets, probe_targets) = watch::channel(Vec::new());
+    let (publish_results, probe_results) = watch::channel(ProbeResults::new());
     let (publish_report, reports) = watch::channel(None);
     let (verifier_store, verifier) = VerifierStore::load(args.revision_file());
     let (request_probes, in_trial) = watch::channel(verifier.needs_probes());
@@ -85,6 +89,8 @@ pub async fn run(
         probes: publish_probes.subscribe(),
         restarts: restarts.clone(),
         passed_barrier,
+        publish_targets,
+        probe_results: probe_results.clone(),
         uplinks: UplinkMonitor::new(&args.run_dir),
         publish_report,
         request_probes,
@@ -107,7 +113,15 @@ pub async fn run(
         .page_size(1);
     let watch_task = watch_into_cache(api.clone(), watcher_config, &cache, OnMissingKind::Wait);
     let changed = chassis_node_changed.clone();
-    let barrier_task = pass_barriers(&node.dirs, &key, &cache, changed, &publish_barrier);
+    let barrier_task = pass_barriers(
+        &node.dirs,
+        &key,
+        &cache,
+        changed,
+        probe_results,
+        &publish_barrier,
+    );
+    let network_task = probe_networks(probe_targets, &publish_results);
     let status_task = sync_status(
         api,
         key.clone(),
@@ -125,6 +139,7 @@ pub async fn run(
         never = watch_task => match never {},
         never = status_task => match never {},
         never = barrier_task => match never {},
+        never = network_task => match never {},
         never = probe_task => match never {},
         never = workload_task => match never {},
         never = restart_task => match never {},
@@ -147,6 +162,8 @@ struct Reconciler<'a> {
     probes: watch::Receiver<Probes>,
     restarts: watch::Receiver<()>,
     passed_barrier: watch::Receiver<Option<i64>>,
+    publish_targets: watch::Sender<Vec<Target>>,
+    probe_results: watch::Receiver<ProbeResults>,
     uplinks: UplinkMonitor,
     publish_report: watch::Sender<Option<Report>>,
     /// Whether a trial needs frequent probes.
@@ -191,6 +208,7 @@ impl Reconciler<'_> {
                 _ = self.probes.changed() => {}
                 _ = self.restarts.changed() => {}
                 _ = self.passed_barrier.changed() => {}
+                _ = self.probe_results.changed() => {}
                 () = self.uplinks.changed(&self.inputs.uplinks.devices) => {}
                 () = sleep_until(requeue_at) => {}
             }
@@ -214,6 +232,7 @@ impl Reconciler<'_> {
         self.update_inputs(&chassis_node);
         self.sync_uplinks(holds_claim, now).await;
         let health_due_at = self.inputs.update_health(now);
+        let passed_barrier = self.sync_gateway_probes();
         let may_verify = holds_claim && self.inputs.unreadable_spec.is_none();
         if may_verify && self.verify(&chassis_node) {
             // The observations refer to the previous settings.
@@ -223,7 +242,7 @@ impl Reconciler<'_> {
         let problems_due_at = self.update_problems(now);
 
         let mut decision = decide(&self.inputs);
-        decision.report.status.passed_barrier = *self.passed_barrier.borrow_and_update();
+        decision.report.status.passed_barrier = passed_barrier;
         self.publish_new_failure(&decision.report);
         if holds_claim {
             // Save the record before the change. Without it, our settings would look like those
@@ -392,11 +411,22 @@ impl Reconciler<'_> {
         }
     }
 
+    /// Exchanges the targets and results of the gateway probes. Returns the passed barrier, which
+    /// must not be newer than those results.
+    fn sync_gateway_probes(&mut self) -> Option<i64> {
+        let targets = gateway_probe::plan_targets(&self.inputs);
+        self.publish_targets
+            .send_if_modified(|current| std::mem::replace(current, targets) != *current);
+        self.inputs.gateway_probes = self.probe_results.borrow_and_update().clone();
+        *self.passed_barrier.borrow_and_update()
+    }
+
     /// Runs the configuration checks. Returns when a new problem is due to be reported.
     fn update_problems(&mut self, now: Instant) -> Option<Instant> {
         let inputs = &mut self.inputs;
         let mut found = find_problems(inputs.database()?, &inputs.probes);
         found.extend(inputs.health.find_unused_missing_uplinks());
+        found.extend(gateway_probe::find_problems(inputs));
         inputs
             .problems
             .update(found, inputs.chassis_node.conditions(), now)

@@ -16,3 +16,4 @@ pub mod successors;
 pub mod transaction;
 pub mod undo;
 pub mod unserved;
+pub mod witnesses;

@@ -4,18 +4,16 @@
 //! parked until it has forwarded and followed for the hold-down time. That time doubles with each
 //! failure, so that a flapping node does not keep moving the ports.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::cloud::AssessedNode;
-use super::successors::Outage;
+use super::successors::{Hosts, Outage};
 use crate::api::{HoldDown, Parking, ParkingCause};
 use crate::controller::health::{Answer, DaemonState};
 use crate::k8s::nodes::{is_annotated, is_cordoned};
-use crate::model::ids::SystemId;
 use crate::model::names::PARK_ANNOTATION;
 use crate::ops::PolicyTimer;
 
@@ -28,26 +26,32 @@ const DECAY_PERIOD: Duration = Duration::from_secs(600);
 
 /// Returns the failure for which a node must give up its ports at once, if any.
 ///
-/// `find_displaced` returns the ports that OVN has moved although the node has the higher priority.
+/// `find_displaced` returns the ports that the node lacks although it has the highest priority.
 /// They count only together with evidence from the node, so no other node can have it parked.
-pub fn find_outage(
-    node: &AssessedNode,
-    find_displaced: impl FnOnce() -> BTreeMap<String, SystemId>,
-) -> Option<Outage> {
+pub fn find_outage(node: &AssessedNode, find_displaced: impl FnOnce() -> Hosts) -> Option<Outage> {
     let health = &node.health;
     if !node.chassis.fails_over() || !node.chassis_node.is_candidate() || health.is_new {
         return None;
     }
 
-    let is_suspect = !health.forwards.is_yes() || health.ovs != DaemonState::Ready;
-    let displaced = is_suspect.then(find_displaced).unwrap_or_default();
-    let is_total = health.forwards.is_no();
+    let may_have_lost_bfd = !health.forwards.is_yes() || health.ovs != DaemonState::Ready;
+    let may_not_claim = !health.forwards.is_yes() || health.lasting_cause().is_some();
+    let is_suspect = may_have_lost_bfd || may_not_claim;
+    let mut displaced = is_suspect.then(find_displaced).unwrap_or_default();
+    displaced.retain(|_, host| match host {
+        Some(_) => may_have_lost_bfd,
+        None => may_not_claim,
+    });
+
+    // A port may remain bound to a dead node, if OVN has chosen a gateway that does not claim it.
+    let has_moved = displaced.values().any(Option::is_some);
+    let is_total = health.forwards.is_no() || (has_moved && !health.forwards.is_yes());
     let has_failed = is_total || !displaced.is_empty() || !health.failed_networks.is_empty();
     has_failed.then(|| Outage {
         is_total,
         networks: health.failed_networks.clone(),
         is_certain: match health.forwards {
-            Answer::Yes => displaced.is_empty(),
+            Answer::Yes => displaced.is_empty() && !node.chassis_node.failed_networks().is_empty(),
             Answer::No(_) => true,
             Answer::Unknown(_) => false,
         },

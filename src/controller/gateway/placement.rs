@@ -1,7 +1,7 @@
 //! Decides, for one node, what to store about its gateway ports and which priorities to change.
 //! Pure: the caller passes the time, and stores [`Placement::status`] before it acts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::jiff::Timestamp;
@@ -15,7 +15,8 @@ use super::port_move::{Departure, PortMove, PortStatus, Progress, Tracking};
 use super::successors::FailoverPlan;
 use super::transaction::{Direction, Transaction};
 use super::undo;
-use crate::api::{LastGateway, MoveState, NodePhase, ParkingCause, PlacementStatus};
+use super::witnesses::{Inquiries, find_witnesses};
+use crate::api::{LastGateway, MoveState, NodePhase, ParkingCause, PlacementStatus, ProbeState};
 use crate::controller::health::DaemonState;
 use crate::k8s::nodes::is_annotated;
 use crate::model::ids::SystemId;
@@ -27,7 +28,7 @@ const HEARTBEAT_TIMEOUT: PolicyTimer =
     PolicyTimer::new("HEARTBEAT_TIMEOUT", Duration::from_secs(30));
 /// How often to check while a restart is awaited. No event signals that one has taken too long.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to check whether a blocked move may go on. It can be blocked for days.
+/// How often to check a blocked move or a probe without answers. Both can last for days.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current time on both clocks.
@@ -43,6 +44,7 @@ pub struct PlacementState {
     pub port_move: PortMove,
     /// The latest `status.heartbeat`, and when it was first seen.
     heartbeat: Option<(i64, Instant)>,
+    inquiries: Inquiries,
     /// Since when the move cannot be planned.
     unplanned_since: Option<Instant>,
 }
@@ -59,6 +61,8 @@ pub struct Placement {
     pub progress: Progress,
     /// Whether the transaction in `progress` may be committed.
     pub clearance: Clearance,
+    /// The chassis whose agents have to be asked to pass a barrier.
+    pub unasked: BTreeSet<SystemId>,
     /// The number of ports that have moved, by the node that hosts them now.
     pub moved_ports: BTreeMap<String, usize>,
     /// Why the move cannot be planned.
@@ -114,6 +118,7 @@ pub fn decide(
         status: PlacementStatus {
             has_gateway_rows: has_rows.unwrap_or(stored.has_gateway_rows),
             missed_heartbeat: None,
+            probe_failures: Vec::new(),
             parking,
             hold_down,
             port_move: None,
@@ -123,6 +128,7 @@ pub fn decide(
         ..Placement::default()
     };
     check_heartbeat(node, &mut placement, state, now.monotonic);
+    check_probes(cloud, node, &mut placement, state);
     schedule_parking(node, &mut placement, now.wall);
 
     let mut mover = Mover {
@@ -172,6 +178,25 @@ fn check_heartbeat(
     let is_missed = time_left.is_none() || stored == Some(heartbeat);
     placement.status.missed_heartbeat = is_missed.then_some(heartbeat);
     placement.requeue(time_left);
+}
+
+/// Marks the probes that fail only on this node. The assessment reads the stored mark.
+fn check_probes(
+    cloud: &impl Cloud,
+    node: &AssessedNode,
+    placement: &mut Placement,
+    state: &mut PlacementState,
+) {
+    let testimony = find_witnesses(cloud, node, &state.inquiries);
+    state.inquiries = testimony.inquiries;
+    placement.unasked = testimony.unasked;
+
+    // Only the gateways that share a port with the node trigger its reconcile.
+    let mut probes = node.chassis_node.probes().iter();
+    if probes.any(|probe| probe.state == ProbeState::Unanswered) || !testimony.failures.is_empty() {
+        placement.requeue(Some(BLOCKED_POLL_INTERVAL));
+    }
+    placement.status.probe_failures = testimony.failures;
 }
 
 /// Requests another decision for the times at which [`parking::decide`] may have another result.
@@ -302,13 +327,19 @@ impl<C: Cloud> Mover<'_, C> {
         }
 
         let Some(batch) = progress.transaction.as_ref().filter(|t| t.is_batch()) else {
-            let is_running = progress.is_in_transit && !has_failed;
+            // The end of a move is stored only after its last change, such as an undo.
+            let was_running = chassis_node.drain().placement.port_move == Some(MoveState::Running);
+            let is_finishing = was_running && progress.transaction.is_some();
+            let is_running = (progress.is_in_transit || is_finishing) && !has_failed;
             placement.status.port_move = is_running.then_some(MoveState::Running);
             return;
         };
 
         let gate = &mut self.port_move.gate;
         placement.clearance = gate.check(self.cloud, self.node, batch, self.now);
+        if let Clearance::Ask(ids) = &placement.clearance {
+            placement.unasked.extend(ids.iter().cloned());
+        }
         let (state, delay) = match &placement.clearance {
             Clearance::Granted | Clearance::Ask(_) => (MoveState::Running, None),
             Clearance::Busy(_, delay) => (MoveState::Running, Some(*delay)),

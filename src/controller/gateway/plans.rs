@@ -9,11 +9,13 @@ use super::cloud::{AssessedNode, Cloud};
 use super::pace::Bindings;
 use super::parking;
 use super::successors::{
-    Availability, FailoverCause, FailoverPlan, Outage, Peer, ReturnPlan, outranks, plan_failover,
-    plan_return,
+    Availability, FailoverCause, FailoverPlan, Hosts, Outage, Peer, ReturnPlan, outranks,
+    plan_failover, plan_return,
 };
 use super::undo;
-use crate::api::{FailedSuccessor, GatewayPorts, MoveState, NodePhase, ParkingCause, Role};
+use crate::api::{
+    FailedSuccessor, GatewayPorts, HoldDown, MoveState, NodePhase, ParkingCause, ProbeFailure, Role,
+};
 use crate::controller::health::RESTART_GRACE_PERIOD;
 use crate::k8s::nodes::{is_annotated, is_cordoned};
 use crate::model::conditions::node::UPLINKS_READY;
@@ -47,7 +49,10 @@ pub struct Source<'a, C> {
     pub outage: Option<Outage>,
     /// The entries of `status.drain.failedSuccessors` that still apply.
     pub failures: Vec<FailedSuccessor>,
+    /// The failed probes of the networks whose uplink is up.
+    probe_failures: Vec<ProbeFailure>,
     keeps_rows: bool,
+    /// It forwards, and has recovered from its latest failure.
     forwards: bool,
     /// No move is in progress, so a port that is bound nowhere is another chassis' concern.
     is_at_rest: bool,
@@ -57,18 +62,26 @@ impl<'a, C: Cloud> Source<'a, C> {
     /// `id` is the system-id of `node`.
     pub fn new(cloud: &'a C, node: &AssessedNode, id: &'a SystemId, now: Timestamp) -> Self {
         let chassis_node = &node.chassis_node;
-        let failures = undo::current_failures(cloud, node);
+        let stored = &chassis_node.drain().placement;
         let is_at_rest = chassis_node.phase() == NodePhase::Parked
-            && chassis_node.drain().placement.port_move.is_none()
-            && failures.is_empty();
+            && stored.port_move.is_none()
+            && stored.failed_successors.is_empty();
+        let is_failing = stored.hold_down.as_ref().is_some_and(HoldDown::is_failing);
+
+        let mut probe_failures = stored.probe_failures.clone();
+        probe_failures.retain(|ProbeFailure { network, .. }| {
+            chassis_node.probe_failure(network).is_some()
+                && !chassis_node.failed_networks().contains(network)
+        });
         Self {
             cloud,
             id,
             now,
             outage: parking::find_outage(node, || read_displaced(cloud, id)),
-            failures,
+            failures: undo::current_failures(cloud, node),
+            probe_failures,
             keeps_rows: chassis_node.keeps_rows(),
-            forwards: node.health.forwards.is_yes() || node.health.is_new,
+            forwards: (node.health.forwards.is_yes() || node.health.is_new) && !is_failing,
             is_at_rest,
         }
     }
@@ -140,8 +153,11 @@ impl<'a, C: Cloud> Source<'a, C> {
         })?;
 
         let has_failed_return = self.has_failed_return();
+        let is_displaced =
+            |port: &String| self.outage.iter().any(|o| o.displaced.contains_key(port));
         self.cloud.northbound(|index| {
             unbound.retain(|port| match index.row_of(port, self.id) {
+                _ if is_displaced(port) => true,
                 // OVN may have chosen this chassis among several parked ones.
                 Some(_) if self.outage.is_some() && index.are_all_lowest(port) => true,
                 _ if self.is_at_rest => false,
@@ -198,7 +214,22 @@ impl<'a, C: Cloud> Source<'a, C> {
                 peer.problem = Some(failure.message);
             }
         }
+        for (id, peer) in &mut peers {
+            self.require_witness(id, peer);
+        }
         peers
+    }
+
+    /// Where the chassis' probe has failed, a peer may have the same fault unless it is a witness.
+    fn require_witness(&self, id: &SystemId, peer: &mut Peer) {
+        for ProbeFailure { network, witnesses } in &self.probe_failures {
+            if !witnesses.iter().any(|witness| witness == id.as_str()) {
+                let name = self.cloud.display_name(id);
+                let problem = format!("{name}: no answer to a probe of physical network {network}");
+                peer.problem.get_or_insert(problem);
+                peer.failed_networks.insert(network.clone());
+            }
+        }
     }
 
     /// Returns the gateway ports that the chassis hosts, or `None` while they cannot be read.
@@ -329,8 +360,6 @@ fn read_networks(cloud: &impl Cloud, id: &SystemId) -> Option<BTreeSet<String>> 
     networks.ok()?
 }
 
-type Hosts = BTreeMap<String, Option<SystemId>>;
-
 /// Returns the ports of a chassis, and the host of each one that has a Southbound row.
 fn read_hosts(cloud: &impl Cloud, id: &SystemId) -> Result<(GatewayView, Hosts), NotSynced> {
     let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
@@ -347,22 +376,24 @@ fn read_hosts(cloud: &impl Cloud, id: &SystemId) -> Result<(GatewayView, Hosts),
     Ok((view, hosts))
 }
 
-/// Returns the ports that are bound to another chassis although this one has the highest priority,
-/// and their hosts.
-fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> BTreeMap<String, SystemId> {
+/// Returns the ports that are not bound to the chassis although it has the highest priority.
+fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Hosts {
     let Ok((view, mut hosts)) = read_hosts(cloud, id) else {
-        return BTreeMap::new();
+        return Hosts::new();
     };
     let is_registered = |id: &SystemId| read_networks(cloud, id).is_some();
     let displaced = view.ports.iter().filter_map(|port| {
-        let host = hosts.remove(&port.name)??;
+        let host = hosts.remove(&port.name)?;
         let rows = port.effective();
-        // A lowered host, or a candidate with an even higher priority, may be a move of ours.
-        let is_leaving = rows.iter().any(|row| {
-            let is_lowered_host = row.chassis == host && row.is_lowered();
-            is_lowered_host || (outranks(&rows, &row.chassis, id) && is_registered(&row.chassis))
+        let is_outranked = rows
+            .iter()
+            .any(|row| outranks(&rows, &row.chassis, id) && is_registered(&row.chassis));
+        // A port whose host has been lowered or drained is on its way to the chassis.
+        let is_missing = host.as_ref().is_none_or(|host| {
+            let mut kept = rows.iter().filter(|row| !row.is_lowered());
+            kept.any(|row| row.chassis == *host) && outranks(&rows, id, host)
         });
-        (outranks(&rows, id, &host) && !is_leaving).then(|| (port.name.clone(), host))
+        (is_missing && !is_outranked).then(|| (port.name.clone(), host))
     });
     displaced.collect()
 }

@@ -219,6 +219,8 @@ impl PortMove {
         bindings: &Bindings,
         now: Instant,
     ) -> Progress {
+        // A previous leader may have sent these.
+        self.ports.extend(&plan.absent & &bindings.unbound);
         let in_transit = &plan.absent & &self.ports;
         let steps = plan.restoration.iter();
         let (mut progress, is_ready) = self.pace(steps.clone(), &in_transit, bindings, now);

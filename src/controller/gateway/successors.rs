@@ -45,16 +45,19 @@ pub struct Peer {
     pub problem: Option<String>,
 }
 
+/// The chassis that each port is bound to, if any.
+pub type Hosts = BTreeMap<String, Option<SystemId>>;
+
 /// A failure that cuts ports of a chassis off. They go to any chassis that can take them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outage {
     /// It cuts off all ports, not only those on `networks` and the `displaced` ones.
     pub is_total: bool,
     pub networks: BTreeSet<String>,
-    /// A current report says that it does not forward. Only then is an unknown successor better.
+    /// Its own report proves that it does not forward. Only then is an unknown successor better.
     pub is_certain: bool,
-    /// The ports that OVN has moved already, and their hosts.
-    pub displaced: BTreeMap<String, SystemId>,
+    /// The ports that OVN has moved already, or that the chassis does not claim.
+    pub displaced: Hosts,
 }
 
 impl Outage {
@@ -207,10 +210,7 @@ pub struct ReturnPlan {
 
 /// Plans the return of the gateway ports of `northbound.chassis`. `hosts` has the chassis that each
 /// port with a Southbound row is bound to.
-pub fn plan_return(
-    northbound: &GatewayView,
-    hosts: &BTreeMap<String, Option<SystemId>>,
-) -> ReturnPlan {
+pub fn plan_return(northbound: &GatewayView, hosts: &Hosts) -> ReturnPlan {
     let chassis = &northbound.chassis;
     let is_absent = |port: &GatewayPort, rows: Vec<&Candidate>| match hosts.get(&port.name) {
         Some(Some(host)) => outranks(&rows, chassis, host),
@@ -420,8 +420,16 @@ impl Planner<'_> {
 
     /// Returns whether OVN has moved the port to the candidate already.
     fn is_host(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
-        let mut outage = self.cause.outage.iter();
-        outage.any(|own| own.displaced.get(&port.name) == Some(&candidate.chassis))
+        let outage = self.cause.outage.as_ref();
+        let host = outage.and_then(|own| own.displaced.get(&port.name)?.as_ref());
+        host == Some(&candidate.chassis)
+    }
+
+    /// Returns whether the port has been sent to the candidate already.
+    fn is_destination(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
+        let mut candidates = port.successors(self.chassis).into_iter();
+        let first = candidates.find(|other| self.peers.contains_key(&other.chassis));
+        is_lowered(port, self.chassis) && first.is_some_and(|first| first.row == candidate.row)
     }
 
     /// Returns whether a candidate may take a port now, or `None` if OVN skips it anyway.
@@ -431,8 +439,13 @@ impl Planner<'_> {
 
         let is_eligible = match availability {
             Availability::Unregistered => return None,
-            // The port would move a second time.
+            // In these two cases, the port would move a second time.
             _ if self.is_host(port, candidate) => true,
+            Availability::LastResort | Availability::Busy
+                if self.is_destination(port, candidate) =>
+            {
+                true
+            }
             Availability::Available => true,
             Availability::LastResort | Availability::Unknown => is_best,
             Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),

@@ -36,7 +36,6 @@ use self::transactions::TRANSACTION_RETRY_DELAY;
 use crate::api::{DrainReport, NodePhase, OVNChassis, OVNChassisNode};
 use crate::controller::cloud::CachedCloud;
 use crate::controller::context::Context;
-use crate::controller::gateway::gate::Clearance;
 use crate::controller::gateway::plans::Source;
 use crate::controller::health;
 use crate::controller::resources::node::with_settings;
@@ -215,7 +214,7 @@ impl Iteration<'_> {
 
         let name = &self.observed.name;
         match phase::next(phase, &self.observed.facts) {
-            Next::Wait(_) if matches!(self.observed.placement.clearance, Clearance::Ask(_)) => {
+            Next::Wait(_) if !self.observed.placement.unasked.is_empty() => {
                 self.request_barrier().await?;
                 return Ok(Outcome::Changed);
             }
@@ -334,12 +333,9 @@ impl Iteration<'_> {
         Ok(true)
     }
 
-    /// Asks the agents at both ends of the next batch to report when ovn-controller is idle.
+    /// Asks the agents that the placement waits for to pass a barrier.
     async fn request_barrier(&mut self) -> Result<()> {
-        let Clearance::Ask(ids) = &self.observed.placement.clearance else {
-            return Ok(());
-        };
-        for id in ids {
+        for id in &self.observed.placement.unasked {
             let Some(node) = self.ctx.chassis_nodes_with_id(id).into_iter().next() else {
                 continue;
             };

@@ -58,8 +58,8 @@ const VSWITCHD_CAPABILITIES: &[&str] = &[
 ];
 /// NET_ADMIN is for exchanging routes with the host, which OVN does since 25.03.
 const OVN_CONTROLLER_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN"];
-/// NET_ADMIN is for setting uplinks up.
-const AGENT_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN"];
+/// NET_ADMIN is for setting uplinks up, and NET_RAW for probing through them.
+const AGENT_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN", "NET_RAW"];
 /// Access to files and Unix sockets regardless of their owner.
 const FILE_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 

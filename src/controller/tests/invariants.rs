@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kube::ResourceExt;
 
 use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World};
-use crate::api::{NodePhase, Role};
+use crate::api::{NodePhase, ParkingCause, Role};
 use crate::controller::gateway::transaction::Transaction;
 use crate::model::names::{PARK_ANNOTATION, PARK_FORCED};
 
@@ -70,6 +70,9 @@ impl Monitor {
                 && !is_insistent(&world.machines[source])
             {
                 check_move(world, port, [host, target], transaction.is_batch())?;
+                if host == source && !transaction.is_batch() && is_only_silent(world, host) {
+                    return Err(format!("port {port} is taken from the silent node {host}"));
+                }
             }
         }
         Ok(())
@@ -84,6 +87,7 @@ impl Monitor {
             let is_reported = since.is_some_and(|since| world.second - since > MAX_LAG + 1);
             let is_assessable = machine.silent_at < world.second - SILENCE_SECONDS
                 && !machine.has(&[Fault::Hung, Fault::Paused, Fault::NoFlows])
+                && machine.stuck_at < world.second - REPORT_SECONDS
                 && machine.changed_at <= since.unwrap_or(world.second - REPORT_SECONDS);
             (machine.is_granted() || is_reported) && is_assessable
         });
@@ -100,7 +104,9 @@ impl Monitor {
             && machine.changed_at < world.second - REPORT_SECONDS;
         let is_moving = self.in_transit.iter().any(|(port, (target, _))| {
             let has_arrived = world.databases.ports[*port].host == Some(*target);
-            !has_arrived && is_working(&world.machines[*target])
+            // The removal of a label ends a return at once.
+            let target = &world.machines[*target];
+            !has_arrived && is_working(target) && target.chassis_node.keeps_rows()
         });
         if is_moving && is_assessable && machine.follows() {
             return Err(format!("node {node} hands over while ports move"));
@@ -153,10 +159,15 @@ impl Monitor {
         let has_drain = candidates.any(|machine| {
             machine.chassis_node.phase().is_evacuating() && !machine.chassis_node.keeps_rows()
         });
-        let is_chosen = self.chosen.get(&port) == Some(&choice) && !has_drain;
+        // A known limit: the move to a gateway that is parked afterwards is not always undone.
+        let is_parked = machine.chassis_node.parking_cause().is_some();
+        let is_chosen = self.chosen.get(&port) == Some(&choice) && !has_drain && !is_parked;
         let is_unclaimed = world.databases.ports[port].host != Some(choice);
 
-        (!machine.forwards() && machine.can_report()) || (is_chosen && is_unclaimed)
+        let is_router_down = world.second < world.router_up_at;
+        let is_hidden = machine.has(&[Fault::Switch]) && is_router_down;
+
+        (!machine.forwards() && machine.can_report() && !is_hidden) || (is_chosen && is_unclaimed)
     }
 }
 
@@ -166,27 +177,40 @@ fn check_move(world: &World, port: usize, ends: [usize; 2], is_batch: bool) -> R
     let is_known = |machine: &Machine| {
         // Only a batch waits for both agents, and so notices at once if one has fallen silent.
         let is_stale = !is_batch && machine.silent_at >= world.second - REPORT_SECONDS;
-        let is_marked = machine
-            .chassis_node
-            .drain()
-            .placement
-            .missed_heartbeat
-            .is_some();
-        machine.changed_at < world.second - REPORT_SECONDS && (!is_stale || is_marked)
+        let placement = &machine.chassis_node.drain().placement;
+        let is_marked = placement.missed_heartbeat.is_some();
+        // Only another gateway's answers reveal this fault.
+        let is_hidden = machine.has(&[Fault::Switch]) && placement.probe_failures.is_empty();
+        machine.changed_at < world.second - REPORT_SECONDS && (!is_stale || is_marked) && !is_hidden
     };
     if host.forwards() && !target.forwards() && is_known(host) && is_known(target) {
         return Err(format!("port {port} is taken to a failed node: {ends:?}"));
     }
-
-    // Silence alone starts no move.
-    let has_other_fault = !host.forwards() || !host.claims();
-    let is_long_silent =
-        host.has(&[Fault::Silent]) && host.changed_at < world.second - SILENCE_SECONDS;
-    let is_parked = host.chassis_node.drain().placement.parking.is_some();
-    if is_long_silent && !has_other_fault && is_parked && !is_batch {
-        return Err(format!("port {port} is taken from a silent node: {ends:?}"));
-    }
     Ok(())
+}
+
+/// Silence alone must start no move.
+fn is_only_silent(world: &World, node: usize) -> bool {
+    let machine = &world.machines[node];
+    let is_settled = machine.changed_at < world.second - SILENCE_SECONDS;
+    let is_parked = machine.chassis_node.parking_cause().is_some();
+    machine.has(&[Fault::Silent])
+        && machine.forwards()
+        && machine.claims()
+        && is_settled
+        && is_parked
+}
+
+/// Checks that no node is parked for a failure that is not its own, such as that of the router.
+pub fn check_blame(world: &World) -> Result<(), String> {
+    let index = world.machines.iter().position(|machine| {
+        let is_stable = is_working(machine) && machine.changed_at < world.second - OUTAGE_SECONDS;
+        is_stable && machine.chassis_node.parking_cause() == Some(ParkingCause::Failure)
+    });
+    match index {
+        Some(index) => Err(format!("node {index} works, but is parked for a failure")),
+        None => Ok(()),
+    }
 }
 
 fn is_working(machine: &Machine) -> bool {

@@ -11,7 +11,7 @@ use crate::controller::chassis::budget::{self, Limits};
 use crate::controller::chassis::member::{Member, rolling_node};
 use crate::controller::chassis::rollout::standby_revisions;
 use crate::controller::gateway::cloud::{AssessedNode, Cloud};
-use crate::controller::gateway::gate::{Clearance, Survey};
+use crate::controller::gateway::gate::Survey;
 use crate::controller::gateway::placement::{self, Now, PlacementState};
 use crate::controller::gateway::plans::Source;
 use crate::controller::health::tests::time;
@@ -257,6 +257,7 @@ impl Leader {
                 status.port_move,
                 status.missed_heartbeat,
                 failures,
+                &status.probe_failures,
             );
             world.log(format_args!("node {index}: {summary:?}"));
             drain(world, index).placement = placement.status;
@@ -264,24 +265,24 @@ impl Leader {
         }
 
         let port_move = &mut state.placement.port_move;
-        match (phase::next(phase, &facts), &placement.clearance) {
-            (Next::Enter(next), _) => {
+        match phase::next(phase, &facts) {
+            Next::Enter(next) => {
                 world.log(format_args!("node {index}: {next}"));
                 drain(world, index).phase = Some(next);
                 state.is_confirmed = false;
             }
-            (Next::Do(Work::ChangePriorities), _) => {
+            Next::Do(Work::ChangePriorities) => {
                 let transaction = placement.transaction().unwrap();
                 monitor.commit(world, index, transaction)?;
                 port_move.record_commit(transaction, now.monotonic);
             }
-            (Next::Do(_), _) => {
+            Next::Do(_) => {
                 world.databases.evacuate(&id);
                 world.has_changed = true;
                 state.is_confirmed = phase == NodePhase::RemovingRows;
             }
-            (Next::Wait(_), Clearance::Ask(ids)) => {
-                for id in ids {
+            Next::Wait(_) => {
+                for id in &placement.unasked {
                     let barrier = drain(world, index_of(id)).barrier.get_or_insert(0);
                     *barrier += 1;
                     let gate = &mut port_move.gate;
@@ -289,7 +290,6 @@ impl Leader {
                         .record_request(id.clone(), *barrier, now.monotonic);
                 }
             }
-            (Next::Wait(_), _) => {}
         }
         Ok(())
     }

@@ -32,6 +32,8 @@ enum Event {
     Restart(usize),
     /// From now on, the node's reports are this many seconds late.
     Lag(usize, i64),
+    /// The upstream router answers no probe for this many seconds.
+    RouterDown(i64),
     Ask(usize, Request),
     Rollout,
     NewLeader,
@@ -41,13 +43,14 @@ fn any_event() -> impl Strategy<Value = Event> {
     // Most events hit the few gateways that share the most ports.
     let gateway = || prop_oneof![0..2_usize, 0..GATEWAYS];
     let node = || prop_oneof![4 => gateway(), 1 => GATEWAYS..NODES];
-    let duration = select(&[4, 9, 25, 70, 200, 600][..]);
+    let duration = || select(&[4, 9, 25, 70, 200, 600][..]);
     let request = select(&Request::WEIGHTED[..]);
     prop_oneof![
-        8 => (node(), select(&FAULTS[..]), duration).prop_map(|(n, f, s)| Event::Fail(n, f, s)),
+        8 => (node(), select(&FAULTS[..]), duration()).prop_map(|(n, f, s)| Event::Fail(n, f, s)),
         6 => (gateway(), request).prop_map(|(node, request)| Event::Ask(node, request)),
         2 => (0..NODES).prop_map(Event::Restart),
         1 => (node(), 0..=world::MAX_LAG).prop_map(|(node, lag)| Event::Lag(node, lag)),
+        1 => duration().prop_map(Event::RouterDown),
         1 => Just(Event::Rollout),
         1 => Just(Event::NewLeader),
     ]
@@ -64,6 +67,7 @@ impl Simulation {
     fn tick(&mut self) -> Result<(), String> {
         self.world.tick();
         self.leader.run(&mut self.world, &mut self.monitor)?;
+        invariants::check_blame(&self.world)?;
         self.monitor.check_ports(&self.world)
     }
 
@@ -73,6 +77,7 @@ impl Simulation {
             Event::Fail(node, fault, seconds) => world.fail(node, fault, seconds),
             Event::Restart(node) => world.restart(node),
             Event::Lag(node, seconds) => world.machines[node].lag = seconds,
+            Event::RouterDown(seconds) => world.router_up_at = world.second + seconds,
             Event::Ask(node, request) => world.ask(node, request),
             Event::Rollout => world.create_standbys(),
             Event::NewLeader => self.leader = Leader::starting_at(world.second + 5),
@@ -106,7 +111,7 @@ fn ports_stay_on_nodes_that_forward() {
     let config = Config {
         cases: histories.unwrap_or(DEFAULT_HISTORIES),
         failure_persistence: None,
-        max_shrink_iters: 150,
+        max_shrink_iters: 100,
         ..Config::default()
     };
     let mut runner = match histories {

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use serde_json::{from_value, json};
 
 use super::database::{Databases, NETWORK};
-use crate::api::{OVNChassis, OVNChassisNode};
+use crate::api::{OVNChassis, OVNChassisNode, ProbeState, ProbeStatus};
 use crate::controller::health::tests::{pod, time};
 use crate::k8s::pods::{PodView, Unready};
 use crate::model::conditions::{ConditionSpec, node as types, set_condition, versions};
@@ -29,11 +29,15 @@ const HEARTBEAT_SECONDS: i64 = 10;
 const NODE_MONITOR_SECONDS: i64 = 40;
 /// How long an agent takes to call lost BFD sessions a failure.
 const TUNNEL_GRACE_SECONDS: i64 = 12;
+const PROBE_FAILURE_SECONDS: i64 = 2;
+const PROBE_SUCCESS_SECONDS: i64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     Power,
     Uplink,
+    /// Its switch drops all frames, but keeps the carrier.
+    Switch,
     Tunnels,
     /// `br-int` is empty, but BFD works.
     NoFlows,
@@ -47,10 +51,10 @@ pub enum Fault {
     Silent,
 }
 
-pub const FAULTS: [Fault; 10] = {
+pub const FAULTS: [Fault; 11] = {
     use Fault::*;
     [
-        Power, Uplink, Uplink, Tunnels, NoFlows, Hung, Paused, NoClaims, Silent, Silent,
+        Power, Uplink, Uplink, Switch, Tunnels, NoFlows, Hung, Paused, NoClaims, Silent, Silent,
     ]
 };
 
@@ -96,9 +100,15 @@ pub struct Machine {
     pub changed_at: i64,
     /// The last second in which its agent could not report.
     pub silent_at: i64,
+    /// The last second in which a fault kept it from following.
+    pub stuck_at: i64,
     pub lag: i64,
     report_at: Option<i64>,
     heartbeat_at: i64,
+    /// `None` on a compute node.
+    probe: Option<ProbeState>,
+    /// Whether its latest probe was answered, and the second in which that last changed.
+    answers: (bool, i64),
     pub chassis_node: Arc<OVNChassisNode>,
     pub node: Arc<Node>,
     pub pods: Vec<PodView>,
@@ -128,9 +138,12 @@ impl Machine {
             restarting_since: None,
             changed_at: -100,
             silent_at: -100,
+            stuck_at: -100,
             lag: 0,
             report_at: None,
             heartbeat_at: 0,
+            probe: is_gateway.then_some(ProbeState::Answered),
+            answers: (true, -100),
             chassis_node: Arc::new(from_value(chassis_node).unwrap()),
             node: Arc::new(from_value(node).unwrap()),
             pods: vec![pod("first", true, 0)],
@@ -149,7 +162,7 @@ impl Machine {
     }
 
     pub fn forwards(&self) -> bool {
-        self.is_alive() && !self.has(&[Fault::Uplink, Fault::NoFlows])
+        self.is_alive() && !self.has(&[Fault::Uplink, Fault::Switch, Fault::NoFlows])
     }
 
     pub fn follows(&self) -> bool {
@@ -192,6 +205,9 @@ impl Machine {
         if !self.can_report() {
             self.silent_at = second;
         }
+        if self.has(&[Fault::Hung, Fault::Paused, Fault::NoFlows]) {
+            self.stuck_at = second;
+        }
 
         if let Some(age) = self.age_of(Fault::Power, second) {
             self.restarting_since = None;
@@ -230,12 +246,36 @@ impl Machine {
         true
     }
 
+    fn run_probe(&mut self, second: i64, is_router_up: bool) {
+        let Some(previous) = self.probe else {
+            return;
+        };
+        let is_answered = is_router_up && !self.has(&[Fault::Power, Fault::Uplink, Fault::Switch]);
+        if is_answered != self.answers.0 {
+            self.answers = (is_answered, second);
+        }
+
+        let state = match (is_answered, second - self.answers.1) {
+            _ if self.has(&[Fault::Uplink]) || self.restarting_since.is_some() => {
+                ProbeState::Unknown
+            }
+            (false, PROBE_FAILURE_SECONDS..) => ProbeState::Unanswered,
+            (true, PROBE_SUCCESS_SECONDS..) => ProbeState::Answered,
+            (true, _) if previous == ProbeState::Unanswered => ProbeState::Unknown,
+            _ => previous,
+        };
+        if self.probe.replace(state) != Some(state) {
+            self.report_at.get_or_insert(second + self.lag);
+        }
+    }
+
     /// Lets the agent write what is due. Returns whether that is more than a heartbeat.
     fn run_agent(&mut self, second: i64) -> bool {
         let node = &self.chassis_node;
         let barrier = node.drain().barrier.unwrap_or(0);
         let is_idle = !self.has(&[Fault::Hung]) && self.restarting_since.is_none();
-        let passes_barrier = barrier != node.passed_barrier() && is_idle;
+        let is_current = self.answers.0 || self.probe != Some(ProbeState::Answered);
+        let passes_barrier = barrier != node.passed_barrier() && is_idle && is_current;
         if passes_barrier {
             self.report_at.get_or_insert(second + self.lag);
         }
@@ -285,10 +325,16 @@ impl Machine {
             ),
         ];
         let failed_network = failure(Fault::Uplink, NETWORK).map(str::to_owned);
+        let probe = self.probe.map(|state| ProbeStatus {
+            network: NETWORK.to_owned(),
+            state,
+            ..ProbeStatus::default()
+        });
         let reporter = self.pods[0].uid.clone();
 
         let status = self.status();
         status.failed_networks = Vec::from_iter(failed_network);
+        status.probes = Vec::from_iter(probe);
         status.reported_by = Some(reporter);
         for (type_, reason) in reasons {
             let condition = ConditionSpec {
@@ -312,6 +358,8 @@ pub struct World {
     pub chassis: Arc<OVNChassis>,
     pub machines: Vec<Machine>,
     pub databases: Databases,
+    /// The second from which on the router answers probes.
+    pub router_up_at: i64,
     /// Something that the controller watches has changed, other than a heartbeat.
     pub has_changed: bool,
     /// What has happened, for the message of a failure.
@@ -331,6 +379,7 @@ impl Default for World {
             chassis: Arc::new(from_value(chassis).unwrap()),
             machines: (0..NODES).map(Machine::new).collect(),
             databases: Databases::default(),
+            router_up_at: -100,
             has_changed: true,
             history: Vec::new(),
         }
@@ -350,6 +399,7 @@ impl World {
         self.second += 1;
         for machine in &mut self.machines {
             self.has_changed |= machine.advance(self.second);
+            machine.run_probe(self.second, self.second >= self.router_up_at);
             self.has_changed |= machine.run_agent(self.second);
         }
         self.run_ovn();
@@ -425,6 +475,7 @@ impl World {
     /// Ends all faults and requests. Removed labels stay removed.
     pub fn repair(&mut self) {
         self.log(format_args!("repair"));
+        self.router_up_at = self.router_up_at.min(self.second);
         for node in 0..NODES {
             self.ask(node, Request::Release);
             for (_, end) in self.machines[node].faults.values_mut() {

@@ -184,6 +184,11 @@ impl GatewayIndex {
             .find(|candidate| candidate.chassis == *chassis)
     }
 
+    /// All chassis that are a candidate for some port.
+    pub fn chassis_with_rows(&self) -> BTreeSet<SystemId> {
+        self.rows_by_chassis.keys().cloned().collect()
+    }
+
     /// The other chassis that are candidates for the same ports as `chassis`.
     pub fn peers_of(&self, chassis: &SystemId) -> BTreeSet<SystemId> {
         let rows = linked(&self.rows_by_chassis, chassis);

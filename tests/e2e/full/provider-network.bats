@@ -147,6 +147,32 @@ create_vlan_network() {
   wait_for_north_south
 }
 
+@test "ports leave a gateway whose switch stops forwarding" {
+  start_with_two_gateways
+  active=$(chassis_uuid node-a)
+
+  # A router that answers nobody is no reason to move.
+  defer guest-exec 'ip link set upstream up'
+  guest-exec 'ip link set upstream down'
+  eventually 60 'the probe is ignored' \
+    output_matches '^False ProbeUnanswered' chassis_condition GatewaysReady
+  guest-exec 'ip link set upstream up'
+  eventually 60 'both gateways are answered' output_is 'Answered Answered' \
+    k get ocn node-a node-b -o jsonpath='{.items[*].status.probes[0].state}'
+  assert_output 'node-a still hosts the port' "$active" active_chassis
+
+  defer set_forwarding node-a up
+  set_forwarding node-a down
+  eventually 60 'node-b hosts the port' output_is "$(chassis_uuid node-b)" active_chassis
+  wait_for_north_south
+  eventually 30 'the status names the node and the cause' \
+    output_matches "node-a.*$UPSTREAM_ROUTER does not answer" failing_status
+
+  set_forwarding node-a up
+  eventually 300 'the port is back' output_is "$active" active_chassis
+  wait_for_north_south
+}
+
 @test "bad settings stop at one node" {
   start_with_two_gateways
   remote=$(ovn_remote node-a)

@@ -95,6 +95,11 @@ impl HealthHistory {
         self.networks.find_unused_missing()
     }
 
+    /// The interfaces of a physical network's uplink. Empty if it has failed.
+    pub fn working_interfaces(&self, network: &str) -> &[String] {
+        self.networks.working_interfaces(network)
+    }
+
     fn restore(&mut self, chassis_node: &OVNChassisNode) {
         self.is_restored = true;
         self.is_observed = chassis_node

@@ -170,6 +170,14 @@ impl Networks {
         self.0.get(name).is_some_and(|network| network.is_needed)
     }
 
+    pub(super) fn working_interfaces(&self, name: &str) -> &[String] {
+        let network = self
+            .0
+            .get(name)
+            .filter(|network| !network.state.is_failed());
+        network.map_or(&[], |network| &network.interfaces)
+    }
+
     /// The names of the needed networks whose uplink has failed.
     pub(super) fn failed(&self) -> Vec<String> {
         self.needed()

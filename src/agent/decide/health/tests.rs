@@ -96,6 +96,7 @@ impl Node {
             physical_network: "ext".into(),
             bridge: "br-ex".into(),
             interface: Some(interface.into()),
+            probe: None,
         }];
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::SharedSettings;
+use crate::api::{ProbeState, ProbeStatus, SharedSettings};
 use crate::model::lists::{format_name_list, truncate_text};
 
 /// Losing fewer OpenFlow rules than this is not a symptom, even if it is more than half of them.
@@ -77,6 +77,7 @@ pub struct Network {
     pub bridge: String,
     pub has_patch_port: bool,
     pub has_uplink: bool,
+    pub probe: ProbeStatus,
 }
 
 /// The ways in which a revision can break a node, starting with the most fundamental one.
@@ -174,6 +175,11 @@ impl Signals {
         if let Some(name) = self.find_degraded_network(current, |network| network.has_uplink) {
             let message = format!("the physical network {name} lost its uplink");
             symptoms.push(Symptom::new(SymptomKind::UplinkLost, message));
+        } else if let Some(probe) = self.find_lost_answers(current) {
+            symptoms.push(Symptom::new(
+                SymptomKind::UplinkLost,
+                probe.describe_failure(),
+            ));
         }
 
         // The rest is derived from the Southbound database. Without a connection it was stale.
@@ -219,6 +225,16 @@ impl Signals {
         let mut faults = current.faults.iter();
         let (_, message) = faults.find(|(key, _)| !self.faults.contains_key(*key))?;
         Some(Symptom::new(SymptomKind::Fault, message))
+    }
+
+    /// Finds the probe of a network that had answers, even if those came from another address.
+    fn find_lost_answers<'a>(&self, current: &'a Self) -> Option<&'a ProbeStatus> {
+        let mut probes = current.networks.values().map(|network| &network.probe);
+        probes.find(|probe| {
+            let before = self.networks.get(&probe.network);
+            probe.state == ProbeState::Unanswered
+                && before.is_some_and(|before| before.probe.state == ProbeState::Answered)
+        })
     }
 
     /// Finds a network that has lost `property`. A network that is gone together with its bridge
@@ -290,6 +306,12 @@ fn flatten(settings: &SharedSettings) -> BTreeMap<String, String> {
         };
         let network = &mapping.physical_network;
         entries.insert(format!("bridgeMappings[{network}]"), value);
+        if let Some(probe) = &mapping.probe {
+            entries.insert(
+                format!("bridgeMappings[{network}].probe"),
+                probe.to_string(),
+            );
+        }
     }
 
     let fields = serde_json::json!(settings);

@@ -1,7 +1,7 @@
 use super::*;
 use crate::agent::decide::tests::spec;
 use crate::agent::decide::{Inputs, decide, observe};
-use crate::api::{BridgeMapping, EncapType};
+use crate::api::{BridgeMapping, EncapType, ProbeState, ProbeStatus};
 use RevisionState::{Failed, Inconclusive, Verified, Verifying};
 
 /// A way to break the node.
@@ -14,6 +14,7 @@ const NO_BFD: Fault = |node| node.signals.has_bfd_session = false;
 const NO_FLOWS: Fault = |node| node.signals.rules = Some(21);
 const NO_OPENFLOW: Fault = |node| node.signals.openflow_connections = Some(0);
 const NO_UPLINK: Fault = |node| network(node).has_uplink = false;
+const NO_ANSWER: Fault = |node| network(node).probe.state = ProbeState::Unanswered;
 const NO_PATCH_PORT: Fault = |node| network(node).has_patch_port = false;
 const INVALID: Fault = |node| node.progress = Progress::Rejected("no address".into());
 
@@ -26,6 +27,7 @@ fn mapping(network: &str, bridge: &str) -> Vec<BridgeMapping> {
         physical_network: network.into(),
         bridge: bridge.into(),
         interface: None,
+        probe: None,
     }]
 }
 
@@ -88,6 +90,11 @@ impl Node {
                 bridge: mapping.bridge.clone(),
                 has_patch_port: mapping.physical_network == "physnet1",
                 has_uplink: mapping.bridge == "br-ex",
+                probe: ProbeStatus {
+                    network: mapping.physical_network.clone(),
+                    target: "192.0.2.1".into(),
+                    state: ProbeState::Answered,
+                },
             };
             (mapping.physical_network.clone(), network)
         });
@@ -160,6 +167,7 @@ fn reverts_each_symptom() {
         (NO_FLOWS, "from 454 to 21"),
         (NO_OPENFLOW, "lost its OpenFlow connections"),
         (NO_UPLINK, "physnet1 lost its uplink"),
+        (NO_ANSWER, "192.0.2.1 does not answer"),
         (NO_PATCH_PORT, "patch port"),
         (INVALID, "no address"),
         (refused, "refused"),

@@ -32,6 +32,7 @@ impl Host {
                     physical_network: network.into(),
                     bridge,
                     interface: None,
+                    probe: None,
                 });
         }
         inputs.set("ovn-bridge-mappings", "a:br-a,b:br-b");

@@ -18,6 +18,7 @@ fn settings(network: &str, bridge: &str) -> SharedSettings {
             physical_network: network.into(),
             bridge: bridge.into(),
             interface: None,
+            probe: None,
         }],
         ovn_remote: Some("tcp:192.0.2.1:6642".into()),
         ..SharedSettings::default()

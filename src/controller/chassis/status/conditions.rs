@@ -1,7 +1,9 @@
 //! Aggregates the state of the nodes into the conditions of an OVNChassis. Pure.
 
+use std::collections::BTreeSet;
+
 use super::{ChassisFacts, Explanation, MAX_MESSAGE_BYTES, Outcome, WriteErrors, format_returned};
-use crate::api::{DepartedNode, OVNChassisNode, UnservedPort};
+use crate::api::{DepartedNode, OVNChassisNode, ProbeState, UnservedPort};
 use crate::controller::chassis::selector_edit;
 use crate::controller::health::Assessment;
 use crate::k8s::cache::UnreadableObject;
@@ -57,11 +59,44 @@ impl ChassisFacts<'_> {
         let ports = self.unserved_ports.iter().flat_map(|all| &all.ports);
         let own = ports.filter(|port| !port.foreign);
         let own: Vec<_> = own.map(UnservedPort::describe).collect();
-        if own.is_empty() {
-            return Ok(("PortsServed", String::new()));
+        if !own.is_empty() {
+            let message = format!("gateway ports carry no traffic: {}", format_name_list(&own));
+            return Err(("PortsUnserved", message));
         }
-        let message = format!("gateway ports carry no traffic: {}", format_name_list(&own));
-        Err(("PortsUnserved", message))
+
+        let ignored = self.find_ignored_probes();
+        if !ignored.is_empty() {
+            let message = format!(
+                "{} of any gateway, so the probe is ignored: check that device, and \
+                 spec.bridgeMappings[].probe",
+                format_name_list(&ignored)
+            );
+            return Err(("ProbeUnanswered", message));
+        }
+        Ok(("PortsServed", String::new()))
+    }
+
+    /// Describes the probes that are unanswered on some gateway, and answered on none.
+    fn find_ignored_probes(&self) -> Vec<String> {
+        let mut unanswered = BTreeSet::new();
+        let mut answered = BTreeSet::new();
+        for node in self.desired_nodes() {
+            if self
+                .health_of(node)
+                .is_none_or(|health| health.absence.is_some())
+            {
+                continue;
+            }
+            for probe in node.probes() {
+                let has_witness = node.probe_failure(&probe.network).is_some();
+                if probe.state == ProbeState::Answered || has_witness {
+                    answered.insert(probe.describe_failure());
+                } else if probe.state == ProbeState::Unanswered {
+                    unanswered.insert(probe.describe_failure());
+                }
+            }
+        }
+        unanswered.difference(&answered).cloned().collect()
     }
 
     fn central_ready(&self) -> Outcome {

@@ -41,7 +41,7 @@ impl Gateway {
         self.now += seconds;
         let node = self.assess(conditions);
         let findings = Findings {
-            has_outage: find_outage(&node, BTreeMap::new).is_some(),
+            has_outage: find_outage(&node, Hosts::new).is_some(),
             has_failed_return: false,
         };
         (self.stored.parking, self.stored.hold_down) = decide(&node, findings, time(self.now));
@@ -108,7 +108,20 @@ fn displaced_ports_need_evidence_from_the_node(
     #[case] expected: bool,
 ) {
     let node = Gateway::default().assess(conditions);
-    let displaced = has_moved.then(|| ("lrp".to_owned(), "other".into()));
+    let displaced = has_moved.then(|| ("lrp".to_owned(), Some("other".into())));
     let outage = find_outage(&node, || displaced.into_iter().collect());
+    assert_eq!(outage.is_some(), expected);
+}
+
+#[rstest]
+#[case::about_to_claim(&[], false)]
+#[case::computing(&[HUNG], false)]
+#[case::paused(&["VersionsCompatible False PausedByVersionPin"], true)]
+fn unclaimed_ports_need_evidence_from_the_node(
+    #[case] conditions: &[&str],
+    #[case] expected: bool,
+) {
+    let node = Gateway::default().assess(conditions);
+    let outage = find_outage(&node, || [("lrp".to_owned(), None)].into());
     assert_eq!(outage.is_some(), expected);
 }

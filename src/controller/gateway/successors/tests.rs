@@ -225,7 +225,7 @@ fn displaced_port_stays_where_it_is() {
     let cause = FailoverCause {
         is_parking: true,
         outage: Some(Outage {
-            displaced: [("lrp-0".to_owned(), "restarting".into())].into(),
+            displaced: [("lrp-0".to_owned(), Some("restarting".into()))].into(),
             ..Outage::default()
         }),
         ..FailoverCause::default()

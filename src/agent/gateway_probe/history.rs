@@ -1,0 +1,106 @@
+//! The target of a probe, and its debounced answers. This module is pure.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use crate::api::{GatewayProbe, ProbeState};
+
+/// The number of consecutive requests without an answer that make a probe `Unanswered`.
+const FAILURE_THRESHOLD: u32 = 4;
+/// The number of answers that make a probe `Answered`. When a router returns, all gateways thus
+/// leave `Unanswered` long before the first one could be taken for the only one that works.
+const SUCCESS_THRESHOLD: u32 = 10;
+
+/// What to probe on one physical network.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    pub network: String,
+    pub probe: GatewayProbe,
+    /// The interfaces of the uplink. Empty unless it is up.
+    pub interfaces: Vec<String>,
+    /// Differs between nodes and networks.
+    pub mac_seed: u32,
+}
+
+/// The state of the probe of one [`Target`].
+#[derive(Clone, Debug, Default)]
+pub struct ProbeResult {
+    pub state: ProbeState,
+    /// When the latest request that was answered was sent.
+    pub confirmed_at: Option<Instant>,
+    /// Why no request can be sent.
+    pub error: Option<String>,
+}
+
+impl ProbeResult {
+    /// Whether it claims answers, but has had none to a request after `time`.
+    pub fn is_older_than(&self, time: Instant) -> bool {
+        self.state == ProbeState::Answered && self.confirmed_at < Some(time)
+    }
+}
+
+pub type ProbeResults = BTreeMap<Target, ProbeResult>;
+
+/// The recent answers to a probe.
+#[derive(Debug, Default)]
+pub struct ProbeHistory {
+    state: ProbeState,
+    confirmed_at: Option<Instant>,
+    /// Since the latest answer.
+    misses: u32,
+    /// Since the latest failure.
+    answers: u32,
+}
+
+impl ProbeHistory {
+    /// Records the outcome of a request.
+    pub fn record(&mut self, sent_at: Instant, is_answered: bool) {
+        if is_answered {
+            self.confirmed_at = Some(sent_at);
+            self.misses = 0;
+            self.answers = self.answers.saturating_add(1);
+        } else {
+            self.misses = self.misses.saturating_add(1);
+        }
+
+        if self.misses >= FAILURE_THRESHOLD {
+            self.answers = 0;
+            self.state = ProbeState::Unanswered;
+        } else if self.answers >= SUCCESS_THRESHOLD {
+            self.state = ProbeState::Answered;
+        } else {
+            self.state = ProbeState::Unknown;
+        }
+    }
+
+    pub fn result(&self, error: Option<String>) -> ProbeResult {
+        ProbeResult {
+            state: self.state,
+            confirmed_at: self.confirmed_at,
+            error,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    /// Each `+` is an answer, and each `-` a request without one.
+    #[rstest]
+    #[case("+++++++++", ProbeState::Unknown)]
+    #[case("++++++++++---", ProbeState::Answered)]
+    #[case("++++++++++---+---", ProbeState::Answered)]
+    #[case("++++++++++----", ProbeState::Unanswered)]
+    #[case("++++++++++----+", ProbeState::Unknown)]
+    #[case("----+++++-+++++", ProbeState::Answered)]
+    fn answers_are_debounced(#[case] outcomes: &str, #[case] expected: ProbeState) {
+        let mut history = ProbeHistory::default();
+        for outcome in outcomes.chars() {
+            history.record(Instant::now(), outcome == '+');
+        }
+        assert_eq!(history.result(None).state, expected);
+    }
+}

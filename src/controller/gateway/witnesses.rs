@@ -1,0 +1,103 @@
+//! Decides whether a probe without an answer is the fault of the node. Pure.
+//!
+//! It is if another gateway, a *witness*, was answered after the failure began. A report of answers
+//! does not show that, because it may be about to change, as when the router itself has failed. So
+//! each gateway is asked to pass a barrier (see [`super::barrier`]), for which it needs new answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::cloud::{AssessedNode, Cloud};
+use crate::api::{OVNChassisNode, ProbeFailure, ProbeState, ProbeStatus};
+use crate::controller::health::Answer;
+use crate::model::ids::SystemId;
+
+/// The `maxItems` of `witnesses`.
+const MAX_WITNESSES: usize = 1024;
+
+/// By physical network and gateway: the gateway's `drain.barrier` when the failure was first seen.
+/// Any later barrier was requested after the failure began.
+pub type Inquiries = BTreeMap<(String, SystemId), i64>;
+
+/// The result of [`find_witnesses`].
+#[derive(Debug, Default)]
+pub struct Testimony {
+    /// The new value of `status.drain.probeFailures`.
+    pub failures: Vec<ProbeFailure>,
+    /// The gateways that have to be asked to pass a barrier.
+    pub unasked: BTreeSet<SystemId>,
+    /// The inquiries that are open.
+    pub inquiries: Inquiries,
+}
+
+/// Finds the witnesses for the probes of `node`. `inquiries` stems from the previous call.
+pub fn find_witnesses(cloud: &impl Cloud, node: &AssessedNode, inquiries: &Inquiries) -> Testimony {
+    let mut testimony = Testimony::default();
+    for probe in node.chassis_node.probes() {
+        let stored = node.chassis_node.probe_failure(&probe.network);
+        let known = stored.iter().flat_map(|failure| &failure.witnesses);
+        let mut witnesses: BTreeSet<_> = known.map(SystemId::new).collect();
+        // A witness whose agent restarts has not lost its answers.
+        witnesses.retain(|id| {
+            read_probe(cloud, id, probe).is_some_and(|(state, _)| state != ProbeState::Unanswered)
+        });
+
+        if probe.state == ProbeState::Unanswered && is_current(node) {
+            let gateways = cloud.northbound(|index| index.chassis_with_rows());
+            for id in &gateways.unwrap_or_default() - &witnesses {
+                if let Some((ProbeState::Answered, other)) = read_probe(cloud, &id, probe)
+                    && testimony.inquire(&probe.network, &id, &other, inquiries)
+                {
+                    witnesses.insert(id);
+                }
+            }
+        }
+
+        if !witnesses.is_empty() {
+            let witnesses = witnesses.iter().take(MAX_WITNESSES);
+            testimony.failures.push(ProbeFailure {
+                network: probe.network.clone(),
+                witnesses: witnesses.map(SystemId::to_string).collect(),
+            });
+        }
+    }
+    testimony
+}
+
+impl Testimony {
+    /// Returns whether a gateway has passed a barrier since the failure on `network` was seen.
+    fn inquire(
+        &mut self,
+        network: &str,
+        id: &SystemId,
+        gateway: &OVNChassisNode,
+        previous: &Inquiries,
+    ) -> bool {
+        let key = (network.to_owned(), id.clone());
+        let requested = gateway.drain().barrier.unwrap_or(0);
+        let before = previous.get(&key).copied().unwrap_or(requested);
+        self.inquiries.insert(key, before);
+
+        if requested <= before {
+            self.unasked.insert(id.clone());
+        }
+        gateway.passed_barrier() > before
+    }
+}
+
+fn is_current(node: &AssessedNode) -> bool {
+    !matches!(node.health.follows, Answer::Unknown(_))
+}
+
+/// Returns the state of the same probe on another gateway, if its report is current.
+fn read_probe(
+    cloud: &impl Cloud,
+    id: &SystemId,
+    probe: &ProbeStatus,
+) -> Option<(ProbeState, Arc<OVNChassisNode>)> {
+    let node = cloud.node(id)?;
+    let theirs = node.chassis_node.probe(&probe.network)?;
+    // During a rollout, the gateways may probe different addresses.
+    let state = (is_current(&node) && theirs.target == probe.target).then_some(theirs.state)?;
+    Some((state, node.chassis_node))
+}
