@@ -36,8 +36,8 @@ fn only_claim_holder_writes() {
 
     // Release the claim as the last preStop hook does. The second agent takes over although the
     // first is still running.
-    std::fs::write(&claim, "").unwrap();
     first.pause();
+    std::fs::write(&claim, "").unwrap();
     poll_until("the claim passes", DEFAULT_TIMEOUT, || {
         let holder = std::fs::read_to_string(&claim).unwrap();
         if !holder.is_empty() && holder != first_uid {
