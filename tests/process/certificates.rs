@@ -114,10 +114,7 @@ impl Fixture {
         control_plane
             .kubectl(&["apply", "--server-side", "-f", &crds])
             .unwrap();
-        let established = "--for=condition=established";
-        control_plane
-            .kubectl(&["wait", established, "crd", "--all", "--timeout=30s"])
-            .unwrap();
+        control_plane.wait_for_crds();
 
         let daemon = DaemonCommand::new("cert-manager", binary, self.world.dir.path())
             .env(

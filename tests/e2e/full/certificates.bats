@@ -30,7 +30,7 @@ create_node_ca() {
 
 start_cert_manager() {
   kubectl apply --server-side -f "$(dirname "$LAB_CERT_MANAGER")/crds"
-  kubectl wait --for=condition=established --timeout=30s \
+  eventually 60 'the CRDs are established' kubectl wait --for=condition=established \
     crd/issuers.cert-manager.io crd/certificaterequests.cert-manager.io
   # bats waits for every process that holds descriptor 3 open.
   ip netns exec "$LAB_NETNS" env KUBECONFIG="$LAB/pki/admin.kubeconfig" "$LAB_CERT_MANAGER" \

@@ -158,20 +158,21 @@ impl ControlPlane {
         self.apply_file(&path);
     }
 
+    /// Waits until all CRDs are established.
+    pub fn wait_for_crds(&self) {
+        // `kubectl wait` fails at once for a CRD that has no conditions yet.
+        poll_until("the CRDs", Duration::from_secs(60), || {
+            self.kubectl(&["wait", "--for=condition=established", "crd", "--all"])
+        });
+    }
+
     /// Installs our CRDs, roles and admission policies, and a schemaless OVNCentral CRD. Returns
     /// once they are in effect.
     pub fn install_product(&self) {
         self.apply_crds(&Self::crds());
         let central = schemaless_crd("ovn.openstack.c5c3.io", "v1alpha1", "OVNCentral");
         self.admin.create(CRD, "", central);
-        self.kubectl(&[
-            "wait",
-            "--for=condition=established",
-            "crd",
-            "--all",
-            "--timeout=30s",
-        ])
-        .expect("the CRDs were not established");
+        self.wait_for_crds();
 
         let namespace = json!({"metadata": {"name": "ovn-chassis-system"}});
         self.admin.create(NAMESPACE, "", namespace);
