@@ -55,7 +55,7 @@ fuzz: ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
 	tests/lab/optimized-cargo bench --bench database
 	tests/lab/build-binary
-	$(RUN_BENCHMARK) drain_latency::
+	$(RUN_BENCHMARK) --test-threads=1 drain_latency::
 
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run

@@ -2,10 +2,10 @@
 //! faults are lifted. A seed determines the sequence, but not the timing of the processes.
 
 mod actions;
-mod cluster;
+pub mod cluster;
 mod invariants;
 mod snapshot;
-mod topology;
+pub mod topology;
 
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant, SystemTime};

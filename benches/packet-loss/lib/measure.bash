@@ -75,7 +75,7 @@ measure() {
   start_traffic
   print_state >"$RUN_DIR/before"
   # With many routers, ovn-controller would starve the kubelets.
-  if [[ $EVENT =~ ^(gateway-|uplink-down|switch-down) ]] && ((ROUTERS == 0)); then
+  if [[ $EVENT =~ ^(gateway-|park-unclaimed|uplink-down|switch-down) ]] && ((ROUTERS == 0)); then
     prioritize_containers
   fi
 

@@ -12,7 +12,7 @@ use crate::ovn::northbound::Step;
 
 /// How long a batch may make no progress before its ports count as unclaimed.
 pub const CLAIM_TIMEOUT: PolicyTimer = PolicyTimer::new("CLAIM_TIMEOUT", Duration::from_secs(20));
-/// How long the claim of a batch should take beyond the overhead that every batch has.
+/// How long the claim of a batch should take, unless a single port needs half of that already.
 /// ovn-controller computes the flows in that time, so it approximates the gap in the traffic.
 const TARGET_CLAIM_TIME: Duration = Duration::from_millis(500);
 const MAX_BATCH_PORTS: usize = 256;
@@ -127,7 +127,7 @@ impl Pacer {
             self.overhead = claim_time;
         }
         // Smaller batches do not reduce the overhead, which varies by about its own length.
-        let target = TARGET_CLAIM_TIME + 2 * self.overhead;
+        let target = TARGET_CLAIM_TIME.max(2 * self.overhead);
         let factor = target.div_duration_f64(claim_time).clamp(0.5, 2.0);
         self.size = ((ports as f64 * factor).round() as usize).min(MAX_BATCH_PORTS);
     }

@@ -42,8 +42,8 @@ fn batch_sizes(total: usize, northd: Duration, per_port: Duration) -> Vec<usize>
 }
 
 #[rstest]
-#[case::slow_gateway(24, 0, 100, &[1, 2, 4, 7, 7, 3])]
-#[case::slow_northd_is_no_reason_for_small_batches(24, 15_000, 100, &[1, 2, 4, 7, 7, 3])]
+#[case::slow_gateway(24, 0, 100, &[1, 2, 4, 5, 5, 5, 2])]
+#[case::slow_northd_is_no_reason_for_small_batches(24, 15_000, 100, &[1, 2, 4, 5, 5, 5, 2])]
 #[case::very_slow_gateway(7, 0, 9000, &[1, 2, 2, 2])]
 #[case::fast_gateway(1000, 0, 1, &[1, 2, 4, 8, 16, 32, 64, 128, 256, 256, 233])]
 fn adapts_the_size(
