@@ -199,6 +199,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
     if let Some(doubt) = doubt {
         assessment.forwards = Answer::Unknown(doubt.to_owned());
         assessment.follows = Answer::Unknown(doubt.to_owned());
+        assessment.is_restarting = has_run && silence.is_none() && evidence.has_starting_pod();
         return assessment;
     }
 
@@ -326,11 +327,21 @@ impl<'a> Evidence<'a> {
         if let Some(failure) = self.daemon_failures().next() {
             return Some(quote(failure));
         }
-        if pods::are_restarting(self.pods, self.now) {
+        if pods::are_restarting(self.pods, self.now) || self.has_starting_pod() {
             return Some("its pods are restarting".to_owned());
         }
         self.is_in_handover()
             .then(|| "a rollout is updating it".to_owned())
+    }
+
+    /// Whether a new pod, other than a standby, is not ready yet. On a slow node, that takes longer
+    /// than its agent's last report is trusted.
+    fn has_starting_pod(&self) -> bool {
+        let is_recent = |created| self.age(created) < RESTART_GRACE_PERIOD.get();
+        self.pods.iter().any(|pod| {
+            let is_first = pods::older_than(self.pods, pod).next().is_none();
+            !pod.ready && is_first && pod.created.is_some_and(is_recent)
+        })
     }
 
     /// Whether the node has recently got a grant or settings, and has not reported the result.

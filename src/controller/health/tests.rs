@@ -177,7 +177,7 @@ fn pod_readiness_stands_in_for_heartbeats(#[case] has_rows: bool, #[case] expect
     let drain = node.status.as_mut().unwrap().drain.as_mut().unwrap();
     drain.placement.has_gateway_rows = has_rows;
     let evidence = Evidence {
-        pods: &[pod("p", false, 0)],
+        pods: &[pod("p", false, -100)],
         ..evidence(&node, 30)
     };
     assert_eq!(summarize(evidence), expected);
@@ -214,6 +214,19 @@ fn handover_begins_with_the_grant(#[case] grants: &[&str], #[case] now: i64, #[c
         ..evidence(&node, now)
     };
     assert_eq!(summarize(evidence), result);
+}
+
+#[rstest]
+#[case(89, "unknown restarting")]
+#[case(90, "unknown unknown")]
+fn slow_pod_is_a_restart(#[case] now: i64, #[case] expected: &str) {
+    let mut node = node(&[], &[]);
+    node.status.as_mut().unwrap().drain = None;
+    let evidence = Evidence {
+        pods: &[pod("p", false, 0)],
+        ..evidence(&node, now)
+    };
+    assert_eq!(summarize(evidence), expected);
 }
 
 #[test]

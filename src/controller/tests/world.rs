@@ -146,7 +146,7 @@ impl Machine {
             answers: (true, -100),
             chassis_node: Arc::new(from_value(chassis_node).unwrap()),
             node: Arc::new(from_value(node).unwrap()),
-            pods: vec![pod("first", true, 0)],
+            pods: vec![pod("first", true, -1000)],
         };
         machine.report(0);
         machine
