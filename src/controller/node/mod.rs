@@ -190,7 +190,7 @@ impl Iteration<'_> {
 
         if objects::sync_node_metadata(ctx, &self.observed).await?
             || self.clear_failure().await?
-            || self.sync_placement().await?
+            || (!self.starts_failover() && self.sync_placement().await?)
             || self.sync_certificate().await?
             || job_sync::sync(ctx, &self.observed).await?
         {
@@ -313,6 +313,15 @@ impl Iteration<'_> {
         Ok(true)
     }
 
+    /// Traffic is down, so the placement is not written by itself, but with the next phase.
+    fn starts_failover(&self) -> bool {
+        let observed = &self.observed;
+        let next = phase::next(observed.phase, &observed.facts);
+        observed.placement.has_outage
+            && next == Next::Enter(NodePhase::MovingTraffic)
+            && observed.chassis_node.drain().failure.is_none()
+    }
+
     /// Stores the placement, so that it survives this leader and the other nodes can see it.
     async fn sync_placement(&self) -> Result<bool> {
         let Self { ctx, observed, .. } = self;
@@ -326,11 +335,15 @@ impl Iteration<'_> {
             ..stored.clone()
         };
         patch_drain_status(ctx, &observed.chassis_node, drain).await?;
-        for event in report::placement_events(observed) {
-            ctx.events
-                .publish_later(reference(&*observed.chassis), event);
-        }
+        self.publish_placement_events();
         Ok(true)
+    }
+
+    fn publish_placement_events(&self) {
+        for event in report::placement_events(&self.observed) {
+            let chassis = reference(&*self.observed.chassis);
+            self.ctx.events.publish_later(chassis, event);
+        }
     }
 
     /// Asks the agents that the placement waits for to pass a barrier.
@@ -375,7 +388,8 @@ impl Iteration<'_> {
             NodePhase::Evacuated => self.fetch_pins().await,
             _ => Vec::new(),
         };
-        let transition = report::entering(observed, self.state, next, &pins);
+        let mut transition = report::entering(observed, self.state, next, &pins);
+        transition.drain.placement = observed.placement.status.clone();
 
         for event in transition.events {
             let chassis = reference(&*observed.chassis);
@@ -387,6 +401,7 @@ impl Iteration<'_> {
             }
         }
         patch_drain_status(self.ctx, &observed.chassis_node, transition.drain).await?;
+        self.publish_placement_events();
         fail_point("phase-stored");
 
         self.record_transition(next);
