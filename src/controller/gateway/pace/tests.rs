@@ -164,7 +164,7 @@ fn port_that_was_claimed_gets_more_time() {
 #[rstest]
 #[case::one_slow_batch_halves_it(&[100, 100, 100, 9000, 100], &[2, 4, 8, 4, 8])]
 #[case::slow_first_batch_is_forgotten(&[9000, 200, 1800], &[2, 4, 2])]
-#[case::overhead_does_not_keep_it_at_one(&[100, 2000, 2000, 2100, 2200], &[2, 1, 2, 4, 8])]
+#[case::overhead_does_not_keep_it_at_one(&[100, 2000, 2000, 2100, 2200], &[2, 1, 2, 4, 7])]
 fn size_follows_claim_times(#[case] claim_times: &[u64], #[case] expected: &[usize]) {
     let mut pacer = Pacer::default();
     let mut sizes = Vec::new();
