@@ -46,6 +46,8 @@ const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(3600);
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a real agent verifies a revision.
 const VERIFICATION_PERIOD: Duration = Duration::from_secs(15);
+/// How often the real agent of a gateway reports.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -102,6 +104,19 @@ pub async fn simulate_agents(kube: KubeApi, namespace: String) {
                     break;
                 }
             }
+        }
+    }
+}
+
+/// Sends the heartbeats of the gateways, which would otherwise count as silent. Never returns.
+async fn simulate_heartbeats(kube: KubeApi, namespace: String) {
+    for heartbeat in 1_i64.. {
+        let patch = json!({"status": {"heartbeat": heartbeat}});
+        for index in 0..GATEWAYS {
+            let path = OVN_CHASSIS_NODE.path(&namespace, &node_name(index)) + "/status";
+            let response = kube.send("PATCH", &path, MERGE_PATCH, Some(&patch));
+            response.await.unwrap();
+            tokio::time::sleep(HEARTBEAT_INTERVAL / GATEWAYS as u32).await;
         }
     }
 }
@@ -401,6 +416,8 @@ fn measure(nodes: usize, ports: usize) -> Value {
     let pid = world.controllers[0].pid().unwrap();
 
     let registration = measure_registration(&world, nodes);
+    let heartbeats = simulate_heartbeats(world.kube.clone(), world.namespace.clone());
+    let heartbeat_task = runtime().spawn(heartbeats);
     let transitions_before = count_lease_transitions(&world);
     let status_kb = measure_object_kb(&world);
     let idle_cpu = measure_idle_cpu(pid);
@@ -422,6 +439,7 @@ fn measure(nodes: usize, ports: usize) -> Value {
     let rss_mb = world.controllers[0].memory_kb("VmRSS") / 1024;
     let takeover = measure_takeover(&mut world);
     agent_task.abort();
+    heartbeat_task.abort();
 
     json!({
         "n": nodes,
