@@ -54,7 +54,7 @@ pub enum Command {
     /// Show the chassis nodes, with the cause of each problem.
     ///
     /// Exits with status 1 if no controller is running, a node is not ready, a gateway port carries
-    /// no traffic, or a rollout has stopped.
+    /// no traffic, no gateway gets an answer to a probe, or a rollout has stopped.
     Status(status::StatusArgs),
     /// Print a shell completion script: `source <(ovn-chassis completion bash)`.
     Completion { shell: clap_complete::Shell },

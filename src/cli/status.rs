@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
@@ -172,11 +172,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
             has_controller?;
             ensure_reconciled(&chassis)?;
             ensure_ready(&rows)?;
-            ensure_true(
-                &chassis,
-                GATEWAYS_READY,
-                "has gateway ports that carry no traffic",
-            )?;
+            ensure_true(&chassis, GATEWAYS_READY, "has gateways that are not ready")?;
             return ensure_true(&chassis, ROLLOUT_READY, "has a rollout that has stopped");
         }
         if let Err(error) = has_controller {
@@ -259,15 +255,17 @@ fn ensure_ready(rows: &[Row]) -> Result<()> {
     Ok(())
 }
 
-/// Fails with `problem` if an OVNChassis has a condition of this type that is False.
+/// Fails with `problem` and the cause if an OVNChassis has a condition of this type that is False.
 fn ensure_true(chassis: &[OVNChassis], type_: &str, problem: &str) -> Result<()> {
     for chassis in chassis {
         let mut conditions = chassis.status_or_default().conditions.iter();
-        ensure!(
-            !conditions.any(|c| c.type_ == type_ && c.status == "False"),
-            "OVNChassis {} {problem}",
-            ObjectKey::from_object(chassis)
-        );
+        if let Some(failure) = conditions.find(|c| c.type_ == type_ && c.status == "False") {
+            let key = ObjectKey::from_object(chassis);
+            bail!(
+                "OVNChassis {key} {problem}: {}",
+                printable(&failure.message)
+            );
+        }
     }
     Ok(())
 }

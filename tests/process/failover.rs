@@ -295,4 +295,5 @@ fn failed_probe_moves_ports_only_to_a_witness() {
     let cause = "192.0.2.1 does not answer the probe of any gateway";
     world.wait_condition_message("GatewaysReady", "False", "ProbeUnanswered", &[cause]);
     world.wait_condition_message("UplinksReady", "True", "NodesHealthy", &[]);
+    assert_command(&world, "status", 1, &[cause]);
 }

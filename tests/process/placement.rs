@@ -235,12 +235,7 @@ fn ports_without_traffic_are_reported() {
 
     release_port(&world, PORTS[0]);
     world.wait_condition_message("GatewaysReady", "False", "PortsUnserved", &[PORTS[0]]);
-    assert_command(
-        &world,
-        "status",
-        1,
-        &["gateway ports that carry no traffic"],
-    );
+    assert_command(&world, "status", 1, &["gateway ports carry no traffic"]);
     bind_port(&world, PORTS[0], &a);
     world.wait_condition("GatewaysReady", "True", "PortsServed");
 
