@@ -130,6 +130,11 @@ impl Assessment {
         self.absence.is_none() && self.faults.is_empty()
     }
 
+    /// Whether the agent's report counts.
+    pub fn is_current(&self) -> bool {
+        !matches!(self.follows, Answer::Unknown(_))
+    }
+
     /// Whether it forwards and follows, regardless of `failed_networks`.
     pub fn works(&self) -> bool {
         self.forwards.is_yes() && self.follows.is_yes()
@@ -230,9 +235,11 @@ impl<'a> Evidence<'a> {
         condition.filter(|condition| condition.status != "True")
     }
 
+    /// The failures that keep changes from reaching the datapath. A broken interface does not.
     fn daemon_failures(&self) -> impl Iterator<Item = &'a Condition> {
         let failures = [self.failure(OVS_READY), self.failure(CONTROLLER_READY)];
-        failures.into_iter().flatten()
+        let failures = failures.into_iter().flatten();
+        failures.filter(|failure| failure.reason != INTERFACE_ERROR)
     }
 
     fn age(&self, since: Timestamp) -> Duration {
@@ -250,9 +257,9 @@ impl<'a> Evidence<'a> {
     fn is_lasting(&self, failure: &Condition) -> bool {
         let period = RESTART_GRACE_PERIOD.get();
         match failure.reason.as_str() {
-            FLOW_RESTORE_OVERDUE | FLOWS_OVERDUE => true,
-            // An outage of the Southbound database does not cause these.
-            INTERFACE_ERROR | NOT_RESPONDING => self.age(failure.last_transition_time.0) >= period,
+            FLOW_RESTORE_OVERDUE | FLOWS_OVERDUE | INTERFACE_ERROR => true,
+            // An outage of the Southbound database does not cause this.
+            NOT_RESPONDING => self.age(failure.last_transition_time.0) >= period,
             _ => self.has_lasted(failure, period),
         }
     }
@@ -304,10 +311,8 @@ impl<'a> Evidence<'a> {
             && self.is_lasting(failure)
         {
             return match failure.reason.as_str() {
-                FLOW_RESTORE_OVERDUE | INTERFACE_ERROR | NOT_RESPONDING => {
-                    Answer::No(quote(failure))
-                }
-                // ovs-vswitchd keeps forwarding without its database, for example.
+                FLOW_RESTORE_OVERDUE | NOT_RESPONDING => Answer::No(quote(failure)),
+                // ovs-vswitchd keeps forwarding without its database, or with one broken tunnel.
                 _ => Answer::Unknown(quote(failure)),
             };
         }

@@ -59,6 +59,7 @@ fn ports_leave_and_return_in_batches() {
     wait_preferred(&world, PORTS[0], &b);
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
+    wait_for_message(&world, "batch-a", &["waiting for ovn-northd"]);
     bind_port(&world, PORTS[0], &b);
     wait_for_message(&world, "batch-a", &["1 of 4 gateway ports moved"]);
     assert_command(&world, "status", 0, &["1 of 4 gateway ports moved"]);

@@ -137,12 +137,6 @@ impl Gate {
         let deadline = *self.restarts_since.get_or_insert(now) + RESTART_GRACE_PERIOD.get();
         (now < deadline).then(|| Clearance::Restarts(survey.restarting.clone()))
     }
-
-    /// Records that a batch was committed, so that the next one is checked afresh.
-    pub fn record_commit(&mut self) {
-        self.barrier.invalidate();
-        self.restarts_since = None;
-    }
 }
 
 /// Describes why a batch of `node` that takes ports from `hosts` would cut their traffic.

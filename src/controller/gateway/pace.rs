@@ -79,12 +79,13 @@ impl Pacer {
     ) -> Pace {
         self.record_claims(in_transit, bindings, now);
         if !self.unclaimed.is_empty() {
-            let stopwatch = self.stopwatch.as_ref();
-            if stopwatch.is_some_and(|stopwatch| stopwatch.lowest_rows.is_some()) {
+            if self.awaits_northd() {
                 // No gateway has seen the batch yet, so none is to blame, and its ports still work.
                 return Pace::Wait(CLAIM_TIMEOUT.get());
             }
-            let deadline = *self.progressed_at.get_or_insert(now) + CLAIM_TIMEOUT.get();
+            // A failover can exceed a batch, and ovn-controller claims all of its ports together.
+            let batches = self.unclaimed.len().div_ceil(MAX_BATCH_PORTS) as u32;
+            let deadline = *self.progressed_at.get_or_insert(now) + batches * CLAIM_TIMEOUT.get();
             return wait_or_stall(&self.unclaimed, deadline, now);
         }
 
@@ -130,6 +131,12 @@ impl Pacer {
         let target = TARGET_CLAIM_TIME.max(2 * self.overhead);
         let factor = target.div_duration_f64(claim_time).clamp(0.5, 2.0);
         self.size = ((ports as f64 * factor).round() as usize).min(MAX_BATCH_PORTS);
+    }
+
+    /// Whether the latest batch has yet to arrive in the Southbound database.
+    pub fn awaits_northd(&self) -> bool {
+        let stopwatch = self.stopwatch.as_ref();
+        stopwatch.is_some_and(|stopwatch| stopwatch.lowest_rows.is_some())
     }
 
     /// Lets the timeouts count from the next update.

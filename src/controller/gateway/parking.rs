@@ -12,7 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::cloud::AssessedNode;
 use super::successors::{Hosts, Outage};
 use crate::api::{HoldDown, Parking, ParkingCause};
-use crate::controller::health::{Answer, DaemonState};
+use crate::controller::health::DaemonState;
 use crate::k8s::nodes::{is_annotated, is_cordoned};
 use crate::model::names::PARK_ANNOTATION;
 use crate::ops::PolicyTimer;
@@ -47,14 +47,11 @@ pub fn find_outage(node: &AssessedNode, find_displaced: impl FnOnce() -> Hosts) 
     let has_moved = displaced.values().any(Option::is_some);
     let is_total = health.forwards.is_no() || (has_moved && !health.forwards.is_yes());
     let has_failed = is_total || !displaced.is_empty() || !health.failed_networks.is_empty();
+    let has_lost_uplink = health.is_current() && !node.chassis_node.failed_networks().is_empty();
     has_failed.then(|| Outage {
         is_total,
         networks: health.failed_networks.clone(),
-        is_certain: match health.forwards {
-            Answer::Yes => displaced.is_empty() && !node.chassis_node.failed_networks().is_empty(),
-            Answer::No(_) => true,
-            Answer::Unknown(_) => false,
-        },
+        is_certain: health.forwards.is_no() || (has_lost_uplink && displaced.is_empty()),
         displaced,
     })
 }

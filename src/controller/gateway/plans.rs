@@ -286,8 +286,9 @@ fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availa
     }
     if !health.works() && !health.is_new {
         // The last report of a silent node may still be true.
-        let has_fault = health.faults.iter().any(|f| f.type_ != UPLINKS_READY);
-        if has_fault || health.follows.is_no() {
+        let had_fault =
+            !health.is_current() && health.faults.iter().any(|f| f.type_ != UPLINKS_READY);
+        if had_fault || health.forwards.is_no() || health.follows.is_no() {
             return Availability::Unhealthy;
         }
         return Availability::Unknown;

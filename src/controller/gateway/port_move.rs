@@ -99,6 +99,8 @@ pub struct Progress {
     pub remaining: Vec<String>,
     /// Ports are on their way, and not overdue.
     pub is_in_transit: bool,
+    /// See [`Pacer::awaits_northd`].
+    pub awaits_northd: bool,
     /// The ports that were not claimed in time.
     pub unclaimed: Vec<String>,
     /// When the result may change without an event that triggers a reconcile.
@@ -259,6 +261,7 @@ impl PortMove {
         match pace {
             Pace::Wait(delay) => {
                 progress.is_in_transit = true;
+                progress.awaits_northd = self.pacer.awaits_northd();
                 progress.requeue_after = Some(delay);
             }
             Pace::Stalled(ports) => progress.unclaimed = ports,
@@ -279,7 +282,7 @@ impl PortMove {
 
     /// Records that a transaction was committed.
     pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
-        self.gate.record_commit();
+        self.gate.barrier.invalidate();
         let ports: BTreeSet<_> = transaction.ports().cloned().collect();
         self.ports.extend(ports.iter().cloned());
         if let Some(lowest_rows) = transaction.batch {

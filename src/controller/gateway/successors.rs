@@ -23,7 +23,7 @@ pub enum Availability {
     /// It is being drained or rolled out, or is about to be unparked. Ports wait until that has
     /// finished, unless they are cut off.
     Busy,
-    /// All ports wait for it.
+    /// It restarts, or computes flows. Ports wait for it, unless they are known to be cut off.
     Restarting,
     /// It is not known to work. It gets only ports that are cut off.
     Unknown,
@@ -54,7 +54,7 @@ pub struct Outage {
     /// It cuts off all ports, not only those on `networks` and the `displaced` ones.
     pub is_total: bool,
     pub networks: BTreeSet<String>,
-    /// Its own report proves that it does not forward. Only then is an unknown successor better.
+    /// Its own report proves that it does not forward. Only then is a doubtful successor better.
     pub is_certain: bool,
     /// The ports that OVN has moved already, or that the chassis does not claim.
     pub displaced: Hosts,
@@ -88,7 +88,8 @@ pub struct FailoverPlan {
     pub stranded: BTreeMap<String, Vec<String>>,
     /// The unhealthy gateways that could otherwise take stranded ports, as `NODE: CAUSE`.
     pub faults: BTreeSet<String>,
-    /// The chassis that can take each port, in order of preference.
+    /// The chassis that can take each port, in order of preference. For a port in transit, the
+    /// first is the one that has to claim it.
     pub successors: BTreeMap<String, Vec<SystemId>>,
     /// The busy chassis that ports in `bound` wait for, because no other chassis can take them.
     pub busy: BTreeSet<SystemId>,
@@ -341,6 +342,8 @@ impl Planner<'_> {
                 |own: &Candidate| own.priority == MIN_PRIORITY && !preferred.is_empty();
             if own.is_some_and(|own| own.is_lowered() || is_outranked(own)) {
                 self.plan.in_transit.insert(port.name.clone());
+                successors
+                    .sort_by_key(|c| !(preferred.contains(c) && self.is_destination(port, c)));
             }
         }
         self.plan
@@ -410,12 +413,16 @@ impl Planner<'_> {
             // Two parked chassis would pass a port back and forth forever. A port that is cut off
             // does not come back.
             Availability::LastResort => is_urgent || !self.cause.is_parking,
-            Availability::Unknown => {
-                is_urgent && self.cause.outage.iter().all(|own| own.is_certain)
-            }
+            Availability::Unknown => self.is_known_to_be_down(candidate),
             Availability::Unhealthy | Availability::Unregistered => false,
         };
         is_acceptable && !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row)
+    }
+
+    /// Returns whether the candidate's port is certainly cut off, so that no move can harm it.
+    fn is_known_to_be_down(&self, candidate: &Candidate) -> bool {
+        let mut outage = self.cause.outage.iter();
+        self.urgent_rows.contains(&candidate.row) && outage.all(|own| own.is_certain)
     }
 
     /// Returns whether OVN has moved the port to the candidate already.
@@ -441,7 +448,7 @@ impl Planner<'_> {
             Availability::Unregistered => return None,
             // In these two cases, the port would move a second time.
             _ if self.is_host(port, candidate) => true,
-            Availability::LastResort | Availability::Busy
+            Availability::LastResort | Availability::Busy | Availability::Restarting
                 if self.is_destination(port, candidate) =>
             {
                 true
@@ -449,7 +456,8 @@ impl Planner<'_> {
             Availability::Available => true,
             Availability::LastResort | Availability::Unknown => is_best,
             Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),
-            Availability::Restarting | Availability::Unhealthy => false,
+            Availability::Restarting => is_best && self.is_known_to_be_down(candidate),
+            Availability::Unhealthy => false,
         };
         Some(is_eligible && self.can_take(candidate))
     }

@@ -5,11 +5,9 @@
 //! each gateway is asked to pass a barrier (see [`super::barrier`]), for which it needs new answers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use super::cloud::{AssessedNode, Cloud};
 use crate::api::{OVNChassisNode, ProbeFailure, ProbeState, ProbeStatus};
-use crate::controller::health::Answer;
 use crate::model::ids::SystemId;
 
 /// The `maxItems` of `witnesses`.
@@ -37,16 +35,18 @@ pub fn find_witnesses(cloud: &impl Cloud, node: &AssessedNode, inquiries: &Inqui
         let stored = node.chassis_node.probe_failure(&probe.network);
         let known = stored.iter().flat_map(|failure| &failure.witnesses);
         let mut witnesses: BTreeSet<_> = known.map(SystemId::new).collect();
-        // A witness whose agent restarts has not lost its answers.
+        // A witness whose agent restarts, or that gets another address, has not lost its answers.
         witnesses.retain(|id| {
-            read_probe(cloud, id, probe).is_some_and(|(state, _)| state != ProbeState::Unanswered)
+            let witness = find_prober(cloud, id, probe);
+            witness.is_some_and(|witness| !reports(&witness, probe, ProbeState::Unanswered))
         });
 
-        if probe.state == ProbeState::Unanswered && is_current(node) {
+        if probe.state == ProbeState::Unanswered && node.health.is_current() {
             let gateways = cloud.northbound(|index| index.chassis_with_rows());
             for id in &gateways.unwrap_or_default() - &witnesses {
-                if let Some((ProbeState::Answered, other)) = read_probe(cloud, &id, probe)
-                    && testimony.inquire(&probe.network, &id, &other, inquiries)
+                if let Some(other) = find_prober(cloud, &id, probe)
+                    && reports(&other, probe, ProbeState::Answered)
+                    && testimony.inquire(&probe.network, &id, &other.chassis_node, inquiries)
                 {
                     witnesses.insert(id);
                 }
@@ -85,19 +85,16 @@ impl Testimony {
     }
 }
 
-fn is_current(node: &AssessedNode) -> bool {
-    !matches!(node.health.follows, Answer::Unknown(_))
+/// Returns another gateway if it probes the same network and its report is current.
+fn find_prober(cloud: &impl Cloud, id: &SystemId, probe: &ProbeStatus) -> Option<AssessedNode> {
+    let node = cloud.node(id)?;
+    let is_probing = node.chassis_node.probe(&probe.network).is_some();
+    (is_probing && node.health.is_current()).then_some(node)
 }
 
-/// Returns the state of the same probe on another gateway, if its report is current.
-fn read_probe(
-    cloud: &impl Cloud,
-    id: &SystemId,
-    probe: &ProbeStatus,
-) -> Option<(ProbeState, Arc<OVNChassisNode>)> {
-    let node = cloud.node(id)?;
-    let theirs = node.chassis_node.probe(&probe.network)?;
-    // During a rollout, the gateways may probe different addresses.
-    let state = (is_current(&node) && theirs.target == probe.target).then_some(theirs.state)?;
-    Some((state, node.chassis_node))
+/// Whether another gateway reports this state for the same probe. During a rollout, the gateways
+/// may probe different addresses.
+fn reports(gateway: &AssessedNode, probe: &ProbeStatus, state: ProbeState) -> bool {
+    let theirs = gateway.chassis_node.probe(&probe.network);
+    theirs.is_some_and(|theirs| theirs.target == probe.target && theirs.state == state)
 }

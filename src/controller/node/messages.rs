@@ -133,12 +133,13 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
     Explanation::new(reason, message)
 }
 
-/// Formats how many ports have moved, and which nodes the next batch waits for.
+/// Formats how many ports have moved, and what the next batch waits for.
 fn format_moved(observed: &Observation, state: &NodeState) -> String {
     let placement = &observed.placement;
     let awaited = match &placement.clearance {
         Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
         Clearance::Busy(nodes, _) => format_list("waiting for an idle ovn-controller on", nodes),
+        _ if placement.progress.awaits_northd => "waiting for ovn-northd".to_owned(),
         _ => String::new(),
     };
     let ignored = format_list(

@@ -7,6 +7,7 @@
 mod database;
 mod invariants;
 mod leader;
+mod scenarios;
 mod world;
 
 use proptest::collection::vec;
@@ -71,6 +72,10 @@ impl Simulation {
         self.monitor.check_ports(&self.world)
     }
 
+    fn advance(&mut self, seconds: i64) -> Result<(), String> {
+        (0..seconds).try_for_each(|_| self.tick())
+    }
+
     fn apply(&mut self, event: &Event) {
         let world = &mut self.world;
         match *event {
@@ -87,11 +92,11 @@ impl Simulation {
     /// Runs the events, each after its delay in seconds. Then ends all faults and requests.
     fn run(&mut self, history: &[(i64, Event)]) -> Result<(), String> {
         for (delay, event) in history {
-            (0..*delay).try_for_each(|_| self.tick())?;
+            self.advance(*delay)?;
             self.world.log(format_args!("{event:?}"));
             self.apply(event);
         }
-        (0..200).try_for_each(|_| self.tick())?;
+        self.advance(200)?;
 
         self.world.repair();
         for _ in 0..CONVERGENCE_SECONDS {

@@ -49,6 +49,8 @@ pub enum Fault {
     NoClaims,
     /// The agent cannot reach the API server.
     Silent,
+    /// Open vSwitch cannot set up an interface that no traffic needs. Only in fixed histories.
+    Interface,
 }
 
 pub const FAULTS: [Fault; 11] = {
@@ -107,6 +109,7 @@ pub struct Machine {
     heartbeat_at: i64,
     /// `None` on a compute node.
     probe: Option<ProbeState>,
+    pub probe_address: String,
     /// Whether its latest probe was answered, and the second in which that last changed.
     answers: (bool, i64),
     pub chassis_node: Arc<OVNChassisNode>,
@@ -143,6 +146,7 @@ impl Machine {
             report_at: None,
             heartbeat_at: 0,
             probe: is_gateway.then_some(ProbeState::Answered),
+            probe_address: "203.0.113.1".to_owned(),
             answers: (true, -100),
             chassis_node: Arc::new(from_value(chassis_node).unwrap()),
             node: Arc::new(from_value(node).unwrap()),
@@ -185,7 +189,8 @@ impl Machine {
         standby.is_some_and(|pod| slot.any(|slot| slot.grants.contains(&pod.uid)))
     }
 
-    fn touch(&mut self, second: i64) {
+    /// Records a change, which the agent then reports.
+    pub fn touch(&mut self, second: i64) {
         self.changed_at = second;
         self.report_at.get_or_insert(second + self.lag);
     }
@@ -311,8 +316,9 @@ impl Machine {
             age => age.map(|_| types::BFD_SESSIONS_LOST),
         };
         let no_flows = failure(Fault::NoFlows, types::FLOW_RESTORE_OVERDUE);
+        let interface = failure(Fault::Interface, types::INTERFACE_ERROR);
         let reasons = [
-            (types::OVS_READY, restart.or(no_flows)),
+            (types::OVS_READY, restart.or(no_flows).or(interface)),
             (
                 types::CONTROLLER_READY,
                 failure(Fault::Hung, types::NOT_RESPONDING),
@@ -327,8 +333,8 @@ impl Machine {
         let failed_network = failure(Fault::Uplink, NETWORK).map(str::to_owned);
         let probe = self.probe.map(|state| ProbeStatus {
             network: NETWORK.to_owned(),
+            target: self.probe_address.clone(),
             state,
-            ..ProbeStatus::default()
         });
         let reporter = self.pods[0].uid.clone();
 

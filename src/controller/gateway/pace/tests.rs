@@ -108,6 +108,15 @@ fn stalls_only_without_progress() {
     assert_eq!(pace, Pace::Stalled(vec!["c".to_owned()]));
 }
 
+#[rstest]
+#[case::largest_batch(256, 1)]
+#[case::failover(1000, 4)]
+fn time_to_claim_grows_with_the_ports(#[case] ports: usize, #[case] factor: u32) {
+    let ports = step(0..ports).ports.into_iter().collect();
+    let pace = Pacer::default().update(&ports, &Bindings::default(), Instant::now());
+    assert_eq!(pace, Pace::Wait(factor * CLAIM_TIMEOUT.get()));
+}
+
 #[test]
 fn outage_of_the_central_blames_no_gateway() {
     let timeout = CLAIM_TIMEOUT.get();

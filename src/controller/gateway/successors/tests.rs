@@ -207,17 +207,33 @@ fn lost_node_strands_bound_ports() {
 #[case::in_hold_down("physnet1", "gw1 2, busy 0", "lowered; busy raised to 1")]
 #[case::lost_another_uplink("physnet1", "gw1 2, lost2 0", "lowered; lost2 raised to 1")]
 #[case::lost_the_same_uplink("physnet1", "gw1 2, lost1 0", "healthy gateway (lost1: no carrier)")]
-#[case::restarting("physnet1", "gw1 2, restarting 1", "restarting must finish first")]
+#[case::restarting_last("physnet1", "gw1 3, restarting 2, gw2 1", "lowered; gw2 raised to 3")]
+#[case::restarting_at_all("physnet1", "gw1 2, restarting 1", "lowered")]
 #[case::unknown_last("physnet1", "gw1 3, silent 2, busy 1", "lowered; busy raised to 3")]
 #[case::unknown_at_all("physnet1", "gw1 2, silent 1", "lowered")]
 #[case::working_port_moves("physnet2", "gw1 2, gw2 1", "lowered")]
 #[case::working_port_stays("physnet2", "gw1 2, lost2 1", "not cordoned or parked")]
 #[case::working_port_waits("physnet2", "gw1 2, busy 1", "busy must finish first")]
+#[case::working_port_awaits_restart("physnet2", "gw1 2, restarting 1", "must finish first")]
 fn fails_over_after_uplink_loss(#[case] lost: &str, #[case] port: &str, #[case] expected: &str) {
     let plan = plan_after_loss(lost, &[port], &["lrp-0"]);
     let summary = summarize(&plan);
     assert!(summary.contains(expected), "{summary}");
     assert_eq!(!plan.lowering.is_empty(), expected.contains("lowered"));
+}
+
+#[test]
+fn port_stays_with_a_successor_that_computes_its_flows() {
+    // The successor still responded when it was chosen.
+    let mut northbound = view(&["gw1 3, restarting 2, gw2 1"]);
+    let lowering = plan_lowering(&northbound, |_, _| Some(true), |_| true);
+    apply(&mut northbound, &lowering);
+
+    let plan = plan_with(&northbound, &["lrp-0"], &FailoverCause::default());
+    assert_eq!(plan.lowering, []);
+    assert!(plan.in_transit.contains("lrp-0"));
+    // It is the one to blame if the port is not claimed in time.
+    assert_eq!(plan.successors["lrp-0"][0], "restarting".into());
 }
 
 #[test]

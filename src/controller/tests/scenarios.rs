@@ -1,0 +1,80 @@
+//! Fixed histories, for behaviour that the invariants do not demand or random ones rarely reach.
+
+use super::world::{Fault, GATEWAYS, NODES, Request};
+use super::{Event, Simulation};
+use crate::api::NodePhase;
+
+/// Outlasts each of these histories.
+const FOREVER: i64 = 3600;
+
+impl Simulation {
+    fn wait(&mut self, seconds: i64) {
+        self.advance(seconds).unwrap();
+    }
+
+    /// The host of the first port, whose gateways are the nodes 0 and 1.
+    fn host(&self) -> Option<usize> {
+        self.world.databases.ports[0].host
+    }
+}
+
+#[test]
+fn unclaimed_port_comes_back() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), None);
+
+    simulation.wait(20);
+    assert_eq!(simulation.host(), Some(0));
+}
+
+#[test]
+fn broken_interface_moves_no_port() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(0, Fault::Interface, FOREVER));
+    simulation.wait(200);
+    assert_eq!(simulation.host(), Some(0));
+}
+
+#[test]
+fn broken_interfaces_do_not_prevent_a_failover() {
+    let mut simulation = Simulation::default();
+    for gateway in 0..GATEWAYS {
+        simulation.apply(&Event::Fail(gateway, Fault::Interface, FOREVER));
+    }
+    simulation.wait(95);
+
+    simulation.apply(&Event::Fail(0, Fault::Uplink, FOREVER));
+    simulation.wait(3);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn continuous_restarts_delay_a_move_once() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    for node in GATEWAYS..NODES {
+        simulation.apply(&Event::Restart(node));
+        simulation.wait(5);
+    }
+
+    let gateway = &simulation.world.machines[0].chassis_node;
+    assert_eq!(gateway.phase(), NodePhase::Parked);
+}
+
+#[test]
+fn new_probe_address_on_other_gateways_is_no_recovery() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(0, Fault::Switch, FOREVER));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(1));
+
+    for machine in &mut simulation.world.machines[1..GATEWAYS] {
+        machine.probe_address = "203.0.113.2".to_owned();
+        machine.touch(simulation.world.second);
+    }
+    simulation.wait(60);
+    assert_eq!(simulation.host(), Some(1));
+}
