@@ -9,6 +9,7 @@ use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World};
 use crate::api::{NodePhase, ParkingCause, Role};
 use crate::controller::gateway::transaction::Transaction;
 use crate::model::names::{PARK_ANNOTATION, PARK_FORCED};
+use crate::ovn::northbound::priority::MIN_PRIORITY;
 
 /// How long a change may go unnoticed: two gateways pass their barriers one after the other.
 const REPORT_SECONDS: i64 = 2 * MAX_LAG + 2;
@@ -153,6 +154,10 @@ impl Monitor {
         let Some(choice) = world.choice(port) else {
             return false;
         };
+        if is_tied_behind_dead_host(world, port, choice) {
+            return false;
+        }
+
         let machine = &world.machines[choice];
         let rows = world.databases.ports[port].rows.iter();
         let mut candidates = rows.map(|(node, _)| &world.machines[*node]);
@@ -169,6 +174,16 @@ impl Monitor {
 
         (!machine.forwards() && machine.can_report() && !is_hidden) || (is_chosen && is_unclaimed)
     }
+}
+
+/// A known limit: OVN chooses among parked gateways by name. If its choice claims nothing, the port
+/// stays bound to a dead host, which cannot be told from one that is only silent.
+fn is_tied_behind_dead_host(world: &World, port: usize, choice: usize) -> bool {
+    let port = &world.databases.ports[port];
+    let host = port.host.map(|host| &world.machines[host]);
+    let mut rows = port.rows.iter();
+    host.is_some_and(|host| host.has(&[Fault::Power]))
+        && rows.any(|(node, row)| *node == choice && row.priority == MIN_PRIORITY)
 }
 
 /// No action of ours takes a port from a node that forwards to one that does not.
