@@ -1,49 +1,11 @@
 //! The gateway probe, against a router that is a network namespace of the real kernel.
 
-use std::process::{Child, Command};
-
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use crate::uplinks::Device;
-use test_support::daemon::run;
+use test_support::network::{Device, Router};
 use test_support::world::DEFAULT_TIMEOUT;
 use test_support::{poll_until, poll_until_true};
-
-/// A process that holds a network namespace, with the device `eth0` in it.
-struct Router(Child);
-
-impl Router {
-    /// Moves the peer of the veth `uplink` into a new namespace.
-    fn behind(uplink: &str) -> Self {
-        let process = Command::new("unshare")
-            .args(["--net", "sleep", "600"])
-            .spawn();
-        let router = Self(process.unwrap());
-        let pid = router.0.id().to_string();
-        let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).unwrap();
-        poll_until_true("the namespace", DEFAULT_TIMEOUT, || {
-            namespace(&pid) != namespace("self")
-        });
-
-        crate::uplinks::ip(&format!("link set {uplink}-p down netns {pid} name eth0"));
-        router.ip("link set eth0 up");
-        router
-    }
-
-    fn ip(&self, command: &str) -> String {
-        let mut ip = Command::new("nsenter");
-        ip.args(["--net", "--target", &self.0.id().to_string(), "ip"]);
-        run(ip.args(command.split_whitespace()), DEFAULT_TIMEOUT).unwrap()
-    }
-}
-
-impl Drop for Router {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Makes the node a gateway that probes `address`.
 fn configure(fixture: &Fixture, uplink: &str, address: &str) {

@@ -1,62 +1,12 @@
 //! Declared uplinks, with real network devices. The agent shares the host's network namespace, so
 //! each test has its own device names and addresses.
 
-use std::process::Command;
-
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE, lock_host_addresses};
-use test_support::daemon::{CommandError, run};
+use test_support::network::{Device, ip};
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
-
-fn try_ip(command: &str) -> Result<String, CommandError> {
-    let mut ip = Command::new("ip");
-    run(ip.args(command.split_whitespace()), DEFAULT_TIMEOUT)
-}
-
-#[track_caller]
-pub fn ip(command: &str) -> String {
-    try_ip(command).unwrap()
-}
-
-/// A network device that is deleted on drop.
-pub struct Device(&'static str);
-
-impl Device {
-    fn create(name: &'static str, command: &str) -> Self {
-        // A killed test may have left it behind.
-        drop(Self(name));
-        ip(command);
-        Self(name)
-    }
-
-    pub fn veth(name: &'static str) -> Self {
-        let command = format!("link add name {name} type veth peer name {name}-p");
-        let device = Self::create(name, &command);
-        ip(&format!("link set {name}-p up"));
-        device
-    }
-
-    fn is_up(&self) -> bool {
-        !ip(&format!("link show dev {} up", self.0))
-            .trim()
-            .is_empty()
-    }
-
-    #[track_caller]
-    fn wait_up(&self) {
-        poll_until(&format!("{} to be up", self.0), DEFAULT_TIMEOUT, || {
-            self.is_up().then_some(()).ok_or("down")
-        });
-    }
-}
-
-impl Drop for Device {
-    fn drop(&mut self) {
-        let _ = try_ip(&format!("link del {}", self.0));
-    }
-}
 
 fn declare(fixture: &Fixture, bridge: &str, interface: &str) {
     let mapping = json!({"physicalNetwork": "ext", "bridge": bridge, "interface": interface});

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::gateways::patch_spec;
 use crate::history;
-use actions::{Action, Labels};
+use actions::{Action, Fault, Labels};
 use cluster::Cluster;
 use invariants::Invariants;
 use snapshot::Snapshot;
@@ -29,7 +29,7 @@ const DEFAULT_DURATION: Duration = Duration::from_secs(300);
 
 /// What a run has done so far. It is printed if the run fails.
 struct Journal {
-    seed: u64,
+    seed: Option<u64>,
     started_at: Instant,
     lines: Vec<String>,
 }
@@ -45,9 +45,10 @@ impl Drop for Journal {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.record("failed");
-            let seed = self.seed;
-            eprintln!("--- seed {seed} failed:\n{}", self.lines.join("\n"));
-            eprintln!("to repeat it, run: make chaos SEED={seed}");
+            eprintln!("--- the sequence failed:\n{}", self.lines.join("\n"));
+            if let Some(seed) = self.seed {
+                eprintln!("to repeat it, run: make chaos SEED={seed}");
+            }
         }
     }
 }
@@ -60,17 +61,19 @@ struct Run {
 }
 
 impl Run {
-    fn start(seed: u64) -> Self {
+    fn start(seed: Option<u64>) -> Self {
         let journal = Journal {
             seed,
             started_at: Instant::now(),
             lines: Vec::new(),
         };
-        Self {
+        let mut run = Self {
             cluster: Cluster::start(),
             invariants: Invariants::default(),
             journal,
-        }
+        };
+        run.wait_for("the cluster to start", invariants::check_converged);
+        run
     }
 
     /// Keeps the cluster running and checks the invariants until `goal` succeeds. Returns its last
@@ -136,10 +139,36 @@ impl Run {
     }
 }
 
-fn run_sequence(seed: u64) {
-    let mut run = Run::start(seed);
-    run.wait_for("the cluster to start", invariants::check_converged);
+/// Waits until `port-0`, whose gateways are `chaos-a` and `chaos-b`, has this host.
+fn wait_for_host(run: &mut Run, host: Option<&str>) {
+    run.wait_for(&format!("port-0 on {host:?}"), |snapshot| {
+        let port = &snapshot.ports["port-0"];
+        anyhow::ensure!(port.bound_to == host, "{port:?}");
+        Ok(())
+    });
+}
 
+/// The invariants excuse an outage beside a gateway that claims nothing, so this test is explicit.
+#[test]
+#[ignore = "takes minutes: run `make test-full`"]
+fn failed_switch_then_unclaimed_return() {
+    let mut run = Run::start(None);
+    let long = 2 * CONVERGENCE_TIMEOUT;
+
+    run.perform(Action::Fail("chaos-a", Fault::Switch, long));
+    wait_for_host(&mut run, Some("chaos-b"));
+
+    run.perform(Action::Fail("chaos-a", Fault::NoClaims, long));
+    run.perform(Action::Fail("chaos-a", Fault::Switch, Duration::ZERO));
+    wait_for_host(&mut run, None);
+    wait_for_host(&mut run, Some("chaos-b"));
+
+    run.perform(Action::Fail("chaos-a", Fault::NoClaims, Duration::ZERO));
+    run.wait_for("convergence", invariants::check_converged);
+}
+
+fn run_sequence(seed: u64) {
+    let mut run = Run::start(Some(seed));
     for (action, delay) in actions::generate(seed) {
         run.perform(action);
         let _ = run.watch(delay, |_| anyhow::bail!("no goal"));
@@ -157,13 +186,13 @@ fn run_sequence(seed: u64) {
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
 fn bad_bridge_then_park_and_crashes() {
-    run_sequence(25164);
+    run_sequence(157088);
 }
 
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
 fn uplink_loss_then_flapping_and_blocked_tunnels() {
-    run_sequence(33377);
+    run_sequence(98895);
 }
 
 /// Parses an environment variable that holds numbers, separated by spaces.

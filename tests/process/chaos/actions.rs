@@ -14,8 +14,9 @@ const DELAYS_MS: [u64; 6] = [0, 50, 300, 1000, 2000, 4000];
 const FLAP_DELAYS_MS: [u64; 6] = [0, 5, 20, 60, 150, 400];
 const FLAP_LENGTH: usize = 12;
 const DOWNTIMES_MS: [u64; 3] = [0, 1000, 5000];
-/// Shorter and longer than BFD takes to notice.
-const FAULT_DURATIONS_MS: [u64; 2] = [6000, 25_000];
+const FAULTS: [Fault; 4] = [Fault::Hang, Fault::NoClaims, Fault::Tunnels, Fault::Switch];
+/// Shorter and longer than BFD takes to notice, and longer than a port may be down.
+const FAULT_DURATIONS_MS: [u64; 3] = [6000, 25_000, 55_000];
 /// Long enough for a gateway to count as silent.
 const SILENCE: Duration = Duration::from_secs(40);
 /// Each failure of a gateway doubles the hold-down time, which delays convergence.
@@ -67,10 +68,20 @@ pub enum Action {
     KillController(Duration),
     KillAgent(Node, Duration),
     KillLeader(Schema),
-    /// Sends `SIGSTOP` to `ovn-controller`, and `SIGCONT` after the given time.
-    Hang(Node, Duration),
-    /// Drops the node's tunnel packets for the given time.
-    BlockTunnels(Node, Duration),
+    /// The fault ends after the given time.
+    Fail(Node, Fault, Duration),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    /// `ovn-controller` gets `SIGSTOP`, and `SIGCONT` at the end.
+    Hang,
+    /// `ovn-controller` responds, but claims and releases no port until the pods are replaced.
+    NoClaims,
+    /// The node's tunnel packets are dropped.
+    Tunnels,
+    /// The switch drops the frames of the uplink, but keeps its carrier.
+    Switch,
 }
 
 /// A SplitMix64 generator, which gives unrelated sequences even for consecutive seeds.
@@ -108,7 +119,7 @@ impl Generator {
     fn add_choice(&mut self) {
         let node = self.rng.choose(&NODES);
         let downtime = Duration::from_millis(self.rng.choose(&DOWNTIMES_MS));
-        let action = match self.rng.below(19) {
+        let action = match self.rng.below(21) {
             0..=2 => self.change_labels(node),
             3 => {
                 self.flap_labels();
@@ -120,8 +131,7 @@ impl Generator {
             11 | 12 => Action::KillController(downtime),
             13 | 14 => Action::KillAgent(node, downtime),
             15 => Action::KillAgent(node, SILENCE),
-            16 => Action::Hang(node, self.fault_duration()),
-            17 => self.block_tunnels(node),
+            16..=19 => self.fail(node),
             _ => Action::KillLeader(self.rng.choose(&[Schema::Northbound, Schema::Southbound])),
         };
         self.push(action, &DELAYS_MS);
@@ -163,16 +173,13 @@ impl Generator {
         Action::CutUplink(node)
     }
 
-    fn fault_duration(&mut self) -> Duration {
-        Duration::from_millis(self.rng.choose(&FAULT_DURATIONS_MS))
-    }
-
-    fn block_tunnels(&mut self, node: Node) -> Action {
+    fn fail(&mut self, node: Node) -> Action {
         if self.failures == MAX_FAILURES {
             return Action::RestoreUplink(node);
         }
         self.failures += 1;
-        Action::BlockTunnels(node, self.fault_duration())
+        let duration = Duration::from_millis(self.rng.choose(&FAULT_DURATIONS_MS));
+        Action::Fail(node, self.rng.choose(&FAULTS), duration)
     }
 
     /// Most changes are interrupted by the next actions.

@@ -10,8 +10,8 @@ use test_support::kube_api::{NODE, POD};
 use test_support::ovsdb::{SOUTHBOUND, Server, Transport};
 use test_support::world::{CHASSIS_LABEL, GATEWAY_LABEL, World};
 
-use super::actions::{Action, Labels, Settings};
-use super::topology::{self, NODES, Switch};
+use super::actions::{Action, Fault, Labels, Settings};
+use super::topology::{self, NODES, ROUTER_ADDRESS, Switch, Uplink};
 use crate::gateways::patch_spec;
 
 const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
@@ -25,17 +25,25 @@ const MEMBER_RESTART_DELAY: Duration = Duration::from_secs(3);
 pub struct Machine {
     pods: Vec<String>,
     vswitchd: Option<Daemon>,
-    pub is_uplink_cut: bool,
-    /// When its tunnels work again.
-    pub blocked_until: Option<Instant>,
-    /// When its `ovn-controller` continues.
-    hung_until: Option<Instant>,
+    pub uplink: Uplink,
+    is_uplink_cut: bool,
+    /// Its current faults, and when each one ends.
+    faults: BTreeMap<Fault, Instant>,
     pub deleted_at: Option<Instant>,
 }
 
 impl Machine {
     pub fn is_running(&self) -> bool {
         !self.pods.is_empty()
+    }
+
+    /// Whether its daemons run and its uplink and its tunnels work.
+    pub fn is_connected(&self) -> bool {
+        self.is_running() && !self.is_uplink_cut && !self.has(&[Fault::Tunnels, Fault::Switch])
+    }
+
+    fn has(&self, faults: &[Fault]) -> bool {
+        faults.iter().any(|fault| self.faults.contains_key(fault))
     }
 }
 
@@ -66,9 +74,10 @@ impl Cluster {
         world.timers.clear();
         topology::create_logical_network(&world);
         let switch = Switch::start(&world);
+        let machines = BTreeMap::from(NODES.map(|name| (name, Machine::default())));
         for (index, name) in NODES.into_iter().enumerate() {
             world.add_node(name, true, true);
-            switch.connect(world.node_mut(name), index + 1);
+            switch.connect(world.node_mut(name), index + 1, &machines[name].uplink);
         }
         let directory = world.dir.join("empty");
         // A `tcp:` address would change the pod template, and nothing replaces pods here.
@@ -79,7 +88,7 @@ impl Cluster {
         // With this policy, only the deletion of a Node asks for a port to lose its last gateway.
         world.create_chassis(json!({"drain": {"lastGateway": "Hold"}}));
         let mut cluster = Self {
-            machines: NODES.map(|name| (name, Machine::default())).into(),
+            machines,
             switch,
             empty_southbound,
             world,
@@ -111,35 +120,44 @@ impl Cluster {
             Action::KillController(downtime) => self.kill(Process::Controller, downtime),
             Action::KillAgent(node, downtime) => self.kill(Process::Agent(node), downtime),
             Action::KillLeader(schema) => self.kill_leader(schema),
-            Action::Hang(node, duration) => {
-                if let Some(daemon) = &self.world.node(node).ovn_controller {
-                    daemon.pause();
-                    self.machine(node).hung_until = Some(Instant::now() + duration);
-                }
-            }
-            Action::BlockTunnels(node, duration) => {
-                self.switch.set_blocked(node, true);
-                self.machine(node).blocked_until = Some(Instant::now() + duration);
+            Action::Fail(node, fault, duration) => {
+                self.start_fault(node, fault);
+                let faults = &mut self.machine(node).faults;
+                faults.insert(fault, Instant::now() + duration);
             }
         }
     }
 
-    /// Whether the node's agent is killed or its `ovn-controller` hangs.
+    /// Whether the node's agent is killed or its `ovn-controller` does not follow.
     pub fn is_impaired(&self, node: &str) -> bool {
         let mut killed = self.killed.iter();
-        self.machines[node].hung_until.is_some()
+        self.machines[node].has(&[Fault::Hang, Fault::NoClaims])
             || killed.any(|(process, _)| matches!(process, Process::Agent(name) if *name == node))
     }
 
-    fn end_faults(&mut self, node: &str, now: Instant) {
-        let is_due = |until: &mut Instant| *until <= now;
-        if self.machine(node).blocked_until.take_if(is_due).is_some() {
-            self.switch.set_blocked(node, false);
+    fn start_fault(&self, name: &str, fault: Fault) {
+        let node = self.world.node(name);
+        match fault {
+            Fault::Hang => node.ovn_controller.iter().for_each(Daemon::pause),
+            // This fails if the daemon hangs or has only just been started.
+            Fault::NoClaims => _ = node.call_ovn_controller(&["debug/pause"]),
+            Fault::Tunnels => self.switch.set_blocked(name, true),
+            Fault::Switch => self.machines[name].uplink.set_blocked(true),
         }
-        if self.machine(node).hung_until.take_if(is_due).is_some()
-            && let Some(daemon) = &self.world.node(node).ovn_controller
-        {
-            daemon.resume();
+    }
+
+    /// Ends the faults of a node that are due at `now`.
+    fn end_faults(&mut self, name: &'static str, now: Instant) {
+        let faults = &mut self.machine(name).faults;
+        let due: Vec<_> = faults.extract_if(.., |_, until| *until <= now).collect();
+        for (fault, _) in due {
+            let node = self.world.node(name);
+            match fault {
+                Fault::Hang => node.ovn_controller.iter().for_each(Daemon::resume),
+                Fault::NoClaims => self.stop_pods(name),
+                Fault::Tunnels => self.switch.set_blocked(name, false),
+                Fault::Switch => self.machines[name].uplink.set_blocked(false),
+            }
         }
     }
 
@@ -201,12 +219,17 @@ impl Cluster {
     fn set_carrier(&mut self, node: &str, is_up: bool) {
         self.machine(node).is_uplink_cut = !is_up;
         if self.machine(node).is_running() {
-            topology::set_carrier(self.world.node(node), is_up);
+            let uplink = &self.machines[node].uplink;
+            uplink.set_carrier(self.world.node(node), is_up);
         }
     }
 
     fn write_settings(&self, revision: usize) {
-        let mut mapping = json!({"physicalNetwork": "physnet1", "bridge": "br-ex"});
+        let mut mapping = json!({
+            "physicalNetwork": "physnet1",
+            "bridge": "br-ex",
+            "probe": {"address": ROUTER_ADDRESS},
+        });
         let mut remote = None;
         match self.revisions[revision] {
             Settings::Initial => {}
@@ -240,7 +263,7 @@ impl Cluster {
         node.restart_database_in_pod(uid.as_str().unwrap());
         machine.vswitchd = Some(node.start_vswitchd());
         topology::configure_tunnel_address(node);
-        topology::set_carrier(node, !machine.is_uplink_cut);
+        machine.uplink.set_carrier(node, !machine.is_uplink_cut);
         node.start_ovn_controller(&world.central);
         world.start_agent(name);
     }

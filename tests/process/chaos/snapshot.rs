@@ -111,7 +111,8 @@ impl Snapshot {
             let [root, ports] = select(&socket, "Open_vSwitch", ["Open_vSwitch", "Port"])?;
             let external_ids = parse_map(&root.first()?["external_ids"]);
             foreign_data.insert(format!("{name}: {:?}", external_ids.get(FOREIGN)));
-            for port in ports.iter().filter(|port| port["name"] == "eth1") {
+            let uplink = &cluster.machines[name].uplink;
+            for port in ports.iter().filter(|port| port["name"] == uplink.name) {
                 foreign_data.insert(format!("{name}: {port}"));
             }
             nodes.insert(name, read_node(cluster, name, &external_ids, &chassis));
@@ -163,8 +164,7 @@ fn read_node(
         parse_revision(chassis_node["spec"]["externalIDs"][REVISION_KEY].as_str());
 
     let is_registered = chassis.iter().any(|row| row["name"] == system_id);
-    let is_connected =
-        machine.is_running() && !machine.is_uplink_cut && machine.blocked_until.is_none();
+    let is_connected = machine.is_connected();
     let has_good_settings =
         applied_revision.is_some_and(|index| cluster.revisions[index].is_good());
     NodeState {

@@ -2,8 +2,10 @@
 //! which consists of the dummy devices of `ovs-vswitchd`.
 
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use test_support::daemon::{Daemon, run};
+use test_support::network::{Device, Router, ip};
 use test_support::node::SimNode;
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
@@ -15,6 +17,8 @@ pub const NODES: [&str; 3] = ["chaos-a", "chaos-b", "chaos-c"];
 pub const FOREIGN: &str = "foreign";
 /// The only port that uses an HA chassis group. The group has the same name.
 pub const GROUP_PORT: &str = "port-1";
+/// The address that the gateways probe.
+pub const ROUTER_ADDRESS: &str = "203.0.113.1";
 
 /// A gateway port, and the priority that the CMS gives to each of its gateways.
 pub struct Port {
@@ -150,7 +154,8 @@ impl Switch {
     }
 
     /// Connects a node to this switch, and plugs in its uplink and its workload by hand.
-    pub fn connect(&self, node: &mut SimNode, number: usize) {
+    pub fn connect(&self, node: &mut SimNode, number: usize, uplink: &Uplink) {
+        let uplink = &uplink.name;
         let name = node.name.clone();
         let socket = self.host.dir.join(&name);
         let socket = socket.display();
@@ -166,7 +171,7 @@ impl Switch {
              set bridge br-tunnels other_config:hwaddr=02:00:00:00:02:0{number} -- \
              add-port br-tunnels eth0 -- set interface eth0 type=dummy \
              options:stream=unix:{socket} -- \
-             add-br br-ex -- add-port br-ex eth1 -- set interface eth1 type=dummy -- \
+             add-br br-ex -- add-port br-ex {uplink} -- set interface {uplink} type=dummy -- \
              add-br br-int -- set bridge br-int fail_mode=secure -- \
              add-port br-int vm -- set interface vm type=dummy external_ids:iface-id=vm-{name} -- \
              set open_vswitch . external_ids:{FOREIGN}=true"
@@ -185,7 +190,44 @@ pub fn configure_tunnel_address(node: &SimNode) {
     appctl(node, "ovs/route/add 198.51.100.0/24 br-tunnels");
 }
 
-pub fn set_carrier(node: &SimNode, is_up: bool) {
-    let state = if is_up { "up" } else { "down" };
-    appctl(node, &format!("netdev-dummy/set-admin-state eth1 {state}"));
+/// The uplink of a node. The probe bypasses Open vSwitch, so the kernel has a device with the name
+/// of the dummy one, which leads to a router.
+pub struct Uplink {
+    pub name: String,
+    _device: Device,
+    router: Router,
+}
+
+impl Default for Uplink {
+    fn default() -> Self {
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let name = format!("oct-chaos{}", COUNT.fetch_add(1, Ordering::Relaxed));
+        let device = Device::veth(&name);
+        ip(&format!("link set {name} up"));
+
+        let router = Router::behind(&name);
+        router.ip(&format!("address add {ROUTER_ADDRESS}/24 dev eth0"));
+        Self {
+            name,
+            _device: device,
+            router,
+        }
+    }
+}
+
+impl Uplink {
+    pub fn set_carrier(&self, node: &SimNode, is_up: bool) {
+        let name = &self.name;
+        let state = if is_up { "up" } else { "down" };
+        appctl(
+            node,
+            &format!("netdev-dummy/set-admin-state {name} {state}"),
+        );
+    }
+
+    /// Drops or answers the probe. The carrier stays.
+    pub fn set_blocked(&self, is_blocked: bool) {
+        let state = if is_blocked { "off" } else { "on" };
+        self.router.ip(&format!("link set eth0 arp {state}"));
+    }
 }

@@ -22,6 +22,7 @@ pub mod kube_api;
 mod kubelet;
 pub mod logs;
 pub mod monitor;
+pub mod network;
 pub mod node;
 pub mod ovsdb;
 pub mod pki;

@@ -215,8 +215,17 @@ impl SimNode {
 
     /// Stops `ovn-controller` with `exit --restart`, as the preStop hook does.
     pub fn stop_ovn_controller(&mut self) {
-        let Some(mut daemon) = self.ovn_controller.take() else {
-            return;
+        self.call_ovn_controller(&["exit", "--restart"])
+            .expect("failed to stop ovn-controller");
+        if let Some(mut daemon) = self.ovn_controller.take() {
+            daemon.wait(EXIT_TIMEOUT);
+        }
+    }
+
+    /// Sends a command to `ovn-controller`, if the node has one.
+    pub fn call_ovn_controller(&self, arguments: &[&str]) -> Result<(), CommandError> {
+        let Some(daemon) = &self.ovn_controller else {
+            return Ok(());
         };
         let pid = daemon.pid().expect("ovn-controller is not running");
 
@@ -224,9 +233,8 @@ impl SimNode {
         command
             .args(["--timeout=5", "-t"])
             .arg(self.ovn_rundir.join(format!("ovn-controller.{pid}.ctl")))
-            .args(["exit", "--restart"]);
-        run(&mut command, Duration::from_secs(6)).expect("failed to stop ovn-controller");
-        daemon.wait(EXIT_TIMEOUT);
+            .args(arguments);
+        run(&mut command, Duration::from_secs(6)).map(drop)
     }
 }
 
