@@ -3,6 +3,7 @@
 //! `make scale` runs this benchmark, which writes its results to `target/scale.json`. With
 //! `ROLLOUT=1`, it also measures a rollout of settings, which takes minutes.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::pin::pin;
@@ -286,6 +287,23 @@ fn measure_idle_cpu(pid: u32) -> f64 {
     (read_cpu_seconds(pid) - before) / IDLE_SAMPLE_PERIOD.as_secs_f64()
 }
 
+/// Returns how many OVNChassisNodes of compute nodes are written while nothing happens.
+fn measure_idle_writes(world: &World) -> usize {
+    let read_versions = || -> BTreeSet<String> {
+        let objects = world.kube.list(OVN_CHASSIS_NODE, &world.namespace, "");
+        let compute = objects
+            .iter()
+            .filter(|node| node["spec"]["role"] == "Chassis");
+        compute
+            .map(|node| node["metadata"]["resourceVersion"].to_string())
+            .collect()
+    };
+    let before = read_versions();
+    assert!(!before.is_empty(), "N must exceed {GATEWAYS}");
+    std::thread::sleep(3 * HEARTBEAT_INTERVAL);
+    read_versions().difference(&before).count()
+}
+
 /// Returns the median time of a write to the OVNChassis, which is a lower bound for a drain.
 fn measure_write(world: &World) -> Duration {
     let mut samples = Vec::new();
@@ -424,6 +442,7 @@ fn measure(nodes: usize, ports: usize) -> Value {
     let write = measure_write(&world);
 
     seed_routers(&world, ports);
+    let idle_writes = measure_idle_writes(&world);
     let has_rollout = std::env::var("ROLLOUT").is_ok_and(|value| value == "1");
     let rollout = has_rollout.then(|| measure_rollout(&world));
     std::thread::sleep(DRAIN_SETTLE_DELAY);
@@ -438,8 +457,10 @@ fn measure(nodes: usize, ports: usize) -> Value {
     let lease_lost = count_lease_transitions(&world) - transitions_before;
     let rss_mb = world.controllers[0].memory_kb("VmRSS") / 1024;
     let takeover = measure_takeover(&mut world);
-    agent_task.abort();
-    heartbeat_task.abort();
+    for task in [agent_task, heartbeat_task] {
+        assert!(!task.is_finished(), "the simulated agents have failed");
+        task.abort();
+    }
 
     json!({
         "n": nodes,
@@ -452,6 +473,7 @@ fn measure(nodes: usize, ports: usize) -> Value {
         "rollout_s": rollout.map(seconds),
         "leave_s": seconds(removal),
         "idle_cpu": round(idle_cpu),
+        "idle_writes": idle_writes,
         "takeover_s": seconds(takeover),
         "rss_mb": rss_mb,
         "status_kb": status_kb,
