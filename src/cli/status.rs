@@ -255,16 +255,12 @@ fn ensure_ready(rows: &[Row]) -> Result<()> {
     Ok(())
 }
 
-/// Fails with `problem` and the cause if an OVNChassis has a condition of this type that is False.
+/// Fails with `problem` if an OVNChassis has a condition of this type that is False.
 fn ensure_true(chassis: &[OVNChassis], type_: &str, problem: &str) -> Result<()> {
     for chassis in chassis {
         let mut conditions = chassis.status_or_default().conditions.iter();
-        if let Some(failure) = conditions.find(|c| c.type_ == type_ && c.status == "False") {
-            let key = ObjectKey::from_object(chassis);
-            bail!(
-                "OVNChassis {key} {problem}: {}",
-                printable(&failure.message)
-            );
+        if conditions.any(|c| c.type_ == type_ && c.status == "False") {
+            bail!("OVNChassis {} {problem}", ObjectKey::from_object(chassis));
         }
     }
     Ok(())
@@ -350,6 +346,7 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
     let types = [
         SPEC_ACCEPTED,
         CENTRAL_READY,
+        GATEWAYS_READY,
         MAINTENANCE_READY,
         ROLLOUT_READY,
         OBJECTS_READABLE,
@@ -365,11 +362,15 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
         }
     }
 
-    if let Some(unserved) = &status.unserved_ports {
-        let count = format_count(unserved.count.unsigned_abs() as usize, "gateway port");
-        let ports: Vec<_> = unserved.ports.iter().map(UnservedPort::describe).collect();
-        let ports = printable(&format_name_list(&ports));
-        lines.push(format!("  PortsUnserved: no traffic on {count}: {ports}"));
+    // `GatewaysReady` names the others.
+    let unserved = status.unserved_ports.iter().flat_map(|all| &all.ports);
+    let foreign = unserved.filter(|port| port.foreign);
+    let foreign: Vec<_> = foreign.map(UnservedPort::describe).collect();
+    if !foreign.is_empty() {
+        let ports = printable(&format_name_list(&foreign));
+        lines.push(format!(
+            "  Ports of other gateways carry no traffic: {ports}"
+        ));
     }
     lines
 }
