@@ -32,7 +32,7 @@ pub struct PlacementStatus {
     /// Set while gateway ports have yet to move from or to the node. No rollout starts a handover
     /// while it is `Running` on any node. `Blocked` means that the move would cut traffic.
     pub port_move: Option<MoveState>,
-    /// The chassis that did not claim the ports of the current move, which was therefore undone.
+    /// The chassis that did not claim the ports of the current move, and are passed over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_successors: Vec<FailedSuccessor>,
 }

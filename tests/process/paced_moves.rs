@@ -3,8 +3,8 @@
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::kube_api::OVN_CHASSIS_NODE;
-use test_support::timers;
-use test_support::world::{GATEWAY_LABEL, World};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until_true, timers};
 
 use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
 use crate::cordon::{PARK_ANNOTATION, annotate, wait_for_phase, wait_for_reason};
@@ -48,6 +48,11 @@ pub fn gateways<const N: usize>(
         bind_port(&world, port, &ids[0]);
     }
     world.reconcile_rows_of(&ids[0], || bind_port(&world, PORTS[0], &ids[0]));
+    // The checks of `drain` read this list, which is updated at a limited rate.
+    poll_until_true("the list of ports", DEFAULT_TIMEOUT, || {
+        let status = world.chassis_node(nodes[0]).unwrap()["status"].take();
+        status["drain"]["gatewayPorts"][0]["count"] == PORTS.len()
+    });
     (world, ids)
 }
 
@@ -120,12 +125,12 @@ fn unclaimed_park_is_undone() {
     let park = spawn_in_namespace(&world, "park undo-a");
     wait_preferred(&world, PORTS[0], &b);
     release_port(&world, PORTS[0]);
-    let cause = "undo-b: did not claim 1 gateway port within 3s (lr0-p0)";
+    let cause = "undo-b: did not claim 1 gateway port in time (lr0-p0)";
     assert_exit(park, 3, &[cause, "the move was undone"]);
     wait_restored(&world, &a, &[9; 4]);
     bind_port(&world, PORTS[0], &a);
     world.wait_condition_message("MaintenanceReady", "False", "MaintenanceError", &[cause]);
-    wait_for_message(&world, "undo-a", &["undoing the move", cause]);
+    wait_for_message(&world, "undo-a", &["need another host", cause]);
 
     // Neither time nor a new leader is a reason for another attempt.
     world.restart_controller();
@@ -213,6 +218,19 @@ fn drain_is_never_undone() {
 
     move_ports(&world, &PORTS, &b);
     wait_for_phase(&world, "keep-a", "ClearingFlag");
+}
+
+#[test]
+fn drain_passes_over_a_gateway_that_does_not_claim() {
+    let nodes = ["skip-a", "skip-b", "skip-c"];
+    let (world, [_, b, c]) = gateways(nodes, &[], &[timers::CLAIM_TIMEOUT]);
+
+    world.label("skip-a", &[(GATEWAY_LABEL, None)]);
+    wait_preferred(&world, PORTS[0], &b);
+    release_port(&world, PORTS[0]);
+
+    move_ports(&world, &PORTS, &c);
+    wait_for_phase(&world, "skip-a", "ClearingFlag");
 }
 
 #[test]

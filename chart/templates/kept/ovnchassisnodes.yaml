@@ -436,8 +436,8 @@ spec:
                     type: integer
                   failedSuccessors:
                     description: >-
-                      The chassis that did not claim the ports of the current move, which was
-                      therefore undone.
+                      The chassis that did not claim the ports of the current move, and are passed
+                      over.
                     items:
                       description: >-
                         A chassis that did not claim gateway ports. It is tried again once `request` or

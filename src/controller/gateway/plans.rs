@@ -208,9 +208,13 @@ impl<'a, C: Cloud> Source<'a, C> {
             );
         }
 
+        let if_failed = match self.keeps_rows {
+            true => Availability::Unknown,
+            false => Availability::Overdue,
+        };
         for failure in failures {
             if let Some(peer) = peers.get_mut(&SystemId::new(failure.system_id)) {
-                peer.availability = peer.availability.max(Availability::Unknown);
+                peer.availability = peer.availability.max(if_failed);
                 peer.problem = Some(failure.message);
             }
         }

@@ -99,8 +99,6 @@ pub struct Progress {
     pub remaining: Vec<String>,
     /// Ports are on their way, and not overdue.
     pub is_in_transit: bool,
-    /// See [`Pacer::awaits_northd`].
-    pub awaits_northd: bool,
     /// The ports that were not claimed in time.
     pub unclaimed: Vec<String>,
     /// When the result may change without an event that triggers a reconcile.
@@ -134,6 +132,11 @@ impl PortMove {
     /// Returns when the current batch last made progress.
     pub fn progressed_at(&self) -> Option<Instant> {
         self.pacer.progressed_at()
+    }
+
+    /// See [`Pacer::awaits_northd`].
+    pub fn awaits_northd(&self) -> bool {
+        self.pacer.awaits_northd()
     }
 
     /// Records that the ports cannot be observed, which is not the fault of a successor.
@@ -261,7 +264,6 @@ impl PortMove {
         match pace {
             Pace::Wait(delay) => {
                 progress.is_in_transit = true;
-                progress.awaits_northd = self.pacer.awaits_northd();
                 progress.requeue_after = Some(delay);
             }
             Pace::Stalled(ports) => progress.unclaimed = ports,

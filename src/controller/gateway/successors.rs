@@ -25,6 +25,9 @@ pub enum Availability {
     Busy,
     /// It restarts, or computes flows. Ports wait for it, unless they are known to be cut off.
     Restarting,
+    /// It has failed to claim ports. A drain cannot be undone, so it still sends its ports there if
+    /// no other chassis can take them.
+    Overdue,
     /// It is not known to work. It gets only ports that are cut off.
     Unknown,
     /// It does not forward or does not follow, but OVN may still choose it.
@@ -409,7 +412,10 @@ impl Planner<'_> {
         let row = &candidate.row;
         let is_urgent = self.urgent_rows.contains(row);
         let is_acceptable = match self.availability(candidate) {
-            Availability::Available | Availability::Busy | Availability::Restarting => true,
+            Availability::Available
+            | Availability::Busy
+            | Availability::Restarting
+            | Availability::Overdue => true,
             // Two parked chassis would pass a port back and forth forever. A port that is cut off
             // does not come back.
             Availability::LastResort => is_urgent || !self.cause.is_parking,
@@ -454,7 +460,7 @@ impl Planner<'_> {
                 true
             }
             Availability::Available => true,
-            Availability::LastResort | Availability::Unknown => is_best,
+            Availability::LastResort | Availability::Overdue | Availability::Unknown => is_best,
             Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),
             Availability::Restarting => is_best && self.is_known_to_be_down(candidate),
             Availability::Unhealthy => false,

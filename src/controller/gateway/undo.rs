@@ -1,13 +1,12 @@
 //! Remembers the chassis that did not claim the ports of a planned move. This module is pure.
 //!
-//! Such a chassis is no successor, so the ports go to the next one, or back to the node. If it is
-//! the node itself, whose ports did not return, the node is parked again. The move is retried when
-//! the request changes, or the health of that chassis.
+//! The ports go to the next chassis, or back to the node unless it is being drained. If it is the
+//! node itself whose ports did not return, it is parked again. The move is retried when the request
+//! changes, or the health of that chassis.
 
 use std::collections::BTreeMap;
 
 use super::cloud::{AssessedNode, Cloud};
-use super::pace::CLAIM_TIMEOUT;
 use super::parking::find_request;
 use crate::api::FailedSuccessor;
 use crate::controller::health;
@@ -19,10 +18,6 @@ const MAX_FAILURES: usize = 64;
 
 /// Returns the stored failures that still apply.
 pub fn current_failures(cloud: &impl Cloud, node: &AssessedNode) -> Vec<FailedSuccessor> {
-    // The removal of a label is never undone.
-    if !node.chassis_node.keeps_rows() {
-        return Vec::new();
-    }
     let stored = &node.chassis_node.drain().placement.failed_successors;
     let mut failures = stored.clone();
     failures.retain(|failure| {
@@ -39,19 +34,14 @@ pub fn add_failures(
     unclaimed: &BTreeMap<SystemId, Vec<String>>,
     failures: &mut Vec<FailedSuccessor>,
 ) {
-    if !node.chassis_node.keeps_rows() {
-        return;
-    }
-
     for (id, ports) in unclaimed {
         if failures.len() >= MAX_FAILURES || find_failure(failures, id).is_some() {
             continue;
         }
         let message = format!(
-            "{}: did not claim {} within {}s ({})",
+            "{}: did not claim {} in time ({})",
             cloud.display_name(id),
             format_count(ports.len(), "gateway port"),
-            CLAIM_TIMEOUT.get().as_secs(),
             format_name_list(ports)
         );
         failures.push(FailedSuccessor {

@@ -171,7 +171,7 @@ pub fn placement_events(observed: &Observation) -> Vec<Event> {
     for failure in &new.failed_successors {
         if !old.failed_successors.contains(failure) {
             let cause = &failure.message;
-            let note = format!("undoing the move of gateway ports of node {name}: {cause}");
+            let note = format!("gateway ports of node {name} need another host: {cause}");
             events.push(warning(Reason::MoveUndone.as_str(), &note));
         }
     }

@@ -176,8 +176,8 @@ impl Monitor {
     }
 }
 
-/// A known limit: OVN chooses among parked gateways by name. If its choice claims nothing, the port
-/// stays bound to a dead host, which cannot be told from one that is only silent.
+/// A known limit: OVN chooses among parked gateways by name (`controller/ha-chassis.c`). If its
+/// choice claims nothing, the port stays bound to a dead host, which looks like a silent one.
 fn is_tied_behind_dead_host(world: &World, port: usize, choice: usize) -> bool {
     let port = &world.databases.ports[port];
     let host = port.host.map(|host| &world.machines[host]);

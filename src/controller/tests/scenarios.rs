@@ -31,6 +31,17 @@ fn unclaimed_port_comes_back() {
 }
 
 #[test]
+fn drain_waits_for_the_only_successor() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(0, Request::RemoveLabel));
+    simulation.wait(120);
+
+    assert_eq!(simulation.host(), None);
+    assert_eq!(simulation.world.databases.ports[1].host, Some(0));
+}
+
+#[test]
 fn broken_interface_moves_no_port() {
     let mut simulation = Simulation::default();
     simulation.apply(&Event::Fail(0, Fault::Interface, FOREVER));
