@@ -47,11 +47,11 @@ pub fn find_outage(node: &AssessedNode, find_displaced: impl FnOnce() -> Hosts) 
     let has_moved = displaced.values().any(Option::is_some);
     let is_total = health.forwards.is_no() || (has_moved && !health.forwards.is_yes());
     let has_failed = is_total || !displaced.is_empty() || !health.failed_networks.is_empty();
-    let has_lost_uplink = health.is_current() && !node.chassis_node.failed_networks().is_empty();
+    let has_lost_network = health.is_current() && !health.failed_networks.is_empty();
     has_failed.then(|| Outage {
         is_total,
         networks: health.failed_networks.clone(),
-        is_certain: health.forwards.is_no() || (has_lost_uplink && displaced.is_empty()),
+        is_certain: health.forwards.is_no() || (has_lost_network && displaced.is_empty()),
         displaced,
     })
 }

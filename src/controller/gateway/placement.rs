@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::jiff::Timestamp;
 
 use super::cloud::{AssessedNode, Cloud};
-use super::gate::Clearance;
+use super::gate::{Clearance, Gate};
 use super::pace::{CLAIM_TIMEOUT, time_until};
 use super::parking::{self, Findings};
 use super::plans::{self, PlanError, Source};
@@ -332,6 +332,9 @@ impl<C: Cloud> Mover<'_, C> {
             let is_finishing = was_running && progress.transaction.is_some();
             let is_running = (progress.is_in_transit || is_finishing) && !has_failed;
             placement.status.port_move = is_running.then_some(MoveState::Running);
+            if !is_running {
+                self.port_move.gate = Gate::default();
+            }
             return;
         };
 

@@ -161,9 +161,9 @@ impl<'a, C: Cloud> Source<'a, C> {
                 // OVN may have chosen this chassis among several parked ones.
                 Some(_) if self.outage.is_some() && index.are_all_lowest(port) => true,
                 _ if self.is_at_rest => false,
-                Some(row) if has_failed_return && !row.is_lowered() => true,
                 // Another gateway is sending the port here.
                 Some(row) if row.is_raised_from_minimum() => false,
+                Some(row) if has_failed_return && !row.is_lowered() => true,
                 // A previous leader has moved it.
                 Some(row) if moving.is_empty() => self.keeps_rows && row.is_lowered(),
                 _ => moving.contains(port),

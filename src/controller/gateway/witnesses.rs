@@ -35,7 +35,7 @@ pub fn find_witnesses(cloud: &impl Cloud, node: &AssessedNode, inquiries: &Inqui
         let stored = node.chassis_node.probe_failure(&probe.network);
         let known = stored.iter().flat_map(|failure| &failure.witnesses);
         let mut witnesses: BTreeSet<_> = known.map(SystemId::new).collect();
-        // A witness whose agent restarts, or that gets another address, has not lost its answers.
+        // A witness that restarts, falls silent or gets another address has not lost its answers.
         witnesses.retain(|id| {
             let witness = find_prober(cloud, id, probe);
             witness.is_some_and(|witness| !reports(&witness, probe, ProbeState::Unanswered))
@@ -45,6 +45,7 @@ pub fn find_witnesses(cloud: &impl Cloud, node: &AssessedNode, inquiries: &Inqui
             let gateways = cloud.northbound(|index| index.chassis_with_rows());
             for id in &gateways.unwrap_or_default() - &witnesses {
                 if let Some(other) = find_prober(cloud, &id, probe)
+                    && other.health.is_current()
                     && reports(&other, probe, ProbeState::Answered)
                     && testimony.inquire(&probe.network, &id, &other.chassis_node, inquiries)
                 {
@@ -85,11 +86,11 @@ impl Testimony {
     }
 }
 
-/// Returns another gateway if it probes the same network and its report is current.
+/// Returns another gateway if it probes the same network.
 fn find_prober(cloud: &impl Cloud, id: &SystemId, probe: &ProbeStatus) -> Option<AssessedNode> {
     let node = cloud.node(id)?;
     let is_probing = node.chassis_node.probe(&probe.network).is_some();
-    (is_probing && node.health.is_current()).then_some(node)
+    is_probing.then_some(node)
 }
 
 /// Whether another gateway reports this state for the same probe. During a rollout, the gateways

@@ -2,7 +2,7 @@
 
 use super::world::{Fault, GATEWAYS, NODES, Request};
 use super::{Event, Simulation};
-use crate::api::NodePhase;
+use crate::api::{NodePhase, ParkingCause};
 
 /// Outlasts each of these histories.
 const FOREVER: i64 = 3600;
@@ -88,4 +88,52 @@ fn new_probe_address_on_other_gateways_is_no_recovery() {
     }
     simulation.wait(60);
     assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn missed_claim_does_not_prevent_a_failover_by_probe() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(60);
+    assert_eq!(simulation.host(), Some(0));
+
+    // No report shows this recovery.
+    simulation.world.machines[1].faults.clear();
+    simulation.apply(&Event::Fail(0, Fault::Switch, FOREVER));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn silence_of_the_witnesses_is_no_recovery() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(0, Fault::Switch, FOREVER));
+    simulation.wait(10);
+    for gateway in 1..GATEWAYS {
+        simulation.apply(&Event::Fail(gateway, Fault::Silent, FOREVER));
+    }
+    simulation.wait(90);
+
+    let gateway = &simulation.world.machines[0].chassis_node;
+    assert_eq!(gateway.parking_cause(), Some(ParkingCause::Failure));
+}
+
+/// Node 1 stays parked with a port that only node 0 can take, minutes after its first move.
+#[test]
+fn later_move_waits_for_restarts_again() {
+    let history = [
+        (0, Event::Fail(0, Fault::Uplink, 70)),
+        (1, Event::Rollout),
+        (45, Event::Fail(4, Fault::Power, 4)),
+        (0, Event::Fail(0, Fault::Hung, 200)),
+        (10, Event::Ask(0, Request::Park)),
+        (2, Event::Ask(1, Request::Park)),
+        (20, Event::Lag(0, 1)),
+        (20, Event::Ask(4, Request::Park)),
+        (20, Event::Restart(1)),
+        (45, Event::Rollout),
+        (3, Event::Ask(0, Request::Release)),
+    ];
+    Simulation::default().run(&history).unwrap();
 }

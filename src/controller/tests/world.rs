@@ -95,7 +95,7 @@ pub fn system_id(node: usize) -> SystemId {
 /// One node: what is true of it, and its API objects.
 pub struct Machine {
     /// The second in which each current fault began, and the one in which it ends.
-    faults: BTreeMap<Fault, (i64, i64)>,
+    pub faults: BTreeMap<Fault, (i64, i64)>,
     /// The second in which the current restart of its daemons began.
     pub restarting_since: Option<i64>,
     /// The second in which a fault last began or ended.
