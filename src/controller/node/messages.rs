@@ -253,7 +253,10 @@ fn explain_parked_by_user(observed: &Observation, state: &NodeState) -> Explanat
 
     let stranded = plan.stranded_names();
     if stranded.is_empty() {
-        let message = "its gateway traffic returns after it is unparked or uncordoned";
+        let message = match observed.placement.cause() {
+            Some(ParkingCause::Cordon) => "its gateway traffic returns after it is uncordoned",
+            _ => "its gateway traffic returns after it is unparked",
+        };
         return Explanation::new(Reason::Parked, message).with_ports(stranded);
     }
 

@@ -67,8 +67,8 @@ impl ChassisFacts<'_> {
         let ignored = self.find_ignored_probes();
         if !ignored.is_empty() {
             let message = format!(
-                "{} of any gateway, so the probe is ignored: check that device, and \
-                 spec.bridgeMappings[].probe",
+                "{} of any gateway that has this setting, so no ports fail over: check that \
+                 device, and spec.bridgeMappings[].probe",
                 format_name_list(&ignored)
             );
             return Err(("ProbeUnanswered", message));
