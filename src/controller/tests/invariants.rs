@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use kube::ResourceExt;
 
+use super::database::NETWORK;
 use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World};
 use crate::api::{NodePhase, ParkingCause, Role};
 use crate::controller::gateway::transaction::Transaction;
@@ -204,12 +205,15 @@ fn check_move(world: &World, port: usize, ends: [usize; 2], is_batch: bool) -> R
     Ok(())
 }
 
-/// Silence alone must start no move.
+/// Silence alone must start no move. A failed network in its last report still counts.
 fn is_only_silent(world: &World, node: usize) -> bool {
     let machine = &world.machines[node];
     let is_settled = machine.changed_at < world.second - SILENCE_SECONDS;
     let is_parked = machine.chassis_node.parking_cause().is_some();
+    let probe_failure = machine.chassis_node.probe_failure(NETWORK);
     machine.has(&[Fault::Silent])
+        && machine.chassis_node.failed_networks().is_empty()
+        && probe_failure.is_none()
         && machine.forwards()
         && machine.claims()
         && is_settled
