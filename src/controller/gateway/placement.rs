@@ -328,8 +328,8 @@ impl<C: Cloud> Mover<'_, C> {
 
         let Some(batch) = progress.transaction.as_ref().filter(|t| t.is_batch()) else {
             // The end of a move is stored only after its last change, such as an undo.
-            let was_running = chassis_node.drain().placement.port_move == Some(MoveState::Running);
-            let is_finishing = was_running && progress.transaction.is_some();
+            let was_moving = chassis_node.drain().placement.port_move.is_some();
+            let is_finishing = was_moving && progress.transaction.is_some();
             let is_running = (progress.is_in_transit || is_finishing) && !has_failed;
             placement.status.port_move = is_running.then_some(MoveState::Running);
             if !is_running {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kube::ResourceExt;
 
 use super::database::NETWORK;
-use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World};
+use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World, system_id};
 use crate::api::{NodePhase, ParkingCause, Role};
 use crate::controller::gateway::transaction::Transaction;
 use crate::model::names::{PARK_ANNOTATION, PARK_FORCED};
@@ -224,12 +224,27 @@ fn is_only_silent(world: &World, node: usize) -> bool {
 pub fn check_blame(world: &World) -> Result<(), String> {
     let index = world.machines.iter().position(|machine| {
         let is_stable = is_working(machine) && machine.changed_at < world.second - OUTAGE_SECONDS;
-        is_stable && machine.chassis_node.parking_cause() == Some(ParkingCause::Failure)
+        let is_blamed = machine.chassis_node.parking_cause() == Some(ParkingCause::Failure);
+        is_stable && is_blamed && !is_recovery_hidden(world, machine)
     });
     match index {
         Some(index) => Err(format!("node {index} works, but is parked for a failure")),
         None => Ok(()),
     }
+}
+
+/// A probe failure ends with an answer, or when its witnesses report that they get none either.
+fn is_recovery_hidden(world: &World, machine: &Machine) -> bool {
+    let Some(failure) = machine.chassis_node.probe_failure(NETWORK) else {
+        return false;
+    };
+    let has_failed_witness = (0..GATEWAYS).any(|node| {
+        let witness = &world.machines[node];
+        let has_changed = witness.changed_at >= world.second - SILENCE_SECONDS;
+        failure.witnesses.contains(&system_id(node).to_string())
+            && (!is_working(witness) || has_changed)
+    });
+    has_failed_witness && world.second < world.router_up_at + REPORT_SECONDS
 }
 
 fn is_working(machine: &Machine) -> bool {

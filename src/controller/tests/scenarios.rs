@@ -137,3 +137,16 @@ fn later_move_waits_for_restarts_again() {
     ];
     Simulation::default().run(&history).unwrap();
 }
+
+/// The move of node 1 is blocked when a port that has left it becomes unbound.
+#[test]
+fn blocked_move_still_redirects_an_unbound_port() {
+    let history = [
+        (10, Event::Rollout),
+        (45, Event::Fail(1, Fault::NoClaims, 4)),
+        (5, Event::Restart(2)),
+        (20, Event::Fail(0, Fault::Power, 25)),
+        (5, Event::Fail(1, Fault::Paused, 9)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
