@@ -199,13 +199,9 @@ impl<'a, C: Cloud> Source<'a, C> {
 
             // Nor may they send a port back and forth between their failed successors.
             let placement = &node.chassis_node.drain().placement;
-            let is_moving = placement.port_move == Some(MoveState::Running);
-            let known = placement.failed_successors.iter();
-            failures.extend(
-                known
-                    .filter(|f| is_moving || f.system_id == id.as_str())
-                    .cloned(),
-            );
+            if placement.parking.is_some() || placement.port_move.is_some() {
+                failures.extend_from_slice(&placement.failed_successors);
+            }
         }
 
         let if_failed = match self.keeps_rows {

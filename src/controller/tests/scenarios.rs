@@ -150,3 +150,24 @@ fn blocked_move_still_redirects_an_unbound_port() {
     ];
     Simulation::default().run(&history).unwrap();
 }
+
+/// Only node 0 has seen that node 4 claims nothing, and node 2 has to move one of the same ports.
+#[test]
+fn parked_gateways_agree_on_a_failed_successor() {
+    let history = [
+        (0, Event::Ask(2, Request::Park)),
+        (0, Event::Fail(3, Fault::Hung, 200)),
+        (0, Event::Fail(4, Fault::NoClaims, 600)),
+        (0, Event::Fail(0, Fault::Power, 4)),
+        (0, Event::Fail(1, Fault::Power, 9)),
+        (3, Event::Fail(2, Fault::Switch, 600)),
+        (45, Event::Restart(15)),
+        (5, Event::Ask(1, Request::RemoveLabel)),
+        (20, Event::Fail(0, Fault::NoFlows, 600)),
+        (45, Event::RouterDown(600)),
+        (5, Event::Rollout),
+        (1, Event::Ask(3, Request::ForcePark)),
+        (10, Event::Rollout),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
