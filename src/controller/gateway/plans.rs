@@ -281,7 +281,7 @@ pub struct HostedPorts {
 /// while it is moving its own.
 fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availability {
     let health = &node.health;
-    if health.is_restarting {
+    if health.is_restarting && !health.forwards.is_no() {
         return Availability::Restarting;
     }
     if !health.works() && !health.is_new {

@@ -171,3 +171,16 @@ fn parked_gateways_agree_on_a_failed_successor() {
     ];
     Simulation::default().run(&history).unwrap();
 }
+
+/// All gateways of port 2 have failed, and node 0 begins to restart.
+#[test]
+fn failed_gateways_do_not_pass_a_port_back_and_forth() {
+    let history = [
+        (0, Event::Ask(1, Request::Park)),
+        (0, Event::Fail(0, Fault::Tunnels, 200)),
+        (0, Event::Fail(0, Fault::NoClaims, 70)),
+        (5, Event::Fail(1, Fault::Hung, 70)),
+        (1, Event::Fail(2, Fault::Uplink, 70)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
