@@ -41,6 +41,8 @@ fn paced_drain() {
         world.wait_gateway(node);
         world.recorded_system_id(node)
     });
+    world.central.northbound.raise_election_timer();
+    world.central.southbound.raise_election_timer();
     create_routers(world, &active, &standby);
     wait_for_ports(world, &active);
 
