@@ -18,6 +18,7 @@ use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers
 struct Parent {
     /// The port's name; `None` for a group.
     port: Option<String>,
+    is_router_port: bool,
     children: Vec<Uuid>,
 }
 
@@ -238,7 +239,7 @@ impl GatewayIndex {
             .into_iter()
             .filter_map(|uuid| self.port(uuid))
             .collect();
-        ports.sort_by(|a, b| a.name.cmp(&b.name).then(a.uuid.cmp(&b.uuid)));
+        ports.sort_by_cached_key(|port| (!self.is_router_port(port.uuid), port.name.clone()));
 
         let raised = self.linked_rows(&self.raised_for, chassis);
         GatewayView {
@@ -259,6 +260,11 @@ impl GatewayIndex {
     }
 
     /// Returns `None` if `uuid` is a group or unknown.
+    fn is_router_port(&self, uuid: Uuid) -> bool {
+        let parent = self.parents.get(&uuid);
+        parent.is_some_and(|parent| parent.is_router_port)
+    }
+
     fn port(&self, uuid: Uuid) -> Option<GatewayPort> {
         let name = self.parents.get(&uuid)?.port.clone()?;
         Some(GatewayPort::new(uuid, name, self.candidates(uuid)))
@@ -285,11 +291,13 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
     if table == "HA_Chassis_Group" {
         return Ok(Parent {
             port: None,
+            is_router_port: false,
             children: row.uuids("ha_chassis")?,
         });
     }
 
-    let mut children = if table == "Logical_Router_Port" {
+    let is_router_port = table == "Logical_Router_Port";
+    let mut children = if is_router_port {
         row.uuids("gateway_chassis")?
     } else {
         Vec::new()
@@ -297,6 +305,7 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
     children.extend(row.optional_uuid("ha_chassis_group")?);
     Ok(Parent {
         port: Some(row.text("name")?.to_owned()),
+        is_router_port,
         children,
     })
 }
@@ -305,6 +314,7 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
 mod tests {
     use super::*;
     use crate::ovn::indexed::tests::Database;
+    use crate::ovn::northbound::plan_lowering;
     use crate::ovn::northbound::priority::{ORIGINAL_PRIORITY_KEY, RAISED_FOR_KEY, RAISED_KEY};
 
     fn candidate(chassis: &str, priority: i64, markers: &[(&str, &str)]) -> Option<Row> {
@@ -368,6 +378,18 @@ mod tests {
             );
             assert!(view.ports.iter().all(|port| port.candidates.len() == 2));
         }
+    }
+
+    #[test]
+    fn routers_move_before_external_ports() {
+        let mut northbound = seeded();
+        northbound.put("Logical_Router_Port", 11, None);
+        northbound.put("Logical_Switch_Port", 12, port("external", &[], &[20]));
+
+        let view = northbound.index.view(&"gw1".into(), &BTreeSet::new());
+        let steps = plan_lowering(&view, |_, _| Some(true), |_| true);
+        let ports = Vec::from_iter(steps.iter().flat_map(|step| &step.ports));
+        assert_eq!(ports, ["own", "external"]);
     }
 
     #[test]

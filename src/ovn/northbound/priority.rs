@@ -201,11 +201,14 @@ pub struct Step {
     pub changes: Vec<Change>,
 }
 
-/// Drops the steps that change nothing, and sorts the others by the name of their first port.
-fn sort_steps(steps: impl IntoIterator<Item = Step>) -> Vec<Step> {
+/// Drops the steps that change nothing, and sorts the others like the ports of the view.
+fn sort_steps(view: &GatewayView, steps: impl IntoIterator<Item = Step>) -> Vec<Step> {
+    let names = view.ports.iter().map(|port| &port.name);
+    let positions: BTreeMap<_, usize> = names.zip(0..).collect();
+
     let mut steps = Vec::from_iter(steps);
     steps.retain(|step| step.changes.iter().any(Change::is_effective));
-    steps.sort_by(|a, b| a.ports.first().cmp(&b.ports.first()));
+    steps.sort_by_key(|step| positions.get(step.ports.first()?).copied());
     steps
 }
 
@@ -268,7 +271,7 @@ pub fn plan_lowering(
             }
         }
     }
-    sort_steps(steps.into_values().flatten())
+    sort_steps(view, steps.into_values().flatten())
 }
 
 impl Step {
@@ -337,7 +340,7 @@ pub fn plan_restoration(
         ports: Vec::new(),
         changes: vec![restore(row)],
     });
-    sort_steps(steps.into_values().chain(others))
+    sort_steps(view, steps.into_values().chain(others))
 }
 
 /// Builds the transaction for `steps`. A concurrent change to any of their rows aborts it.

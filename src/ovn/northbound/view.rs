@@ -119,7 +119,9 @@ pub struct GatewayView {
     pub own: Vec<Candidate>,
     /// The ports and groups that refer to these rows.
     pub references: Vec<(Uuid, Candidate)>,
-    /// The ports that list the chassis as a candidate or were requested by name, sorted by name.
+    /// The ports that list the chassis as a candidate or were requested by name, in the order in
+    /// which they move: router ports, then external ports, each by name. An external port has few
+    /// flows, so a batch size that suits those would be too large for routers.
     pub ports: Vec<GatewayPort>,
     /// The rows that were raised to take ports from the chassis.
     pub raised: Vec<Candidate>,
