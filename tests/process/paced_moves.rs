@@ -198,6 +198,51 @@ fn return_stops_if_the_node_fails() {
 }
 
 #[test]
+fn failover_that_waits_for_northd_blames_no_successor() {
+    let nodes = ["late-a", "late-b", "late-c"];
+    let (world, [_, b, c]) = gateways(nodes, &[], &[timers::CLAIM_TIMEOUT]);
+
+    report(&world, "late-a", &["tunnels"]);
+    wait_preferred(&world, PORTS[0], &b);
+    world.wait_reconciled_after(timers::CLAIM_TIMEOUT.length);
+    assert_eq!(priorities(&world, &c), [3; 4]);
+    wait_for_message(&world, "late-a", &["waiting for ovn-northd"]);
+}
+
+#[test]
+fn failed_drain_does_not_prevent_a_failover_by_probe() {
+    let flags = ["--job-deadline-seconds", "2"];
+    let (world, _) = gateways(["stuck-a", "stuck-b"], &flags, &[]);
+    let merge_status = |node: &str, status| {
+        let namespace = &world.namespace;
+        world
+            .kube
+            .merge_status(OVN_CHASSIS_NODE, namespace, node, status);
+    };
+    let barrier = || {
+        let status = world.chassis_node("stuck-b").unwrap()["status"].take();
+        status["drain"]["barrier"].as_i64()
+    };
+
+    world.label("stuck-a", &[(GATEWAY_LABEL, None)]);
+    world.wait_job("evacuate", "stuck-a", "Failed");
+    let previous = barrier();
+
+    for (node, state) in [("stuck-b", "Answered"), ("stuck-a", "Unanswered")] {
+        let probe = json!({"network": "physnet1", "target": "203.0.113.1", "state": state});
+        merge_status(node, json!({"probes": [probe]}));
+    }
+    poll_until_true("a witness to be asked", DEFAULT_TIMEOUT, || {
+        barrier() > previous
+    });
+    merge_status("stuck-b", json!({"passedBarrier": barrier()}));
+    poll_until_true("the failure of the probe", DEFAULT_TIMEOUT, || {
+        let status = world.chassis_node("stuck-a").unwrap()["status"].take();
+        status["drain"]["probeFailures"][0]["network"] == "physnet1"
+    });
+}
+
+#[test]
 fn port_that_is_already_down_holds_no_other() {
     let (world, [a, b]) = gateways(["down-a", "down-b"], &[], &[]);
     world.reconcile_rows_of(&a, || release_port(&world, PORTS[0]));

@@ -25,7 +25,7 @@ pub struct Bindings {
     /// The ports that are bound, but whose chassis has not installed their flows.
     pub installing: BTreeSet<String>,
     /// The number of the chassis' `HA_Chassis` rows that have the minimum priority. It changes when
-    /// ovn-northd has processed a batch.
+    /// ovn-northd has processed a transaction.
     pub lowest_rows: usize,
 }
 
@@ -43,9 +43,6 @@ pub enum Pace {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Stopwatch {
     ports: usize,
-    /// [`Bindings::lowest_rows`] before the commit. `None` once the batch has arrived in the
-    /// Southbound database.
-    lowest_rows: Option<usize>,
     /// The time that ovn-northd needs does not count: traffic still flows, and smaller batches
     /// would not shorten it.
     started_at: Instant,
@@ -59,6 +56,10 @@ pub struct Pacer {
     /// Those that have not been claimed even once.
     unclaimed: BTreeSet<String>,
     stopwatch: Option<Stopwatch>,
+    /// [`Bindings::lowest_rows`] at the latest update.
+    lowest_rows: usize,
+    /// A change of that number has been committed, and has yet to reach the Southbound database.
+    awaits_northd: bool,
     progressed_at: Option<Instant>,
     /// Since when a port that was claimed has been unbound again, or not up.
     unsettled_since: Option<Instant>,
@@ -79,8 +80,8 @@ impl Pacer {
     ) -> Pace {
         self.record_claims(in_transit, bindings, now);
         if !self.unclaimed.is_empty() {
-            if self.awaits_northd() {
-                // No gateway has seen the batch yet, so none is to blame, and its ports still work.
+            if self.awaits_northd {
+                // No gateway has seen the change yet, so none is to blame.
                 return Pace::Wait(CLAIM_TIMEOUT.get());
             }
             // A failover can exceed a batch, and ovn-controller claims all of its ports together.
@@ -109,20 +110,23 @@ impl Pacer {
         }
 
         let is_released = !self.unclaimed.is_disjoint(&bindings.unbound);
-        let has_arrived = |rows: &mut usize| is_released || *rows != bindings.lowest_rows;
-        if let Some(stopwatch) = &mut self.stopwatch
-            && stopwatch.lowest_rows.take_if(has_arrived).is_some()
-        {
-            stopwatch.started_at = now;
+        let has_arrived = is_released || self.lowest_rows != bindings.lowest_rows;
+        self.lowest_rows = bindings.lowest_rows;
+        if self.awaits_northd && has_arrived {
             self.progressed_at = Some(now);
+            if let Some(stopwatch) = &mut self.stopwatch {
+                stopwatch.started_at = now;
+            }
         }
+        self.awaits_northd &= !has_arrived && !self.unclaimed.is_empty();
+
         if let Some(stopwatch) = self.stopwatch.take_if(|_| self.unclaimed.is_empty()) {
             self.resize(stopwatch.ports, now - stopwatch.started_at);
         }
     }
 
     /// Sets the size to the number of ports that would have met the target. One measurement may be
-    /// an outlier, so it doubles or halves the size at most.
+    /// an outlier, so it doubles or halves the size at most, even if the batch was a larger group.
     fn resize(&mut self, ports: usize, claim_time: Duration) {
         if ports == 1 || claim_time < self.overhead {
             self.overhead = claim_time;
@@ -130,13 +134,13 @@ impl Pacer {
         // Smaller batches do not reduce the overhead, which varies by about its own length.
         let target = TARGET_CLAIM_TIME.max(2 * self.overhead);
         let factor = target.div_duration_f64(claim_time).clamp(0.5, 2.0);
-        self.size = ((ports as f64 * factor).round() as usize).min(MAX_BATCH_PORTS);
+        let limit = MAX_BATCH_PORTS.min(2 * self.size.max(1));
+        self.size = ((ports as f64 * factor).round() as usize).min(limit);
     }
 
-    /// Whether the latest batch has yet to arrive in the Southbound database.
+    /// Whether the latest transaction has yet to arrive in the Southbound database.
     pub fn awaits_northd(&self) -> bool {
-        let stopwatch = self.stopwatch.as_ref();
-        stopwatch.is_some_and(|stopwatch| stopwatch.lowest_rows.is_some())
+        self.awaits_northd
     }
 
     /// Lets the timeouts count from the next update.
@@ -164,21 +168,34 @@ impl Pacer {
         selected
     }
 
-    /// Records that a batch was committed. `lowest_rows` is from before the commit.
-    pub fn start(&mut self, ports: BTreeSet<String>, lowest_rows: usize, now: Instant) {
+    /// Records that a batch was committed.
+    pub fn start(&mut self, ports: BTreeSet<String>, now: Instant) {
         *self = Self {
             stopwatch: Some(Stopwatch {
                 ports: ports.len(),
-                lowest_rows: Some(lowest_rows),
                 started_at: now,
             }),
             batch: ports.clone(),
             unclaimed: ports,
             progressed_at: Some(now),
             unsettled_since: None,
-            overhead: self.overhead,
-            size: self.size,
+            ..*self
         };
+    }
+
+    /// Records that priorities have changed outside of a batch. Its ports may have another
+    /// successor now, which gets the full time to claim them.
+    pub fn restart(&mut self) {
+        *self = Self {
+            lowest_rows: self.lowest_rows,
+            awaits_northd: self.awaits_northd,
+            ..Self::default()
+        };
+    }
+
+    /// Records that the committed transaction is going to change [`Bindings::lowest_rows`].
+    pub fn await_northd(&mut self) {
+        self.awaits_northd = true;
     }
 }
 

@@ -54,6 +54,8 @@ pub struct Source<'a, C> {
     keeps_rows: bool,
     /// It forwards, and has recovered from its latest failure.
     forwards: bool,
+    /// A move has begun and is not complete.
+    is_moving: bool,
     /// No move is in progress, so a port that is bound nowhere is another chassis' concern.
     is_at_rest: bool,
 }
@@ -63,9 +65,8 @@ impl<'a, C: Cloud> Source<'a, C> {
     pub fn new(cloud: &'a C, node: &AssessedNode, id: &'a SystemId, now: Timestamp) -> Self {
         let chassis_node = &node.chassis_node;
         let stored = &chassis_node.drain().placement;
-        let is_at_rest = chassis_node.phase() == NodePhase::Parked
-            && stored.port_move.is_none()
-            && stored.failed_successors.is_empty();
+        let is_moving = stored.port_move.is_some() || !stored.failed_successors.is_empty();
+        let is_at_rest = chassis_node.phase() == NodePhase::Parked && !is_moving;
         let is_failing = stored.hold_down.as_ref().is_some_and(HoldDown::is_failing);
 
         let mut probe_failures = stored.probe_failures.clone();
@@ -82,6 +83,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             probe_failures,
             keeps_rows: chassis_node.keeps_rows(),
             forwards: (node.health.forwards.is_yes() || node.health.is_new) && !is_failing,
+            is_moving,
             is_at_rest,
         }
     }
@@ -142,7 +144,8 @@ impl<'a, C: Cloud> Source<'a, C> {
         } else {
             Arc::default()
         };
-        Ok(plan_failover(&view, &networks, &bound, &peers, &cause))
+        let network_of = |port: &_| networks.get(port, &own_networks);
+        Ok(plan_failover(&view, network_of, &bound, &peers, &cause))
     }
 
     /// Returns the ports that are bound to the chassis, or have left it and are bound nowhere.
@@ -165,7 +168,9 @@ impl<'a, C: Cloud> Source<'a, C> {
                 Some(row) if row.is_raised_from_minimum() => false,
                 Some(row) if has_failed_return && !row.is_lowered() => true,
                 // A previous leader has moved it.
-                Some(row) if moving.is_empty() => self.keeps_rows && row.is_lowered(),
+                Some(row) if moving.is_empty() => {
+                    (self.keeps_rows || self.is_moving) && row.is_lowered()
+                }
                 _ => moving.contains(port),
             });
         })?;

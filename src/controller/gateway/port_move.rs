@@ -275,7 +275,7 @@ impl PortMove {
                 progress.transaction = Some(Transaction {
                     direction,
                     steps: self.pacer.select(moving),
-                    batch: Some(bindings.lowest_rows),
+                    is_batch: true,
                 });
             }
         }
@@ -287,11 +287,13 @@ impl PortMove {
         self.gate.barrier.invalidate();
         let ports: BTreeSet<_> = transaction.ports().cloned().collect();
         self.ports.extend(ports.iter().cloned());
-        if let Some(lowest_rows) = transaction.batch {
-            self.pacer.start(ports, lowest_rows, now);
+        if transaction.is_batch {
+            self.pacer.start(ports, now);
         } else {
-            // Its ports may have another successor now, which gets the full time to claim them.
-            self.pacer = Pacer::default();
+            self.pacer.restart();
+        }
+        if transaction.changes_lowest_rows() {
+            self.pacer.await_northd();
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::model::ids::SystemId;
 use crate::model::lists::{format_count, format_name_list};
 use crate::ovn::northbound::priority::{Change, MIN_PRIORITY};
 use crate::ovn::northbound::{
-    Candidate, GatewayPort, GatewayView, PhysicalNetworks, Step, plan_lowering, plan_restoration,
+    Candidate, GatewayPort, GatewayView, Step, plan_lowering, plan_restoration,
 };
 use crate::ovsdb::Uuid;
 
@@ -28,7 +28,7 @@ pub enum Availability {
     /// It has failed to claim ports. A drain cannot be undone, so it still sends its ports there if
     /// no other chassis can take them.
     Overdue,
-    /// It is not known to work. It gets only ports that are cut off.
+    /// It is not known to work. It gets only ports that are cut off, and keeps those it has.
     Unknown,
     /// It does not forward or does not follow, but OVN may still choose it.
     Unhealthy,
@@ -145,12 +145,12 @@ impl FailoverPlan {
 
 /// Plans the failover of the gateway ports of `northbound.chassis`.
 ///
-/// - `networks`: the physical network that each port is connected to.
+/// - `network_of`: the physical network that a port uses on the chassis.
 /// - `bound`: the ports that are bound to the chassis, or have left it and are bound nowhere.
 /// - `peers`: the other candidates that are registered in the Southbound database.
-pub fn plan_failover(
+pub fn plan_failover<'a>(
     northbound: &GatewayView,
-    networks: &PhysicalNetworks,
+    network_of: impl Fn(&GatewayPort) -> Option<&'a String>,
     bound: &BTreeSet<String>,
     peers: &BTreeMap<SystemId, Peer>,
     cause: &FailoverCause,
@@ -160,14 +160,15 @@ pub fn plan_failover(
         bound,
         peers,
         cause,
-        missing_networks: find_missing_networks(northbound, networks, peers),
+        missing_networks: find_missing_networks(northbound, &network_of, peers),
         failed_rows: BTreeSet::new(),
         urgent_rows: BTreeSet::new(),
+        host_rows: BTreeSet::new(),
         best_availability: BTreeMap::new(),
         plan: FailoverPlan::default(),
     };
     for port in &northbound.ports {
-        planner.add_failures(port, networks.get(port));
+        planner.add_failures(port, network_of(port));
     }
     for port in &northbound.ports {
         planner.add_port(port);
@@ -250,13 +251,13 @@ pub fn outranks(rows: &[&Candidate], chassis: &SystemId, other: &SystemId) -> bo
 /// All ports of an HA chassis group move together, so a successor needs the networks of all of
 /// them.
 fn find_missing_networks<'a>(
-    northbound: &'a GatewayView,
-    networks: &'a PhysicalNetworks,
+    northbound: &GatewayView,
+    network_of: impl Fn(&GatewayPort) -> Option<&'a String>,
     peers: &BTreeMap<SystemId, Peer>,
 ) -> BTreeMap<Uuid, &'a String> {
     let mut missing = BTreeMap::new();
     for port in &northbound.ports {
-        let Some(network) = networks.get(port) else {
+        let Some(network) = network_of(port) else {
             continue;
         };
         for candidate in port.others(&northbound.chassis) {
@@ -287,6 +288,8 @@ struct Planner<'a> {
     failed_rows: BTreeSet<Uuid>,
     /// The rows of all candidates for the ports that are cut off.
     urgent_rows: BTreeSet<Uuid>,
+    /// The rows of the candidates to which OVN has moved a port already.
+    host_rows: BTreeSet<Uuid>,
     /// The availability of the best successor of each port.
     best_availability: BTreeMap<Uuid, Availability>,
     plan: FailoverPlan,
@@ -297,6 +300,9 @@ impl Planner<'_> {
         let mut outage = self.cause.outage.iter();
         let is_urgent = outage.any(|own| own.affects(&port.name, network))
             || self.cause.unclaimed.contains(&port.name);
+        let outage = self.cause.outage.as_ref();
+        let host = outage.and_then(|own| own.displaced.get(&port.name)?.as_ref());
+
         for candidate in port.others(self.chassis) {
             let peer = self.peers.get(&candidate.chassis);
             if peer.is_some_and(|peer| is_cut_off(network, &peer.failed_networks)) {
@@ -304,6 +310,9 @@ impl Planner<'_> {
             }
             if is_urgent {
                 self.urgent_rows.insert(candidate.row);
+            }
+            if host == Some(&candidate.chassis) {
+                self.host_rows.insert(candidate.row);
             }
         }
     }
@@ -419,7 +428,9 @@ impl Planner<'_> {
             // Two parked chassis would pass a port back and forth forever. A port that is cut off
             // does not come back.
             Availability::LastResort => is_urgent || !self.cause.is_parking,
-            Availability::Unknown => self.is_known_to_be_down(candidate),
+            Availability::Unknown => {
+                self.host_rows.contains(row) || self.is_known_to_be_down(candidate)
+            }
             Availability::Unhealthy | Availability::Unregistered => false,
         };
         is_acceptable && !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row)
@@ -429,13 +440,6 @@ impl Planner<'_> {
     fn is_known_to_be_down(&self, candidate: &Candidate) -> bool {
         let mut outage = self.cause.outage.iter();
         self.urgent_rows.contains(&candidate.row) && outage.all(|own| own.is_certain)
-    }
-
-    /// Returns whether OVN has moved the port to the candidate already.
-    fn is_host(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
-        let outage = self.cause.outage.as_ref();
-        let host = outage.and_then(|own| own.displaced.get(&port.name)?.as_ref());
-        host == Some(&candidate.chassis)
     }
 
     /// Returns whether the port has been sent to the candidate already.
@@ -453,7 +457,7 @@ impl Planner<'_> {
         let is_eligible = match availability {
             Availability::Unregistered => return None,
             // In these two cases, the port would move a second time.
-            _ if self.is_host(port, candidate) => true,
+            _ if self.host_rows.contains(&candidate.row) => true,
             Availability::LastResort | Availability::Busy | Availability::Restarting
                 if self.is_destination(port, candidate) =>
             {

@@ -1,6 +1,7 @@
 //! The priority changes that are committed together.
 
 use crate::ovn::northbound::Step;
+use crate::ovn::northbound::priority::MIN_PRIORITY;
 
 /// Where the ports of a node move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,8 +18,7 @@ pub enum Direction {
 pub struct Transaction {
     pub direction: Direction,
     pub steps: Vec<Step>,
-    /// Set for a batch: [`super::pace::Bindings::lowest_rows`] at the time of the decision.
-    pub(super) batch: Option<usize>,
+    pub(super) is_batch: bool,
 }
 
 impl Transaction {
@@ -28,17 +28,28 @@ impl Transaction {
         steps: impl IntoIterator<Item = &'a Step>,
     ) -> Option<Self> {
         let steps: Vec<_> = steps.into_iter().cloned().collect();
-        let batch = None;
         (!steps.is_empty()).then_some(Self {
             direction,
             steps,
-            batch,
+            is_batch: false,
         })
     }
 
     /// Whether its ports carry traffic, so that it has to pass the [`super::gate`].
     pub fn is_batch(&self) -> bool {
-        self.batch.is_some()
+        self.is_batch
+    }
+
+    /// Whether it lowers or restores the node's priority for a port that moves, rather than only
+    /// raising a successor. Only that shows in [`super::pace::Bindings::lowest_rows`].
+    pub(super) fn changes_lowest_rows(&self) -> bool {
+        let moving = self.steps.iter().filter(|step| !step.ports.is_empty());
+        let changes = moving.flat_map(|step| &step.changes);
+        let mut changes = changes.filter(|change| change.old.priority != change.new.priority);
+        changes.any(|change| match self.direction {
+            Direction::Away => change.new.priority == MIN_PRIORITY,
+            Direction::Back => change.old.priority == MIN_PRIORITY,
+        })
     }
 
     /// The ports that it moves.

@@ -2,7 +2,7 @@
 //!
 //! The ports go to the next chassis, or back to the node unless it is being drained. If it is the
 //! node itself whose ports did not return, it is parked again. The move is retried when the request
-//! changes, or the health of that chassis.
+//! changes, or the health of that chassis. All is forgotten once the node is back in service.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,10 @@ const MAX_FAILURES: usize = 64;
 
 /// Returns the stored failures that still apply.
 pub fn current_failures(cloud: &impl Cloud, node: &AssessedNode) -> Vec<FailedSuccessor> {
+    if node.chassis_node.phase().is_steady() {
+        return Vec::new();
+    }
+
     let stored = &node.chassis_node.drain().placement.failed_successors;
     let mut failures = stored.clone();
     failures.retain(|failure| {

@@ -84,7 +84,8 @@ fn find_ports(
         let networks = cloud.networks().unwrap_or_default();
 
         for port in view.ports.iter().filter(|port| bound.contains(&port.name)) {
-            if health.forwards.is_no() || is_cut_off(networks.get(port), &health.failed_networks) {
+            let network = networks.get(port, &health.failed_networks);
+            if health.forwards.is_no() || is_cut_off(network, &health.failed_networks) {
                 ports.push(UnservedPort {
                     name: port.name.clone(),
                     node: Some(node.name().to_owned()),

@@ -92,7 +92,7 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
             return Explanation::new(settings.reason, join(&[pod_failure, &settings.message]));
         }
         MovingTraffic | Parked if reason == Reason::GatewayFailed => {
-            return explain_failover(observed, &last_error);
+            return explain_failover(observed, state);
         }
         MovingTraffic | Parked if reason == Reason::HoldDown => format_hold_down(observed),
         MovingTraffic | Parked if reason == Reason::MoveUndone => {
@@ -202,16 +202,17 @@ fn explain_move(
 }
 
 /// Explains the failure for which a gateway is parked, and which ports are still on it.
-fn explain_failover(observed: &Observation, last_error: &str) -> Explanation {
+fn explain_failover(observed: &Observation, state: &NodeState) -> Explanation {
     let cause = observed.health.problem().unwrap_or_default();
-    let summary = format!("parked until it has recovered: {cause}");
+    let summary = format!("its ports return once it has recovered: {cause}");
 
     let mut ports = Vec::new();
     let mut details = Vec::from_iter(observed.database_error.clone());
     if let Some(plan) = &observed.placement.departure {
         if !plan.bound.is_empty() {
             let waiting = format_waiting(&plan.bound, &plan.busy);
-            details.push(format!("other chassis have yet to take over {waiting}"));
+            let waiting = format!("other chassis have yet to take over {waiting}");
+            details.push(join(&[&waiting, &format_moved(observed, state)]));
         }
         if !plan.stranded.is_empty() {
             details.push(format!("it keeps {}", format_unmovable(plan)));
@@ -219,7 +220,7 @@ fn explain_failover(observed: &Observation, last_error: &str) -> Explanation {
         ports = [plan.bound.clone(), plan.stranded_names()].concat();
     }
 
-    let message = join(&[&summary, &details.join("; "), last_error]);
+    let message = join(&[&summary, &details.join("; "), &format_last_error(state)]);
     Explanation::new(Reason::GatewayFailed, message).with_ports(ports)
 }
 

@@ -203,13 +203,17 @@ impl Iteration<'_> {
             delete_chassis_node(ctx, &self.observed.chassis_node).await?;
             return Ok(Outcome::Done(Action::await_change()));
         }
-        // A failed drain stops, but not a failover.
+        // A failed drain stops, but not a failover, nor the search for the witnesses that it needs.
         let is_failing_over = phase == NodePhase::MovingTraffic
             && self.observed.placement.has_outage
             && self.observed.facts.has_priority_changes;
         if self.observed.chassis_node.drain().failure.is_some() && !is_failing_over {
+            if !self.observed.placement.unasked.is_empty() {
+                self.request_barrier().await?;
+                return Ok(Outcome::Changed);
+            }
             self.update_status(None).await?;
-            return Ok(Outcome::Done(Action::await_change()));
+            return Ok(Outcome::Done(self.observed.action()));
         }
 
         let name = &self.observed.name;
@@ -388,8 +392,7 @@ impl Iteration<'_> {
             NodePhase::Evacuated => self.fetch_pins().await,
             _ => Vec::new(),
         };
-        let mut transition = report::entering(observed, self.state, next, &pins);
-        transition.drain.placement = observed.placement.status.clone();
+        let transition = report::entering(observed, self.state, next, &pins);
 
         for event in transition.events {
             let chassis = reference(&*observed.chassis);

@@ -70,6 +70,7 @@ pub fn entering(
         message: None,
         remaining_bindings: None,
         gateway_evacuated: next == Evacuated || (previous.gateway_evacuated && next > Evacuated),
+        placement: observed.placement.status.clone(),
         ..previous.clone()
     };
 
@@ -88,7 +89,6 @@ pub fn entering(
         }
         Pending | Active | Returning => {
             drain.ports.clear();
-            drain.placement.failed_successors.clear();
             results.clear();
             if observed.phase == Returning {
                 let note = format!("restored the gateway priority of node {name}");

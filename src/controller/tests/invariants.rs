@@ -268,7 +268,9 @@ pub fn check_converged(world: &World) -> Result<(), String> {
             false => NodePhase::Active,
         };
         let placement = &node.drain().placement;
-        let is_idle = placement.parking.is_none() && placement.port_move.is_none();
+        let is_idle = placement.parking.is_none()
+            && placement.port_move.is_none()
+            && placement.failed_successors.is_empty();
         let is_updated = machine.pods.len() == 1 && node.spec.handover.is_none();
         if node.phase() != phase || !is_idle || !is_updated || !is_working(machine) {
             let state = (

@@ -73,7 +73,7 @@ impl Cloud for View<'_> {
 
     fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
         let ports = self.world.databases.ports.iter();
-        let routed = ports.map(|port| (port.name.clone(), NETWORK.to_owned()));
+        let routed = ports.map(|port| (port.name.clone(), vec![NETWORK.to_owned()]));
         Some(Arc::new(PhysicalNetworks {
             routed: routed.collect(),
             ..PhysicalNetworks::default()

@@ -184,3 +184,41 @@ fn failed_gateways_do_not_pass_a_port_back_and_forth() {
     ];
     Simulation::default().run(&history).unwrap();
 }
+
+#[test]
+fn late_claim_is_forgotten_after_the_recovery() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Fail(0, Fault::Uplink, 40));
+    simulation.wait(30);
+
+    // No report shows this recovery.
+    simulation.world.machines[1].faults.clear();
+    simulation.wait(120);
+    let drain = simulation.world.machines[0].chassis_node.drain();
+    assert_eq!(drain.phase, Some(NodePhase::Active));
+    assert_eq!(drain.placement.failed_successors, []);
+}
+
+/// The first gateways of port 2 are the nodes 0, 1 and 2.
+#[test]
+fn silent_gateway_keeps_the_port_that_bfd_moved_to_it() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::Silent, FOREVER));
+    simulation.wait(45);
+    simulation.apply(&Event::Fail(0, Fault::Power, FOREVER));
+    simulation.wait(65);
+    assert_eq!(simulation.world.databases.ports[2].host, Some(1));
+}
+
+/// The gateways of port 6 are the nodes 2, 3 and 0.
+#[test]
+fn new_leader_redirects_the_unclaimed_port_of_a_drain() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(3, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(2, Request::RemoveLabel));
+    simulation.wait(10);
+    simulation.apply(&Event::NewLeader);
+    simulation.wait(90);
+    assert_eq!(simulation.world.databases.ports[6].host, Some(0));
+}

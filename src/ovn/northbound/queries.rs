@@ -7,24 +7,26 @@ use super::view::GatewayPort;
 use crate::ovn::{OvnError, fetch_if_supported};
 use crate::ovsdb::{Client, Condition, Datum, Operation, Outcome, Uuid, ValueError};
 
-/// The physical network of each gateway port, taken from the `localnet` port of the switch that the
-/// port belongs or connects to.
+/// The physical networks of each gateway port, taken from the `localnet` ports of the switch that
+/// the port belongs or connects to. A routed provider network has one for each segment.
 ///
-/// A chassis without a bridge mapping for that network cannot host the port, whatever its priority.
+/// A chassis without a bridge mapping for the port's network cannot host the port, whatever its priority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PhysicalNetworks {
     /// Networks by the name of the connected router port.
-    pub routed: BTreeMap<String, String>,
+    pub routed: BTreeMap<String, Vec<String>>,
     /// Networks by the UUID of the switch port.
-    pub switched: BTreeMap<Uuid, String>,
+    pub switched: BTreeMap<Uuid, Vec<String>>,
 }
 
 impl PhysicalNetworks {
-    /// The physical network of `port`, if it has one.
-    pub fn get(&self, port: &GatewayPort) -> Option<&String> {
-        self.switched
-            .get(&port.uuid)
-            .or_else(|| self.routed.get(&port.name))
+    /// The physical network that `port` uses on a chassis with the `mapped` ones, if it has any.
+    /// A chassis maps at most one segment of a switch (ovn-architecture(7)).
+    pub fn get(&self, port: &GatewayPort, mapped: &BTreeSet<String>) -> Option<&String> {
+        let switched = self.switched.get(&port.uuid);
+        let segments = switched.or_else(|| self.routed.get(&port.name))?;
+        let local = segments.iter().find(|network| mapped.contains(*network));
+        local.or(segments.first())
     }
 }
 
@@ -71,16 +73,20 @@ fn parse_networks(
     for (network, outcome) in localnets.values().zip(outcomes.iter().skip(1)) {
         for switch in outcome.rows() {
             for port in switch.uuids("ports")? {
-                networks.switched.insert(port, network.clone());
+                networks
+                    .switched
+                    .entry(port)
+                    .or_default()
+                    .push(network.clone());
             }
         }
     }
 
     for peer in outcomes.first().map(Outcome::rows).unwrap_or_default() {
-        if let Some(network) = networks.switched.get(&peer.own_uuid()?)
+        if let Some(segments) = networks.switched.get(&peer.own_uuid()?)
             && let Some(name) = peer.map_entry("options", "router-port")?
         {
-            networks.routed.insert(name.to_owned(), network.clone());
+            networks.routed.insert(name.to_owned(), segments.clone());
         }
     }
     Ok(networks)
@@ -159,8 +165,23 @@ mod tests {
 
         let network_by_port = [port, elsewhere].map(|uuid| {
             let port = GatewayPort::new(uuid, "ext".into(), vec![]);
-            networks.get(&port).cloned()
+            networks.get(&port, &BTreeSet::new()).cloned()
         });
         assert_eq!(network_by_port, [Some("physnet1".to_owned()), None]);
+    }
+
+    #[test]
+    fn port_uses_the_segment_of_its_chassis() {
+        let [first, second, port] = [1, 2, 3].map(Uuid::from_u128);
+        let switch = Row::new().with("ports", Datum::set([first, second, port]));
+        let outcomes = [vec![], vec![switch.clone()], vec![switch]].map(Outcome::Rows);
+        let localnets = [(first, "rack1".to_owned()), (second, "rack2".to_owned())].into();
+        let networks = parse_networks(&localnets, &outcomes).unwrap();
+
+        let port = GatewayPort::new(port, "ext".into(), vec![]);
+        for segment in ["rack1", "rack2"].map(str::to_owned) {
+            let mapped = ["other".to_owned(), segment.clone()].into();
+            assert_eq!(networks.get(&port, &mapped), Some(&segment));
+        }
     }
 }

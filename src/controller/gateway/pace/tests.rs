@@ -30,7 +30,8 @@ fn batch_sizes(total: usize, northd: Duration, per_port: Duration) -> Vec<usize>
         let size = pacer.select(steps.iter()).len();
         let ports: BTreeSet<_> = steps.drain(..size).flat_map(|step| step.ports).collect();
         sizes.push(size);
-        pacer.start(ports.clone(), bindings.lowest_rows, now);
+        pacer.start(ports.clone(), now);
+        pacer.await_northd();
 
         now += northd;
         bindings.lowest_rows += size;
@@ -65,10 +66,22 @@ fn ports_of_one_group_move_together() {
 }
 
 #[test]
+fn large_group_does_not_enlarge_the_next_batch() {
+    let start = Instant::now();
+    let group = step(0..100).ports.into_iter().collect();
+    let mut pacer = Pacer::default();
+    pacer.start(group, start);
+    pacer.update(&names(&[]), &Bindings::default(), start + millis(200));
+
+    let routers: Vec<_> = (100..250).map(|port| step([port])).collect();
+    assert_eq!(pacer.select(routers.iter()).len(), 2);
+}
+
+#[test]
 fn waits_for_flows_and_flaps() {
     let start = Instant::now();
     let mut pacer = Pacer::default();
-    pacer.start(names(&["a"]), 0, start);
+    pacer.start(names(&["a"]), start);
 
     for (elapsed, unclaimed, installing, is_ready) in [
         (100, names(&[]), names(&[]), true),
@@ -124,7 +137,8 @@ fn outage_of_the_central_blames_no_gateway() {
     let mut bindings = Bindings::default();
     let mut now = Instant::now();
     let mut pacer = Pacer::default();
-    pacer.start(port.clone(), bindings.lowest_rows, now);
+    pacer.start(port.clone(), now);
+    pacer.await_northd();
 
     // ovn-northd is down.
     now += 10 * timeout;
@@ -148,7 +162,7 @@ fn port_that_never_comes_up_does_not_stall() {
         ..Bindings::default()
     };
     let mut pacer = Pacer::default();
-    pacer.start(names(&["a"]), 0, start);
+    pacer.start(names(&["a"]), start);
 
     pacer.update(&names(&[]), &bindings, start);
     let pace = pacer.update(&names(&[]), &bindings, start + 3 * CLAIM_TIMEOUT.get());
@@ -161,7 +175,7 @@ fn port_that_was_claimed_gets_more_time() {
     let bindings = Bindings::default();
     let port = names(&["a"]);
     let mut pacer = Pacer::default();
-    pacer.start(port.clone(), 0, start);
+    pacer.start(port.clone(), start);
     pacer.update(&names(&[]), &bindings, start);
 
     let timeout = 3 * CLAIM_TIMEOUT.get();

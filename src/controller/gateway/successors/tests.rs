@@ -64,18 +64,10 @@ pub fn plan_with(northbound: &GatewayView, bound: &[&str], cause: &FailoverCause
         .into_iter()
         .map(|id| (id.clone(), peer(id)))
         .collect();
-    let routed = northbound
-        .ports
-        .iter()
-        .map(|port| (port.name.clone(), "physnet1".to_owned()))
-        .collect();
-    let networks = PhysicalNetworks {
-        routed,
-        ..PhysicalNetworks::default()
-    };
+    let network = "physnet1".to_owned();
     let bound = bound.iter().map(ToString::to_string).collect();
 
-    plan_failover(northbound, &networks, &bound, &peers, cause)
+    plan_failover(northbound, |_| Some(&network), &bound, &peers, cause)
 }
 
 /// Summarizes a plan in one line.
@@ -263,7 +255,7 @@ fn unknown_network_avoids_any_failed_uplink() {
     let peers = [("lost2".into(), peer(&"lost2".into()))].into();
     let plan = plan_failover(
         &view(&["gw1 2, lost2 1"]),
-        &PhysicalNetworks::default(),
+        |_| None,
         &BTreeSet::new(),
         &peers,
         &FailoverCause::default(),
