@@ -165,11 +165,13 @@ impl Runner {
             return;
         }
 
-        // Repeating a rejected command would only have it rejected again.
-        if !matches!(error.downcast_ref(), Some(CommandError::Rejected(_))) {
+        // Every other error says what to do.
+        if let Some(CommandError::TimedOut { .. } | CommandError::Interrupted) =
+            error.downcast_ref()
+        {
             print_line(
-                "The controller continues any operation that has started and not failed. To \
-                 resume, run the same command again.",
+                "The controller continues any operation that has started. To resume, run the same \
+                 command again.",
             );
         }
         let nodes = changed.join(" ");
