@@ -37,14 +37,15 @@ pub struct PlacementStatus {
     pub failed_successors: Vec<FailedSuccessor>,
 }
 
-/// Why a node is parked, and until when.
+/// Why a node is parked.
 #[skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Parking {
     /// The first of these that applies: `Request`, `Cordon`, `Failure`, `Rollout`, `FailedReturn`
     /// or `HoldDown`.
     pub cause: ParkingCause,
-    /// The end of the hold-down time. Unset while the node does not work.
+    /// The end of the hold-down time, and so the earliest return once no other cause is left. Unset
+    /// while the node does not work.
     pub until: Option<Time>,
 }
 

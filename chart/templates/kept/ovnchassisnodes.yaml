@@ -596,7 +596,9 @@ spec:
                         - HoldDown
                         type: string
                       until:
-                        description: The end of the hold-down time. Unset while the node does not work.
+                        description: |-
+                          The end of the hold-down time, and so the earliest return once no other cause is left. Unset
+                          while the node does not work.
                         format: date-time
                         type: string
                     required:
