@@ -120,12 +120,12 @@ async fn view_lists_ports_and_candidates() {
     assert_eq!(
         ports,
         [
-            ("ext0", vec!["gw1", "gw3"]),
             ("lrp0", vec!["gw1", "gw2", "foreign.example"]),
             ("lrp1", vec!["gw1"]),
             ("lrp3", vec!["gw1", "gw3", "gw1"]),
             ("lrp4", vec!["gw1", "gw3"]),
             ("lrp5", vec!["gw1"]),
+            ("ext0", vec!["gw1", "gw3"]),
         ]
     );
     let without_standby = view
