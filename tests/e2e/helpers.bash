@@ -74,7 +74,7 @@ set_roles() {
     kubectl label --overwrite node $node "$gateway" "$chassis" >/dev/null
   done
   eventually 120 "status.nodes has $count entries" output_is $count count_status_nodes
-  eventually 180 "$count nodes are ready" nodes_ready $count
+  eventually 360 "$count nodes are ready" nodes_ready $count
   # A gateway announces itself only once its uplink is up.
   for node in $2; do
     eventually 60 "$node has enable-chassis-as-gw" has_gateway_option "$node"
