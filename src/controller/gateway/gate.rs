@@ -5,6 +5,7 @@
 //! `status.drain.portMove` is `Running` on any node. That is stored before the first batch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::time::{Duration, Instant};
 
 use super::barrier::{Barrier, Passage};
@@ -103,7 +104,7 @@ impl Gate {
     ) -> Clearance {
         let survey = Survey::new(&cloud.nodes());
         let hosts = read_hosts(cloud, batch);
-        let hindrance = match find_obstacle(cloud, &survey, node, batch.direction, &hosts) {
+        let hindrance = match find_obstacle(cloud, &survey, node, batch, &hosts) {
             Some(obstacle) => {
                 self.restarts_since = None;
                 Some(Clearance::Blocked(obstacle))
@@ -144,23 +145,33 @@ fn find_obstacle(
     cloud: &impl Cloud,
     survey: &Survey,
     node: &AssessedNode,
-    direction: Direction,
+    batch: &Transaction,
     hosts: &BTreeSet<SystemId>,
 ) -> Option<String> {
-    if direction == Direction::Away {
+    if batch.direction == Direction::Away {
         // Health never blocks the removal of a label.
         let is_insisted = is_forced(node) || !node.chassis_node.keeps_rows();
         return survey.find_obstacle(node).filter(|_| !is_insisted);
     }
 
-    let health = &node.health;
-    if !parking::is_fit(node) && !health.is_restarting && !health.is_new {
-        let problem = node.format_cause(health.problem()?);
-        return Some(truncate_text(&problem, MAX_QUOTE_BYTES));
+    let destinations = read_destinations(cloud, batch).into_iter();
+    let destinations = Vec::from_iter(destinations.filter_map(|id| cloud.node(id)));
+    if let Some(problem) = once(node).chain(&destinations).find_map(describe_unfit) {
+        return Some(problem);
     }
     let mut hosts = hosts.iter().filter_map(|id| cloud.node(id));
     let obstacle = hosts.find_map(|host| survey.find_obstacle(&host));
     obstacle.or_else(|| survey.describe_pause())
+}
+
+/// Describes why a node must not get ports in a return. A restart is awaited instead.
+fn describe_unfit(node: &AssessedNode) -> Option<String> {
+    let health = &node.health;
+    if parking::is_fit(node) || health.is_restarting || health.is_new {
+        return None;
+    }
+    let problem = node.format_cause(health.problem()?);
+    Some(truncate_text(&problem, MAX_QUOTE_BYTES))
 }
 
 fn is_forced(node: &AssessedNode) -> bool {
@@ -176,6 +187,20 @@ fn read_hosts(cloud: &impl Cloud, batch: &Transaction) -> BTreeSet<SystemId> {
         hosts.cloned().collect()
     });
     hosts.unwrap_or_default()
+}
+
+/// Returns the chassis that the ports of a batch go to. In a return that can be a third gateway,
+/// which their host was raised to outrank.
+fn read_destinations<'a>(cloud: &impl Cloud, batch: &'a Transaction) -> BTreeSet<&'a SystemId> {
+    let destinations = cloud.southbound(|index| {
+        let best_rows = batch.steps.iter().filter_map(|step| {
+            let rows = step.changes.iter().map(|change| &change.new);
+            let registered = rows.filter(|row| index.registered(&row.chassis).is_some());
+            registered.max_by_key(|row| row.priority)
+        });
+        best_rows.map(|row| &row.chassis).collect()
+    });
+    destinations.unwrap_or_default()
 }
 
 /// Returns `status.passedBarrier` of those chassis whose agent can be expected to pass one.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ids::SystemId;
 use crate::model::lists::{format_count, format_name_list};
-use crate::ovn::northbound::priority::{Change, MIN_PRIORITY};
+use crate::ovn::northbound::priority::{Change, MIN_PRIORITY, find_overtaking};
 use crate::ovn::northbound::{
     Candidate, GatewayPort, GatewayView, Step, plan_lowering, plan_restoration,
 };
@@ -228,6 +228,7 @@ pub fn plan_return(northbound: &GatewayView, hosts: &Hosts) -> ReturnPlan {
 
     let restoration = plan_restoration(northbound, |port, changes: &[Change]| {
         is_absent(port, changes.iter().map(|change| &change.new).collect())
+            || !find_overtaking(changes, chassis).is_empty()
     });
     let ports = northbound.ports.iter();
     let absent = ports.filter(|port| is_absent(port, port.effective()));

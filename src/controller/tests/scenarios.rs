@@ -222,3 +222,17 @@ fn new_leader_redirects_the_unclaimed_port_of_a_drain() {
     simulation.wait(90);
     assert_eq!(simulation.world.databases.ports[6].host, Some(0));
 }
+
+/// Node 0 comes back without its uplink, and its agent is silent before it can report that.
+#[test]
+fn return_does_not_pass_a_port_to_a_silent_gateway() {
+    let history = [
+        (0, Event::Fail(3, Fault::Power, 25)),
+        (0, Event::Fail(0, Fault::Power, 9)),
+        (0, Event::Fail(1, Fault::Switch, 25)),
+        (3, Event::Fail(0, Fault::Uplink, 200)),
+        (1, Event::Fail(0, Fault::Silent, 70)),
+        (1, Event::Fail(5, Fault::Silent, 200)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}

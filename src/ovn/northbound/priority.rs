@@ -306,7 +306,7 @@ fn required_priority(own: &Candidate, ineligible: &[&Candidate], is_bound_here: 
 /// Plans the reversal of all changes that [`plan_lowering`] has made for a chassis.
 ///
 /// `returns` tells whether a port is going to move, given its effective candidates as they are and
-/// as they will be.
+/// as they will be. Its step then includes the rows from [`find_overtaking`].
 pub fn plan_restoration(
     view: &GatewayView,
     returns: impl Fn(&GatewayPort, &[Change]) -> bool,
@@ -333,6 +333,9 @@ pub fn plan_restoration(
         let changes: Vec<_> = list.into_iter().map(restore).collect();
         if returns(port, &changes) {
             step.ports.push(port.name.clone());
+            for change in find_overtaking(&changes, chassis) {
+                step.add(&change.old, change.new.clone());
+            }
         }
     }
 
@@ -341,6 +344,25 @@ pub fn plan_restoration(
         changes: vec![restore(row)],
     });
     sort_steps(view, steps.into_values().chain(others))
+}
+
+/// Returns the candidates that may get a port instead of `chassis` when its restoration undoes the
+/// raise of the port's first candidate. `changes` has all of them, by descending priority.
+pub fn find_overtaking<'a>(changes: &'a [Change], chassis: &SystemId) -> Vec<&'a Change> {
+    let Some((first, others)) = changes.split_first() else {
+        return Vec::new();
+    };
+    if first.new.priority >= first.old.priority {
+        return Vec::new();
+    }
+
+    let is_own = |change: &&Change| change.new.chassis == *chassis;
+    let (own, mut others): (Vec<_>, Vec<_>) = others.iter().partition(is_own);
+    others.retain(|other| {
+        let mut rivals = own.iter().chain([&first]);
+        rivals.all(|rival| other.new.priority >= rival.new.priority)
+    });
+    others
 }
 
 /// Builds the transaction for `steps`. A concurrent change to any of their rows aborts it.

@@ -84,6 +84,25 @@ fn restoration_reverses_lowering_in_steps() {
     assert_eq!(plan_restoration(&view, |_, _| true), []);
 }
 
+#[rstest]
+#[case::outranked("gw1 9, busy 5, gw2 1", &["gw1", "gw2"])]
+#[case::above_the_chassis("busy 9, gw1 5, gw2 1", &["busy", "gw1", "gw2"])]
+#[case::above_the_successor("busy 9, gw2 5, gw1 1", &["busy", "gw1", "gw2"])]
+fn restoration_includes_the_candidate_that_gets_the_port(
+    #[case] spec: &str,
+    #[case] expected: &[&str],
+) {
+    let mut view = view(&[spec]);
+    let lowering = plan_lowering(&view, is_eligible, |_| true);
+    apply(&mut view, &lowering);
+
+    let steps = plan_restoration(&view, |_, _| true);
+    let rows = steps[0].changes.iter().map(|change| &change.old);
+    let mut chassis = Vec::from_iter(rows.map(|row| row.chassis.as_str()));
+    chassis.sort();
+    assert_eq!(chassis, expected);
+}
+
 #[test]
 fn restoration_keeps_foreign_priorities() {
     let mut view = view(&["gw1 9, gw2 0"]);
