@@ -165,10 +165,7 @@ impl Runner {
             return;
         }
 
-        // Every other error says what to do.
-        if let Some(CommandError::TimedOut { .. } | CommandError::Interrupted) =
-            error.downcast_ref()
-        {
+        if is_resumable(error) {
             print_line(
                 "The controller continues any operation that has started. To resume, run the same \
                  command again.",
@@ -217,6 +214,16 @@ impl Runner {
     }
 }
 
+/// Whether the command was cut short. Any other error is a result, which a repetition would not
+/// change.
+fn is_resumable(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(CommandError::TimedOut { .. } | CommandError::Interrupted) => true,
+        Some(CommandError::Usage(_) | CommandError::Rejected(_)) => false,
+        None => error.chain().any(|cause| cause.is::<KubeError>()),
+    }
+}
+
 /// Watches one object, and yields `None` when it does not exist. Errors are retried with backoff.
 fn watch<K: CachedResource>(
     api: Api<Decoded<K>>,
@@ -240,6 +247,18 @@ fn format_progress(node: &str, message: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_command_that_was_cut_short_is_resumable() {
+        let timeout = KubeError::Timeout {
+            what: "patch Node a".into(),
+            after: Duration::from_secs(10),
+        };
+        let timeout = anyhow::Error::new(timeout).context("node/a");
+        assert!(is_resumable(&timeout));
+        assert!(is_resumable(&CommandError::Interrupted.into()));
+        assert!(!is_resumable(&anyhow::anyhow!("the move was undone")));
+    }
 
     #[tokio::test]
     async fn error_stops_only_pending_nodes() {
