@@ -11,7 +11,7 @@ use crate::host_options::annotate_hostname;
 use test_support::central::Topology;
 use test_support::control_plane::base64;
 use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
-use test_support::kube_api::{self, DAEMON_SET, Kind, OVN_CHASSIS_NODE, SECRET};
+use test_support::kube_api::{self, DAEMON_SET, Kind, SECRET};
 use test_support::node::SimNode;
 use test_support::pki::{CertificateAuthority, TlsFiles};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
@@ -460,9 +460,7 @@ fn rejects_csr_for_another_node() {
     let before = world.chassis_node(attacker).unwrap();
     let csr = generate_csr(&victim_id);
     let status = json!({"certificateRequest": csr});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, attacker, status);
+    world.merge_node_status(attacker, status);
     fixture.wait_for_signing_error(attacker, &victim_id);
 
     let after = world.chassis_node(attacker).unwrap();

@@ -11,7 +11,7 @@ use crate::gateways::bind_port;
 use crate::make_before_break::{move_ports, priorities, wait_lowered};
 use test_support::binaries::{ovn_chassis, tool};
 use test_support::central::Topology;
-use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::kube_api::{NODE, OVN_CHASSIS};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
@@ -69,12 +69,7 @@ fn make_ready(world: &mut World, node: &str) {
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         })
     });
-    world.kube.merge_status(
-        OVN_CHASSIS_NODE,
-        &world.namespace,
-        node,
-        json!({"conditions": conditions, "reportedBy": null}),
-    );
+    world.merge_node_status(node, json!({"conditions": conditions, "reportedBy": null}));
 }
 
 /// Creates two gateways. The first hosts the port `lr0-p0`, and the second is its successor.
@@ -363,9 +358,7 @@ fn disruptive_drain_needs_force() {
     bind_port(&world, "lr0-p0", &id);
     wait_for_ports(&world, "cut-a", json!([{"count": 1, "ports": ["lr0-p0"]}]));
     world.node_mut("cut-a").agent.as_mut().unwrap().kill();
-    world.kube.merge_status(
-        OVN_CHASSIS_NODE,
-        &world.namespace,
+    world.merge_node_status(
         "cut-a",
         json!({"workloads": 2, "workloadPorts": ["tap1", "tap2"], "internalPorts": ["o-hm0"]}),
     );
@@ -438,6 +431,7 @@ fn park_survives_interruptions() {
 
     let expected = [
         "parked-a: MovingTraffic",
+        "To resume, run the same command again",
         "To undo, run: ovn-chassis unpark parked-a -n ",
     ];
     assert_command(&world, "park parked-a --timeout 2s", 124, &expected);

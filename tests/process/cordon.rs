@@ -310,9 +310,7 @@ fn warns_about_disconnected_vms() {
     let mut world = World::ready("vms", Topology::default().without_northd(), &[node], &[]);
     world.node_mut(node).agent.as_mut().unwrap().kill();
     let status = json!({"workloads": 3});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+    world.merge_node_status(node, status);
 
     world.label(node, &[(CHASSIS_LABEL, None)]);
     world.wait_removed(node);
@@ -401,9 +399,7 @@ fn last_gateway_is_held_indefinitely() {
     // Neither does the time since the first drain.
     let drained_at = timestamp_ago(SignedDuration::from_hours(2));
     let status = json!({"drain": {"lastTransitionTime": drained_at}});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, "held-a", status);
+    world.merge_node_status("held-a", status);
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert_eq!(world.central.gateway_rows(), [b]);
 }

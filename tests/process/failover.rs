@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
-use test_support::kube_api::{OVN_CENTRAL, OVN_CHASSIS_NODE};
+use test_support::kube_api::OVN_CENTRAL;
 use test_support::poll_until;
 use test_support::timers;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
@@ -46,9 +46,7 @@ pub fn report(world: &World, node: &str, failed: &[&str]) {
         ),
     ];
     let status = json!({"conditions": conditions, "failedNetworks": networks, "reportedBy": null});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+    world.merge_node_status(node, status);
 }
 
 /// Creates healthy gateways with two physical networks and stopped agents. The first hosts the port
@@ -257,9 +255,7 @@ fn gateway_waits_for_declared_uplink() {
 fn report_probe(world: &World, node: &str, state: &str) {
     let probe = json!({"network": "physnet1", "target": "192.0.2.1", "state": state});
     let status = json!({"probes": [probe]});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+    world.merge_node_status(node, status);
 }
 
 /// Waits until the node's agent is asked to pass a barrier, and returns its number.
@@ -283,9 +279,7 @@ fn failed_probe_moves_ports_only_to_a_witness() {
     wait_for_barrier(&world, "probe-b");
     let status = json!({"passedBarrier": wait_for_barrier(&world, "probe-c")});
     assert_eq!(priorities(&world, &a), [9]);
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, "probe-c", status);
+    world.merge_node_status("probe-c", status);
     wait_for_priorities(&world, &[&a, &b, &c], &[0, 6, 7]);
     let cause = "probe-a: physical network physnet1: 192.0.2.1 does not answer the probe";
     world.wait_condition_message("UplinksReady", "False", "NodesUnhealthy", &[cause]);

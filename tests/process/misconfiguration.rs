@@ -54,9 +54,7 @@ fn world_without_agents(test: &str, nodes: &[String]) -> World {
     for node in nodes {
         world.central.seed_chassis(&[&format!("id-{node}")]);
         let status = json!({"workloads": 0});
-        world
-            .kube
-            .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+        world.merge_node_status(node, status);
     }
     world
 }

@@ -2,7 +2,6 @@
 
 use serde_json::json;
 use test_support::central::Topology;
-use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until_true, timers};
 
@@ -94,9 +93,7 @@ fn batch_waits_until_both_gateways_are_idle() {
     let (world, [a, b]) = gateways(nodes, &[], &[timer]);
     let pass_barrier = |node: &str, number: i64| {
         let status = json!({"passedBarrier": number});
-        world
-            .kube
-            .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+        world.merge_node_status(node, status);
     };
 
     annotate(&world, "idle-a", PARK_ANNOTATION, Some("true"));
@@ -213,12 +210,6 @@ fn failover_that_waits_for_northd_blames_no_successor() {
 fn failed_drain_does_not_prevent_a_failover_by_probe() {
     let flags = ["--job-deadline-seconds", "2"];
     let (world, _) = gateways(["stuck-a", "stuck-b"], &flags, &[]);
-    let merge_status = |node: &str, status| {
-        let namespace = &world.namespace;
-        world
-            .kube
-            .merge_status(OVN_CHASSIS_NODE, namespace, node, status);
-    };
     let barrier = || {
         let status = world.chassis_node("stuck-b").unwrap()["status"].take();
         status["drain"]["barrier"].as_i64()
@@ -230,12 +221,12 @@ fn failed_drain_does_not_prevent_a_failover_by_probe() {
 
     for (node, state) in [("stuck-b", "Answered"), ("stuck-a", "Unanswered")] {
         let probe = json!({"network": "physnet1", "target": "203.0.113.1", "state": state});
-        merge_status(node, json!({"probes": [probe]}));
+        world.merge_node_status(node, json!({"probes": [probe]}));
     }
     poll_until_true("a witness to be asked", DEFAULT_TIMEOUT, || {
         barrier() > previous
     });
-    merge_status("stuck-b", json!({"passedBarrier": barrier()}));
+    world.merge_node_status("stuck-b", json!({"passedBarrier": barrier()}));
     poll_until_true("the failure of the probe", DEFAULT_TIMEOUT, || {
         let status = world.chassis_node("stuck-a").unwrap()["status"].take();
         status["drain"]["probeFailures"][0]["network"] == "physnet1"

@@ -5,7 +5,6 @@
 
 use serde_json::{Value, json};
 use test_support::central::Topology;
-use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 use test_support::{poll_until, poll_until_true, timers};
 
@@ -33,9 +32,7 @@ fn report_with(world: &World, node: &str, changed: Value) {
     conditions.push(changed);
 
     let status = json!({"conditions": conditions, "reportedBy": null});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+    world.merge_node_status(node, status);
 }
 
 fn paused() -> Value {

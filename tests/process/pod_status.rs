@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use test_support::central::Topology;
-use test_support::kube_api::{self, EVENT, OVN_CHASSIS_NODE, POD};
+use test_support::kube_api::{self, EVENT, POD};
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 
@@ -70,9 +70,7 @@ fn unready_pod_overrides_stale_status() {
         "message": "",
         "lastTransitionTime": "2001-01-01T00:00:00Z",
     }]});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+    world.merge_node_status(node, status);
 
     // The node lifecycle controller does this to the pods of an unreachable kubelet.
     let since = "2001-02-03T04:05:06Z";

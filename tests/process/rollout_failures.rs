@@ -43,9 +43,7 @@ pub fn report(world: &World, node: &str, state: &str) {
     let name = revision_of(&chassis_node);
     status["revision"] = json!({"name": name, "state": state, "message": "no patch port"});
     status["usedNetworks"] = json!(["ext"]);
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+    world.merge_node_status(node, status);
 }
 
 /// Starts a controller with active nodes that map the network `ext` to `br-ex`.

@@ -102,9 +102,7 @@ fn report_ovs_ready(world: &mut World, node: &str, pod: &str, status: &str, reas
         ],
         "reportedBy": pod_metadata(world, pod, "uid"),
     });
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, report);
+    world.merge_node_status(node, report);
 }
 
 #[test]
@@ -318,9 +316,7 @@ fn mutual_drains_do_not_deadlock() {
             .kube
             .merge(OVN_CHASSIS_NODE, &world.namespace, node, patch);
         let status = json!({"drain": {"phase": "MovingTraffic"}});
-        world
-            .kube
-            .merge_status(OVN_CHASSIS_NODE, &world.namespace, node, status);
+        world.merge_node_status(node, status);
     }
     world.start_controller(&[], &[]);
 

@@ -207,20 +207,21 @@ impl Iteration<'_> {
         let is_failing_over = phase == NodePhase::MovingTraffic
             && self.observed.placement.has_outage
             && self.observed.facts.has_priority_changes;
-        if self.observed.chassis_node.drain().failure.is_some() && !is_failing_over {
-            if !self.observed.placement.unasked.is_empty() {
-                self.request_barrier().await?;
-                return Ok(Outcome::Changed);
-            }
-            self.update_status(None).await?;
-            return Ok(Outcome::Done(self.observed.action()));
-        }
+        let is_stopped = self.observed.chassis_node.drain().failure.is_some() && !is_failing_over;
+        let next = match is_stopped {
+            true => Next::Wait("the failed Job to be deleted"),
+            false => phase::next(phase, &self.observed.facts),
+        };
 
         let name = &self.observed.name;
-        match phase::next(phase, &self.observed.facts) {
+        match next {
             Next::Wait(_) if !self.observed.placement.unasked.is_empty() => {
                 self.request_barrier().await?;
                 return Ok(Outcome::Changed);
+            }
+            Next::Wait(_) if is_stopped => {
+                self.update_status(None).await?;
+                return Ok(Outcome::Done(self.observed.action()));
             }
             Next::Enter(next) => {
                 self.enter(next).await?;

@@ -239,7 +239,8 @@ impl GatewayIndex {
             .into_iter()
             .filter_map(|uuid| self.port(uuid))
             .collect();
-        ports.sort_by_cached_key(|port| (!self.is_router_port(port.uuid), port.name.clone()));
+        ports.sort_by(|a, b| a.name.cmp(&b.name));
+        ports.sort_by_cached_key(|port| !self.is_router_port(port.uuid));
 
         let raised = self.linked_rows(&self.raised_for, chassis);
         GatewayView {
@@ -259,12 +260,12 @@ impl GatewayIndex {
         linked(links, chassis).filter_map(|uuid| self.rows.get(&uuid))
     }
 
-    /// Returns `None` if `uuid` is a group or unknown.
     fn is_router_port(&self, uuid: Uuid) -> bool {
         let parent = self.parents.get(&uuid);
         parent.is_some_and(|parent| parent.is_router_port)
     }
 
+    /// Returns `None` if `uuid` is a group or unknown.
     fn port(&self, uuid: Uuid) -> Option<GatewayPort> {
         let name = self.parents.get(&uuid)?.port.clone()?;
         Some(GatewayPort::new(uuid, name, self.candidates(uuid)))

@@ -10,7 +10,8 @@ use crate::ovsdb::{Client, Condition, Datum, Operation, Outcome, Uuid, ValueErro
 /// The physical networks of each gateway port, taken from the `localnet` ports of the switch that
 /// the port belongs or connects to. A routed provider network has one for each segment.
 ///
-/// A chassis without a bridge mapping for the port's network cannot host the port, whatever its priority.
+/// A chassis without a bridge mapping for the port's network cannot host the port, whatever its
+/// priority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PhysicalNetworks {
     /// Networks by the name of the connected router port.
@@ -20,13 +21,13 @@ pub struct PhysicalNetworks {
 }
 
 impl PhysicalNetworks {
-    /// The physical network that `port` uses on a chassis with the `mapped` ones, if it has any.
-    /// A chassis maps at most one segment of a switch (ovn-architecture(7)).
-    pub fn get(&self, port: &GatewayPort, mapped: &BTreeSet<String>) -> Option<&String> {
+    /// The physical network of `port`, if it has any. Of several segments, it returns the one that
+    /// is among the `local` networks of a chassis, which maps at most one (ovn-architecture(7)).
+    pub fn get(&self, port: &GatewayPort, local: &BTreeSet<String>) -> Option<&String> {
         let switched = self.switched.get(&port.uuid);
         let segments = switched.or_else(|| self.routed.get(&port.name))?;
-        let local = segments.iter().find(|network| mapped.contains(*network));
-        local.or(segments.first())
+        let segment = segments.iter().find(|network| local.contains(*network));
+        segment.or(segments.first())
     }
 }
 

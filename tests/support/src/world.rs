@@ -373,6 +373,11 @@ impl World {
             })
         });
         let status = json!({"conditions": conditions, "reportedBy": pod["metadata"]["uid"]});
+        self.merge_node_status(node, status);
+    }
+
+    /// Merges `status` into the status of a node's OVNChassisNode.
+    pub fn merge_node_status(&self, node: &str, status: Value) {
         self.kube
             .merge_status(OVN_CHASSIS_NODE, &self.namespace, node, status);
     }
