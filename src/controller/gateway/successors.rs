@@ -164,6 +164,7 @@ pub fn plan_failover<'a>(
         failed_rows: BTreeSet::new(),
         urgent_rows: BTreeSet::new(),
         host_rows: BTreeSet::new(),
+        bypassed_rows: BTreeSet::new(),
         best_availability: BTreeMap::new(),
         plan: FailoverPlan::default(),
     };
@@ -291,6 +292,8 @@ struct Planner<'a> {
     urgent_rows: BTreeSet<Uuid>,
     /// The rows of the candidates to which OVN has moved a port already.
     host_rows: BTreeSet<Uuid>,
+    /// The rows of the candidates whose port has been sent to another one.
+    bypassed_rows: BTreeSet<Uuid>,
     /// The availability of the best successor of each port.
     best_availability: BTreeMap<Uuid, Availability>,
     plan: FailoverPlan,
@@ -314,6 +317,10 @@ impl Planner<'_> {
             }
             if host == Some(&candidate.chassis) {
                 self.host_rows.insert(candidate.row);
+            }
+            if is_urgent && is_lowered(port, self.chassis) && !self.is_destination(port, candidate)
+            {
+                self.bypassed_rows.insert(candidate.row);
             }
         }
     }
@@ -430,17 +437,21 @@ impl Planner<'_> {
             // does not come back.
             Availability::LastResort => is_urgent || !self.cause.is_parking,
             Availability::Unknown => {
-                self.host_rows.contains(row) || self.is_known_to_be_down(candidate)
+                self.host_rows.contains(row) || self.is_worth_trying(candidate)
             }
             Availability::Unhealthy | Availability::Unregistered => false,
         };
         is_acceptable && !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row)
     }
 
-    /// Returns whether the candidate's port is certainly cut off, so that no move can harm it.
-    fn is_known_to_be_down(&self, candidate: &Candidate) -> bool {
+    /// Returns whether a doubtful candidate may get its port: only if that is certainly cut off, so
+    /// that no move can harm it, and is not on its way elsewhere. The candidate's own failover may
+    /// have passed it on.
+    fn is_worth_trying(&self, candidate: &Candidate) -> bool {
         let mut outage = self.cause.outage.iter();
-        self.urgent_rows.contains(&candidate.row) && outage.all(|own| own.is_certain)
+        self.urgent_rows.contains(&candidate.row)
+            && !self.bypassed_rows.contains(&candidate.row)
+            && outage.all(|own| own.is_certain)
     }
 
     /// Returns whether the port has been sent to the candidate already.
@@ -467,7 +478,7 @@ impl Planner<'_> {
             Availability::Available => true,
             Availability::LastResort | Availability::Overdue | Availability::Unknown => is_best,
             Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),
-            Availability::Restarting => is_best && self.is_known_to_be_down(candidate),
+            Availability::Restarting => is_best && self.is_worth_trying(candidate),
             Availability::Unhealthy => false,
         };
         Some(is_eligible && self.can_take(candidate))

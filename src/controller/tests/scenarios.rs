@@ -236,3 +236,16 @@ fn return_does_not_pass_a_port_to_a_silent_gateway() {
     ];
     Simulation::default().run(&history).unwrap();
 }
+
+/// Node 1 accepts only node 3 for port 5, because node 0 is no witness of its failed probe. Node 3
+/// has lost its tunnels, and prefers node 0.
+#[test]
+fn port_is_not_sent_twice_to_a_gateway_that_passes_it_on() {
+    let history = [
+        (0, Event::Fail(0, Fault::NoFlows, 9)),
+        (0, Event::Fail(0, Fault::Silent, 9)),
+        (0, Event::Fail(1, Fault::Switch, 9)),
+        (0, Event::Fail(3, Fault::Tunnels, 9)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
