@@ -35,10 +35,9 @@ pub fn find_witnesses(cloud: &impl Cloud, node: &AssessedNode, inquiries: &Inqui
         let stored = node.chassis_node.probe_failure(&probe.network);
         let known = stored.iter().flat_map(|failure| &failure.witnesses);
         let mut witnesses: BTreeSet<_> = known.map(SystemId::new).collect();
-        // A witness that restarts, falls silent or gets another address has not lost its answers.
         witnesses.retain(|id| {
             let witness = find_prober(cloud, id, probe);
-            witness.is_some_and(|witness| !reports(&witness, probe, ProbeState::Unanswered))
+            witness.is_some_and(|witness| !has_lost_answers(&witness, probe))
         });
 
         if probe.state == ProbeState::Unanswered && node.health.is_current() {
@@ -91,6 +90,12 @@ fn find_prober(cloud: &impl Cloud, id: &SystemId, probe: &ProbeStatus) -> Option
     let node = cloud.node(id)?;
     let is_probing = node.chassis_node.probe(&probe.network).is_some();
     is_probing.then_some(node)
+}
+
+/// A witness that restarts, falls silent or gets another address has not lost its answers.
+fn has_lost_answers(witness: &AssessedNode, probe: &ProbeStatus) -> bool {
+    let failed_uplinks = witness.chassis_node.failed_networks();
+    failed_uplinks.contains(&probe.network) || reports(witness, probe, ProbeState::Unanswered)
 }
 
 /// Whether another gateway reports this state for the same probe. During a rollout, the gateways

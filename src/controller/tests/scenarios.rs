@@ -249,3 +249,16 @@ fn port_is_not_sent_twice_to_a_gateway_that_passes_it_on() {
     ];
     Simulation::default().run(&history).unwrap();
 }
+
+/// The gateways of port 2 are the nodes 0, 1 and 2. Node 2 cannot show its recovery, because the
+/// router is down, and node 0 is the last witness of its failure.
+#[test]
+fn probe_failure_ends_when_its_witness_loses_the_uplink() {
+    let history = [
+        (0, Event::Fail(2, Fault::Switch, 25)),
+        (5, Event::Fail(0, Fault::Uplink, 200)),
+        (0, Event::Ask(1, Request::RemoveLabel)),
+        (0, Event::RouterDown(200)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
