@@ -21,10 +21,12 @@ run_block() {
   source "$block"
 }
 
+# It has no readiness probes. Each exec probe starts runc, and together with the startup probes of
+# our waiting pods, they overload an emulated guest.
 install_predecessor() {
   local labels="app.kubernetes.io/name: ovnchassis, app.kubernetes.io/instance: $CHASSIS"
   sed -e "s|image: IMAGE|image: $LAB_IMAGE|; s|name: baseline-|name: $CHASSIS-|; /tolerations:/d" \
-    -e "s|app.kubernetes.io/instance: baseline|$labels|" \
+    -e "s|app.kubernetes.io/instance: baseline|$labels|" -e '/readinessProbe:/d' \
     -e 's|/var/lib/openvswitch/conf.db|/run/openvswitch/conf.db|' \
     "$BENCH/baseline-daemonsets.yaml" | k create -f -
 }
