@@ -306,6 +306,8 @@ impl Planner<'_> {
             || self.cause.unclaimed.contains(&port.name);
         let outage = self.cause.outage.as_ref();
         let host = outage.and_then(|own| own.displaced.get(&port.name)?.as_ref());
+        let is_redirected = is_urgent && is_lowered(port, self.chassis);
+        let destination = self.destination(port);
 
         for candidate in port.others(self.chassis) {
             let peer = self.peers.get(&candidate.chassis);
@@ -318,8 +320,7 @@ impl Planner<'_> {
             if host == Some(&candidate.chassis) {
                 self.host_rows.insert(candidate.row);
             }
-            if is_urgent && is_lowered(port, self.chassis) && !self.is_destination(port, candidate)
-            {
+            if is_redirected && destination != Some(candidate.row) {
                 self.bypassed_rows.insert(candidate.row);
             }
         }
@@ -362,8 +363,8 @@ impl Planner<'_> {
                 |own: &Candidate| own.priority == MIN_PRIORITY && !preferred.is_empty();
             if own.is_some_and(|own| own.is_lowered() || is_outranked(own)) {
                 self.plan.in_transit.insert(port.name.clone());
-                successors
-                    .sort_by_key(|c| !(preferred.contains(c) && self.is_destination(port, c)));
+                let destination = self.destination(port);
+                successors.sort_by_key(|c| !(preferred.contains(c) && destination == Some(c.row)));
             }
         }
         self.plan
@@ -454,11 +455,14 @@ impl Planner<'_> {
             && outage.all(|own| own.is_certain)
     }
 
-    /// Returns whether the port has been sent to the candidate already.
-    fn is_destination(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
+    /// Returns the row of the candidate that the port has been sent to already, if any.
+    fn destination(&self, port: &GatewayPort) -> Option<Uuid> {
+        if !is_lowered(port, self.chassis) {
+            return None;
+        }
         let mut candidates = port.successors(self.chassis).into_iter();
         let first = candidates.find(|other| self.peers.contains_key(&other.chassis));
-        is_lowered(port, self.chassis) && first.is_some_and(|first| first.row == candidate.row)
+        first.map(|candidate| candidate.row)
     }
 
     /// Returns whether a candidate may take a port now, or `None` if OVN skips it anyway.
@@ -471,7 +475,7 @@ impl Planner<'_> {
             // In these two cases, the port would move a second time.
             _ if self.host_rows.contains(&candidate.row) => true,
             Availability::LastResort | Availability::Busy | Availability::Restarting
-                if self.is_destination(port, candidate) =>
+                if self.destination(port) == Some(candidate.row) =>
             {
                 true
             }
