@@ -1,6 +1,6 @@
 # Plain DaemonSets for comparison. They reuse the database and settings that ovn-chassis left on
 # the nodes. The preStop hooks are those of the drain guide; the strategy `sigterm` removes them.
-# CPU requests and probe periods match ovn-chassis, because faster probes overload emulated nodes.
+# CPU requests match ovn-chassis. The probes are slow, because faster ones overload emulated nodes.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

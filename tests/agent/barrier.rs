@@ -5,16 +5,12 @@ use nix::unistd::Pid;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::poll_until_true;
 use test_support::world::DEFAULT_TIMEOUT;
 
 fn request_barrier(fixture: &Fixture, number: i64) {
-    let world = &fixture.world;
     let status = json!({"drain": {"barrier": number}});
-    world
-        .kube
-        .merge_status(OVN_CHASSIS_NODE, &world.namespace, NODE, status);
+    fixture.world.merge_node_status(NODE, status);
 }
 
 fn has_passed(fixture: &Fixture, number: i64) -> bool {
