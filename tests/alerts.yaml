@@ -40,7 +40,7 @@ tests:
   - {alertname: OVNChassisRolloutStalled, eval_time: 80m}
   - {alertname: OVNChassisRolloutFailed, eval_time: 80m}
   - {alertname: OVNChassisRolloutHeld, eval_time: 80m}
-  - {alertname: OVNChassisSelectorChangeHeld, eval_time: 80m}
+  - {alertname: OVNChassisDepartureHeld, eval_time: 80m}
   - {alertname: OVNChassisDatabaseUnreachable, eval_time: 33m}
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
@@ -67,15 +67,15 @@ tests:
   input_series:
   - {series: 'ovn_chassis_controller_rollout_failed{namespace="n", chassis="c", revision="r", change="spec.encapType", failed_node="a", symptom="no tunnels"}', values: 1x10}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="d", condition="RolloutReady", reason="NetworkInUse"}', values: 0x10}
-  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="e", condition="NodesReady", reason="SelectorChanged"}', values: 0x10}
+  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="e", condition="NodesReady", reason="DepartureHeld"}', values: 0x10}
   alert_rule_test:
-  - alertname: OVNChassisSelectorChangeHeld
+  - alertname: OVNChassisDepartureHeld
     eval_time: 6m
     exp_alerts:
     - exp_labels: {severity: warning, namespace: "n", chassis: e}
       exp_annotations:
-        summary: A selector of OVNChassis n/e no longer matches nodes with workloads
-        runbook: docs/drain.md#changing-a-selector
+        summary: OVNChassis n/e keeps nodes in use that it no longer selects
+        runbook: docs/drain.md#when-a-node-is-held
   - alertname: OVNChassisRolloutFailed
     eval_time: 1m
     exp_alerts:

@@ -87,13 +87,13 @@ groups:
     annotations:
       summary: The spec of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} removes a physical network that is in use
       runbook: docs/rollouts.md#removing-a-physical-network
-  - alert: OVNChassisSelectorChangeHeld
-    expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="NodesReady", reason="SelectorChanged"}) == 0
+  - alert: OVNChassisDepartureHeld
+    expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="NodesReady", reason="DepartureHeld"}) == 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: A selector of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} no longer matches nodes with workloads
-      runbook: docs/drain.md#changing-a-selector
+      summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} keeps nodes in use that it no longer selects
+      runbook: docs/drain.md#when-a-node-is-held
   - alert: OVNChassisDatabaseUnreachable
     expr: |
       max by (namespace, chassis, database) (ovn_chassis_controller_database_connected) == 0

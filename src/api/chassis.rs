@@ -330,8 +330,9 @@ impl OVNChassis {
     }
 
     /// The value of `spec.drain.lastGateway`.
-    pub fn last_gateway(&self) -> Option<LastGateway> {
-        self.spec.drain.as_ref()?.last_gateway
+    pub fn last_gateway(&self) -> LastGateway {
+        let drain = self.spec.drain.as_ref();
+        drain.map(|drain| drain.last_gateway).unwrap_or_default()
     }
 
     /// The status, or an empty one if the controller has not written it yet.
@@ -455,11 +456,9 @@ impl OVNChassisSpec {
 #[serde(rename_all = "camelCase")]
 pub struct DrainPolicy {
     /// What to do if a drain would leave ports without a gateway. `Proceed` reports the ports and
-    /// continues. `Hold` stops before anything is removed. If unset, the drain of a single gateway
-    /// proceeds, but ports keep their last gateway when several gateways lose their role within an
-    /// hour.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_gateway: Option<LastGateway>,
+    /// continues. `Hold` stops before anything is removed. Defaults to `Proceed`.
+    #[serde(default)]
+    pub last_gateway: LastGateway,
     /// What to do when a gateway is cordoned (`kubectl cordon`, `kubectl drain`). `MoveGateways`
     /// moves its traffic to other gateways until the node is uncordoned and healthy, and keeps its
     /// gateway rows and registration. `Ignore` does nothing. Defaults to `Ignore`.
@@ -489,8 +488,9 @@ pub enum OnCordon {
 }
 
 /// What happens when the last gateway of a port is drained.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum LastGateway {
+    #[default]
     Proceed,
     Hold,
 }

@@ -101,12 +101,19 @@ pub struct OVNChassisNodeSpec {
     /// node already has one.
     #[serde(rename = "systemID")]
     pub system_id: Option<String>,
-    /// The role that the node's labels select, subject to the disruption budget and the drain
-    /// policy: `Gateway`, `Chassis` or `None`.
+    /// The role that the node's labels select, unless `hold` is set: `Gateway`, `Chassis` or
+    /// `None`.
     #[serde(default)]
     pub role: Role,
     /// Set while the node keeps a role that its labels no longer select.
     pub hold: Option<RoleHold>,
+    /// Set if the node lost its labels within an hour of another one. It then keeps its role until
+    /// an administrator confirms the change, however long that takes.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub in_mass_departure: bool,
+    /// When the node last gave up the gateway role, or left with workloads. Unset once it regains a
+    /// role.
+    pub departure_time: Option<Time>,
     /// Whether to set `enable-chassis-as-gw`.
     #[serde(default)]
     pub gateway: bool,
@@ -186,11 +193,6 @@ impl OVNChassisNode {
     /// The reason for the current phase. `None` if it is unset or unknown to this version.
     pub fn reason(&self) -> Option<Reason> {
         self.drain().reason.as_ref()?.parse().ok()
-    }
-
-    /// The reason of `spec.hold`.
-    pub fn hold_reason(&self) -> Option<HoldReason> {
-        Some(self.spec.hold.as_ref()?.reason)
     }
 
     /// Whether the node may host gateway ports: it is a gateway, or it has gateway rows without that
@@ -328,8 +330,7 @@ pub struct RoleHold {
 pub enum HoldReason {
     LastGateway,
     SuccessorBusy,
-    DisruptionBudgetExceeded,
-    SelectorChanged,
+    DepartureHeld,
 }
 
 impl From<HoldReason> for Reason {
@@ -337,8 +338,7 @@ impl From<HoldReason> for Reason {
         match reason {
             HoldReason::LastGateway => Self::LastGateway,
             HoldReason::SuccessorBusy => Self::SuccessorBusy,
-            HoldReason::DisruptionBudgetExceeded => Self::DisruptionBudgetExceeded,
-            HoldReason::SelectorChanged => Self::SelectorChanged,
+            HoldReason::DepartureHeld => Self::DepartureHeld,
         }
     }
 }

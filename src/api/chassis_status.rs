@@ -58,25 +58,12 @@ pub struct OVNChassisStatus {
     pub departed: Vec<DepartedNode>,
     /// The gateway ports that are bound nowhere, or to a node that does not forward.
     pub unserved_ports: Option<UnservedPorts>,
-    /// The annotation `ovn.openstack.c5c3.io/allow-leaving`, as the controller last saw it.
-    pub allow_leaving: Option<AllowLeaving>,
     /// The desired, the last good and any failed revision of the settings and of the pods.
     pub rollout: Option<RolloutStatus>,
     /// Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
     /// that the object was pruned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub schema_marker: bool,
-}
-
-/// How many nodes may leave, and which selector edit that confirms.
-#[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AllowLeaving {
-    /// The value of the annotation.
-    pub nodes: i64,
-    /// Hash of the node selectors at the time when the annotation got this value. Unset once they
-    /// have changed, because the annotation does not confirm later edits.
-    pub selectors: Option<String>,
 }
 
 /// A summary of one node.
@@ -103,7 +90,7 @@ pub struct NodeRecord {
     pub leaving: bool,
 }
 
-/// The role that a node's labels select, subject to the disruption budget and the drain policy.
+/// The role of a node.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -188,10 +175,10 @@ pub struct DepartedNode {
     /// Whether the node was drained as a gateway before it left.
     #[serde(default, skip_serializing_if = "is_false")]
     pub gateway: bool,
-    /// Whether the same machine rejoined under another name. Such a node does not count against the
-    /// hourly disruption budget.
+    /// Whether it left as a gateway or with workloads. For an hour, the next such node then needs a
+    /// confirmation to leave.
     #[serde(default, skip_serializing_if = "is_false")]
-    pub replaced: bool,
+    pub in_use: bool,
     /// Human-readable summary of the drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]

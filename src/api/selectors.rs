@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::chassis::{OVNChassis, selects};
 use super::chassis_status::Role;
-use crate::model::hash::hash8;
 use crate::model::names::SELECTORS_ANNOTATION;
 
 /// `spec.nodeSelector` and `spec.gateway.nodeSelector`. An empty selector matches no node.
@@ -61,11 +60,6 @@ impl Selectors {
     pub fn to_json(&self) -> String {
         // Serializing maps of strings cannot fail.
         serde_json::to_string(self).unwrap_or_default()
-    }
-
-    /// Eight hexadecimal digits that change with either selector.
-    pub fn hash(&self) -> String {
-        hash8(&self.to_json())
     }
 }
 

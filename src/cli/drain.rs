@@ -209,8 +209,12 @@ async fn drain_node(
 }
 
 async fn run_step(runner: &Runner, view: &mut NodeView, step: &Step, force: bool) -> Result<()> {
-    let removal = plan::plan_removal(view, &step.labels, force);
-    if !step.labels.is_empty() || force {
+    let removal = plan::plan_removal(view, step, force);
+    let is_held = view
+        .chassis_node
+        .iter()
+        .any(|node| node.spec.hold.is_some());
+    if !step.labels.is_empty() || is_held || force {
         let message = format!("labels removed: {}", step.labels.join(", "));
         runner.patch_node(view, removal.patch, &message).await?;
     }

@@ -12,7 +12,10 @@ use crate::api::GatewayPorts;
 use crate::model::conditions::chassis::VERSIONS_COMPATIBLE;
 use crate::model::conditions::versions::PINNED;
 use crate::model::lists::{format_count, format_name_list};
-use crate::model::names::{DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION};
+use crate::model::names::{
+    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
+    DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION,
+};
 
 /// One step of a drain: remove labels, then wait for a goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,8 +234,9 @@ pub struct LabelRemoval {
     pub revert: Value,
 }
 
-/// Builds the patches that remove the labels `keys`.
-pub fn plan_removal(view: &NodeView, keys: &[String], force: bool) -> LabelRemoval {
+/// Builds the patches that remove the labels of a step. The command names the node, so it also
+/// confirms that the node leaves.
+pub fn plan_removal(view: &NodeView, step: &Step, force: bool) -> LabelRemoval {
     let current = view.labels();
     let mut saved = saved_labels(view);
     // The annotation is stale if an administrator has restored the labels by hand.
@@ -241,10 +245,17 @@ pub fn plan_removal(view: &NodeView, keys: &[String], force: bool) -> LabelRemov
     }
 
     let mut removed = current;
-    removed.retain(|key, _| keys.contains(key));
+    removed.retain(|key, _| step.labels.contains(key));
     saved.extend(removed.clone());
 
-    let mut annotations = BTreeMap::from([(DRAINED_LABELS_ANNOTATION, json!(saved).to_string())]);
+    let role = match step.goal {
+        Goal::Evacuated => ALLOW_LEAVING_GATEWAY,
+        _ => ALLOW_LEAVING_CHASSIS,
+    };
+    let mut annotations = BTreeMap::from([
+        (DRAINED_LABELS_ANNOTATION, json!(saved).to_string()),
+        (ALLOW_LEAVING_ANNOTATION, role.to_owned()),
+    ]);
     if force {
         annotations.insert(FORCE_DRAIN_ANNOTATION, "true".to_owned());
     }
@@ -443,7 +454,7 @@ mod tests {
     fn undrain_restores_drained_labels() {
         let mut view = gateway();
         for key in ["g", "n"] {
-            let removal = plan_removal(&view, &[key.to_owned()], false);
+            let removal = plan_removal(&view, &step(Goal::Gone, &[key]), false);
             assert_eq!(removal.revert["labels"][key], "true");
 
             let saved = &removal.patch["annotations"][DRAINED_LABELS_ANNOTATION];
@@ -467,7 +478,7 @@ mod tests {
         let mut view = NodeView::labeled(&["n"]);
         view.annotate(DRAINED_LABELS_ANNOTATION, r#"{"g":"true","n":"true"}"#);
 
-        let removal = plan_removal(&view, &["n".to_owned()], false);
+        let removal = plan_removal(&view, &step(Goal::Gone, &["n"]), false);
         let saved = &removal.patch["annotations"][DRAINED_LABELS_ANNOTATION];
         assert_eq!(saved, r#"{"n":"true"}"#);
     }

@@ -69,11 +69,7 @@ pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Re
     if reason == Some(Reason::LastGateway) && drain.ports.is_empty() {
         return Ok(Progress::Pending(description));
     }
-    let is_held = matches!(
-        reason,
-        Some(Reason::LastGateway | Reason::DisruptionBudgetExceeded)
-    );
-    if is_held && goal.is_drain() && !force {
+    if reason == Some(Reason::LastGateway) && goal.is_drain() && !force {
         return Err(rejection.into());
     }
 

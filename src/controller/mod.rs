@@ -181,9 +181,7 @@ fn build_context(
     metrics: &ControllerMetrics,
 ) -> Context {
     Context {
-        nodes: cache(ctx, triggers::node_changed)
-            .with_trim(nodes::trim)
-            .with_index(triggers::index_node),
+        nodes: cache(ctx, triggers::node_changed).with_trim(nodes::trim),
         chassis: cache(ctx, triggers::chassis_changed),
         chassis_nodes: cache(ctx, triggers::chassis_node_changed)
             .with_index(triggers::index_chassis_node),

@@ -35,12 +35,6 @@ pub fn cache<K: CachedResource>(
     })
 }
 
-pub fn index_node(node: &Node) -> Vec<IndexKey> {
-    let machine = nodes::system_uuid(node).map(IndexKey::Machine);
-    let address = nodes::internal_ip(node).map(IndexKey::Address);
-    machine.into_iter().chain(address).collect()
-}
-
 pub fn index_chassis_node(node: &OVNChassisNode) -> Vec<IndexKey> {
     vec![
         IndexKey::Node(node.name_any()),

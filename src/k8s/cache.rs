@@ -44,10 +44,6 @@ pub enum IndexKey {
     Owner(ObjectKey),
     /// The system-id. `None` matches objects that have not been assigned one.
     SystemId(Option<String>),
-    /// A Node's system UUID.
-    Machine(String),
-    /// A Node's internal IP address.
-    Address(String),
 }
 
 /// An object with fields that could not be decoded.

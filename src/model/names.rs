@@ -23,8 +23,13 @@ pub const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
 pub const HOSTNAME_ANNOTATION: &str = "ovn.openstack.c5c3.io/hostname";
 /// Node annotation by which an administrator overrides `spec.bridgeMappings[].interface`.
 pub const UPLINKS_ANNOTATION: &str = "ovn.openstack.c5c3.io/uplinks";
-/// OVNChassis annotation by which an administrator sets how many nodes may leave per hour.
+/// Node annotation by which an administrator confirms that the node gives up a role. The controller
+/// removes it from a node that has the role it is selected for.
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
+/// The value of [`ALLOW_LEAVING_ANNOTATION`] for the gateway role.
+pub const ALLOW_LEAVING_GATEWAY: &str = "gateway";
+/// The value of [`ALLOW_LEAVING_ANNOTATION`] for both roles.
+pub const ALLOW_LEAVING_CHASSIS: &str = "chassis";
 /// OVNChassis annotation by which an administrator confirms the spec after a CRD replacement.
 pub const CONFIRM_SPEC_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
 /// OVNChassis annotation by which an administrator passes on the held certificate with this hash.

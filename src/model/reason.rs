@@ -51,10 +51,8 @@ pub enum Reason {
     LastGateway,
     /// Every possible successor is itself being drained or updated.
     SuccessorBusy,
-    /// More nodes are leaving than the disruption budget allows.
-    DisruptionBudgetExceeded,
-    /// A selector edit would remove a node that has workloads, and is not confirmed.
-    SelectorChanged,
+    /// The node is in use, and would lose its role together with others or by a selector edit.
+    DepartureHeld,
     /// The controller has no current view of an OVN database.
     DatabaseNotSynced,
     /// A Job with the required name exists and has a different owner.
@@ -80,19 +78,9 @@ impl Reason {
         match self {
             WaitingForAgent | DuplicateSystemID | InvalidSystemID | ForeignSystemID
             | TunnelAddressTaken | SettingsChanged | UpToDate | NorthboundConfirmed => IDLE,
-            CertificateNotSigned
-            | WaitingForUplinks
-            | GatewayFailed
-            | HoldDown
-            | MoveBlocked
-            | Parked
-            | PortsNotMovable
-            | LastGateway
-            | SuccessorBusy
-            | DisruptionBudgetExceeded
-            | SelectorChanged
-            | DatabaseNotSynced
-            | PodsTerminating => DEFERRED,
+            CertificateNotSigned | WaitingForUplinks | GatewayFailed | HoldDown | MoveBlocked
+            | Parked | PortsNotMovable | LastGateway | SuccessorBusy | DepartureHeld
+            | DatabaseNotSynced | PodsTerminating => DEFERRED,
             MovingTraffic | RollingGateway | GatewayFlag | MovingGateways | DeletingRows => RUNNING,
             MoveUndone | GatewayRowsRecreated | JobNameTaken | PermissionDenied => ERROR,
             JobFailed => JOB_FAILED,

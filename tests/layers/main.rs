@@ -47,10 +47,10 @@ const LAYERS: &[(&str, &[&str])] = &[
 const PURE_CONTROLLER_FILES: &[&str] = &[
     "central/rotation.rs",
     "chassis/budget.rs",
+    "chassis/guard.rs",
     "chassis/hold.rs",
     "chassis/member.rs",
     "chassis/rollout.rs",
-    "chassis/selector_edit.rs",
     "chassis/settings.rs",
     "chassis/status.rs",
     "chassis/status/conditions.rs",

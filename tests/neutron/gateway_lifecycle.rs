@@ -207,7 +207,7 @@ impl Scenario {
     fn remove_node(&mut self) {
         let node = NODES[1];
         self.world
-            .label(node, &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
+            .label_confirmed(node, &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
         self.neutron.delete_router(&self.routers.remove(0));
         wait_for_value(
             "the owner label to be removed",

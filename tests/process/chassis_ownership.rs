@@ -60,7 +60,6 @@ fn job_node(job: &Value) -> &str {
 fn job_name_collision_is_harmless() {
     let [first, second] = find_colliding_names();
     let world = world_with_gateways("collision", &[&first, &second]);
-    patch_spec(&world, json!({"drain": {"lastGateway": "Proceed"}}));
     let first_id = world.recorded_system_id(&first);
     let second_id = world.recorded_system_id(&second);
     world.seed_gateway_ports("lr0", 2, &[(&first_id, 2), (&second_id, 1)]);
@@ -76,7 +75,7 @@ fn job_name_collision_is_harmless() {
     assert_eq!(world.central.gateway_rows(), [second_id.as_str(); 2]);
 
     // It is drained although the Job name is taken, and its status reports the collision.
-    world.label(&second, &[(GATEWAY_LABEL, None)]);
+    world.label_confirmed(&second, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(&second);
     assert!(world.central.gateway_rows().is_empty());
     let job = world.job("evacuate", &first).unwrap();

@@ -363,16 +363,15 @@ fn drain_holds_if_successor_fails() {
 }
 
 #[test]
-fn last_gateway_is_held_indefinitely() {
+fn second_gateway_is_held_indefinitely() {
     let nodes = ["held-a", "held-b"];
     let (world, [a, b]) = gateway_pair("held", nodes, json!({}));
-    for node in nodes {
-        world.label(node, &[(GATEWAY_LABEL, None)]);
-    }
+    world.label("held-a", &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &a);
+    world.label("held-b", &[(GATEWAY_LABEL, None)]);
     bind_port(&world, "lr0-p0", &b);
     world.wait_evacuated("held-a");
-    wait_for_reason(&world, "held-b", "Active", "LastGateway");
+    wait_for_reason(&world, "held-b", "Active", "DepartureHeld");
 
     // Deleting the OVNChassisNode keeps the hold, even if it cannot be recreated at once.
     let deleted = world.chassis_node("held-b").unwrap();
@@ -394,12 +393,14 @@ fn last_gateway_is_held_indefinitely() {
             })
         },
     );
-    wait_for_reason(&world, "held-b", "Active", "LastGateway");
+    wait_for_reason(&world, "held-b", "Active", "DepartureHeld");
 
     // Neither does the time since the first drain.
     let drained_at = timestamp_ago(SignedDuration::from_hours(2));
-    let status = json!({"drain": {"lastTransitionTime": drained_at}});
-    world.merge_node_status("held-a", status);
+    let patch = json!({"spec": {"departureTime": drained_at}});
+    world
+        .kube
+        .merge(OVN_CHASSIS_NODE, &world.namespace, "held-a", patch);
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     assert_eq!(world.central.gateway_rows(), [b]);
 }

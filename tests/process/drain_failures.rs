@@ -19,8 +19,7 @@ fn start_gateways(
     environment: &[(&str, &str)],
 ) -> World {
     let mut world = World::new(test, Topology::default().without_northd());
-    // Some tests drain several nodes within an hour, each the last gateway of its ports.
-    world.create_chassis(json!({"drain": {"lastGateway": "Proceed"}}));
+    world.create_chassis(json!({}));
     for node in nodes {
         world.add_node(node, true, true);
     }
@@ -237,7 +236,7 @@ fn job_deleted_mid_reconcile_is_retried() {
 }
 
 fn drain(world: &World, node: &str) {
-    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.label_confirmed(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
 }
 
@@ -258,7 +257,7 @@ fn failed_job_blocks_no_other_drain() {
     }
 
     world.node_mut(stuck).agent.as_ref().unwrap().pause();
-    world.label(stuck, &[(GATEWAY_LABEL, None)]);
+    world.label_confirmed(stuck, &[(GATEWAY_LABEL, None)]);
     drain(&world, healthy);
 
     let job = world.wait_job("apply", stuck, "Failed");

@@ -16,8 +16,8 @@ use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 use crate::gateways::{
-    VACATED_SETTLE_PERIOD, bind_port, connect_to_physnet1, has_gateway_flag, patch_spec,
-    register_with_network, release_port, single_gateway, wait_for_bindings, wait_for_message,
+    VACATED_SETTLE_PERIOD, bind_port, connect_to_physnet1, has_gateway_flag, register_with_network,
+    release_port, single_gateway, wait_for_bindings, wait_for_message,
 };
 use crate::history;
 
@@ -322,9 +322,8 @@ fn canceled_drain_restores_priorities() {
 fn mutual_successors_both_drain() {
     let nodes = ["mutual-a", "mutual-b"];
     let (world, [a, b]) = gateway_pair("mutual", nodes);
-    patch_spec(&world, json!({"drain": {"lastGateway": "Proceed"}}));
     for node in nodes {
-        world.label(node, &[(GATEWAY_LABEL, None)]);
+        world.label_confirmed(node, &[(GATEWAY_LABEL, None)]);
     }
 
     let mut bindings = [("lr0-p0", &a), ("lr1-p0", &b)];
@@ -364,7 +363,7 @@ fn draining_successor_is_reported() {
     world.label("blocked-b", &[(GATEWAY_LABEL, None)]);
     wait_preferred(&world, "lr1-p0", &a);
 
-    world.label("blocked-a", &[(GATEWAY_LABEL, None)]);
+    world.label_confirmed("blocked-a", &[(GATEWAY_LABEL, None)]);
     let cause = format!("the drain, restart or hold-down of chassis {b} must");
     poll_until(
         "the status to name the port and the chassis",

@@ -1,7 +1,7 @@
 //! A single configuration mistake does not take the network down, and the status reports it.
 use std::time::Duration;
 
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
@@ -9,12 +9,14 @@ use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, EVENT, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
 };
 use test_support::proxy::ProxyMode;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::world::{
+    ALLOW_LEAVING_ANNOTATION, CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World,
+};
 use test_support::{poll_until, poll_until_true};
 
+use crate::cordon::annotate;
 use crate::gateways::{patch_spec, single_gateway};
 
-const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[track_caller]
@@ -59,56 +61,45 @@ fn world_without_agents(test: &str, nodes: &[String]) -> World {
     world
 }
 
-/// Waits for `count` entries in `status.departed` and moves them two days into the past.
-fn backdate_departures(world: &World, count: usize) {
-    let mut departed = poll_until("the departures to be recorded", DEFAULT_TIMEOUT, || {
-        let departed = world.chassis_object()["status"]["departed"].take();
-        match departed.as_array() {
-            Some(entries) if entries.len() == count => Ok(entries.clone()),
-            _ => Err(departed),
-        }
-    });
-
-    let time = Timestamp::now() - SignedDuration::from_hours(48);
-    for entry in &mut departed {
-        entry["time"] = json!(time.to_string());
+#[test]
+fn mass_unlabeling_keeps_workloads() {
+    let nodes: Vec<_> = (0..12).map(|index| format!("mass-{index:02}")).collect();
+    let mut world = world_without_agents("mass", &nodes);
+    let (used, _) = nodes.split_at(4);
+    for node in used {
+        world.merge_node_status(node, json!({"workloads": 1}));
     }
-    let status = json!({"departed": departed});
+
+    // The first node looks like an ordinary drain, and empty nodes are free to go.
+    world.label(&used[0], &[(CHASSIS_LABEL, None)]);
+    world.wait_removed(&used[0]);
+    for node in &nodes[1..] {
+        world.label(node, &[(CHASSIS_LABEL, None)]);
+    }
+    wait_for_chassis_count(&world, 3);
+    let command = format!("node {} {ALLOW_LEAVING_ANNOTATION}=chassis", used[1]);
+    let fragments = ["3 nodes", "1 virtual machine", &command];
+    world.wait_condition_message("NodesReady", "False", "DepartureHeld", &fragments);
+
+    annotate(&world, &used[1], ALLOW_LEAVING_ANNOTATION, Some("chassis"));
+    world.wait_removed(&used[1]);
+    world.merge_node_status(&used[2], json!({"workloads": 0}));
+    world.wait_removed(&used[2]);
+
+    // The last one stays when the others are forgotten, also under a new leader.
+    world.controllers[0].kill();
+    let status = json!({"departed": null});
     world
         .kube
         .merge_status(OVN_CHASSIS, &world.namespace, &world.chassis, status);
-}
-
-#[test]
-fn selector_typo_removes_only_a_quarter() {
-    let nodes: Vec<_> = (0..12).map(|index| format!("typo-{index:02}")).collect();
-    let world = world_without_agents("typo", &nodes);
-
-    // Nine nodes are held back, and the message lists eight of them.
-    patch_spec(&world, json!({"nodeSelector": {CHASSIS_LABEL: "ture"}}));
-    world.wait_condition_message(
-        "MaintenanceReady",
-        "True",
-        "MaintenanceDeferred",
-        &[ALLOW_LEAVING_ANNOTATION, "and 1 more"],
-    );
-    wait_for_chassis_count(&world, 9);
-
-    // They stay and keep their pods, even if the typo goes unnoticed for days.
-    backdate_departures(&world, 3);
+    world.start_controller(&[], &[]);
     world.wait_reconciled();
-    assert_eq!(world.central.chassis_names().len(), 9);
-    let owned = nodes.iter().filter_map(|node| world.owner_label(node));
-    assert_eq!(owned.count(), 9);
+    assert_eq!(
+        world.chassis_node(&used[3]).unwrap()["spec"]["role"],
+        "Chassis"
+    );
 
-    // The annotation raises the limit.
-    let patch = json!({"metadata": {"annotations": {ALLOW_LEAVING_ANNOTATION: "5"}}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
-    wait_for_chassis_count(&world, 7);
-
-    patch_spec(&world, json!({"nodeSelector": {CHASSIS_LABEL: "true"}}));
+    world.label(&used[3], &[(CHASSIS_LABEL, Some("true"))]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
@@ -264,11 +255,12 @@ fn gateways_stay_without_central() {
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 2), (&b, 1)]);
+    patch_spec(&world, json!({"drain": {"lastGateway": "Hold"}}));
 
     world.controllers[0].terminate(SHUTDOWN_TIMEOUT);
     world.central.northbound.set_proxy_mode(ProxyMode::Cut);
     for node in nodes {
-        world.label(node, &[(GATEWAY_LABEL, None)]);
+        world.label_confirmed(node, &[(GATEWAY_LABEL, None)]);
     }
     world.start_controller(&[], &[]);
     world.wait_condition_message(

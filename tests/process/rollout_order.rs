@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::gateways::bind_port;
 use test_support::central::Topology;
-use test_support::kube_api::{DAEMON_SET, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
+use test_support::kube_api::{DAEMON_SET, OVN_CHASSIS_NODE, POD};
 use test_support::proxy::ProxyMode;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
@@ -297,10 +297,6 @@ fn mutual_drains_do_not_deadlock() {
         &nodes,
         &nodes,
     );
-    let patch = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b]);
     world.seed_gateway_ports("of-a", 1, &[(&a, 2), (&b, 1)]);

@@ -19,7 +19,8 @@ use test_support::central::Topology;
 use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::runtime;
 use test_support::world::{
-    CHASSIS_LABEL, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, find_node_status,
+    ALLOW_LEAVING_ANNOTATION, CHASSIS_LABEL, GATEWAY_LABEL, SYSTEM_NAMESPACE, World,
+    find_node_status,
 };
 
 const DEFAULT_NODE_COUNTS: &str = "100 1000 3000";
@@ -29,7 +30,6 @@ const WRITE_SAMPLES: usize = 9;
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 const MERGE_PATCH: &str = "application/merge-patch+json";
-const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 
 /// Debug logs would distort the CPU figures.
 const CONTROLLER_ENV: [(&str, &str); 1] = [("RUST_LOG", "info")];
@@ -374,8 +374,9 @@ fn measure_rollout(world: &World) -> Duration {
 fn measure_removal(world: &World, nodes: usize) -> Duration {
     let leaving = nodes / 5;
     let remaining = nodes - leaving;
-    annotate_chassis(world, ALLOW_LEAVING_ANNOTATION, leaving);
-    let patch = json!({"metadata": {"labels": {CHASSIS_LABEL: null}}});
+    let annotations = json!({ALLOW_LEAVING_ANNOTATION: "chassis"});
+    let labels = json!({CHASSIS_LABEL: null});
+    let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
 
     let started = Instant::now();
     for_each_concurrent(remaining..nodes, async |index| {
@@ -427,7 +428,7 @@ fn seconds(duration: Duration) -> f64 {
 /// Runs all measurements in a cluster of this size. Returns one entry of `scale.json`.
 fn measure(nodes: usize, ports: usize) -> Value {
     let mut world = World::new("scale", Topology::default().without_northd());
-    world.create_chassis(json!({"drain": {"lastGateway": "Proceed"}}));
+    world.create_chassis(json!({}));
     create_nodes(&world.kube, nodes);
     let agent_task = runtime().spawn(simulate_agents(world.kube.clone(), world.namespace.clone()));
     world.start_controller(&[], &CONTROLLER_ENV);

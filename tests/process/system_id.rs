@@ -287,17 +287,13 @@ fn long_and_dotted_node_names_drain() {
         &nodes,
         &nodes,
     );
-    let patch = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
 
     for (index, node) in nodes.into_iter().enumerate() {
         let id = world.recorded_system_id(node);
         world.central.seed_chassis(&[&id]);
         world.seed_gateway_ports(&format!("lr{index}"), 1, &[(&id, 2)]);
 
-        world.label(node, &[(GATEWAY_LABEL, None)]);
+        world.label_confirmed(node, &[(GATEWAY_LABEL, None)]);
         world.wait_job("apply", node, "Complete");
         world.wait_job("evacuate", node, "Complete");
 

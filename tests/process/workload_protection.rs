@@ -7,13 +7,12 @@ use crate::gateways::patch_spec;
 use crate::make_before_break::{wait_lowered, wait_restored};
 use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, DAEMON_SET, Kind, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SECRET,
+    CONFIG_MAP, DAEMON_SET, Kind, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SECRET,
     SERVICE_ACCOUNT,
 };
 use test_support::poll_until_true;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
+use test_support::world::{ALLOW_LEAVING_ANNOTATION, CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
 
-const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 const DEPENDENT_KINDS: [Kind; 6] = [
     OVN_CHASSIS_NODE,
     DAEMON_SET,
@@ -26,11 +25,6 @@ const DEPENDENT_KINDS: [Kind; 6] = [
 fn patch_metadata(world: &World, kind: Kind, name: &str, metadata: Value) {
     let patch = json!({"metadata": metadata});
     world.kube.merge(kind, &world.namespace, name, patch);
-}
-
-fn allow_leaving(world: &World, nodes: &str) {
-    let metadata = json!({"annotations": {ALLOW_LEAVING_ANNOTATION: nodes}});
-    patch_metadata(world, OVN_CHASSIS, &world.chassis, metadata);
 }
 
 fn plug_virtual_machine(world: &World, node: &str) {
@@ -51,27 +45,32 @@ fn selector_edit_needs_confirmation() {
     let mut world = World::ready("edit", topology, &nodes, &[gateway]);
     plug_virtual_machine(&world, gateway);
     plug_virtual_machine(&world, unlabeled);
-    allow_leaving(&world, "20");
-    poll_until_true("the annotation to be seen", DEFAULT_TIMEOUT, || {
-        world.chassis_object()["status"]["allowLeaving"].is_object()
-    });
+    annotate(&world, gateway, ALLOW_LEAVING_ANNOTATION, Some("chassis"));
+    poll_until_true(
+        "the early confirmation to be removed",
+        DEFAULT_TIMEOUT,
+        || {
+            let node = world.kube.get(NODE, "", gateway).unwrap();
+            node["metadata"]["annotations"][ALLOW_LEAVING_ANNOTATION].is_null()
+        },
+    );
 
     world.controllers[0].kill();
     patch_spec(&world, json!({"nodeSelector": {CHASSIS_LABEL: "True"}}));
     world.start_controller(&[], &[]);
     world.wait_removed(empty);
-    let fragments = [gateway, unlabeled, "tap0", "allow-leaving=3"];
-    world.wait_condition_message("NodesReady", "False", "SelectorChanged", &fragments);
+    let fragments = [gateway, unlabeled, "allow-leaving=chassis"];
+    world.wait_condition_message("NodesReady", "False", "DepartureHeld", &fragments);
 
     world.label(unlabeled, &[(CHASSIS_LABEL, None)]);
     world.wait_removed(unlabeled);
-    wait_for_reason(&world, gateway, "Active", "SelectorChanged");
+    wait_for_reason(&world, gateway, "Active", "DepartureHeld");
     assert_eq!(
         world.chassis_node(gateway).unwrap()["spec"]["gateway"],
         true
     );
 
-    allow_leaving(&world, "3");
+    annotate(&world, gateway, ALLOW_LEAVING_ANNOTATION, Some("chassis"));
     world.wait_removed(gateway);
 }
 

@@ -439,15 +439,13 @@ spec:
                 description: Policy for draining gateways.
                 properties:
                   lastGateway:
+                    default: Proceed
                     description: |-
                       What to do if a drain would leave ports without a gateway. `Proceed` reports the ports and
-                      continues. `Hold` stops before anything is removed. If unset, the drain of a single gateway
-                      proceeds, but ports keep their last gateway when several gateways lose their role within an
-                      hour.
+                      continues. `Hold` stops before anything is removed. Defaults to `Proceed`.
                     enum:
                     - Proceed
                     - Hold
-                    - null
                     type: string
                   onCordon:
                     default: Ignore
@@ -1074,23 +1072,6 @@ spec:
           status:
             description: The observed state of an OVNChassis.
             properties:
-              allowLeaving:
-                description: >-
-                  The annotation `ovn.openstack.c5c3.io/allow-leaving`, as the controller last
-                  saw it.
-                properties:
-                  nodes:
-                    description: The value of the annotation.
-                    format: int64
-                    type: integer
-                  selectors:
-                    description: |-
-                      Hash of the node selectors at the time when the annotation got this value. Unset once they
-                      have changed, because the annotation does not confirm later edits.
-                    type: string
-                required:
-                - nodes
-                type: object
               clientSecretName:
                 description: |-
                   Name of a Secret in the same namespace with a client certificate for the databases. Other
@@ -1167,14 +1148,14 @@ spec:
                     gateway:
                       description: Whether the node was drained as a gateway before it left.
                       type: boolean
+                    inUse:
+                      description: |-
+                        Whether it left as a gateway or with workloads. For an hour, the next such node then needs a
+                        confirmation to leave.
+                      type: boolean
                     name:
                       description: Name of the Node.
                       type: string
-                    replaced:
-                      description: |-
-                        Whether the same machine rejoined under another name. Such a node does not count against the
-                        hourly disruption budget.
-                      type: boolean
                     result:
                       description: Human-readable summary of the drain.
                       maxLength: 256

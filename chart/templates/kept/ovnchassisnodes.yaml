@@ -188,6 +188,12 @@ spec:
                 - system
                 - netdev
                 type: string
+              departureTime:
+                description: |-
+                  When the node last gave up the gateway role, or left with workloads. Unset once it regains a
+                  role.
+                format: date-time
+                type: string
               encapCIDRs:
                 description: >-
                   CIDRs from which the node's tunnel address is selected. If empty, `nodeIP` is
@@ -267,8 +273,7 @@ spec:
                     enum:
                     - LastGateway
                     - SuccessorBusy
-                    - DisruptionBudgetExceeded
-                    - SelectorChanged
+                    - DepartureHeld
                     type: string
                 required:
                 - message
@@ -282,6 +287,11 @@ spec:
               hostnameTemplate:
                 description: The template from which the controller derives the node's `hostname`.
                 type: string
+              inMassDeparture:
+                description: |-
+                  Set if the node lost its labels within an hour of another one. It then keeps its role until
+                  an administrator confirms the change, however long that takes.
+                type: boolean
               machine:
                 description: |-
                   The Node's `status.nodeInfo.systemUUID`. Identifies a machine that rejoins under another
@@ -325,8 +335,8 @@ spec:
               role:
                 default: Chassis
                 description: |-
-                  The role that the node's labels select, subject to the disruption budget and the drain
-                  policy: `Gateway`, `Chassis` or `None`.
+                  The role that the node's labels select, unless `hold` is set: `Gateway`, `Chassis` or
+                  `None`.
                 enum:
                 - Chassis
                 - Gateway

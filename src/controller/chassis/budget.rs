@@ -1,5 +1,5 @@
-//! The disruption budget: decides which nodes may leave, which may give up the gateway role, and
-//! whose pods or settings are updated next. Pure.
+//! The disruption budget: decides which gateways may give up their role now, and whose pods or
+//! settings are updated next. Pure.
 //!
 //! The chassis reconciler calls [`plan`] and writes the decisions to the specs of the
 //! OVNChassisNodes. Each node then proceeds on its own (see [`crate::controller::node::phase`]).
@@ -9,12 +9,9 @@
 use std::collections::BTreeSet;
 
 use super::rollout::{Change, Stage};
-use crate::api::Role;
+use crate::api::{LastGateway, Role};
 use crate::controller::gateway::successors::FailoverPlan;
 use crate::model::ids::SystemId;
-
-/// This many nodes may always leave within an hour, however small the cluster is.
-const MIN_DEPARTURES_PER_HOUR: usize = 3;
 
 /// In order of precedence, for a node that waits for both.
 const CHANGES: [Change; 2] = [Change::Pods, Change::Settings];
@@ -24,22 +21,18 @@ const CHANGES: [Change; 2] = [Change::Pods, Change::Settings];
 pub struct Node {
     /// A node without a system-id has no gateway ports.
     pub id: Option<SystemId>,
-    /// The role that its labels select.
+    /// The role that its labels select, as far as [`super::guard`] allows.
     pub desired_role: Role,
     /// Its current `spec.role`.
     pub role: Role,
     /// The Node was deleted. It forwards no traffic, so there is nothing to protect.
     pub is_deleted: bool,
-    /// The Node was deleted, and its machine has rejoined under another name.
-    pub is_replaced: bool,
     /// It cannot take over gateway ports until its own drain or traffic move has finished.
     pub is_busy: bool,
     /// Its gateway ports are moving back, or will once it has no rollout slot.
     pub is_returning: bool,
     /// An administrator forces its drain, whatever that disconnects.
     pub is_forced: bool,
-    /// It loses a role because a selector was edited, which nobody has confirmed.
-    pub has_unconfirmed_edit: bool,
     /// Its gateway traffic must move before it is updated.
     pub must_park_first: bool,
     /// Moving its ports would cut their traffic, so it is updated without that.
@@ -83,10 +76,6 @@ impl Node {
     fn gives_up_gateway_role(&self) -> bool {
         self.role == Role::Gateway && self.desired_role < Role::Gateway && !self.is_deleted
     }
-
-    pub(super) fn starts_leaving(&self) -> bool {
-        self.desired_role == Role::None && self.role != Role::None && !self.is_replaced
-    }
 }
 
 /// A gateway of another OVNChassis that uses the same databases.
@@ -100,14 +89,8 @@ pub struct Neighbor {
 /// The limits that apply to the whole OVNChassis.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Nodes that left within the last hour and have not returned.
-    pub recent_departures: usize,
-    /// Nodes that gave up the gateway role within the last hour and have not regained it.
-    pub recent_evacuations: usize,
-    /// The `allow-leaving` annotation: how many departures per hour an administrator permits.
-    pub allow_leaving: usize,
-    /// `spec.drain.lastGateway`, if it is set.
-    pub may_drain_last_gateway: Option<bool>,
+    /// `spec.drain.lastGateway`.
+    pub last_gateway: LastGateway,
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub max_unavailable: usize,
     pub neighbors: Vec<Neighbor>,
@@ -120,10 +103,6 @@ pub enum Hold {
     LastGateway(Vec<String>),
     /// These ports can only move to these chassis, which are busy.
     Successors(Vec<String>, BTreeSet<SystemId>),
-    /// Too many nodes have left within the last hour.
-    DisruptionBudgetExceeded,
-    /// A selector edit would disconnect these workloads. The command confirms it.
-    SelectorChanged { workloads: String, command: String },
 }
 
 /// What a node may do now.
@@ -161,8 +140,6 @@ pub fn plan(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Deci
 struct Budget<'a> {
     limits: &'a Limits,
     lookup: PortLookup<'a>,
-    remaining_departures: usize,
-    is_only_evacuation: bool,
     pod_slots: RolloutSlots,
     settings_slots: RolloutSlots,
     /// Chassis that cannot take over gateway ports now.
@@ -176,11 +153,6 @@ struct Budget<'a> {
 
 impl<'a> Budget<'a> {
     fn new(nodes: &'a [Node], limits: &'a Limits, lookup: PortLookup<'a>) -> Self {
-        // By default, the last gateway of a port may be drained only if no other gateway gives up
-        // its role within the hour.
-        let pending = nodes.iter().filter(|node| node.gives_up_gateway_role());
-        let evacuations = limits.recent_evacuations + pending.count();
-
         let mut rolling = system_ids(nodes, |node| node.held_slot().is_some());
         let mut healthy = system_ids(nodes, |node| node.is_healthy);
         for neighbor in &limits.neighbors {
@@ -194,8 +166,6 @@ impl<'a> Budget<'a> {
         Self {
             limits,
             lookup,
-            remaining_departures: remaining_departures(nodes, limits),
-            is_only_evacuation: evacuations <= 1,
             pod_slots: RolloutSlots::new(nodes, limits, Change::Pods),
             settings_slots: RolloutSlots::new(nodes, limits, Change::Settings),
             busy: system_ids(nodes, |node| node.is_busy),
@@ -206,9 +176,7 @@ impl<'a> Budget<'a> {
     }
 
     fn decide_role(&mut self, node: &'a Node) -> Decision {
-        let hold = self
-            .check_evacuation(node)
-            .or_else(|| self.reserve_departure(node));
+        let hold = self.check_evacuation(node);
         let role = match hold {
             Some(_) => node.role,
             None => node.desired_role,
@@ -232,9 +200,7 @@ impl<'a> Budget<'a> {
             return None;
         }
 
-        let is_deliberate = self.is_only_evacuation && !node.has_unconfirmed_edit;
-        let may_drain_last_gateway = self.limits.may_drain_last_gateway.unwrap_or(is_deliberate);
-        let may_strand_ports = may_drain_last_gateway || node.is_forced;
+        let may_strand_ports = self.limits.last_gateway == LastGateway::Proceed || node.is_forced;
         let Some(ports) = self.gateway_ports(node) else {
             return (!may_strand_ports).then(|| Hold::LastGateway(Vec::new()));
         };
@@ -243,18 +209,6 @@ impl<'a> Budget<'a> {
             return Some(Hold::LastGateway(stranded));
         }
         check_successors(&ports, &self.busy)
-    }
-
-    /// Counts a node that starts leaving, and holds it if the hourly limit is used up.
-    fn reserve_departure(&mut self, node: &Node) -> Option<Hold> {
-        if !node.starts_leaving() {
-            return None;
-        }
-        if self.remaining_departures == 0 && !node.is_forced {
-            return Some(Hold::DisruptionBudgetExceeded);
-        }
-        self.remaining_departures = self.remaining_departures.saturating_sub(1);
-        None
     }
 
     /// Orders the nodes for a rollout slot. Gateways get settings first: they take longest, and
@@ -377,18 +331,6 @@ fn check_successors(ports: &FailoverPlan, busy: &BTreeSet<&SystemId>) -> Option<
         return None;
     }
     Some(Hold::Successors(blocked_ports, awaited))
-}
-
-/// Returns how many more nodes may leave. The hourly limit is a quarter of all nodes.
-fn remaining_departures(nodes: &[Node], limits: &Limits) -> usize {
-    let counted = nodes.iter().filter(|node| !node.is_replaced);
-    let total = counted.clone().count() + limits.recent_departures;
-    let leaving = counted.filter(|node| node.role == Role::None).count();
-
-    let allowed = (total / 4)
-        .max(MIN_DEPARTURES_PER_HOUR)
-        .max(limits.allow_leaving);
-    allowed.saturating_sub(limits.recent_departures + leaving)
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -24,8 +24,6 @@ pub struct Member {
     pub rolling: RollingNode,
     /// The system-id whose database rows belong to the node.
     pub id: Option<SystemId>,
-    /// The Node was deleted, and its machine has rejoined under another name.
-    pub is_replaced: bool,
 }
 
 /// Returns the rollout state of a node with these pods.
@@ -94,17 +92,21 @@ fn has_rested(node: &AssessedNode, now: Timestamp) -> bool {
 }
 
 impl Member {
+    /// The role that the selectors give the node.
+    pub fn selected_role(&self) -> Role {
+        let node = self.assessed.node.as_deref();
+        node.map_or(Role::None, |node| self.assessed.chassis.desired_role(node))
+    }
+
     /// `new_revisions` comes from [`super::rollout::standby_revisions`].
     pub fn budget_node(
         &self,
+        desired_role: Role,
         southbound_available: bool,
         new_revisions: &BTreeSet<&str>,
     ) -> budget::Node {
         let AssessedNode {
-            chassis,
-            chassis_node,
-            node,
-            ..
+            chassis_node, node, ..
         } = &self.assessed;
         let spec = &chassis_node.spec;
         let placement = &chassis_node.drain().placement;
@@ -126,14 +128,12 @@ impl Member {
 
         budget::Node {
             id: self.id.clone(),
-            desired_role: node.map_or(Role::None, |node| chassis.desired_role(node)),
+            desired_role,
             role: spec.role,
             is_deleted: node.is_none(),
-            is_replaced: self.is_replaced,
             is_busy: (is_in_transition && !rolling.is_blocked) || is_losing_gateway_role,
             is_returning: is_away && may_return && !rolling.is_blocked,
             is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
-            has_unconfirmed_edit: false,
             must_park_first: rolling.needs_parking(),
             restarts_in_place: rolling.restarts_in_place,
             awaits_move: rolling.awaits_move,

@@ -168,7 +168,6 @@ impl<'a> Membership<'a> {
             self.check_tunnel_address(chassis_node);
             self.members.push(Member {
                 id: facts::owned_system_id(ctx, chassis_node),
-                is_replaced: assessed.node.is_none() && facts::is_replaced(ctx, chassis_node),
                 assessed,
                 rolling,
             });

@@ -3,6 +3,7 @@
 
 pub mod acceptance;
 pub mod budget;
+mod guard;
 mod hold;
 pub mod member;
 mod membership;
@@ -11,7 +12,6 @@ mod ownership;
 pub mod pod_failures;
 mod revisions;
 pub mod rollout;
-mod selector_edit;
 pub mod settings;
 mod specs;
 pub mod status;

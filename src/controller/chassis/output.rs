@@ -14,7 +14,6 @@ use super::acceptance::accepted_status;
 use super::status::{self, ChassisFacts, DrainState, WriteErrors};
 use crate::api::{OVNChassis, OVNChassisStatus, Role};
 use crate::controller::context::Context;
-use crate::controller::node::facts::is_replaced;
 use crate::controller::resources::{config_map, rbac};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{
@@ -187,8 +186,7 @@ impl Writer<'_> {
         let databases = ctx.databases(&self.key);
         let now = call::now();
 
-        let mut departed =
-            status::departed_nodes(self.chassis, self.facts, |node| is_replaced(ctx, node), now);
+        let mut departed = status::departed_nodes(self.chassis, self.facts, now);
         for node in &mut departed {
             let id = SystemId::new(&node.system_id);
             let is_registered = databases

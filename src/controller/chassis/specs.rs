@@ -4,21 +4,18 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use serde_json::Value;
 
 use super::budget::{self, Decision, Limits};
-use super::hold::explain_hold;
+use super::guard::{self, Candidate, Cause, Verdict};
+use super::hold::{explain_hold, explain_verdict};
 use super::member::Member;
 use super::membership::Membership;
 use super::revisions::Revisions;
 use super::rollout::{self, Stage, Target};
-use super::selector_edit::{self, Edit};
-use crate::api::{
-    HoldReason, LastGateway, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role,
-    SharedSettings,
-};
+use crate::api::{NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, SharedSettings};
 use crate::controller::context::Context;
 use crate::controller::gateway::cloud::Cloud;
 use crate::controller::gateway::plans::Source;
@@ -28,11 +25,9 @@ use crate::k8s::nodes::system_uuid;
 use crate::k8s::{KubeError, Result, call, merge_patch};
 use crate::model::ids::NodeName;
 use crate::model::lists::format_name_list;
-use crate::model::names::{ALLOW_LEAVING_ANNOTATION, SYSTEM_ID_ANNOTATION};
+use crate::model::names::SYSTEM_ID_ANNOTATION;
 use crate::ops::fail_point;
 
-/// How long a node counts against the budget after it left or gave up the gateway role.
-const BUDGET_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 /// Keeps a large change from delaying the status.
 const MAX_WRITES_PER_RECONCILE: usize = 200;
 const MAX_CONCURRENT_WRITES: usize = 16;
@@ -53,18 +48,19 @@ pub async fn write(membership: &mut Membership<'_>, revisions: &Revisions) -> Re
     let members: Vec<_> = membership
         .members
         .iter()
-        .filter(|member| member.rolling.phase != NodePhase::Gone)
+        .zip(apply_guard(membership))
+        .filter(|(member, _)| member.rolling.phase != NodePhase::Gone)
         .collect();
     let decisions = apply_budget(membership, &members);
-    let delays = members.iter().zip(&decisions);
+    let delays = members.iter().map(|(member, _)| member).zip(&decisions);
     let delays = delays.filter_map(|(member, decision)| format_delay(membership, member, decision));
     let delays: Vec<_> = delays.collect();
 
     let patches = members
         .iter()
         .zip(decisions)
-        .filter_map(|(member, decision)| {
-            let spec = desired_spec(membership, revisions, member, &decision)?;
+        .filter_map(|((member, verdict), decision)| {
+            let spec = desired_spec(membership, revisions, member, *verdict, &decision)?;
             let patch = merge_patch(&member.assessed.chassis_node.spec, &spec)?;
             Some(patch_spec(ctx, &member.assessed.chassis_node, patch).boxed())
         });
@@ -112,13 +108,17 @@ fn desired_spec(
     membership: &Membership<'_>,
     revisions: &Revisions,
     member: &Member,
+    verdict: Verdict,
     decision: &Decision,
 ) -> Option<OVNChassisNodeSpec> {
-    let current = &member.assessed.chassis_node.spec;
+    let chassis_node = &member.assessed.chassis_node;
+    let current = &chassis_node.spec;
     let machine = member.assessed.node.as_deref().and_then(system_uuid);
     let machine = machine.or_else(|| current.machine.clone());
     let target = member.rolling.target(decision.slot);
     let hold = decision.hold.as_ref().map(explain_hold);
+    let hold = hold.or_else(|| explain_verdict(verdict, chassis_node, member.selected_role()));
+    let in_mass_departure = verdict.cause == Some(Cause::MassDeparture);
     let handover = member.desired_slot(
         decision,
         &revisions.status.revision,
@@ -128,6 +128,7 @@ fn desired_spec(
 
     let is_unchanged = current.role == decision.role
         && current.hold == hold
+        && current.in_mass_departure == in_mass_departure
         && current.handover == handover
         && current.machine == machine;
     if is_unchanged && target.is_none() {
@@ -137,10 +138,16 @@ fn desired_spec(
     let mut spec = OVNChassisNodeSpec {
         role: decision.role,
         hold,
+        in_mass_departure,
         handover,
         machine,
         ..current.clone()
     };
+    if spec.role > current.role {
+        spec.departure_time = None;
+    } else if spec.role < current.role && verdict.is_departure {
+        spec.departure_time = Some(Time(call::now()));
+    }
     if let Some(target) = target {
         spec.settings = revisions.settings(target).clone();
         spec.skip_verification = target == Target::Forced;
@@ -202,24 +209,36 @@ async fn create_chassis_node(
     Ok(())
 }
 
+/// Returns the verdict of the guard for each member.
+fn apply_guard(membership: &Membership<'_>) -> Vec<Verdict> {
+    let now = call::now();
+    let members = membership.members.iter();
+    let candidates = Vec::from_iter(members.map(|member| Candidate::new(&member.assessed, now)));
+    let is_member = |name: &str| membership.is_member_or_new(name);
+    let recent_departures = guard::count_departed(membership.chassis, is_member, now);
+    guard::plan(&candidates, recent_departures)
+}
+
 /// Returns the decision of the disruption budget for each member.
-fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decision> {
-    let new_revisions = rollout::standby_revisions(members.iter().map(|member| &member.rolling));
-    let mut nodes: Vec<_> = members
+fn apply_budget(membership: &Membership<'_>, members: &[(&Member, Verdict)]) -> Vec<Decision> {
+    let new_revisions = rollout::standby_revisions(membership.rolling_nodes());
+    let nodes: Vec<_> = members
         .iter()
-        .map(|member| member.budget_node(membership.southbound_available, &new_revisions))
+        .map(|(member, verdict)| {
+            let southbound_available = membership.southbound_available;
+            member.budget_node(verdict.role, southbound_available, &new_revisions)
+        })
         .collect();
-    let limits = read_limits(membership);
-    let edits = find_selector_edits(membership.chassis, members);
-    let protected = selector_edit::protect(membership.chassis, &mut nodes, edits, &limits);
-    let mut decisions = budget::plan(&nodes, &limits, &|id| {
+    let limits = Limits {
+        last_gateway: membership.chassis.last_gateway(),
+        max_unavailable: membership.max_unavailable(),
+        neighbors: membership.neighbors.clone(),
+    };
+    let decisions = budget::plan(&nodes, &limits, &|id| {
         let cloud = &membership.cloud;
         let source = Source::new(cloud, &cloud.node(id)?, id, call::now());
         source.predict_drain().ok()
     });
-    for (decision, hold) in decisions.iter_mut().zip(protected) {
-        decision.hold = decision.hold.take().or(hold);
-    }
 
     let is_rolling_out = nodes
         .iter()
@@ -232,96 +251,4 @@ fn apply_budget(membership: &Membership<'_>, members: &[&Member]) -> Vec<Decisio
             shared.depends_on_databases = is_rolling_out || has_holds;
         });
     decisions
-}
-
-fn find_selector_edits(chassis: &OVNChassis, members: &[&Member]) -> Vec<Option<Edit>> {
-    members
-        .iter()
-        .map(|member| {
-            let node = member.assessed.node.as_deref()?;
-            Edit::find(
-                chassis,
-                node,
-                &member.assessed.chassis_node,
-                &member.rolling.pods,
-            )
-        })
-        .collect()
-}
-
-fn read_limits(membership: &Membership<'_>) -> Limits {
-    let chassis = membership.chassis;
-    let departures_since = period_start(membership, HoldReason::DisruptionBudgetExceeded)
-        .min(period_start(membership, HoldReason::SelectorChanged));
-    let evacuations_since = period_start(membership, HoldReason::LastGateway);
-    let mut recent_departures = 0;
-    let mut recent_evacuations = 0;
-
-    for member in &membership.members {
-        let node = &member.assessed.chassis_node;
-        if node.phase() == NodePhase::Gone && !member.is_replaced {
-            recent_departures += 1;
-        }
-        if gave_up_gateway_role(node, evacuations_since) {
-            recent_evacuations += 1;
-        }
-    }
-
-    for departed in &chassis.status_or_default().departed {
-        if membership.is_member_or_new(&departed.name) {
-            continue;
-        }
-        if !departed.replaced && departed.time.0 > departures_since {
-            recent_departures += 1;
-        }
-        if departed.gateway && departed.time.0 > evacuations_since {
-            recent_evacuations += 1;
-        }
-    }
-
-    Limits {
-        recent_departures,
-        recent_evacuations,
-        allow_leaving: allowed_departures(chassis),
-        may_drain_last_gateway: chassis
-            .last_gateway()
-            .map(|policy| policy == LastGateway::Proceed),
-        max_unavailable: membership.max_unavailable(),
-        neighbors: membership.neighbors.clone(),
-    }
-}
-
-/// Returns the time from which disruptions count against the limit that `hold` names.
-///
-/// Nothing expires while that limit holds a node. Otherwise a wrong selector would remove more
-/// nodes every hour.
-fn period_start(membership: &Membership<'_>, hold: HoldReason) -> Timestamp {
-    let mut members = membership.members.iter();
-    if members.any(|member| member.assessed.chassis_node.hold_reason() == Some(hold)) {
-        Timestamp::MIN
-    } else {
-        call::now() - BUDGET_PERIOD
-    }
-}
-
-/// Whether the node is giving up the gateway role, or did so after `since`.
-fn gave_up_gateway_role(node: &OVNChassisNode, since: Timestamp) -> bool {
-    if node.keeps_rows() {
-        return false;
-    }
-    if (NodePhase::MovingTraffic..=NodePhase::RemovingRows).contains(&node.phase()) {
-        return true;
-    }
-    let drain = node.drain();
-    let transition = drain.last_transition_time.as_ref();
-    drain.gateway_evacuated && transition.is_none_or(|time| time.0 > since)
-}
-
-fn allowed_departures(chassis: &OVNChassis) -> usize {
-    // Deleting the OVNChassis is a request to remove all of its nodes.
-    if chassis.is_deleted() {
-        return usize::MAX;
-    }
-    let annotation = chassis.annotations().get(ALLOW_LEAVING_ANNOTATION);
-    annotation.and_then(|value| value.parse().ok()).unwrap_or(0)
 }

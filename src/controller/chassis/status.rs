@@ -9,10 +9,10 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::{selector_edit, versions};
+use super::{guard, versions};
 use crate::api::{
-    DepartedNode, HoldReason, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus,
-    Role, UnservedPorts,
+    DepartedNode, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus, Role,
+    UnservedPorts,
 };
 use crate::controller::health::{self, Assessment};
 use crate::k8s::cache::UnreadableObject;
@@ -135,7 +135,6 @@ pub fn is_record_current(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> 
 pub fn departed_nodes(
     chassis: &OVNChassis,
     facts: &ChassisFacts<'_>,
-    is_replaced: impl Fn(&OVNChassisNode) -> bool,
     now: Timestamp,
 ) -> Vec<DepartedNode> {
     let stored = chassis.status_or_default().departed.iter();
@@ -159,7 +158,7 @@ pub fn departed_nodes(
                 system_id: system_id.clone(),
                 time: Time(now),
                 gateway: node.drain().gateway_evacuated,
-                replaced: is_replaced(node),
+                in_use: guard::has_departed(node, now),
                 result: result.map(|result| truncate_text(result, MAX_DEPARTED_RESULT_BYTES)),
                 returned: false,
             },
@@ -167,12 +166,9 @@ pub fn departed_nodes(
         by_name.insert(name, departed);
     }
 
-    // The disruption budget counts these entries, so none expires while it holds a node.
-    let mut holds = facts.nodes.iter().filter_map(|node| node.hold_reason());
-    let has_hold = holds.any(|reason| reason != HoldReason::SuccessorBusy);
     let mut departed: Vec<_> = by_name
         .into_values()
-        .filter(|node| has_hold || node.returned || node.time.0 > now - DEPARTED_RETENTION_PERIOD)
+        .filter(|node| node.returned || node.time.0 > now - DEPARTED_RETENTION_PERIOD)
         .collect();
 
     // The API server stores whole seconds.
@@ -244,7 +240,6 @@ pub fn render(
         conditions,
         departed,
         unserved_ports: facts.unserved_ports.clone(),
-        allow_leaving: selector_edit::track_annotation(chassis),
         rollout: stored.rollout.clone(),
         schema_marker: stored.schema_marker,
     }

@@ -306,7 +306,7 @@ impl<C: Cloud> Mover<'_, C> {
             chassis_node.phase() == NodePhase::MovingTraffic && !chassis_node.keeps_rows();
         let mut node = self.node.node.iter();
         is_draining
-            && self.node.chassis.last_gateway() == Some(LastGateway::Hold)
+            && self.node.chassis.last_gateway() == LastGateway::Hold
             && node.any(|node| !is_annotated(node, FORCE_DRAIN_ANNOTATION))
     }
 

@@ -9,8 +9,8 @@ use super::identity::{self, Holder, IdentityError};
 use super::jobs::{self, Jobs};
 use crate::api::{OVNChassisNode, Role};
 use crate::controller::context::Context;
+use crate::k8s::ObjectKey;
 use crate::k8s::nodes::system_uuid;
-use crate::k8s::{IndexKey, ObjectKey};
 use crate::model::ids::{NodeName, SystemId};
 use crate::model::names::JobKind;
 
@@ -37,30 +37,6 @@ pub fn find_jobs(ctx: &Context, chassis_node: &OVNChassisNode) -> Jobs {
         }
     }
     found
-}
-
-/// Returns whether the Node is deleted and another Node has its machine ID or its address.
-pub fn is_replaced(ctx: &Context, chassis_node: &OVNChassisNode) -> bool {
-    if ctx.node_of(chassis_node).is_some() {
-        return false;
-    }
-
-    if let Some(machine) = &chassis_node.spec.machine {
-        for node in ctx.nodes.keys(&IndexKey::Machine(machine.clone())) {
-            let replacements = ctx.chassis_nodes.find(&IndexKey::Node(node.name));
-            if replacements
-                .iter()
-                .any(|other| other.spec.system_id.is_some())
-            {
-                return true;
-            }
-        }
-    }
-
-    match &chassis_node.spec.node_ip {
-        Some(ip) => !ctx.nodes.keys(&IndexKey::Address(ip.clone())).is_empty(),
-        None => false,
-    }
 }
 
 /// Returns the system-id whose database rows belong to the node.

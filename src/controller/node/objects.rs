@@ -9,8 +9,8 @@ use crate::api::{DrainReport, NodePhase, OVNChassisNode, Role, Selectors};
 use crate::controller::context::Context;
 use crate::k8s::{Result, finalizers_with, merge_patch, unreadable_fields};
 use crate::model::names::{
-    FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL, SELECTORS_ANNOTATION,
-    SYSTEM_ID_ANNOTATION,
+    ALLOW_LEAVING_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL,
+    SELECTORS_ANNOTATION, SYSTEM_ID_ANNOTATION,
 };
 
 /// Writes `status.drain`.
@@ -53,7 +53,7 @@ pub async fn delete_chassis_node(ctx: &Context, chassis_node: &OVNChassisNode) -
 pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<bool> {
     for path in unreadable_fields(chassis_node).paths() {
         let patch = match path.split_once('.') {
-            // Only the disruption budget removes a role.
+            // Only the chassis reconciler removes a role.
             Some(("spec", "role")) if chassis_node.spec.gateway => {
                 json!({ "spec": { "role": Role::Gateway } })
             }
@@ -89,11 +89,17 @@ pub async fn sync_node_metadata(ctx: &Context, observed: &Observation) -> Result
         && annotated_id == id
         && node.annotations().get(SELECTORS_ANNOTATION) == Some(&selectors);
     // `force-drain` applies to one drain. It stays if the labels already request the next step.
-    let is_drained = observed.phase == NodePhase::Evacuated
-        && observed.chassis.desired_role(node) == chassis_node.spec.role;
+    let has_selected_role = observed.chassis.desired_role(node) >= chassis_node.spec.role;
+    let is_drained = observed.phase == NodePhase::Evacuated && has_selected_role;
 
     let metadata = if is_drained && node.annotations().contains_key(FORCE_DRAIN_ANNOTATION) {
         json!({ "annotations": { FORCE_DRAIN_ANNOTATION: null } })
+    } else if has_selected_role && node.annotations().contains_key(ALLOW_LEAVING_ANNOTATION) {
+        // A leftover would confirm a later mistake. The version protects a new confirmation.
+        json!({
+            "resourceVersion": node.resource_version(),
+            "annotations": { ALLOW_LEAVING_ANNOTATION: null },
+        })
     } else if !is_current {
         json!({
             "labels": { OWNER_LABEL: label },
@@ -126,6 +132,7 @@ pub async fn release_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Resul
         "annotations": {
             OWNER_ANNOTATION: null,
             SELECTORS_ANNOTATION: null,
+            ALLOW_LEAVING_ANNOTATION: null,
             FORCE_DRAIN_ANNOTATION: null,
         },
     });

@@ -17,8 +17,8 @@
 //! `Deregistering`, it goes to `Pending`.
 //!
 //! Decisions that involve several nodes are made earlier, when the chassis reconciler writes
-//! `spec.role` and `spec.handover`: whether the last gateway may be drained, how many nodes may
-//! leave at once, and which node gets the next rollout slot.
+//! `spec.role` and `spec.handover`: whether the last gateway may be drained, which nodes may
+//! leave, and which node gets the next rollout slot.
 
 use crate::api::{NodePhase as Phase, Role};
 use crate::controller::gateway::placement::Placement;

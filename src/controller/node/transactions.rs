@@ -70,7 +70,7 @@ pub async fn run(
         }
         Work::RemoveGatewayRows => {
             let is_evacuation = observed.phase == NodePhase::RemovingRows;
-            let hold = is_evacuation && observed.chassis.last_gateway() == Some(LastGateway::Hold);
+            let hold = is_evacuation && observed.chassis.last_gateway() == LastGateway::Hold;
             fail_point("before-evacuation");
             let rows = databases.remove_gateway_rows(id, hold, timeout).await?;
             fail_point("evacuated");

@@ -73,6 +73,8 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         node_name: String::new(),
         role: Role::default(),
         hold: None,
+        in_mass_departure: false,
+        departure_time: None,
         machine: None,
         node_ip: spec
             .node_ip

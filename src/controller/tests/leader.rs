@@ -155,7 +155,6 @@ impl Leader {
             .map(|(index, assessed)| Member {
                 rolling: rolling_node(&assessed, world.machines[index].pods.clone(), &survey, now),
                 id: Some(system_id(index)),
-                is_replaced: false,
                 assessed,
             });
         let members: Vec<_> = members.collect();
@@ -163,9 +162,8 @@ impl Leader {
         let revisions = standby_revisions(members.iter().map(|member| &member.rolling));
         let nodes = members
             .iter()
-            .map(|member| member.budget_node(true, &revisions));
+            .map(|member| member.budget_node(member.selected_role(), true, &revisions));
         let limits = Limits {
-            may_drain_last_gateway: Some(true),
             max_unavailable: 8,
             ..budget::tests::limits()
         };

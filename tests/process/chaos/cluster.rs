@@ -206,7 +206,7 @@ impl Cluster {
             (CHASSIS_LABEL, is_chassis.then_some("true")),
             (GATEWAY_LABEL, is_gateway.then_some("true")),
         ];
-        self.world.label(node, &labels);
+        self.world.label_confirmed(node, &labels);
     }
 
     fn annotate(&self, node: &str, annotations: Value) {

@@ -23,6 +23,7 @@ use crate::timers::{SHORT_TIMERS, Timer};
 use crate::{binaries, scratch};
 
 pub const CHASSIS_LABEL: &str = "openstack.c5c3.io/chassis";
+pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 pub const GATEWAY_LABEL: &str = "openstack.c5c3.io/gateway";
 /// The namespace of the controller's ServiceAccount and Lease, as in the manifests.
 pub const SYSTEM_NAMESPACE: &str = "ovn-chassis-system";
@@ -227,6 +228,14 @@ impl World {
     /// Sets (`Some`) and removes (`None`) labels of a Node in a single request.
     pub fn label(&self, node: &str, labels: &[(&str, Option<&str>)]) {
         self.kube.label_node(node, labels);
+    }
+
+    /// Changes labels, and confirms that the node leaves even if others have.
+    pub fn label_confirmed(&self, node: &str, labels: &[(&str, Option<&str>)]) {
+        let labels: Value = labels.iter().copied().collect();
+        let annotations = json!({ALLOW_LEAVING_ANNOTATION: "chassis"});
+        let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
+        self.kube.merge(NODE, "", node, patch);
     }
 
     pub fn node(&self, name: &str) -> &SimNode {

@@ -16,10 +16,7 @@ pub fn node(role: Role) -> Node {
 
 pub fn limits() -> Limits {
     Limits {
-        recent_departures: 0,
-        recent_evacuations: 0,
-        allow_leaving: 0,
-        may_drain_last_gateway: None,
+        last_gateway: LastGateway::Proceed,
         max_unavailable: 4,
         neighbors: Vec::new(),
     }
@@ -30,13 +27,6 @@ fn unlabeled_gateway(id: &str) -> Node {
         id: Some(id.into()),
         desired_role: Role::Chassis,
         ..node(Role::Gateway)
-    }
-}
-
-fn unlabeled_chassis() -> Node {
-    Node {
-        desired_role: Role::None,
-        ..node(Role::Chassis)
     }
 }
 
@@ -74,84 +64,26 @@ fn planned_roles(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec
 }
 
 #[rstest]
-#[case::a_quarter(100, 0, 75)]
-#[case::at_least_three(5, 0, 2)]
-#[case::all_of_three(3, 0, 0)]
-#[case::raised_by_annotation(100, 90, 10)]
-fn limits_departures(#[case] total: usize, #[case] allow_leaving: usize, #[case] expected: usize) {
-    let mut nodes = vec![unlabeled_chassis(); total];
-    let mut limits = Limits {
-        allow_leaving,
-        ..limits()
-    };
-
-    // Every node that may leave is gone by the next reconcile.
-    for _ in 0..100 {
-        let mut roles = planned_roles(&nodes, &limits, &no_ports).into_iter();
-        nodes.retain(|_| roles.next().unwrap() != Role::None);
-        limits.recent_departures = total - nodes.len();
-    }
-    assert_eq!(nodes.len(), expected);
-}
-
-#[test]
-fn selector_edit_keeps_the_only_gateway() {
-    for (has_unconfirmed_edit, expected) in [(false, Role::Chassis), (true, Role::Gateway)] {
-        let gateway = Node {
-            has_unconfirmed_edit,
-            ..unlabeled_gateway("a")
-        };
-        let roles = planned_roles(&[gateway], &limits(), &|_| port_with(Vec::new()));
-        assert_eq!(roles, [expected]);
-    }
-}
-
-#[test]
-fn leaving_nodes_use_the_budget() {
-    let mut nodes = vec![unlabeled_chassis(); 8];
-    for node in &mut nodes[..3] {
-        node.role = Role::None;
-    }
-
-    let roles = planned_roles(&nodes, &limits(), &no_ports);
-    assert_eq!(roles[..3], [Role::None; 3]);
-    assert_eq!(roles[3..], [Role::Chassis; 5]);
-}
-
-#[test]
-fn replaced_node_is_not_counted() {
-    let mut nodes = vec![unlabeled_chassis(); 5];
-    nodes[4].is_deleted = true;
-    nodes[4].is_replaced = true;
-
-    let roles = planned_roles(&nodes, &limits(), &no_ports);
-    assert_eq!(roles[..3], [Role::None; 3]);
-    assert_eq!(roles[3..], [Role::Chassis, Role::None]);
-}
-
-#[rstest]
-#[case::one_by_default(1, None, false, Role::Chassis)]
-#[case::one_with_hold(1, Some(false), false, Role::Gateway)]
-#[case::two_by_default(2, None, false, Role::Gateway)]
-#[case::two_with_proceed(2, Some(true), false, Role::Chassis)]
-#[case::deleted_with_hold(2, Some(false), true, Role::Chassis)]
+#[case::proceed(LastGateway::Proceed, false, false, Role::Chassis)]
+#[case::hold(LastGateway::Hold, false, false, Role::Gateway)]
+#[case::deleted(LastGateway::Hold, true, false, Role::Chassis)]
+#[case::forced(LastGateway::Hold, false, true, Role::Chassis)]
 fn follows_last_gateway_policy(
-    #[case] count: usize,
-    #[case] policy: Option<bool>,
+    #[case] last_gateway: LastGateway,
     #[case] is_deleted: bool,
+    #[case] is_forced: bool,
     #[case] expected: Role,
 ) {
-    let nodes = ["a", "b"].map(|id| Node {
+    let node = Node {
         is_deleted,
-        ..unlabeled_gateway(id)
-    });
+        is_forced,
+        ..unlabeled_gateway("a")
+    };
     let limits = Limits {
-        may_drain_last_gateway: policy,
+        last_gateway,
         ..limits()
     };
-
-    let roles = planned_roles(&nodes[..count], &limits, &unknown_ports);
-    assert_eq!(roles[0], expected);
+    assert_eq!(planned_roles(&[node], &limits, &unknown_ports), [expected]);
 }
 
 #[test]
@@ -261,27 +193,6 @@ fn no_slot_while_ports_move() {
     assert_eq!(slots(&[waiting], &limits(), &no_ports), [None]);
 }
 
-#[test]
-fn force_overrides_both_limits() {
-    let gateway = Node {
-        is_forced: true,
-        ..unlabeled_gateway("a")
-    };
-    let hold = Limits {
-        may_drain_last_gateway: Some(false),
-        ..limits()
-    };
-    let roles = planned_roles(&[gateway], &hold, &unknown_ports);
-    assert_eq!(roles, [Role::Chassis]);
-
-    let chassis = Node {
-        is_forced: true,
-        ..unlabeled_chassis()
-    };
-    let roles = planned_roles(&vec![chassis; 9], &limits(), &no_ports);
-    assert_eq!(roles, [Role::None; 9]);
-}
-
 /// Runs a whole rollout and returns how many nodes hand over in each wave.
 fn wave_sizes(mut nodes: Vec<Node>) -> Vec<usize> {
     for node in &mut nodes {
@@ -336,29 +247,6 @@ fn assigns_slots_around_failures(
     let decisions = plan(&nodes, &limits(), &no_ports);
     let slots = [0, 1].map(|index| decisions[index].slot.is_some());
     assert_eq!(slots, expected);
-}
-
-#[test]
-fn mass_unlabeling_keeps_a_gateway() {
-    let mut nodes = ["a", "b", "c"].map(unlabeled_gateway);
-    let mut limits = limits();
-
-    for _ in 0..10 {
-        let gateways = system_ids(&nodes, |node| node.role == Role::Gateway);
-        let roles = planned_roles(&nodes, &limits, &|id| {
-            let others = gateways.iter().copied().filter(|other| *other != id);
-            port_with(others.cloned().collect())
-        });
-        for (node, role) in nodes.iter_mut().zip(roles) {
-            if node.role == Role::Gateway && role < Role::Gateway {
-                limits.recent_evacuations += 1;
-            }
-            node.role = role;
-        }
-    }
-
-    let gateways = nodes.iter().filter(|node| node.role == Role::Gateway);
-    assert_eq!(gateways.count(), 1);
 }
 
 fn outdated(role: Role) -> Node {

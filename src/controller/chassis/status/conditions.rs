@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{ChassisFacts, Explanation, MAX_MESSAGE_BYTES, Outcome, WriteErrors, format_returned};
-use crate::api::{DepartedNode, OVNChassisNode, ProbeState, UnservedPort};
-use crate::controller::chassis::selector_edit;
+use crate::api::{DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
 use crate::controller::health::Assessment;
 use crate::k8s::cache::UnreadableObject;
 use crate::model::conditions::{ConditionSpec, chassis, maintenance, node};
@@ -118,8 +117,8 @@ impl ChassisFacts<'_> {
         if let Some(error) = errors.chassis_nodes.as_ref().or(errors.config_map.as_ref()) {
             return Err((chassis::NODES_ERROR, error.clone()));
         }
-        if let Some(message) = selector_edit::summarize(&self.nodes) {
-            return Err((Reason::SelectorChanged.as_str(), message));
+        if let Some(message) = self.describe_held_departures() {
+            return Err((Reason::DepartureHeld.as_str(), message));
         }
         if !self.owned_elsewhere.is_empty() {
             let message = format!(
@@ -160,6 +159,24 @@ impl ChassisFacts<'_> {
             return Err(("NoMatchingNodes", message));
         }
         Ok(("NodesRendered", format_count(self.nodes.len(), "node")))
+    }
+
+    /// Names the nodes that the guard against mass departure holds, and explains the first.
+    fn describe_held_departures(&self) -> Option<String> {
+        let held: Vec<_> = self
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node.spec.node_name.clone(), node.spec.hold.as_ref()?)))
+            .filter(|(_, hold)| hold.reason == HoldReason::DepartureHeld)
+            .collect();
+        let (first, hold) = held.first()?;
+        let names: Vec<_> = held.iter().map(|(name, _)| name.clone()).collect();
+        Some(format!(
+            "keeping {} in service: {}. {first}: {}",
+            format_count(names.len(), "node"),
+            format_name_list(&names),
+            hold.message
+        ))
     }
 
     /// Aggregates the nodes' conditions of one type into the OVNChassis condition of that type.
