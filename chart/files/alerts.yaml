@@ -68,7 +68,7 @@ groups:
   - alert: OVNChassisRolloutStalled
     expr: |
       (max(ovn_chassis_controller_handovers_in_progress) > 0 and sum(increase(ovn_chassis_controller_handovers_total[30m])) == 0)
-      or min(ovn_chassis_controller_condition{condition="MaintenanceReady", reason="MaintenanceError"}) == 0
+      or min(ovn_chassis_controller_condition{reason=~"MaintenanceError|RolloutStalled"}) == 0
     for: 15m
     labels: {severity: warning}
     annotations:

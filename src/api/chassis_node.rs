@@ -356,13 +356,16 @@ pub struct NodeCertificate {
     pub signed: Option<String>,
 }
 
-/// A rollout slot: permission to replace the node's pods, or to change its shared settings.
+/// A rollout slot: permission to replace the node's pods, or to change its shared settings. Ten
+/// minutes after `lastChangeTime`, it no longer counts against `maxUnavailable`.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
     /// Name of the settings revision that the slot is for. Unset if it is for pods.
     pub revision: Option<String>,
+    /// Name of the pod revision for which the node last got a grant.
+    pub pod_revision: Option<String>,
     /// Whether the node's gateway ports must move away before it is updated.
     #[serde(default, skip_serializing_if = "is_false")]
     pub park: bool,

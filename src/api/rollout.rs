@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -37,8 +36,6 @@ pub struct RolloutStatus {
 pub struct PodRollout {
     /// Name of the pod revision that the spec describes.
     pub revision: Option<String>,
-    /// When `revision` last changed.
-    pub start_time: Option<Time>,
     /// Name of the last pod revision with which a node became healthy.
     pub stable_revision: Option<String>,
     /// The pod templates of `stableRevision` as JSON, by component.

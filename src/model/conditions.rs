@@ -87,6 +87,7 @@ pub mod rollout {
     pub const PROGRESSING: &str = "RolloutProgressing";
     pub const SETTINGS_FAILED: &str = "SettingsFailed";
     pub const PODS_FAILED: &str = "PodsFailed";
+    pub const STALLED: &str = "RolloutStalled";
     pub const NETWORK_IN_USE: &str = "NetworkInUse";
 }
 

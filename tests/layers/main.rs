@@ -50,6 +50,7 @@ const PURE_CONTROLLER_FILES: &[&str] = &[
     "chassis/guard.rs",
     "chassis/hold.rs",
     "chassis/member.rs",
+    "chassis/pool.rs",
     "chassis/rollout.rs",
     "chassis/settings.rs",
     "chassis/status.rs",

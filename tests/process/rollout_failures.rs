@@ -4,11 +4,12 @@
 use serde_json::{Value, json};
 
 use crate::gateways::bind_port;
+use crate::rollout_order::{add_surge_pods, set_ready};
 use crate::scale::{applied_status, revision_of};
 use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::world::{DEFAULT_TIMEOUT, World};
-use test_support::{poll_until, poll_until_true};
+use test_support::{poll_until, poll_until_true, timers};
 
 const FORCE: &str = "ovn.openstack.c5c3.io/force-revision";
 const RETRY: &str = "ovn.openstack.c5c3.io/retry-revision";
@@ -252,6 +253,45 @@ fn bad_image_is_withdrawn() {
 
     annotate(&world, RETRY, &rollout(&world)["pods"]["revision"]);
     wait_for_image(&world, "ovn:bad");
+}
+
+#[test]
+fn late_failure_stops_pods() {
+    let nodes = ["late-a", "late-b", "late-c", "late-d"];
+    let [first, second, failing, last] = nodes;
+    let mut world = start("late", &nodes, &[]);
+    let strategy = json!({"updateStrategy": {"maxUnavailable": 3}});
+    patch_chassis(&world, json!({"spec": strategy}));
+    world.use_timer(timers::RESTART_GRACE_PERIOD);
+    world.restart_controller();
+
+    for node in [first, second, failing] {
+        let (old, new) = add_surge_pods(&world, node, "ovs");
+        poll_until_true("a grant", DEFAULT_TIMEOUT, || world.is_granted(node));
+        if node == failing {
+            report_disconnected(&world, node);
+        }
+        set_ready(&world, &new, true);
+        world.force_delete_pod(&old);
+    }
+    let fragments = [failing, "not connected", FORCE];
+    world.wait_condition_message("RolloutReady", "False", "RolloutStalled", &fragments);
+    add_surge_pods(&world, last, "ovs");
+    world.wait_reconciled();
+    assert!(!world.is_granted(last));
+
+    annotate(&world, FORCE, &rollout(&world)["pods"]["revision"]);
+    poll_until_true("a grant", DEFAULT_TIMEOUT, || world.is_granted(last));
+}
+
+fn report_disconnected(world: &World, node: &str) {
+    let mut status = applied_status(&world.chassis_node(node).unwrap());
+    let conditions = status["conditions"].as_array_mut().unwrap().iter_mut();
+    for condition in conditions.filter(|condition| condition["type"] == "ControllerReady") {
+        condition["status"] = json!("False");
+        condition["message"] = json!("not connected");
+    }
+    world.merge_node_status(node, status);
 }
 
 #[test]

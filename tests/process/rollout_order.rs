@@ -113,7 +113,8 @@ fn slot_survives_leader_change() {
     let mut world = World::ready("slot", topology, &[unhealthy, waiting], &[]);
     let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
     wait_for_grant(&world, unhealthy);
-    // The agent in the new pod never reports, so the node stays unhealthy.
+    // The agent in the new pod never reports, so the node has no result.
+    report_ovs_ready(&mut world, unhealthy, &old, "True", "Running");
     set_ready(&world, &new, true);
     world.force_delete_pod(&old);
     add_surge_pods(&world, waiting, "ovs");
@@ -193,6 +194,9 @@ fn missing_flows_allow_second_grant() {
     let waiting = "flows-b";
     let topology = Topology::default().without_northd();
     let mut world = World::ready("flows", topology, &[unhealthy, waiting], &[]);
+    world.node_mut(unhealthy).agent.as_mut().unwrap().kill();
+    crate::rollout_failures::report(&world, unhealthy, "Verified");
+    world.wait_reconciled();
     let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
     wait_for_grant(&world, unhealthy);
     set_ready(&world, &new, true);

@@ -8,13 +8,11 @@
 
 use std::collections::BTreeSet;
 
+use super::pool::{self, Pool};
 use super::rollout::{Change, Stage};
 use crate::api::{LastGateway, Role};
 use crate::controller::gateway::successors::FailoverPlan;
 use crate::model::ids::SystemId;
-
-/// In order of precedence, for a node that waits for both.
-const CHANGES: [Change; 2] = [Change::Pods, Change::Settings];
 
 /// The budget's view of one node.
 #[derive(Clone, Debug, Default)]
@@ -33,8 +31,6 @@ pub struct Node {
     pub is_returning: bool,
     /// An administrator forces its drain, whatever that disconnects.
     pub is_forced: bool,
-    /// Its gateway traffic must move before it is updated.
-    pub must_park_first: bool,
     /// Moving its ports would cut their traffic, so it is updated without that.
     pub restarts_in_place: bool,
     /// It must not start a handover, because gateway ports are moving.
@@ -42,35 +38,12 @@ pub struct Node {
     /// It has got a grant or settings with its rollout slot.
     pub has_started: bool,
     pub is_healthy: bool,
-    /// It does not respond, or its settings have no result in time. Its rollout slot may never be
-    /// released, so it does not count against the other [`Change`].
-    pub is_stuck: bool,
-    /// The stage of its pods.
-    pub stage: Stage,
-    pub settings_stage: Stage,
+    pub rollout: pool::Node,
 }
 
 impl Node {
-    fn stage_of(&self, change: Change) -> Stage {
-        match change {
-            Change::Pods => self.stage,
-            Change::Settings => self.settings_stage,
-        }
-    }
-
-    fn held_slot(&self) -> Option<Change> {
-        CHANGES
-            .into_iter()
-            .find(|change| self.stage_of(*change) == Stage::TakingOver)
-    }
-
-    /// Whether no other gateway may be updated at the same time.
-    fn is_exclusive(&self, change: Change) -> bool {
-        self.must_park_first || (change == Change::Settings && self.role == Role::Gateway)
-    }
-
     fn moves_ports_first(&self) -> bool {
-        self.must_park_first && !self.restarts_in_place
+        self.rollout.must_park_first && !self.restarts_in_place
     }
 
     fn gives_up_gateway_role(&self) -> bool {
@@ -93,6 +66,8 @@ pub struct Limits {
     pub last_gateway: LastGateway,
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub max_unavailable: usize,
+    /// See [`Pool::new`].
+    pub trusted: Vec<Change>,
     pub neighbors: Vec<Neighbor>,
 }
 
@@ -129,7 +104,7 @@ pub fn plan(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Deci
     let mut decisions: Vec<_> = nodes.iter().map(|node| budget.decide_role(node)).collect();
 
     let mut queue: Vec<_> = nodes.iter().zip(&mut decisions).collect();
-    queue.sort_by_cached_key(|(node, _)| (!node.is_healthy, budget.rank(node)));
+    queue.sort_by_cached_key(|(node, _)| (node.rollout.condition, budget.rank(node)));
     for (node, decision) in queue {
         budget.decide_slot(node, decision);
     }
@@ -140,8 +115,7 @@ pub fn plan(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Deci
 struct Budget<'a> {
     limits: &'a Limits,
     lookup: PortLookup<'a>,
-    pod_slots: RolloutSlots,
-    settings_slots: RolloutSlots,
+    pool: Pool,
     /// Chassis that cannot take over gateway ports now.
     busy: BTreeSet<&'a SystemId>,
     /// Chassis that have a rollout slot.
@@ -153,7 +127,8 @@ struct Budget<'a> {
 
 impl<'a> Budget<'a> {
     fn new(nodes: &'a [Node], limits: &'a Limits, lookup: PortLookup<'a>) -> Self {
-        let mut rolling = system_ids(nodes, |node| node.held_slot().is_some());
+        let pool_nodes = Vec::from_iter(nodes.iter().map(|node| node.rollout));
+        let mut rolling = system_ids(nodes, |node| node.rollout.held_slot().is_some());
         let mut healthy = system_ids(nodes, |node| node.is_healthy);
         for neighbor in &limits.neighbors {
             if neighbor.has_slot {
@@ -166,8 +141,7 @@ impl<'a> Budget<'a> {
         Self {
             limits,
             lookup,
-            pod_slots: RolloutSlots::new(nodes, limits, Change::Pods),
-            settings_slots: RolloutSlots::new(nodes, limits, Change::Settings),
+            pool: Pool::new(&pool_nodes, limits.max_unavailable, &limits.trusted),
             busy: system_ids(nodes, |node| node.is_busy),
             rolling,
             returning: system_ids(nodes, |node| node.is_returning),
@@ -211,14 +185,14 @@ impl<'a> Budget<'a> {
         check_successors(&ports, &self.busy)
     }
 
-    /// Orders the nodes for a rollout slot. Gateways get settings first: they take longest, and
+    /// Orders the nodes of the same condition. Gateways get settings first: they take longest, and
     /// they use every physical network. One that cannot move its ports is the last choice for the
     /// first node.
     fn rank(&self, node: &Node) -> Rank {
-        if node.settings_stage != Stage::Waiting || node.role != Role::Gateway {
+        if node.rollout.settings != Stage::Waiting || node.role != Role::Gateway {
             return Rank::Normal;
         }
-        let picks_first_node = self.settings_slots.updated == 0 && self.settings_slots.wave > 0;
+        let picks_first_node = self.pool.is_starting(Change::Settings);
         let ports = picks_first_node.then(|| self.gateway_ports(node)).flatten();
         match ports {
             Some(ports) if !ports.stranded.is_empty() => Rank::Late,
@@ -228,14 +202,12 @@ impl<'a> Budget<'a> {
 
     /// Lets the node keep its rollout slot, or gives it one that it waits for.
     fn decide_slot(&mut self, node: &'a Node, decision: &mut Decision) {
-        let held = node.held_slot();
-        let mut changes = CHANGES.into_iter();
-        let awaited = changes.find(|change| node.stage_of(*change) == Stage::Waiting);
-        let Some(change) = held.or(awaited) else {
+        let held = node.rollout.held_slot();
+        let Some(change) = held.or(node.rollout.awaited_slot()) else {
             return;
         };
 
-        let is_next = held.is_some() || self.slots(change).is_available_for(node);
+        let is_next = held.is_some() || self.pool.has_slot_for(&node.rollout, change);
         let must_move = is_next && node.moves_ports_first() && !node.has_started;
         let ports = must_move.then(|| self.gateway_ports(node)).flatten();
         // That may take days, so the node gives up its slot, and no other node yields to it.
@@ -246,24 +218,15 @@ impl<'a> Budget<'a> {
         }
 
         if held.is_none() {
-            self.slots(change).healthy_node_is_waiting |= node.is_healthy;
             let may_move = !must_move || self.may_park(node, change, ports.as_ref());
             if !is_next || !may_move || node.awaits_move {
                 return;
             }
-            self.pod_slots.reserve(node, change);
-            self.settings_slots.reserve(node, change);
+            self.pool.reserve(&node.rollout, change);
             self.rolling.extend(&node.id);
         }
         decision.slot = Some(change);
         decision.must_park = node.moves_ports_first();
-    }
-
-    fn slots(&mut self, change: Change) -> &mut RolloutSlots {
-        match change {
-            Change::Pods => &mut self.pod_slots,
-            Change::Settings => &mut self.settings_slots,
-        }
     }
 
     /// Returns the successors that some of the ports depend on, and that are only parked or cordoned.
@@ -338,60 +301,6 @@ enum Rank {
     Early,
     Normal,
     Late,
-}
-
-/// Limits how many nodes get one [`Change`] at the same time.
-///
-/// A rollout starts with one node. After that there are as many slots as there are updated nodes.
-/// Both changes together get at most `maxUnavailable`. A node that does not become healthy keeps
-/// its slot. Gateways go one at a time, and nodes that were already unhealthy go last.
-struct RolloutSlots {
-    change: Change,
-    /// How many nodes have the change already.
-    updated: usize,
-    /// The slots that are left in the current wave.
-    wave: usize,
-    /// The slots that are left of `maxUnavailable`.
-    free: usize,
-    gateway_has_slot: bool,
-    healthy_node_is_waiting: bool,
-}
-
-impl RolloutSlots {
-    fn new(nodes: &[Node], limits: &Limits, change: Change) -> Self {
-        let stages = nodes.iter().map(|node| node.stage_of(change));
-        let updated = stages.filter(|stage| *stage == Stage::New).count();
-        let mut slots = Self {
-            change,
-            updated,
-            wave: updated.max(1),
-            free: limits.max_unavailable.max(1),
-            gateway_has_slot: false,
-            healthy_node_is_waiting: false,
-        };
-
-        for node in nodes {
-            match node.held_slot() {
-                Some(held) if held == change || !node.is_stuck => slots.reserve(node, held),
-                _ => {}
-            }
-        }
-        slots
-    }
-
-    fn is_available_for(&self, node: &Node) -> bool {
-        let yields_to_healthy_node = !node.is_healthy && self.healthy_node_is_waiting;
-        let yields_to_gateway = node.is_exclusive(self.change) && self.gateway_has_slot;
-        self.wave.min(self.free) > 0 && !yields_to_healthy_node && !yields_to_gateway
-    }
-
-    fn reserve(&mut self, node: &Node, change: Change) {
-        if change == self.change {
-            self.wave = self.wave.saturating_sub(1);
-        }
-        self.free = self.free.saturating_sub(1);
-        self.gateway_has_slot |= node.is_exclusive(change);
-    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,11 @@
 //! One node of an OVNChassis, as the rollout and the disruption budget see it. Pure.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 
 use super::budget::{self, Decision, Neighbor};
-use super::rollout::{Change, RollingNode, Stage};
-use super::settings::REVERT_TIMEOUT;
+use super::rollout::{Change, Condition, Inputs, RollingNode};
+use super::{pool, settings};
 use crate::api::{Handover, MoveState, NodePhase, ParkingCause, Role};
 use crate::controller::gateway::cloud::AssessedNode;
 use crate::controller::gateway::gate::Survey;
@@ -39,9 +37,11 @@ pub fn rolling_node(
     let slot = chassis_node.spec.handover.as_ref();
     let changed_at = slot.and_then(|slot| slot.last_change_time.as_ref());
 
-    let mut failures = health.list_failures();
-    failures.retain(|failure| !is_daemon(failure));
-    let is_new_failure = |failure| slot.is_some_and(|slot| !slot.prior_failures.contains(failure));
+    let failures = health.list_failures();
+    let prior_failures = slot.map(|slot| &slot.prior_failures);
+    // A daemon that is down hides other failures, and causes some.
+    let baseline = prior_failures.filter(|prior| !prior.iter().any(|failure| is_daemon(failure)));
+    let is_new_failure = |failure| baseline.is_some_and(|prior| !prior.contains(failure));
 
     let is_gateway = chassis_node.is_candidate();
     let parked_for_rollout = slot.is_some_and(|slot| slot.park);
@@ -56,17 +56,23 @@ pub fn rolling_node(
         has_rested: !parked_for_rollout || has_rested(node, now),
         ovs: health.ovs,
         controller: health.controller,
-        has_failures: !failures.is_empty(),
-        has_blocking_failure: failures.iter().any(is_new_failure),
+        has_failures: failures.iter().any(|failure| !is_daemon(failure)),
+        has_new_failure: failures.iter().any(is_new_failure),
+        prior_condition: prior_failures.map(|prior| match prior.is_empty() {
+            true => Condition::Healthy,
+            false => Condition::Broken,
+        }),
+        is_in_outage: false,
         reported_by: chassis_node.reported_by().cloned(),
         granted: slot.map(|slot| slot.grants.clone()).unwrap_or_default(),
+        granted_revision: slot.and_then(|slot| slot.pod_revision.clone()),
         restarts_in_place: is_gateway && !has_moved && survey.find_obstacle(node).is_some(),
         is_blocked: chassis_node.drain().placement.port_move == Some(MoveState::Blocked),
         // A node that does not follow anyway loses nothing by a handover, which may be the cure.
         awaits_move: survey.is_moving && health.follows.is_yes(),
         is_down: health.absence.is_some(),
         has_settings_slot: slot.is_some_and(|slot| slot.revision.is_some()),
-        slot_age: changed_at.map_or(SignedDuration::ZERO, |time| now.duration_since(time.0)),
+        slot_age: changed_at.map(|time| now.duration_since(time.0)),
         update: Default::default(),
     }
 }
@@ -98,13 +104,8 @@ impl Member {
         node.map_or(Role::None, |node| self.assessed.chassis.desired_role(node))
     }
 
-    /// `new_revisions` comes from [`super::rollout::standby_revisions`].
-    pub fn budget_node(
-        &self,
-        desired_role: Role,
-        southbound_available: bool,
-        new_revisions: &BTreeSet<&str>,
-    ) -> budget::Node {
+    /// `desired_role` is the verdict of [`super::guard`].
+    pub fn budget_node(&self, desired_role: Role, inputs: &Inputs<'_>) -> budget::Node {
         let AssessedNode {
             chassis_node, node, ..
         } = &self.assessed;
@@ -124,7 +125,6 @@ impl Member {
             is_ending && parking.until.is_some()
         });
         let is_away = matches!(rolling.phase, NodePhase::Parked | NodePhase::Returning);
-        let is_overdue = rolling.has_settings_slot && rolling.slot_age >= REVERT_TIMEOUT;
 
         budget::Node {
             id: self.id.clone(),
@@ -134,48 +134,64 @@ impl Member {
             is_busy: (is_in_transition && !rolling.is_blocked) || is_losing_gateway_role,
             is_returning: is_away && may_return && !rolling.is_blocked,
             is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
-            must_park_first: rolling.needs_parking(),
             restarts_in_place: rolling.restarts_in_place,
             awaits_move: rolling.awaits_move,
-            has_started: spec
-                .handover
-                .iter()
-                .any(|slot| slot.last_change_time.is_some()),
+            has_started: rolling.has_started(),
             is_healthy: rolling.is_healthy(),
-            stage: rolling.stage(southbound_available, new_revisions),
-            settings_stage: rolling.settings_stage(),
-            is_stuck: rolling.is_down || is_overdue,
+            rollout: self.pool_node(inputs),
         }
     }
 
-    /// Returns `spec.handover`. `revision` is the name of the desired settings.
+    pub fn settings_node(&self) -> settings::Node<'_> {
+        settings::Node {
+            chassis_node: &self.assessed.chassis_node,
+            health: &self.assessed.health,
+            rolling: &self.rolling,
+            awaits_pods: false,
+        }
+    }
+
+    pub fn pool_node(&self, inputs: &Inputs<'_>) -> pool::Node {
+        let rolling = &self.rolling;
+        pool::Node {
+            pods: rolling.pod_stage(inputs),
+            settings: rolling.settings_stage(rolling.update),
+            condition: rolling.condition_for_slot(),
+            is_gateway: self.assessed.chassis_node.spec.role == Role::Gateway,
+            must_park_first: rolling.needs_parking(),
+        }
+    }
+
+    /// Returns `spec.handover`.
     ///
     /// A gateway's slot starts without grants or new settings, because its traffic must move first.
     pub fn desired_slot(
         &self,
         decision: &Decision,
-        revision: &str,
-        southbound_available: bool,
+        inputs: &Inputs<'_>,
         now: Timestamp,
     ) -> Option<Handover> {
         let change = decision.slot?;
         let rolling = &self.rolling;
         let is_kept = match change {
             Change::Pods => !rolling.has_settings_slot,
-            Change::Settings => rolling.settings_stage() == Stage::TakingOver,
+            Change::Settings => rolling.settings_stage(rolling.update).holds_slot(),
         };
         let kept = self.assessed.chassis_node.spec.handover.clone();
         let mut slot = kept.filter(|_| is_kept).unwrap_or_else(|| Handover {
-            revision: (change == Change::Settings).then(|| revision.to_owned()),
+            revision: (change == Change::Settings).then(|| inputs.settings_revision.to_owned()),
             prior_failures: self.assessed.health.list_failures(),
             ..Handover::default()
         });
 
         slot.park = decision.must_park;
         if change == Change::Pods {
-            slot.grants = rolling.grants(southbound_available);
+            slot.grants = rolling.grants(inputs.southbound_available);
         }
         let has_new_grant = slot.grants.iter().any(|uid| !rolling.granted.contains(uid));
+        if has_new_grant {
+            slot.pod_revision = Some(inputs.pod_revision.to_owned());
+        }
         if has_new_grant || rolling.target(Some(change)).is_some() {
             slot.last_change_time = Some(Time(now));
         }

@@ -108,12 +108,7 @@ impl<'a> Membership<'a> {
 
     /// Iterates over the members as the rollouts of settings and templates see them.
     pub fn settings_nodes(&self) -> impl Iterator<Item = settings::Node<'_>> {
-        self.members.iter().map(|member| settings::Node {
-            chassis_node: &member.assessed.chassis_node,
-            health: &member.assessed.health,
-            rolling: &member.rolling,
-            awaits_pods: false,
-        })
+        self.members.iter().map(Member::settings_node)
     }
 
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
@@ -148,14 +143,14 @@ impl<'a> Membership<'a> {
             self.delays.push("gateway ports are moving".to_owned());
         }
 
-        let has_southbound = ctx.shared_state(&self.key).southbound_since.is_some();
+        let southbound_since = ctx.shared_state(&self.key).southbound_since;
         for (assessed, pods) in nodes {
             let chassis_node = &assessed.chassis_node;
             let rolling = rolling_node(&assessed, pods, &survey, now);
 
             // No watch event signals that a grace period or a hold-down time has expired.
             let is_not_ready = [rolling.ovs, rolling.controller].contains(&DaemonState::NotReady);
-            if is_not_ready && has_southbound && !rolling.granted.is_empty() {
+            if is_not_ready && southbound_since.is_some() && !rolling.granted.is_empty() {
                 self.requeue_within(NOT_READY_POLL_INTERVAL);
             }
             if let Some(parking) = &chassis_node.drain().placement.parking
@@ -171,6 +166,11 @@ impl<'a> Membership<'a> {
                 assessed,
                 rolling,
             });
+        }
+
+        let is_outage = rollout::is_southbound_outage(self.rolling_nodes(), southbound_since, now);
+        for member in &mut self.members {
+            member.rolling.is_in_outage = is_outage;
         }
     }
 

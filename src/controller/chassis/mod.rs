@@ -10,6 +10,7 @@ mod membership;
 pub mod output;
 mod ownership;
 pub mod pod_failures;
+pub mod pool;
 mod revisions;
 pub mod rollout;
 pub mod settings;
@@ -151,6 +152,9 @@ async fn reconcile_nodes(
     let written = specs::write(&mut membership, &revisions).await;
     state.output.errors.chassis_nodes = output::rejection_message(written)?;
     revisions.explain_delay(&membership.delays);
+    if let Some((change, nodes)) = specs::find_stall(&membership, &revisions) {
+        revisions.report_stall(chassis, change, &nodes);
+    }
     // The node reconciles that were just triggered may be queued on this thread. Let them run
     // before the rendering.
     tokio::task::yield_now().await;

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::membership::Membership;
-use super::rollout::{self, Target, Update};
+use super::rollout::{self, Change, Target, Update};
 use super::settings::{self, Override};
 use super::status::Outcome;
 use super::templates::{self, Templates};
@@ -25,7 +25,7 @@ use crate::controller::resources::{RenderContext, daemon_sets};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{ObjectKey, Result, call, merge_patch};
 use crate::model::conditions::rollout::{
-    COMPLETE, NETWORK_IN_USE, PODS_FAILED, PROGRESSING, SETTINGS_FAILED,
+    COMPLETE, NETWORK_IN_USE, PODS_FAILED, PROGRESSING, SETTINGS_FAILED, STALLED,
 };
 use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{
@@ -39,7 +39,10 @@ const COMPONENTS: [&str; 2] = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER];
 pub struct Revisions {
     pub status: RolloutStatus,
     desired: SharedSettings,
-    stable_with_new_remote: SharedSettings,
+    /// The name of the templates that the DaemonSets get.
+    pub pod_revision: String,
+    /// The changes whose revision needs no proof.
+    pub trusted: Vec<Change>,
     /// The DaemonSets to apply, `ovs` first.
     pub daemon_sets: Option<[DaemonSet; 2]>,
     /// The condition `RolloutReady`.
@@ -76,6 +79,7 @@ impl Revisions {
                 pods,
             );
 
+        let pod_request = read_override(chassis, &templates::revision(&desired_templates));
         let mut nodes: Vec<_> = membership.settings_nodes().collect();
         if sets.is_some() && !is_held {
             let rollout = templates::Rollout {
@@ -83,12 +87,11 @@ impl Revisions {
                 live: &live,
                 nodes: &nodes,
                 pods,
-                request: read_override(chassis, &templates::revision(&desired_templates)),
-                southbound_since: ctx.shared_state(&membership.key).southbound_since,
+                request: pod_request,
                 now,
             };
             pod_status = rollout.advance(pod_status);
-            if templates::is_advancing(&pod_status, pods, now) {
+            if pod_status.failure.is_none() && !is_on_delete(chassis) {
                 for node in &mut nodes {
                     let mut pods = node.rolling.pods.iter();
                     node.awaits_pods = pods.any(|pod| !templates::is_from(pod, &desired_templates));
@@ -102,7 +105,7 @@ impl Revisions {
         let rollout = settings::Rollout::new(&desired, &name, &nodes, request);
         let mut status = rollout.advance(stored);
         status.pods = pod_status;
-        let updates = rollout.plan(&status, now);
+        let updates = rollout.plan(&status);
         let condition = rollout_condition(
             chassis,
             &status,
@@ -127,8 +130,14 @@ impl Revisions {
             }
         }
 
+        let trusted = [
+            (pod_request == Override::Force).then_some(Change::Pods),
+            (status.revision == status.stable_revision).then_some(Change::Settings),
+        ];
+        let applied = sets.as_ref().map_or(live, templates::from_sets);
         Self {
-            stable_with_new_remote: settings::with_remote(&status.stable_settings, &desired),
+            pod_revision: templates::revision(&applied),
+            trusted: trusted.into_iter().flatten().collect(),
             status,
             desired,
             daemon_sets: sets,
@@ -145,12 +154,28 @@ impl Revisions {
         }
     }
 
+    /// Reports that a revision waits for these nodes, unless `RolloutReady` has a failure already.
+    pub fn report_stall(&mut self, chassis: &OVNChassis, change: Change, nodes: &[String]) {
+        let (kind, name) = match change {
+            Change::Pods => ("pod revision", &self.pod_revision),
+            Change::Settings => ("revision", &self.status.revision),
+        };
+        let message = format!(
+            "{kind} {name} waits until the nodes that have it are healthy: {}. Fix or remove these \
+             nodes, correct the spec, or go on with: {} {FORCE_REVISION_ANNOTATION}={name}",
+            format_name_list(nodes),
+            format_annotate_command(chassis)
+        );
+        if self.condition.is_ok() {
+            self.condition = Err((STALLED, message));
+        }
+    }
+
     /// Returns the settings that `target` refers to.
     pub fn settings(&self, target: Target) -> &SharedSettings {
         match target {
             Target::Desired | Target::Forced => &self.desired,
             Target::Stable => &self.status.stable_settings,
-            Target::StableWithNewRemote => &self.stable_with_new_remote,
         }
     }
 
@@ -301,13 +326,18 @@ fn format_failure(failure: &RolloutFailure) -> String {
     )
 }
 
+fn is_on_delete(chassis: &OVNChassis) -> bool {
+    let strategy = chassis.spec.update_strategy.as_ref();
+    strategy.is_some_and(|strategy| strategy.type_ == UpdateStrategyType::OnDelete)
+}
+
 /// Describes failed pod templates, and what an administrator can do about them.
 fn format_pod_failure(chassis: &OVNChassis, failure: &RolloutFailure) -> String {
     let annotate = format_annotate_command(chassis);
-    let strategy = chassis.spec.update_strategy.as_ref();
-    let hint = match strategy.map(|strategy| &strategy.type_) {
-        Some(UpdateStrategyType::OnDelete) => ", but you have to delete the failed pod",
-        _ => "",
+    let hint = if is_on_delete(chassis) {
+        ", but you have to delete the failed pod"
+    } else {
+        ""
     };
     format!(
         "{}. The previous pod templates are restored{hint}. Correct the spec, or try again \
@@ -378,7 +408,7 @@ fn rollout_condition(
             _ => format!(", which changes {changes},"),
         };
         let progress = match outdated {
-            0 => "waiting for the last results".to_owned(),
+            0 => "waiting until the updated nodes are healthy".to_owned(),
             _ => format!("{} left", format_count(outdated, "node")),
         };
         parts.push(format!(

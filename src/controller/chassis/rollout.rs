@@ -1,7 +1,8 @@
 //! Decides how far a node is in a rollout, and which of its new pods may take over. Pure.
 //!
 //! A node gets new pods or new settings while it holds a *rollout slot* (`spec.handover`), which
-//! [`super::budget`] assigns. A slot is for one of the two, so that a failure has one cause.
+//! [`super::budget`] assigns. A slot is for one of the two, so that a failure has one cause. It ends
+//! with a result, or expires after [`SLOT_TIMEOUT`].
 //!
 //! A *standby* is a new pod that runs beside the old one. Kubernetes deletes the old pod as soon
 //! as the standby is Ready, so a standby only becomes Ready with a *grant*: its UID in
@@ -9,13 +10,16 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::jiff::SignedDuration;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::api::NodePhase;
-use crate::controller::health::DaemonState;
+use crate::controller::health::{DaemonState, RESTART_GRACE_PERIOD};
 use crate::k8s::pods::{PodView, has_live_pod, older_than, standbys};
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 
+/// How long an update may go without a result. This exceeds the sum of the agent's timeouts for one
+/// verification, and is the default progress deadline of a Deployment.
+pub const SLOT_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
 /// Limit for the length of `spec.handover.grants`.
 const MAX_GRANTS: usize = 8;
 
@@ -26,18 +30,54 @@ pub enum Change {
     Settings,
 }
 
+impl Change {
+    /// In order of precedence, for a node that waits for both.
+    pub const ALL: [Self; 2] = [Self::Pods, Self::Settings];
+}
+
+/// The health of a node, in the order in which nodes get a slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Condition {
+    /// It has a lasting failure, which the update may correct.
+    Broken,
+    #[default]
+    Healthy,
+    /// A daemon is restarting, or is waiting for the Southbound database.
+    Unsettled,
+}
+
 /// How far a node is in the rollout of one [`Change`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
     /// The node cannot be updated now, or need not be.
     #[default]
-    Old,
-    /// The node waits for a rollout slot: standbys are running, or its settings are outdated.
+    Idle,
+    /// It waits for a slot: standbys are running, or its settings are outdated.
     Waiting,
-    /// The node holds a rollout slot and has not yet become healthy again.
-    TakingOver,
-    /// The node is updated and healthy.
-    New,
+    /// It holds a slot, and has no result yet.
+    Updating,
+    /// It has had no result within [`SLOT_TIMEOUT`]. The slot stays in its spec as a record, but
+    /// is back in the pool.
+    Overdue,
+    /// It worked before its update, and has not recovered. It keeps its slot until it does.
+    Failed,
+    /// It has not recovered from pods that are no longer being rolled out. It keeps its slot for the
+    /// next ones, and holds up no other node.
+    Abandoned,
+    /// It is updated, but not healthy.
+    Unproven,
+    /// It is updated and healthy.
+    Proven,
+}
+
+impl Stage {
+    /// Whether `spec.handover` is set for this change.
+    pub fn holds_slot(self) -> bool {
+        matches!(
+            self,
+            Self::Updating | Self::Overdue | Self::Failed | Self::Abandoned
+        )
+    }
 }
 
 /// The settings that a node gets.
@@ -48,8 +88,6 @@ pub enum Target {
     Forced,
     /// The last good settings.
     Stable,
-    /// The last good settings with the desired Southbound address.
-    StableWithNewRemote,
 }
 
 /// What is next for the shared settings of a node. [`super::settings`] decides it.
@@ -69,7 +107,7 @@ pub enum Update {
     Apply(Target),
     /// The result for the revision in its spec is awaited.
     Verifying,
-    /// The desired revision works on it.
+    /// Its agent has verified the desired revision.
     Verified,
 }
 
@@ -81,6 +119,19 @@ impl Update {
             Self::Deferred | Self::Outdated { .. } | Self::Apply(_)
         )
     }
+}
+
+/// What is being rolled out, which is the same for all nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Inputs<'a> {
+    /// The name of the desired settings.
+    pub settings_revision: &'a str,
+    /// The name of the templates that the DaemonSets get.
+    pub pod_revision: &'a str,
+    /// See [`standby_revisions`].
+    pub standby_revisions: BTreeSet<&'a str>,
+    /// False while new ovn-controller pods must wait for the Southbound database.
+    pub southbound_available: bool,
 }
 
 /// The rollout's view of one node.
@@ -101,12 +152,18 @@ pub struct RollingNode {
     pub controller: DaemonState,
     /// An uplink or the tunnels have failed.
     pub has_failures: bool,
-    /// One of these failures began during the handover.
-    pub has_blocking_failure: bool,
+    /// It has a failure that it did not have when it got its slot, and its daemons worked then.
+    pub has_new_failure: bool,
+    /// Its condition when it got its slot. `None` without a slot.
+    pub prior_condition: Option<Condition>,
+    /// See [`is_southbound_outage`].
+    pub is_in_outage: bool,
     /// The UID of the pod whose agent reported the health. `None` for an agent outside a pod.
     pub reported_by: Option<String>,
     /// The current `spec.handover.grants`.
     pub granted: Vec<String>,
+    /// The current `spec.handover.podRevision`.
+    pub granted_revision: Option<String>,
     /// See [`super::budget::Node::restarts_in_place`].
     pub restarts_in_place: bool,
     /// The move of its ports is blocked.
@@ -118,49 +175,123 @@ pub struct RollingNode {
     /// It holds a rollout slot for settings.
     pub has_settings_slot: bool,
     /// The time since it last got a grant or settings with its rollout slot.
-    pub slot_age: SignedDuration,
+    pub slot_age: Option<SignedDuration>,
     pub update: Update,
 }
 
 impl RollingNode {
-    /// Returns the stage of the node's pods. `new_revisions` comes from [`standby_revisions`].
-    pub fn stage(&self, southbound_available: bool, new_revisions: &BTreeSet<&str>) -> Stage {
+    /// Returns the stage of the node's pods.
+    pub fn pod_stage(&self, inputs: &Inputs<'_>) -> Stage {
         if self.has_slot() && !(self.is_settled() && self.has_rested) {
-            return Stage::TakingOver;
+            // A revision is not held against its correction.
+            let is_current = self.granted_revision.as_deref() == Some(inputs.pod_revision);
+            return match self.slot_stage(self.is_settled()) {
+                Stage::Failed | Stage::Overdue if !is_current => Stage::Abandoned,
+                stage => stage,
+            };
         }
 
-        let has_eligible_standby = self
-            .standbys()
-            .any(|pod| self.is_granted(pod) || self.can_take_over(pod, southbound_available));
+        let has_eligible_standby = self.standbys().any(|pod| {
+            self.is_granted(pod) || self.can_take_over(pod, inputs.southbound_available)
+        });
         // A slot for settings is released first, because it hides that the pods need parking.
         if self.may_get_slot() && has_eligible_standby && !self.has_settings_slot {
             return Stage::Waiting;
         }
 
-        let has_new_pod = self.pods.iter().any(|pod| has_revision(pod, new_revisions));
+        let has_new_pod = self
+            .pods
+            .iter()
+            .any(|pod| has_revision(pod, &inputs.standby_revisions));
         if has_new_pod && self.standbys().next().is_none() {
-            Stage::New
+            self.updated_stage()
         } else {
-            Stage::Old
+            Stage::Idle
         }
     }
 
-    /// Returns the stage of the node's settings.
-    pub fn settings_stage(&self) -> Stage {
+    /// Returns the stage of the node's settings, given what is next for them.
+    pub fn settings_stage(&self, update: Update) -> Stage {
         // An unhealthy gateway stays parked without a slot.
-        let was_updated = !self.slot_age.is_zero();
-        let awaits_unpark = was_updated && !self.has_rested;
-        let keeps_slot = match self.update {
-            Update::Apply(_) | Update::Verifying | Update::Outdated { has_slot: true, .. } => true,
-            _ => awaits_unpark && self.is_settled(),
-        };
-
-        match self.update {
-            _ if self.has_settings_slot && keeps_slot => Stage::TakingOver,
-            Update::Outdated { .. } if self.may_get_slot() && !self.has_slot() => Stage::Waiting,
-            Update::Verified => Stage::New,
-            _ => Stage::Old,
+        let awaits_unpark = self.has_started() && !self.has_rested && self.is_settled();
+        if self.has_settings_slot {
+            match update {
+                Update::Verifying if self.is_overdue() => return Stage::Overdue,
+                Update::Verified if !self.has_recovered() => return self.slot_stage(false),
+                Update::Verifying | Update::Outdated { has_slot: true, .. } => {
+                    return Stage::Updating;
+                }
+                Update::Apply(_) if !self.is_down => return Stage::Updating,
+                _ if awaits_unpark => return Stage::Updating,
+                _ => {}
+            }
         }
+
+        match update {
+            Update::Outdated { .. } if self.may_get_slot() && !self.has_slot() => Stage::Waiting,
+            Update::Verified => self.updated_stage(),
+            _ => Stage::Idle,
+        }
+    }
+
+    /// Returns the stage of a node that keeps its slot. A gateway that `is_done` keeps it until its
+    /// ports may return.
+    fn slot_stage(&self, is_done: bool) -> Stage {
+        if is_done {
+            Stage::Updating
+        } else if self.has_failed() {
+            Stage::Failed
+        } else if self.is_overdue() {
+            Stage::Overdue
+        } else {
+            Stage::Updating
+        }
+    }
+
+    fn updated_stage(&self) -> Stage {
+        match self.condition() {
+            _ if self.is_down => Stage::Idle,
+            Condition::Healthy => Stage::Proven,
+            Condition::Broken | Condition::Unsettled => Stage::Unproven,
+        }
+    }
+
+    pub fn condition(&self) -> Condition {
+        let daemons = [self.ovs, self.controller];
+        if daemons.contains(&DaemonState::Unhealthy) {
+            Condition::Broken
+        } else if daemons.contains(&DaemonState::NotReady) {
+            Condition::Unsettled
+        } else if self.has_failures {
+            Condition::Broken
+        } else {
+            Condition::Healthy
+        }
+    }
+
+    /// Its condition when it got its slot, or now if it has none.
+    pub fn condition_for_slot(&self) -> Condition {
+        self.prior_condition.unwrap_or_else(|| self.condition())
+    }
+
+    /// Whether it has got a grant or settings with its slot.
+    pub fn has_started(&self) -> bool {
+        self.slot_age.is_some()
+    }
+
+    pub fn is_overdue(&self) -> bool {
+        self.slot_age.is_some_and(|age| age >= SLOT_TIMEOUT)
+    }
+
+    /// Whether its update has broken something that worked, for longer than a restart takes.
+    pub fn has_failed(&self) -> bool {
+        let is_stuck = self.prior_condition == Some(Condition::Healthy)
+            && self.pods.iter().any(|pod| {
+                let is_superseded = self.has_standby(&pod.component) && !self.has_predecessor(pod);
+                self.is_granted(pod) && !self.has_taken_over(pod) && !is_superseded
+            });
+        let is_lasting = self.slot_age.is_some_and(exceeds_restart);
+        (self.has_new_failure || is_stuck) && is_lasting && !self.is_in_outage
     }
 
     /// Returns the settings that the node gets now, given what its rollout slot is for.
@@ -208,9 +339,9 @@ impl RollingNode {
         self.is_gateway && (in_progress || for_pods || for_settings)
     }
 
-    /// Whether the agent reports no failure at all.
+    /// Whether it is up, and its agent reports no failure at all.
     pub fn is_healthy(&self) -> bool {
-        self.has_ready_daemons() && !self.has_failures
+        self.condition() == Condition::Healthy && !self.is_down
     }
 
     /// Whether the datapath runs and ovn-controller is connected.
@@ -224,13 +355,15 @@ impl RollingNode {
         let pods_are_settled = self
             .pods
             .iter()
-            .all(|pod| self.is_waiting_for_slot(pod) || self.has_taken_over(pod));
+            .all(|pod| self.is_waiting_for_slot(pod) || self.is_in_place(pod));
         self.has_recovered() && pods_are_settled
     }
 
     /// Whether the node is as healthy as before its handover.
     pub fn has_recovered(&self) -> bool {
-        self.report_is_current() && self.has_ready_daemons() && !self.has_blocking_failure
+        self.report_is_current()
+            && self.condition() != Condition::Unsettled
+            && !self.has_new_failure
     }
 
     /// Whether it holds a rollout slot for pods.
@@ -238,10 +371,11 @@ impl RollingNode {
         !self.has_settings_slot && (!self.granted.is_empty() || self.parked_for_rollout)
     }
 
-    /// A node that is changing its role or moving its ports gets no rollout slot. A blocked move
-    /// may be waiting for this very rollout.
+    /// A node that is down, changing its role or moving its ports gets no rollout slot. A blocked
+    /// move may be waiting for this very rollout.
     fn may_get_slot(&self) -> bool {
         match self.phase {
+            _ if self.is_down => false,
             NodePhase::Pending | NodePhase::Active | NodePhase::Evacuated => true,
             NodePhase::Parked => !self.parked_for_rollout,
             NodePhase::MovingTraffic | NodePhase::Returning => self.is_blocked,
@@ -277,6 +411,12 @@ impl RollingNode {
     /// Whether the pod is ready and its predecessor is gone.
     pub fn has_taken_over(&self, pod: &PodView) -> bool {
         pod.ready && !pod.terminating && !self.has_predecessor(pod)
+    }
+
+    /// Whether the pod has taken over. On a node that was broken, it need not be ready.
+    fn is_in_place(&self, pod: &PodView) -> bool {
+        let was_broken = self.prior_condition == Some(Condition::Broken);
+        (pod.ready || was_broken) && !pod.terminating && !self.has_predecessor(pod)
     }
 
     /// Whether a standby is next in line on this node.
@@ -345,6 +485,26 @@ impl RollingNode {
         self.standbys()
             .any(|pod| pod.running && !self.is_granted(pod) && !pod.is_ovs())
     }
+}
+
+/// Whether a restart should have finished after this time.
+pub fn exceeds_restart(age: SignedDuration) -> bool {
+    age.is_positive() && age.unsigned_abs() >= RESTART_GRACE_PERIOD.get()
+}
+
+/// Whether the Southbound database, rather than its update, may be why a node does not recover.
+/// `readable_since` is when the controller connected to it.
+pub fn is_southbound_outage<'a>(
+    nodes: impl Iterator<Item = &'a RollingNode>,
+    readable_since: Option<Timestamp>,
+    now: Timestamp,
+) -> bool {
+    if !readable_since.is_some_and(|since| exceeds_restart(now.duration_since(since))) {
+        return true;
+    }
+    // The nodes may connect to a relay, whose outage the controller does not see.
+    let mut others = nodes.filter(|node| !node.has_started()).peekable();
+    others.peek().is_some() && others.all(|node| node.controller != DaemonState::Ready)
 }
 
 fn has_revision(pod: &PodView, revisions: &BTreeSet<&str>) -> bool {

@@ -13,8 +13,9 @@ use super::guard::{self, Candidate, Cause, Verdict};
 use super::hold::{explain_hold, explain_verdict};
 use super::member::Member;
 use super::membership::Membership;
+use super::pool::Pool;
 use super::revisions::Revisions;
-use super::rollout::{self, Stage, Target};
+use super::rollout::{self, Change, Inputs, Stage, Target};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, SharedSettings};
 use crate::controller::context::Context;
 use crate::controller::gateway::cloud::Cloud;
@@ -51,7 +52,8 @@ pub async fn write(membership: &mut Membership<'_>, revisions: &Revisions) -> Re
         .zip(apply_guard(membership))
         .filter(|(member, _)| member.rolling.phase != NodePhase::Gone)
         .collect();
-    let decisions = apply_budget(membership, &members);
+    let inputs = read_inputs(membership, revisions);
+    let decisions = apply_budget(membership, revisions, &inputs, &members);
     let delays = members.iter().map(|(member, _)| member).zip(&decisions);
     let delays = delays.filter_map(|(member, decision)| format_delay(membership, member, decision));
     let delays: Vec<_> = delays.collect();
@@ -60,7 +62,7 @@ pub async fn write(membership: &mut Membership<'_>, revisions: &Revisions) -> Re
         .iter()
         .zip(decisions)
         .filter_map(|((member, verdict), decision)| {
-            let spec = desired_spec(membership, revisions, member, *verdict, &decision)?;
+            let spec = desired_spec(revisions, &inputs, member, *verdict, &decision)?;
             let patch = merge_patch(&member.assessed.chassis_node.spec, &spec)?;
             Some(patch_spec(ctx, &member.assessed.chassis_node, patch).boxed())
         });
@@ -87,6 +89,37 @@ pub async fn write(membership: &mut Membership<'_>, revisions: &Revisions) -> Re
     Ok(())
 }
 
+fn read_inputs<'a>(membership: &'a Membership<'_>, revisions: &'a Revisions) -> Inputs<'a> {
+    Inputs {
+        settings_revision: &revisions.status.revision,
+        pod_revision: &revisions.pod_revision,
+        standby_revisions: rollout::standby_revisions(membership.rolling_nodes()),
+        southbound_available: membership.southbound_available,
+    }
+}
+
+/// Returns a change that waits for nodes which have it already, and what is wrong with those.
+pub fn find_stall(
+    membership: &Membership<'_>,
+    revisions: &Revisions,
+) -> Option<(Change, Vec<String>)> {
+    let inputs = read_inputs(membership, revisions);
+    let members = membership.members.iter();
+    let nodes = Vec::from_iter(members.map(|member| member.pool_node(&inputs)));
+    let pool = Pool::new(&nodes, membership.max_unavailable(), &revisions.trusted);
+    let mut changes = Change::ALL.into_iter();
+    let change = changes.find(|change| pool.is_stalled(&nodes, *change))?;
+
+    let mut causes = Vec::new();
+    for (member, node) in membership.members.iter().zip(&nodes) {
+        if let Stage::Failed | Stage::Overdue | Stage::Unproven = node.stage(change) {
+            let problem = member.assessed.health.problem().unwrap_or("no result");
+            causes.push(format!("{} ({problem})", member.rolling.name));
+        }
+    }
+    Some((change, causes))
+}
+
 /// Names the parked successors that the update of a gateway waits for, if there are any.
 fn format_delay(
     membership: &Membership<'_>,
@@ -105,8 +138,8 @@ fn format_delay(
 
 /// Returns the new spec of a member, or `None` if it does not change.
 fn desired_spec(
-    membership: &Membership<'_>,
     revisions: &Revisions,
+    inputs: &Inputs<'_>,
     member: &Member,
     verdict: Verdict,
     decision: &Decision,
@@ -119,12 +152,7 @@ fn desired_spec(
     let hold = decision.hold.as_ref().map(explain_hold);
     let hold = hold.or_else(|| explain_verdict(verdict, chassis_node, member.selected_role()));
     let in_mass_departure = verdict.cause == Some(Cause::MassDeparture);
-    let handover = member.desired_slot(
-        decision,
-        &revisions.status.revision,
-        membership.southbound_available,
-        call::now(),
-    );
+    let handover = member.desired_slot(decision, inputs, call::now());
 
     let is_unchanged = current.role == decision.role
         && current.hold == hold
@@ -154,7 +182,7 @@ fn desired_spec(
         if let Some(node) = &member.assessed.node {
             spec.hostname = hostname::configured(&spec.settings, node);
         }
-        spec = with_settings(membership.chassis, spec);
+        spec = with_settings(&member.assessed.chassis, spec);
     }
     Some(spec)
 }
@@ -220,18 +248,20 @@ fn apply_guard(membership: &Membership<'_>) -> Vec<Verdict> {
 }
 
 /// Returns the decision of the disruption budget for each member.
-fn apply_budget(membership: &Membership<'_>, members: &[(&Member, Verdict)]) -> Vec<Decision> {
-    let new_revisions = rollout::standby_revisions(membership.rolling_nodes());
+fn apply_budget(
+    membership: &Membership<'_>,
+    revisions: &Revisions,
+    inputs: &Inputs<'_>,
+    members: &[(&Member, Verdict)],
+) -> Vec<Decision> {
     let nodes: Vec<_> = members
         .iter()
-        .map(|(member, verdict)| {
-            let southbound_available = membership.southbound_available;
-            member.budget_node(verdict.role, southbound_available, &new_revisions)
-        })
+        .map(|(member, verdict)| member.budget_node(verdict.role, inputs))
         .collect();
     let limits = Limits {
         last_gateway: membership.chassis.last_gateway(),
         max_unavailable: membership.max_unavailable(),
+        trusted: revisions.trusted.clone(),
         neighbors: membership.neighbors.clone(),
     };
     let decisions = budget::plan(&nodes, &limits, &|id| {
@@ -242,8 +272,8 @@ fn apply_budget(membership: &Membership<'_>, members: &[(&Member, Verdict)]) -> 
 
     let is_rolling_out = nodes
         .iter()
-        .flat_map(|node| [node.stage, node.settings_stage])
-        .any(|stage| matches!(stage, Stage::Waiting | Stage::TakingOver));
+        .flat_map(|node| [node.rollout.pods, node.rollout.settings])
+        .any(|stage| stage == Stage::Waiting || stage.holds_slot());
     let has_holds = decisions.iter().any(|decision| decision.hold.is_some());
     membership
         .ctx

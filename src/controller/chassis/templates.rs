@@ -2,33 +2,27 @@
 //!
 //! The DaemonSet controller replaces an old pod that is not Ready regardless of `maxSurge` and
 //! grants, so a bad template must not stay in a DaemonSet. A template is on trial until one node is
-//! healthy with it. Later failures are attributed to the node, and only stall the rollout.
+//! healthy with it. A later failure stops the rollout (see [`super::pool`]), but restores nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::rollout::RollingNode;
+use super::rollout::{RollingNode, SLOT_TIMEOUT, exceeds_restart};
 use super::settings::{MAX_SYMPTOM_BYTES, Node, Override};
 use crate::api::{DatapathType, PodRollout, RolloutFailure};
-use crate::controller::health::{DaemonState, RESTART_GRACE_PERIOD, is_daemon};
 use crate::k8s::pods::{self, PodView};
 use crate::model::hash::sha256_hex;
 use crate::model::lists::truncate_text;
 use crate::model::names::{COMPONENT_LABEL, TEMPLATE_HASH_ANNOTATION};
 
-/// How long a pod may take to start. This is the default progress deadline of a Deployment.
-const START_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
 /// How long a pod may fail to pull its image. The kubelet first retries after ten seconds.
 const PULL_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
-/// New settings stop waiting for a rollout that has created no pod for this long.
-const PROGRESS_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
 /// Pod templates by component.
 pub type Templates = BTreeMap<String, PodTemplateSpec>;
@@ -99,14 +93,6 @@ pub fn has_new_image(desired: &Templates, known: [&Templates; 2], pods: &[Arc<Po
     !images(desired).is_subset(&used)
 }
 
-/// Whether the templates are new, or pods are still being created from them.
-pub fn is_advancing(status: &PodRollout, pods: &[Arc<Pod>], now: Timestamp) -> bool {
-    let created = pods.iter().filter_map(|pod| pod.creation_timestamp());
-    let latest = created.chain(status.start_time.clone()).max();
-    status.failure.is_none()
-        && latest.is_some_and(|time| now.duration_since(time.0) < PROGRESS_TIMEOUT)
-}
-
 /// The rollout of the desired templates during one reconcile.
 pub struct Rollout<'a> {
     pub desired: &'a Templates,
@@ -115,8 +101,6 @@ pub struct Rollout<'a> {
     pub nodes: &'a [Node<'a>],
     pub pods: &'a [Arc<Pod>],
     pub request: Override,
-    /// When the Southbound database became readable.
-    pub southbound_since: Option<Timestamp>,
     pub now: Timestamp,
 }
 
@@ -129,7 +113,6 @@ impl Rollout<'_> {
         let name = Some(revision(self.desired));
         if status.revision != name {
             status.revision = name;
-            status.start_time = Some(Time(self.now));
             status.failure = None;
         }
         if self.request != Override::None {
@@ -183,11 +166,11 @@ impl Rollout<'_> {
             let is_updated = node.pods.iter().any(|pod| {
                 pod.component == component && is_from(pod, self.desired) && node.has_taken_over(pod)
             });
-            is_updated && node.granted.is_empty() && node.is_settled()
+            is_updated && node.granted.is_empty() && node.is_settled() && node.is_healthy()
         })
     }
 
-    /// Returns a node and a symptom if at least half of a template's pods cannot start.
+    /// Returns a node and a symptom if a template cannot start there, and runs nowhere.
     fn find_start_failure(&self, unproven: &Templates) -> Option<(String, String)> {
         let down: BTreeSet<_> = self
             .rolling_nodes()
@@ -196,34 +179,22 @@ impl Rollout<'_> {
             .collect();
 
         unproven.iter().find_map(|(component, template)| {
-            let mut not_failed = 0;
-            let mut has_running_pod = false;
             let mut failures = Vec::new();
             for pod in self.pods {
                 let view = PodView::from_pod(pod);
                 let is_new = view.component == *component && view.template == hash(template);
-                if !is_new || view.terminating {
-                    continue;
-                }
-                let Some(node) = pods::target_node(pod) else {
+                let node = pods::target_node(pod).filter(|_| is_new && !view.terminating);
+                let Some(node) = node else {
                     continue;
                 };
                 let is_down = down.contains(node);
                 match self.start_failure(pod, is_down) {
                     Some(cause) => failures.push((node.to_owned(), cause)),
-                    None if is_down => {}
-                    None => {
-                        not_failed += 1;
-                        has_running_pod |= view.running;
-                    }
+                    None if view.running && !is_down => return None,
+                    None => {}
                 }
             }
-            if has_running_pod {
-                // Kubernetes replaces the pods of broken nodes first.
-                failures.retain(|(node, _)| !down.contains(node.as_str()));
-            }
-            let is_widespread = failures.len() >= not_failed;
-            failures.into_iter().min().filter(|_| is_widespread)
+            failures.into_iter().min()
         })
     }
 
@@ -234,12 +205,12 @@ impl Rollout<'_> {
         if age < PULL_GRACE_PERIOD && has_failed_pull(pod) {
             return None;
         }
-        let is_overdue = age >= START_TIMEOUT;
+        let is_overdue = age >= SLOT_TIMEOUT;
         let cause = match pods::start_failure(pod) {
             // The scheduler may be preempting other pods.
             Some(cause) if pods::node_name(pod).is_some() || is_overdue => cause,
             None if is_overdue && !is_down && pods::is_starting(pod) => {
-                format!("it is not running after {START_TIMEOUT:#}")
+                format!("it is not running after {SLOT_TIMEOUT:#}")
             }
             _ => return None,
         };
@@ -248,56 +219,30 @@ impl Rollout<'_> {
 
     /// Returns a node that worked before its handover and has not recovered, and the symptom.
     fn find_failed_handover(&self, unproven: &Templates) -> Option<(String, String)> {
-        if !is_overdue(self.now.duration_since(self.southbound_since?)) {
-            return None;
-        }
-        // The nodes may connect to a relay, whose outage the controller does not see.
-        let mut others = self
-            .rolling_nodes()
-            .filter(|node| node.granted.is_empty())
-            .peekable();
-        if others.peek().is_some() && others.all(|node| node.controller != DaemonState::Ready) {
-            return None;
-        }
-
-        let mut nodes = self.nodes.iter();
-        let node = nodes.find(|node| match node.chassis_node.spec.datapath_type {
-            DatapathType::System => has_failed_handover(node, unproven),
-            DatapathType::Netdev => has_failed_restart(node.rolling, unproven, self.now),
+        let node = self.nodes.iter().find(|node| {
+            let rolling = node.rolling;
+            match node.chassis_node.spec.datapath_type {
+                DatapathType::System => has_failed_handover(rolling, unproven),
+                DatapathType::Netdev => has_failed_restart(rolling, unproven, self.now),
+            }
         })?;
-        let fault = node.health.faults.first();
-        let symptom = fault.map(|fault| fault.message.clone());
-        let symptom = symptom.unwrap_or_else(|| "its new pod has not taken over".to_owned());
-        Some((node.rolling.name.clone(), symptom))
+        Some((node.rolling.name.clone(), node.describe_fault()))
     }
 }
 
-/// Whether a node that worked before its handover to an unproven template has not recovered.
-fn has_failed_handover(node: &Node<'_>, unproven: &Templates) -> bool {
-    let slot = node.chassis_node.spec.handover.iter();
-    let mut prior_failures = slot.flat_map(|slot| &slot.prior_failures);
-    let was_broken = prior_failures.any(|type_| is_daemon(type_));
-
-    let rolling = node.rolling;
-    let has_failed = rolling.pods.iter().any(|pod| {
-        let has_recovered = rolling.has_taken_over(pod) && rolling.has_recovered();
-        rolling.is_granted(pod) && is_from(pod, unproven) && !has_recovered
-    });
-    has_failed && !was_broken && is_overdue(rolling.slot_age)
+/// Whether a node has failed after its handover to an unproven template.
+fn has_failed_handover(node: &RollingNode, unproven: &Templates) -> bool {
+    let mut granted = node.pods.iter().filter(|pod| node.is_granted(pod));
+    node.has_failed() && granted.any(|pod| is_from(pod, unproven))
 }
 
 /// Whether a node whose pods are replaced without a handover has not recovered.
 fn has_failed_restart(node: &RollingNode, unproven: &Templates, now: Timestamp) -> bool {
     let has_old_pod = node.pods.iter().any(|pod| {
         let age = now.duration_since(pod.created.unwrap_or(now));
-        pod.running && is_from(pod, unproven) && is_overdue(age)
+        pod.running && is_from(pod, unproven) && exceeds_restart(age)
     });
-    has_old_pod && !node.has_ready_daemons()
-}
-
-/// Whether a restart should have finished after this time.
-fn is_overdue(age: SignedDuration) -> bool {
-    age.is_positive() && age.unsigned_abs() >= RESTART_GRACE_PERIOD.get()
+    has_old_pod && !node.has_ready_daemons() && !node.is_in_outage
 }
 
 fn has_failed_pull(pod: &Pod) -> bool {

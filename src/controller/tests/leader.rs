@@ -9,7 +9,7 @@ use super::world::{GATEWAYS, NODES, World, system_id};
 use crate::api::{DrainReport, NodePhase};
 use crate::controller::chassis::budget::{self, Limits};
 use crate::controller::chassis::member::{Member, rolling_node};
-use crate::controller::chassis::rollout::standby_revisions;
+use crate::controller::chassis::rollout::{Inputs, standby_revisions};
 use crate::controller::gateway::cloud::{AssessedNode, Cloud};
 use crate::controller::gateway::gate::Survey;
 use crate::controller::gateway::placement::{self, Now, PlacementState};
@@ -159,10 +159,14 @@ impl Leader {
             });
         let members: Vec<_> = members.collect();
 
-        let revisions = standby_revisions(members.iter().map(|member| &member.rolling));
+        let inputs = Inputs {
+            standby_revisions: standby_revisions(members.iter().map(|member| &member.rolling)),
+            southbound_available: true,
+            ..Inputs::default()
+        };
         let nodes = members
             .iter()
-            .map(|member| member.budget_node(member.selected_role(), true, &revisions));
+            .map(|member| member.budget_node(member.selected_role(), &inputs));
         let limits = Limits {
             max_unavailable: 8,
             ..budget::tests::limits()
@@ -173,7 +177,7 @@ impl Leader {
         });
 
         for (index, (member, decision)) in members.iter().zip(decisions).enumerate() {
-            let slot = member.desired_slot(&decision, "", true, now);
+            let slot = member.desired_slot(&decision, &inputs, now);
             let old = &member.assessed.chassis_node.spec;
             if (old.role, &old.handover) == (decision.role, &slot) {
                 continue;

@@ -2,11 +2,13 @@
 //!
 //! [`world`] models the nodes, their agents and OVN. [`leader`] drives the real assessment,
 //! placement, rollout and phase functions against it, and [`invariants`] judges by what is true in
-//! the world, not by what was reported. `make model` runs more histories, and random ones.
+//! the world, not by what was reported. [`rollouts`] is a smaller model of bad revisions on compute
+//! nodes. `make model` runs more histories, and random ones.
 
 mod database;
 mod invariants;
 mod leader;
+mod rollouts;
 mod scenarios;
 mod world;
 
@@ -109,8 +111,8 @@ impl Simulation {
     }
 }
 
-#[test]
-fn ports_stay_on_nodes_that_forward() {
+/// Runs `check` on generated histories, and shrinks the first one that fails.
+fn check_histories<S: Strategy>(strategy: S, check: impl Fn(&S::Value) -> Result<(), String>) {
     let histories = std::env::var("MODEL_HISTORIES").ok();
     let histories = histories.map(|number| number.parse().unwrap());
     let config = Config {
@@ -124,17 +126,24 @@ fn ports_stay_on_nodes_that_forward() {
         None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
     };
 
-    let delay = select(&[0, 1, 2, 3, 5, 10, 20, 45][..]);
-    let result = runner.run(&vec((delay, any_event()), 1..MAX_EVENTS), |history| {
-        let mut simulation = Simulation::default();
-        simulation.run(&history).map_err(|violation| {
-            let log = simulation.world.history.join("\n");
-            let second = simulation.world.second;
-            TestCaseError::fail(format!("at {second}: {violation}\n{log}\n"))
-        })
+    let result = runner.run(&strategy, |history| {
+        check(&history).map_err(TestCaseError::fail)
     });
     if let Err(proptest::test_runner::TestError::Fail(reason, history)) = &result {
-        panic!("{reason}history: {history:?}");
+        panic!("{reason}\nhistory: {history:?}");
     }
     result.unwrap();
+}
+
+#[test]
+fn ports_stay_on_nodes_that_forward() {
+    let delay = select(&[0, 1, 2, 3, 5, 10, 20, 45][..]);
+    check_histories(vec((delay, any_event()), 1..MAX_EVENTS), |history| {
+        let mut simulation = Simulation::default();
+        simulation.run(history).map_err(|violation| {
+            let log = simulation.world.history.join("\n");
+            let second = simulation.world.second;
+            format!("at {second}: {violation}\n{log}")
+        })
+    });
 }

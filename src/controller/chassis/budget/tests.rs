@@ -1,15 +1,20 @@
 use rstest::rstest;
 
-use super::Stage::{New, TakingOver, Waiting};
+use super::Stage::{Abandoned, Failed, Overdue, Proven, Unproven, Updating, Waiting};
 use super::*;
+use crate::controller::chassis::rollout::Condition::{self, Broken, Healthy, Unsettled};
 
 /// A healthy node that has the role its labels select.
 pub fn node(role: Role) -> Node {
     Node {
         desired_role: role,
         role,
-        must_park_first: role == Role::Gateway,
         is_healthy: true,
+        rollout: pool::Node {
+            is_gateway: role == Role::Gateway,
+            must_park_first: role == Role::Gateway,
+            ..pool::Node::default()
+        },
         ..Node::default()
     }
 }
@@ -18,8 +23,14 @@ pub fn limits() -> Limits {
     Limits {
         last_gateway: LastGateway::Proceed,
         max_unavailable: 4,
+        trusted: Vec::new(),
         neighbors: Vec::new(),
     }
+}
+
+fn with_pods(mut node: Node, stage: Stage) -> Node {
+    node.rollout.pods = stage;
+    node
 }
 
 fn unlabeled_gateway(id: &str) -> Node {
@@ -109,14 +120,12 @@ fn drains_mutual_successors_in_order() {
 fn rollout_waits_for_busy_successor() {
     let waiting = Node {
         desired_role: Role::Gateway,
-        stage: Waiting,
-        ..unlabeled_gateway("b")
+        ..with_pods(unlabeled_gateway("b"), Waiting)
     };
     let draining = unlabeled_gateway("a");
     let rolling = Node {
         desired_role: Role::Gateway,
-        stage: TakingOver,
-        ..draining.clone()
+        ..with_pods(draining.clone(), Updating)
     };
 
     for successor in [draining, rolling] {
@@ -134,8 +143,8 @@ fn parked_successor(_: &SystemId) -> Option<FailoverPlan> {
 
 #[rstest]
 #[case::waits(Waiting, |_: &mut [Node; 2]| {}, None)]
-#[case::gives_up_its_slot(TakingOver, |_: &mut [Node; 2]| {}, None)]
-#[case::has_started(TakingOver, |nodes: &mut [Node; 2]| nodes[0].has_started = true, Some(true))]
+#[case::gives_up_its_slot(Updating, |_: &mut [Node; 2]| {}, None)]
+#[case::has_started(Updating, |nodes: &mut [Node; 2]| nodes[0].has_started = true, Some(true))]
 #[case::successor_failed(Waiting, |nodes: &mut [Node; 2]| nodes[1].is_healthy = false, Some(true))]
 #[case::in_place(Waiting, |nodes: &mut [Node; 2]| nodes[0].restarts_in_place = true, Some(false))]
 fn rollout_waits_for_parked_successor(
@@ -147,7 +156,7 @@ fn rollout_waits_for_parked_successor(
         id: Some(id.into()),
         ..node(Role::Gateway)
     });
-    nodes[0].stage = stage;
+    nodes[0].rollout.pods = stage;
     change(&mut nodes);
 
     let decision = plan(&nodes, &limits(), &parked_successor).remove(0);
@@ -158,8 +167,8 @@ fn rollout_waits_for_parked_successor(
 #[rstest]
 #[case::parked("a", Waiting, false, false)]
 #[case::rolling("a", Waiting, true, false)]
-#[case::goes_first("a", TakingOver, true, true)]
-#[case::yields("c", TakingOver, true, false)]
+#[case::goes_first("a", Updating, true, true)]
+#[case::yields("c", Updating, true, false)]
 fn successor_in_another_chassis_counts(
     #[case] id: &str,
     #[case] stage: Stage,
@@ -168,8 +177,7 @@ fn successor_in_another_chassis_counts(
 ) {
     let gateway = Node {
         id: Some(id.into()),
-        stage,
-        ..node(Role::Gateway)
+        ..with_pods(node(Role::Gateway), stage)
     };
     let neighbor = Neighbor {
         id: "b".into(),
@@ -196,17 +204,17 @@ fn no_slot_while_ports_move() {
 /// Runs a whole rollout and returns how many nodes hand over in each wave.
 fn wave_sizes(mut nodes: Vec<Node>) -> Vec<usize> {
     for node in &mut nodes {
-        node.stage = Waiting;
+        node.rollout.pods = Waiting;
     }
 
     let mut sizes = Vec::new();
-    while nodes.iter().any(|node| node.stage == Waiting) {
+    while nodes.iter().any(|node| node.rollout.pods == Waiting) {
         let decisions = plan(&nodes, &limits(), &no_ports);
         let wave: Vec<_> = (0..nodes.len())
             .filter(|&index| decisions[index].slot.is_some())
             .collect();
         for &index in &wave {
-            nodes[index].stage = TakingOver;
+            nodes[index].rollout.pods = Updating;
         }
 
         let repeated = plan(&nodes, &limits(), &no_ports);
@@ -214,7 +222,7 @@ fn wave_sizes(mut nodes: Vec<Node>) -> Vec<usize> {
         assert_eq!(slots.count(), wave.len(), "planning again adds no node");
 
         for &index in &wave {
-            nodes[index].stage = New;
+            nodes[index].rollout.pods = Proven;
         }
         sizes.push(wave.len());
     }
@@ -228,32 +236,59 @@ fn rollout_starts_slowly() {
     assert_eq!(wave_sizes(vec![node(Role::Gateway); 4]), [1, 1, 1, 1]);
 }
 
+/// `earlier` are the nodes that have had their turn. The expected slots are those of a healthy and
+/// a broken node that wait.
 #[rstest]
-#[case::early_failure_blocks(&[TakingOver, Waiting, Waiting], true, [true, false])]
-#[case::late_failure_does_not(&[TakingOver, Waiting, New, New, New, New], true, [true, true])]
-#[case::unhealthy_goes_last(&[Waiting, Waiting], false, [false, true])]
-#[case::unhealthy_is_not_skipped(&[Waiting, New], false, [true, false])]
-fn assigns_slots_around_failures(
-    #[case] stages: &[Stage],
-    #[case] first_is_healthy: bool,
-    #[case] expected: [bool; 2],
-) {
-    let mut nodes = vec![node(Role::Chassis); stages.len()];
-    for (node, stage) in nodes.iter_mut().zip(stages) {
-        node.stage = *stage;
-    }
-    nodes[0].is_healthy = first_is_healthy;
-
+#[case::broken_node_goes_first(&[], [false, true])]
+#[case::first_result_is_awaited(&[(Updating, Healthy)], [false, false])]
+#[case::proof_widens_the_wave(&[(Proven, Healthy), (Proven, Healthy)], [true, true])]
+#[case::only_proof_does(&[(Proven, Healthy), (Unproven, Broken)], [false, true])]
+#[case::late_failure_stops(&[(Proven, Healthy), (Proven, Healthy), (Failed, Healthy)], [false, false])]
+#[case::earlier_revision_does_not(&[(Abandoned, Healthy)], [false, true])]
+#[case::one_timeout(&[(Overdue, Healthy)], [false, true])]
+#[case::two_timeouts(&[(Proven, Healthy), (Overdue, Healthy), (Overdue, Healthy)], [false, false])]
+#[case::two_stay_broken(&[(Unproven, Broken), (Overdue, Broken)], [true, false])]
+#[case::until_proof(&[(Unproven, Broken), (Unproven, Broken), (Proven, Healthy)], [false, true])]
+fn assigns_slots_by_results(#[case] earlier: &[(Stage, Condition)], #[case] expected: [bool; 2]) {
+    let waiting = [(Waiting, Healthy), (Waiting, Broken)];
+    let nodes = in_stages(waiting.iter().chain(earlier));
     let decisions = plan(&nodes, &limits(), &no_ports);
-    let slots = [0, 1].map(|index| decisions[index].slot.is_some());
-    assert_eq!(slots, expected);
+    assert_eq!(
+        [0, 1].map(|index| decisions[index].slot.is_some()),
+        expected
+    );
+}
+
+fn in_stages<'a>(stages: impl IntoIterator<Item = &'a (Stage, Condition)>) -> Vec<Node> {
+    let nodes = stages.into_iter().map(|(stage, condition)| {
+        let mut node = with_pods(node(Role::Chassis), *stage);
+        node.rollout.condition = *condition;
+        node
+    });
+    nodes.collect()
+}
+
+#[test]
+fn restarting_node_goes_last() {
+    let nodes = in_stages(&[(Waiting, Unsettled), (Waiting, Healthy)]);
+    let expected = [None, Some(Change::Pods)];
+    assert_eq!(slots(&nodes, &limits(), &no_ports), expected);
+}
+
+#[test]
+fn forced_pods_pass_a_failed_node() {
+    let nodes = in_stages(&[(Failed, Healthy), (Waiting, Healthy)]);
+    let limits = Limits {
+        trusted: vec![Change::Pods],
+        ..limits()
+    };
+    assert_eq!(slots(&nodes, &limits, &no_ports), [Some(Change::Pods); 2]);
 }
 
 fn outdated(role: Role) -> Node {
-    Node {
-        settings_stage: Waiting,
-        ..node(role)
-    }
+    let mut node = node(role);
+    node.rollout.settings = Waiting;
+    node
 }
 
 fn slots(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Option<Change>> {
@@ -276,7 +311,7 @@ fn settings_start_on_a_gateway(#[case] ports: Option<FailoverPlan>, #[case] firs
 #[test]
 fn changes_share_max_unavailable() {
     let mut nodes = vec![outdated(Role::Chassis); 3];
-    nodes[0].stage = TakingOver;
+    nodes[0].rollout.pods = Updating;
     let both = [Some(Change::Pods), Some(Change::Settings), None];
     assert_eq!(slots(&nodes, &limits(), &no_ports), both);
 
@@ -287,6 +322,6 @@ fn changes_share_max_unavailable() {
     let only_pods = [Some(Change::Pods), None, None];
     assert_eq!(slots(&nodes, &limits, &no_ports), only_pods);
 
-    nodes[0].is_stuck = true;
+    nodes[0].rollout.pods = Overdue;
     assert_eq!(slots(&nodes, &limits, &no_ports), both);
 }

@@ -1,10 +1,10 @@
-use k8s_openapi::jiff::Timestamp;
 use rstest::rstest;
 
 use super::DaemonState::{NotReady, Ready, Unhealthy};
 use super::*;
 use crate::api::Role;
 use crate::controller::chassis::budget::{self, Limits};
+use crate::controller::chassis::pool;
 
 fn pod(uid: &str, component: &str, ready: bool, created: i64) -> PodView {
     PodView {
@@ -71,13 +71,21 @@ fn gateway(node: RollingNode, phase: NodePhase, parked_for_rollout: bool) -> Rol
 
 /// Plans a rollout with one slot and formats the resulting grants as `node: uid uid, ...`.
 fn plan_grants(nodes: &[RollingNode], southbound_available: bool) -> String {
-    let new_revisions = standby_revisions(nodes.iter());
+    let inputs = Inputs {
+        standby_revisions: standby_revisions(nodes.iter()),
+        southbound_available,
+        ..Inputs::default()
+    };
     let budget_nodes: Vec<_> = nodes
         .iter()
         .map(|node| budget::Node {
-            must_park_first: node.needs_parking(),
             is_healthy: node.is_healthy(),
-            stage: node.stage(southbound_available, &new_revisions),
+            rollout: pool::Node {
+                pods: node.pod_stage(&inputs),
+                condition: node.condition_for_slot(),
+                must_park_first: node.needs_parking(),
+                ..pool::Node::default()
+            },
             ..budget::tests::node(Role::Chassis)
         })
         .collect();
@@ -200,6 +208,7 @@ fn unhealthy_node_keeps_its_slot() {
     let pods = vec![ovs("a-new", true, 2), controller("c-new", true, 2)];
     let mut first = node("a", pods, &["a-new", "c-new"]);
     first.ovs = Unhealthy;
+    first.has_new_failure = true;
     assert_grants_with_next(&first, "a: a-new c-new");
 
     first.pods.push(ovs("a-newer", false, 3));
@@ -308,50 +317,85 @@ fn surges_for_an_unhealthy_node() {
 #[rstest]
 #[case::new_failure(true, "a: o-new")]
 #[case::prior_failure(false, "b: b-new")]
-fn only_new_failures_stop_rollout(#[case] has_blocking_failure: bool, #[case] expected: &str) {
+fn only_new_failures_stop_rollout(#[case] has_new_failure: bool, #[case] expected: &str) {
     let updated = RollingNode {
         has_failures: true,
-        has_blocking_failure,
+        has_new_failure,
         ..node("a", vec![ovs("o-new", true, 2)], &["o-new"])
     };
     assert_grants_with_next(&updated, expected);
 }
 
 #[test]
-fn node_with_failures_goes_last() {
+fn node_with_failures_goes_first() {
     let failed = RollingNode {
         has_failures: true,
+        ..with_ovs_standby("b")
+    };
+    assert_eq!(
+        plan_grants(&[with_ovs_standby("a"), failed], true),
+        "b: b-new"
+    );
+}
+
+#[test]
+fn down_node_gets_no_slot() {
+    let down = RollingNode {
+        is_down: true,
         ..with_ovs_standby("a")
     };
-    assert_grants_with_next(&failed, "b: b-new");
-    assert_grants(&failed, "a: a-new");
+    assert_grants_with_next(&down, "b: b-new");
+}
+
+#[rstest]
+#[case::restarting(89, false, "r", Stage::Updating)]
+#[case::failed(90, false, "r", Stage::Failed)]
+#[case::corrected(90, false, "fix", Stage::Abandoned)]
+#[case::outage(599, true, "r", Stage::Updating)]
+#[case::long_outage(600, true, "r", Stage::Overdue)]
+fn node_that_does_not_recover(
+    #[case] seconds: i64,
+    #[case] is_in_outage: bool,
+    #[case] pod_revision: &str,
+    #[case] expected: Stage,
+) {
+    let node = RollingNode {
+        has_new_failure: true,
+        is_in_outage,
+        slot_age: Some(SignedDuration::from_secs(seconds)),
+        granted_revision: Some("r".into()),
+        ..node("a", vec![ovs("o-new", true, 2)], &["o-new"])
+    };
+    let inputs = Inputs {
+        pod_revision,
+        ..Inputs::default()
+    };
+    assert_eq!(node.pod_stage(&inputs), expected);
 }
 
 #[test]
 fn settings_slot_is_released_before_pods() {
     let mut node = gateway(with_ovs_standby("a"), NodePhase::Active, false);
     node.has_settings_slot = true;
-    assert_eq!(node.stage(true, &BTreeSet::new()), Stage::Old);
+    assert_eq!(node.pod_stage(&Inputs::default()), Stage::Idle);
 
     node.has_settings_slot = false;
-    assert_eq!(node.stage(true, &BTreeSet::new()), Stage::Waiting);
+    assert_eq!(node.pod_stage(&Inputs::default()), Stage::Waiting);
     assert!(node.needs_parking());
 }
 
 #[rstest]
-#[case::resting(Stage::TakingOver, |_: &mut RollingNode| {})]
-#[case::rested(Stage::New, |node: &mut RollingNode| node.has_rested = true)]
-#[case::not_updated(Stage::New, |node: &mut RollingNode| node.slot_age = SignedDuration::ZERO)]
-#[case::unhealthy(Stage::New, |node: &mut RollingNode| node.controller = NotReady)]
+#[case::resting(Stage::Updating, |_: &mut RollingNode| {})]
+#[case::rested(Stage::Proven, |node: &mut RollingNode| node.has_rested = true)]
+#[case::not_updated(Stage::Proven, |node: &mut RollingNode| node.slot_age = None)]
 fn verified_gateway_keeps_slot_until_unpark(
     #[case] expected: Stage,
     #[case] change: fn(&mut RollingNode),
 ) {
     let mut node = RollingNode {
         has_settings_slot: true,
-        slot_age: SignedDuration::from_secs(14),
+        slot_age: Some(SignedDuration::from_secs(14)),
         has_rested: false,
-        update: Update::Verified,
         ..gateway(
             node("a", vec![ovs("o", true, 1)], &[]),
             NodePhase::Parked,
@@ -359,5 +403,5 @@ fn verified_gateway_keeps_slot_until_unpark(
         )
     };
     change(&mut node);
-    assert_eq!(node.settings_stage(), expected);
+    assert_eq!(node.settings_stage(Update::Verified), expected);
 }

@@ -1,11 +1,11 @@
+use k8s_openapi::jiff::SignedDuration;
 use rstest::rstest;
-use serde_json::json;
 
 use super::RevisionState::{Failed, Inconclusive, Verified, Verifying};
 use super::*;
 use crate::api::{BridgeMapping, RevisionStatus};
-use crate::controller::health::assess;
 use crate::controller::health::tests::evidence;
+use crate::controller::health::{DaemonState, assess};
 
 const OUTDATED: Update = Update::Outdated {
     affects_traffic: true,
@@ -70,7 +70,7 @@ fn node(settings: SharedSettings, state: RevisionState) -> TestNode {
 impl TestNode {
     fn with_slot(mut self, seconds: i64) -> Self {
         self.rolling.has_settings_slot = true;
-        self.rolling.slot_age = SignedDuration::from_secs(seconds);
+        self.rolling.slot_age = Some(SignedDuration::from_secs(seconds));
         self
     }
 
@@ -79,34 +79,19 @@ impl TestNode {
         self
     }
 
-    fn reverting(mut self) -> Self {
-        let status = self.chassis_node.status.as_mut().unwrap();
-        status.revision.as_mut().unwrap().message = Some("crashed".into());
-        self
-    }
-
     fn pending(mut self) -> Self {
         self.rolling.phase = NodePhase::Pending;
         self
     }
 
-    fn disconnected(mut self, seconds: i64) -> Self {
-        let condition = json!({
-            "type": CONTROLLER_READY,
-            "status": "False",
-            "reason": "NotConnected",
-            "message": "",
-            "lastTransitionTime": (now() - SignedDuration::from_secs(seconds)).to_string(),
-        });
-        let status = self.chassis_node.status.as_mut().unwrap();
-        status.conditions = vec![serde_json::from_value(condition).unwrap()];
-        self.rolling.controller = DaemonState::NotReady;
+    fn with_controller(mut self, state: DaemonState) -> Self {
+        self.rolling.controller = state;
         self
     }
-}
 
-fn now() -> Timestamp {
-    Timestamp::new(1000, 0).unwrap()
+    fn broken(self) -> Self {
+        self.with_controller(DaemonState::Unhealthy)
+    }
 }
 
 fn stored() -> RolloutStatus {
@@ -125,7 +110,7 @@ fn run_from(
 ) -> (RolloutStatus, Vec<Update>) {
     let health = nodes.iter().map(|node| Assessment {
         has_run: true,
-        ..assess(evidence(&node.chassis_node, now().as_second()))
+        ..assess(evidence(&node.chassis_node, 1000))
     });
     let health = Vec::from_iter(health);
     let nodes = nodes.iter().zip(&health).map(|(node, health)| Node {
@@ -138,7 +123,7 @@ fn run_from(
     let name = desired.revision();
     let rollout = Rollout::new(desired, &name, &nodes, request);
     let status = rollout.advance(stored);
-    let updates = rollout.plan(&status, now());
+    let updates = rollout.plan(&status);
     (status, updates)
 }
 
@@ -148,16 +133,15 @@ fn run(desired: &SharedSettings, nodes: &[TestNode]) -> (RolloutStatus, Vec<Upda
 
 #[rstest]
 #[case::waits(node(old(), Verified), OUTDATED)]
-#[case::verifies(node(new(), Verifying).with_slot(119), Update::Verifying)]
-#[case::silent(node(new(), Verifying).with_slot(120), Update::None)]
-#[case::reverts(node(new(), Verifying).reverting().down().with_slot(599), Update::Verifying)]
-#[case::never_recovers(node(new(), Verifying).reverting().with_slot(600), Update::None)]
+#[case::broken_node_waits_too(node(old(), Verified).broken(), OUTDATED)]
+#[case::restart_or_outage(node(old(), Verified).with_controller(DaemonState::NotReady), Update::Deferred)]
+#[case::verifies(node(new(), Verifying).with_slot(1), Update::Verifying)]
+#[case::went_down(node(new(), Verifying).with_slot(1).down(), Update::Verifying)]
 #[case::inconclusive(node(new(), Inconclusive).with_slot(900), Update::Verifying)]
 #[case::verified(node(new(), Verified), Update::Verified)]
 #[case::new_node_proves_nothing(node(new(), Verified).pending(), Update::None)]
 #[case::new_node_stays_stable(node(old(), Verified).pending(), Update::None)]
 #[case::returns(node(old(), Verifying).with_slot(1), Update::Verifying)]
-#[case::parks(node(old(), Verifying).with_slot(0), OUTDATED)]
 #[case::rejects_stable(node(old(), Inconclusive).with_slot(1), OUTDATED)]
 #[case::down(node(old(), Verified).down(), Update::None)]
 #[case::superseded(node(new_remote(), Verifying).with_slot(1), Update::Apply(Target::Stable))]
@@ -204,49 +188,43 @@ fn down_node_does_not_block() {
     assert_eq!(run(&new(), &nodes[1..]).0.stable_settings, old());
 }
 
-#[test]
-fn stops_when_nodes_go_down() {
-    let nodes = [(); 2].map(|()| node(new(), Verifying).down());
-    assert!(run(&new(), &nodes[..1]).0.failure.is_none());
-    assert!(run(&new(), &nodes).0.failure.is_some());
-}
-
 #[rstest]
-#[case::correction(new_remote(), 15, Update::Apply(Target::Desired))]
-#[case::leader_election(new_remote(), 3, Update::Deferred)]
-#[case::unrelated_outage(new(), 900, Update::Deferred)]
-fn disconnected_node_takes_only_a_fix(
-    #[case] desired: SharedSettings,
-    #[case] seconds: i64,
-    #[case] expected: Update,
-) {
-    let nodes = [node(old(), Verified).disconnected(seconds)];
-    assert_eq!(run(&desired, &nodes).1, [expected]);
+#[case::proof(vec![], true)]
+#[case::broken_node_is_not_awaited(vec![node(old(), Verified).broken()], true)]
+#[case::working_node_is(vec![node(old(), Verified)], false)]
+#[case::result_is_awaited(vec![node(new(), Verifying).with_slot(599)], false)]
+#[case::one_timeout(vec![overdue()], true)]
+#[case::two_timeouts(vec![overdue(), overdue()], false)]
+fn becomes_good_with_proof(#[case] mut nodes: Vec<TestNode>, #[case] is_good: bool) {
+    nodes.push(node(new(), Verified));
+    assert_eq!(run(&new(), &nodes).0.stable_settings == new(), is_good);
+}
+
+fn overdue() -> TestNode {
+    node(new(), Verifying).with_slot(600)
 }
 
 #[test]
-fn dead_uplink_takes_only_a_fix() {
-    let mut broken = node(old(), Verified);
-    broken.chassis_node.status.as_mut().unwrap().failed_networks = vec!["ext".into()];
-    let nodes = [broken];
-    assert_eq!(run(&new(), &nodes).1, [Update::Apply(Target::Desired)]);
-    assert_eq!(run(&new_remote(), &nodes).1, [OUTDATED]);
+fn broken_node_proves_nothing() {
+    let nodes = [node(new(), Verified).broken()];
+    assert_eq!(run(&new(), &nodes).0.stable_settings, old());
 }
 
 #[test]
-fn peer_of_first_node_waits() {
-    let desired = SharedSettings {
-        encap_cidrs: vec!["192.0.2.0/24".into()],
-        ..old()
-    };
-    let mut peer = node(old(), Verified).disconnected(15);
-    peer.chassis_node.status.as_mut().unwrap().conditions[0].type_ = TUNNELS_READY.into();
-    peer.rolling.controller = DaemonState::Ready;
-    let nodes = [peer, node(desired.clone(), Verifying).with_slot(20)];
+fn failure_after_verification_stops() {
+    let mut first = node(new(), Verified).with_slot(90).broken();
+    first.rolling.has_new_failure = true;
+    let (status, updates) = run(&new(), &[first, node(old(), Verified)]);
+    assert!(status.failure.is_some());
+    assert_eq!(updates, [Update::Apply(Target::Stable), Update::None]);
+}
 
-    assert_eq!(run(&desired, &nodes).1, [OUTDATED, Update::Verifying]);
-    let (_, updates) = run(&desired, &nodes[..1]);
-    assert_eq!(updates, [Update::Apply(Target::Desired)]);
+#[test]
+fn down_node_uses_no_network() {
+    let mut user = node(old(), Verified).down();
+    user.chassis_node.status.as_mut().unwrap().used_networks = vec!["ext".into()];
+    let (_, updates) = run(&settings("other", "br-ex"), &[node(old(), Verified), user]);
+    assert_eq!(updates, [OUTDATED, Update::None]);
 }
 
 #[test]
@@ -267,61 +245,6 @@ fn adopts_settings_of_most_nodes() {
     let nodes = [old(), new(), old()].map(|settings| node(settings, Verified));
     let (status, _) = run_from(None, &new_remote(), &nodes, Override::None);
     assert_eq!(status.stable_settings, old());
-}
-
-#[test]
-fn upgrade_keeps_hostname_template() {
-    let desired = SharedSettings {
-        hostname_template: Some("{shortName}".into()),
-        ..old()
-    };
-    let (status, _) = run_from(None, &desired, &[node(old(), Verified)], Override::None);
-    assert_eq!(status.stable_settings, desired);
-}
-
-#[rstest]
-#[case::held("typo", Update::None)]
-#[case::untested("ext", OUTDATED)]
-fn address_arrives_without_other_changes(#[case] network: &str, #[case] next: Update) {
-    let desired = with_remote(&settings(network, "br-new"), &new_remote());
-    let mut user = node(old(), Verified).disconnected(15);
-    user.chassis_node.status.as_mut().unwrap().used_networks = vec!["ext".into()];
-    let mut nodes = [user, node(new_remote(), Verifying)];
-    let (status, updates) = run(&desired, &nodes);
-    assert_eq!(updates[0], Update::Apply(Target::StableWithNewRemote));
-    assert!(matches!(updates[1], Update::None | Update::Deferred));
-    assert_eq!(status.stable_settings, old());
-
-    nodes[1] = node(new_remote(), Verified);
-    let (status, updates) = run(&desired, &nodes);
-    assert_eq!(updates, [Update::Apply(Target::StableWithNewRemote), next]);
-    assert_eq!(status.stable_settings, new_remote());
-}
-
-#[test]
-fn relay_outage_admits_only_a_fix() {
-    let mut nodes = [old(), new()].map(|settings| node(settings, Verified).disconnected(900));
-    for node in &mut nodes {
-        node.rolling.controller = DaemonState::Unhealthy;
-    }
-    assert_eq!(run(&new(), &nodes).1, [Update::Deferred, Update::None]);
-    assert_eq!(run(&old(), &nodes).1, [Update::None, OUTDATED]);
-
-    let mut fix = old();
-    fix.external_ids
-        .insert("ovn-monitor-all".into(), "true".into());
-    assert_eq!(run(&fix, &nodes[..1]).1, [OUTDATED]);
-}
-
-#[rstest]
-#[case(599, Update::Verifying)]
-#[case(600, Update::None)]
-fn proven_revision_passes_inconclusive_node(#[case] seconds: i64, #[case] expected: Update) {
-    let nodes = [
-        node(new(), Inconclusive).with_slot(seconds),
-        node(new(), Verified),
-    ];
-    assert_eq!(run(&new(), &nodes).1, [expected, Update::Verified]);
 }
 
 #[test]

@@ -1,10 +1,9 @@
 use rstest::rstest;
 
 use super::*;
-use crate::api::{Handover, OVNChassisNode};
-use crate::controller::health::assess;
+use crate::api::OVNChassisNode;
 use crate::controller::health::tests::evidence;
-use crate::model::conditions::node::OVS_READY;
+use crate::controller::health::{DaemonState, assess};
 
 fn templates(hash: &str) -> Templates {
     let template = json!({
@@ -42,7 +41,6 @@ struct Case {
     chassis_node: OVNChassisNode,
     rolling: RollingNode,
     pods: Vec<Arc<Pod>>,
-    southbound_since: Option<Timestamp>,
 }
 
 impl Case {
@@ -59,7 +57,6 @@ impl Case {
             chassis_node: OVNChassisNode::default(),
             rolling,
             pods,
-            southbound_since: Some(Timestamp::UNIX_EPOCH),
         }
     }
 
@@ -82,7 +79,6 @@ impl Case {
             nodes: &[node],
             pods: &self.pods,
             request: Override::None,
-            southbound_since: self.southbound_since,
             now: Timestamp::new(seconds, 0).unwrap(),
         };
         rollout.advance(status)
@@ -96,6 +92,7 @@ impl Case {
 #[case::slow(&["ContainerCreating"], 599, false)]
 #[case::never_runs(&["ContainerCreating"], 600, true)]
 #[case::waits_for_grant(&["Running"], 9000, false)]
+#[case::silent_kubelets(&["ImagePullBackOff", "ContainerCreating", "ContainerCreating"], 20, true)]
 #[case::one_of_many(&["ImagePullBackOff", "Running", "Running"], 20, false)]
 fn fails_if_pods_cannot_start(#[case] states: &[&str], #[case] now: i64, #[case] fails: bool) {
     let status = Case::new(states).advance(now);
@@ -118,25 +115,19 @@ fn healthy_node_proves_template() {
 }
 
 #[rstest]
-#[case::broke(90, true, &[], true)]
-#[case::may_recover(89, true, &[], false)]
-#[case::southbound_outage(90, false, &[], false)]
-#[case::was_broken(90, true, &[OVS_READY], false)]
+#[case::broke(90, true, true)]
+#[case::may_recover(89, true, false)]
+#[case::was_broken(90, false, false)]
 fn fails_if_node_does_not_recover(
     #[case] age: i64,
-    #[case] has_southbound: bool,
-    #[case] prior: &[&str],
+    #[case] has_new_failure: bool,
     #[case] fails: bool,
 ) {
     let mut case = Case::new(&["Ready"]);
     case.rolling.ovs = DaemonState::Unhealthy;
     case.rolling.granted = vec!["new".into()];
-    case.rolling.slot_age = SignedDuration::from_secs(age);
-    case.southbound_since = case.southbound_since.filter(|_| has_southbound);
-    case.chassis_node.spec.handover = Some(Handover {
-        prior_failures: prior.iter().map(ToString::to_string).collect(),
-        ..Handover::default()
-    });
+    case.rolling.slot_age = Some(SignedDuration::from_secs(age));
+    case.rolling.has_new_failure = has_new_failure;
 
     let status = case.advance(1000);
     assert_eq!(status.failure.is_some(), fails);
@@ -150,7 +141,6 @@ fn userspace_datapath_fails_without_grant(#[case] age: i64, #[case] fails: bool)
     let mut case = Case::new(&["Ready"]);
     case.chassis_node.spec.datapath_type = DatapathType::Netdev;
     case.rolling.ovs = DaemonState::Unhealthy;
-    case.southbound_since = Some(Timestamp::new(-1000, 0).unwrap());
     assert_eq!(case.advance(age).failure.is_some(), fails);
 }
 
