@@ -147,9 +147,20 @@ pub struct OVNChassisNodeSpec {
     /// The node's revision of the settings that all nodes share.
     #[serde(flatten)]
     pub settings: SharedSettings,
+    /// The servers that `ovnRemote` stands for now, as a list with IP addresses. They are not part
+    /// of the revision, and change without a verification. Defaults to `ovnRemote`.
+    pub ovn_remote_members: Option<String>,
     /// Whether to apply this revision without verifying it, and never to revert it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub skip_verification: bool,
+}
+
+impl OVNChassisNodeSpec {
+    /// The value for `external_ids:ovn-remote`.
+    pub fn southbound_servers(&self) -> Option<&String> {
+        let members = self.ovn_remote_members.as_ref();
+        members.or(self.settings.ovn_remote.as_ref())
+    }
 }
 
 impl OVNChassisNode {

@@ -66,11 +66,9 @@ pub struct SharedSettings {
     /// Number of revalidator threads. If unset, an existing value on the node is preserved, and
     /// other nodes use 2.
     pub revalidator_threads: Option<i64>,
-    /// Address of the Southbound database for ovn-controller. Unset while the central is not ready.
+    /// Address of the Southbound database, as it was written when it was rolled out. Unset while
+    /// the central is not ready.
     pub ovn_remote: Option<String>,
-    /// `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
-    /// count as a differing setting.
-    pub unresolved_remote: Option<String>,
     /// Inactivity probe interval of the Southbound connection, in milliseconds.
     #[serde(default)]
     pub remote_probe_interval_ms: i64,

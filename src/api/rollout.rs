@@ -15,10 +15,10 @@ use super::revision::SharedSettings;
 pub struct RolloutStatus {
     /// Name of the settings revision that the spec describes.
     pub revision: String,
-    /// The Southbound address of `revision`. It stays in use while the central is not ready.
-    pub ovn_remote: Option<String>,
-    /// `ovnRemote` before its DNS names were resolved.
-    pub unresolved_remote: Option<String>,
+    /// The Southbound address of `revision`, followed by that of `stableRevision` if it differs.
+    /// They stay in use while the central is not ready.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub southbound: Vec<SouthboundAddress>,
     /// Name of the last good settings revision, which new nodes get.
     pub stable_revision: String,
     /// The contents of `stableRevision`.
@@ -27,6 +27,15 @@ pub struct RolloutStatus {
     pub failure: Option<RolloutFailure>,
     /// The revisions of the pod templates.
     pub pods: PodRollout,
+}
+
+/// A Southbound address, and the servers that it stands for now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SouthboundAddress {
+    /// The address in a revision.
+    pub written: String,
+    /// The servers that nodes with this address connect to, as a list with IP addresses.
+    pub members: String,
 }
 
 /// The revisions of the pod templates of both DaemonSets.
@@ -60,6 +69,13 @@ pub struct RolloutFailure {
 }
 
 impl RolloutStatus {
+    /// The members of the Southbound address in `settings`, unless that address is abandoned.
+    pub fn members(&self, settings: &SharedSettings) -> Option<&String> {
+        let written = settings.ovn_remote.as_ref()?;
+        let address = self.southbound.iter().find(|a| a.written == *written)?;
+        Some(&address.members)
+    }
+
     /// The failures of the settings and of the pods.
     pub fn failures(&self) -> impl Iterator<Item = &RolloutFailure> {
         self.failure.iter().chain(&self.pods.failure)

@@ -1,5 +1,7 @@
 //! Determines the addresses and client certificates of the OVN databases, and connects to them.
 
+mod address;
+mod candidates;
 mod certificate;
 mod error;
 mod rotation;
@@ -10,14 +12,19 @@ use std::time::{Duration, Instant};
 
 use kube::ResourceExt;
 
+use self::address::Entry;
+use self::candidates::{Candidates, Search};
 use self::certificate::{Certificate, Consumer, Source};
 use self::error::{CentralError, NotReady, SecretError};
 use super::context::{CentralForNodes, Context, SharedState};
 use super::databases::{DatabaseConfig, Servers};
 use super::dns::{Resolver, Unresolved};
-use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
+use crate::api::{
+    CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis, SouthboundAddress,
+};
 use crate::controller::chassis::status::Explanation;
 use crate::k8s::{IndexKey, ObjectKey, earliest};
+use crate::model::ids::SystemId;
 use crate::model::names::COMPONENT_NODE_TLS;
 use crate::model::remotes;
 use crate::model::service_names::canonical_service_name;
@@ -39,9 +46,9 @@ pub const OUTAGE_REPORT_THRESHOLD: Duration = Duration::from_secs(2);
 pub struct Central {
     pub databases: DatabaseConfig,
     /// The Southbound address that the nodes connect to.
-    pub ovn_remote: Endpoints,
-    /// `ovn_remote` as configured, if it has DNS names.
-    pub unresolved_remote: Option<String>,
+    ovn_remote: Endpoints,
+    /// The elements of `ovn_remote` before and after their names were resolved.
+    entries: Vec<Entry>,
     /// The Secret that the nodes mount, if they share a certificate. It is a copy of `node_source`.
     pub node_secret: Option<String>,
     node_source: Option<String>,
@@ -49,6 +56,12 @@ pub struct Central {
 
 impl Central {
     fn resolve_names(&mut self, dns: &Resolver) -> Result<(), Unresolved> {
+        let entries = self.ovn_remote.iter().map(|endpoint| Entry {
+            written: endpoint.to_string(),
+            resolved: dns.resolve_one(endpoint),
+        });
+        self.entries = entries.collect();
+
         for endpoints in [
             &mut self.databases.northbound.endpoints,
             &mut self.databases.southbound.endpoints,
@@ -152,10 +165,9 @@ fn resolve(
     let ovn_remote = remote.parse()?;
     let node_source = node_secret(chassis, &remote, config.client_secret.as_ref())?;
     let copy = ObjectKey::from_object(chassis).resource_name(COMPONENT_NODE_TLS);
-    let has_names = ovn_remote.dns_names().next().is_some();
     Ok(Central {
         databases: config,
-        unresolved_remote: has_names.then_some(remote.value),
+        entries: Vec::new(),
         ovn_remote,
         node_secret: node_source.is_some().then_some(copy),
         node_source,
@@ -331,6 +343,7 @@ fn desired_image(central: &OVNCentral) -> Option<String> {
 #[derive(Default)]
 pub struct Connection {
     pub dns: Resolver,
+    candidates: Candidates,
     controller: Certificate,
     nodes: Certificate,
     /// The UID of the OVNChassis that the Secrets were last read for, and when.
@@ -378,6 +391,39 @@ impl Connection {
             }
             Err(error) => (None, Some(error.explain())),
         }
+    }
+
+    /// Returns the Southbound address for the desired revision, given the `known` ones. `ids` are
+    /// the nodes that run, whose Chassis rows identify the database.
+    pub fn plan_address(
+        &mut self,
+        ctx: &Context,
+        chassis: &OVNChassis,
+        central: &Central,
+        known: &[SouthboundAddress],
+        ids: &BTreeSet<SystemId>,
+    ) -> SouthboundAddress {
+        // Without a running node, there is nothing to look for and nothing to protect.
+        let known = if ids.is_empty() { &[] } else { known };
+        let findings = |server: &str| self.candidates.has_our_rows(server);
+        let plan = address::plan(known, &central.entries, &findings);
+
+        let material = self.nodes.material.as_ref();
+        let search = Search {
+            ids,
+            material: material.or(self.controller.material.as_ref()).cloned(),
+            chassis: ObjectKey::from_object(chassis),
+            reconciler: &ctx.chassis_reconciler,
+        };
+        self.candidates.track(&plan.candidates, search);
+        plan.address
+    }
+
+    /// Describes the names and servers in the addresses that cannot be used.
+    pub fn warning(&self) -> Option<String> {
+        let warnings = [self.dns.warning(), self.candidates.warning()];
+        let warnings = Vec::from_iter(warnings.into_iter().flatten());
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
     fn central_for_nodes(

@@ -17,9 +17,11 @@ use crate::model::lists::format_name_list;
 use crate::model::service_names::canonical_service_name;
 use crate::ops::PolicyTimer;
 use crate::ovsdb::Endpoints;
+use crate::ovsdb::endpoint::Endpoint;
 
 /// The default TTL of CoreDNS's `kubernetes` plugin.
-const LOOKUP_INTERVAL: PolicyTimer = PolicyTimer::new("LOOKUP_INTERVAL", Duration::from_secs(5));
+pub const LOOKUP_INTERVAL: PolicyTimer =
+    PolicyTimer::new("LOOKUP_INTERVAL", Duration::from_secs(5));
 const MAX_NAMES: usize = 64;
 const MAX_ADDRESSES_PER_NAME: usize = 64;
 
@@ -80,6 +82,13 @@ impl Resolver {
             });
             Unresolved(failures.collect())
         })
+    }
+
+    /// Returns one endpoint with each of its last known addresses.
+    pub fn resolve_one(&self, endpoint: &Endpoint) -> Vec<String> {
+        let resolved = self.resolve(&endpoint.clone().into());
+        let endpoints = resolved.iter().flat_map(|list| list.iter());
+        endpoints.map(ToString::to_string).collect()
     }
 
     /// The value for `status.resolvedAddresses`.

@@ -9,7 +9,10 @@ use super::{OvnError, commit, fetch_if_supported};
 use crate::model::ids::SystemId;
 use crate::model::links::{Links, set_entry, set_link};
 use crate::model::lists::truncate_text;
-use crate::ovsdb::{Client, Condition, MonitorRequest, Operation, Outcome, Row, Uuid, ValueError};
+use crate::ovsdb::{
+    Client, Condition, MonitorRequest, Operation, Outcome, QueryError, Row, Settings, Uuid,
+    ValueError, query,
+};
 
 /// A row of the `Chassis` table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -364,6 +367,15 @@ pub async fn fetch_requested(
         .flat_map(Outcome::rows)
         .map(|row| Ok(row.text("logical_port")?.to_owned()));
     ports.collect()
+}
+
+/// Returns the names of all Chassis rows on one server, which need not be the leader.
+pub async fn fetch_chassis_names(settings: &Settings) -> Result<BTreeSet<SystemId>, QueryError> {
+    let plan = [Operation::select("Chassis", Vec::new(), &["name"])];
+    let outcomes = query(settings, &plan).await?;
+    let rows = outcomes.iter().flat_map(Outcome::rows);
+    let names = rows.filter_map(|row| row.text("name").ok());
+    Ok(names.map(SystemId::new).collect())
 }
 
 #[cfg(test)]

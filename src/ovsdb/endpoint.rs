@@ -167,6 +167,12 @@ impl Endpoints {
     }
 }
 
+impl From<Endpoint> for Endpoints {
+    fn from(endpoint: Endpoint) -> Self {
+        Self(vec![endpoint])
+    }
+}
+
 impl Deref for Endpoints {
     type Target = [Endpoint];
 

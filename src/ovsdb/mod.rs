@@ -20,7 +20,7 @@ pub use connection::{Settings, Status};
 pub use endpoint::{Endpoints, ParseEndpointError};
 pub use error::{ConnectionError, ServerError, ServerErrorKind, UnusableReason};
 pub use operation::{Condition, Mutation, Operation, Outcome, TransactError};
-pub use probe::probe;
+pub use probe::{QueryError, probe, query};
 pub use replica::{Change, MonitorRequest, Observer, Replica};
 pub use tls::{Credentials, ServerVerification, TlsError, TlsMaterial};
 pub use value::{Atom, Datum, Row, Uuid, ValueError};

@@ -45,6 +45,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// The files in `src/controller` that must be pure. So must `gateway`, and every module named
 /// `decide`.
 const PURE_CONTROLLER_FILES: &[&str] = &[
+    "central/address.rs",
     "central/rotation.rs",
     "chassis/budget.rs",
     "chassis/guard.rs",

@@ -49,7 +49,11 @@ pub fn report(world: &World, node: &str, state: &str) {
 
 /// Starts a controller with active nodes that map the network `ext` to `br-ex`.
 fn start(test: &str, nodes: &[&str], gateways: &[&str]) -> World {
-    let mut world = World::new(test, Topology::default().without_northd());
+    start_with(test, Topology::default().without_northd(), nodes, gateways)
+}
+
+fn start_with(test: &str, topology: Topology, nodes: &[&str], gateways: &[&str]) -> World {
+    let mut world = World::new(test, topology);
     world.create_chassis(mapping("ext", "br-ex"));
     world.start_controller(&[], &[]);
     for node in nodes {
@@ -221,6 +225,61 @@ fn certificate_stays_until_no_node_uses_tls() {
     poll_until_true("the mount to be removed", DEFAULT_TIMEOUT, || {
         !mounts_certificate()
     });
+}
+
+#[test]
+fn southbound_members_change_at_once() {
+    let nodes = ["members-a", "members-b", "members-c"];
+    let topology = Topology::raft().without_northd();
+    let world = start_with("members", topology, &nodes, &nodes[..1]);
+    let ids = nodes.map(|node| world.recorded_system_id(node));
+    world
+        .central
+        .seed_chassis(&ids.each_ref().map(String::as_str));
+    let all = world.central.southbound.addresses();
+    let servers: Vec<_> = all.split(',').collect();
+    let set_address = |servers: &[&str]| {
+        let central = json!({"southboundForNodes": servers.join(",")});
+        patch_chassis(&world, json!({"spec": {"centralRef": central}}));
+    };
+    let wait_for_members = |servers: &[&str]| {
+        poll_until_true("the members", DEFAULT_TIMEOUT, || {
+            let mut nodes = nodes.iter();
+            nodes.all(|node| spec(&world, node)["ovnRemoteMembers"] == servers.join(","))
+        });
+    };
+
+    // A failed revision stays failed. Leaders and followers both count as new members.
+    patch_chassis(&world, json!({"spec": mapping("ext", "br-typo")}));
+    wait_for_bridge(&world, nodes[0], "br-typo");
+    report(&world, nodes[0], "Failed");
+    wait_for_bridge(&world, nodes[0], "br-ex");
+    report(&world, nodes[0], "Verified");
+    let failure = rollout(&world)["failure"].take();
+    for members in [&servers[..1], &servers[..2], &servers[1..], &servers[..]] {
+        set_address(members);
+        wait_for_members(members);
+        assert_eq!(rollout(&world)["failure"], failure);
+    }
+    for node in &nodes[1..] {
+        let versions = world.recorder.object_history(OVN_CHASSIS_NODE, node);
+        assert!(
+            versions
+                .iter()
+                .all(|v| v.object["spec"]["handover"].is_null())
+        );
+    }
+
+    // A server without our rows goes to one node first.
+    patch_chassis(&world, json!({"spec": mapping("ext", "br-ex")}));
+    let northbound = world.central.northbound.addresses();
+    let wrong = [servers[0], northbound.split(',').next().unwrap()];
+    set_address(&wrong);
+    poll_until_true("the first node", DEFAULT_TIMEOUT, || {
+        spec(&world, nodes[0])["ovnRemoteMembers"] == wrong.join(",")
+    });
+    world.wait_reconciled();
+    assert_eq!(spec(&world, nodes[1])["ovnRemote"], all);
 }
 
 #[test]

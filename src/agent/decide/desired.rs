@@ -139,7 +139,7 @@ pub fn desired_settings(
     ];
 
     // While the OVN central is not ready, the node keeps using its current remote.
-    if let Some(remote) = &spec.settings.ovn_remote {
+    if let Some(remote) = spec.southbound_servers() {
         if let Err(source) = remote.parse::<Endpoints>() {
             return Err(InvalidSetting::Remote {
                 remote: remote.clone(),
@@ -190,10 +190,7 @@ pub fn without_equivalent_remote(
     current: Option<&String>,
 ) -> DesiredSettings {
     let namespace = chassis_node.owner().namespace;
-    let configured = canonical_remotes(
-        chassis_node.spec.settings.unresolved_remote.as_ref(),
-        &namespace,
-    );
+    let configured = canonical_remotes(chassis_node.spec.settings.ovn_remote.as_ref(), &namespace);
     let mut desired = desired.clone();
     if configured.is_some() && configured == canonical_remotes(current, &namespace) {
         desired.remove(&Setting::ExternalId("ovn-remote".to_owned()));

@@ -333,7 +333,8 @@ fn override_blocks_applied() {
 fn unresolved_remote_is_no_difference() {
     let mut case = Inputs::applied();
     case.record = None;
-    case.spec_mut().settings.unresolved_remote =
+    case.spec_mut().ovn_remote_members = case.spec_mut().settings.ovn_remote.take();
+    case.spec_mut().settings.ovn_remote =
         Some("ssl:sb-0.sb.ovn.svc:6642,ssl:sb-1.sb.ovn:6642".into());
 
     case.set(

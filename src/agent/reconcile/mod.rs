@@ -389,9 +389,7 @@ impl Reconciler<'_> {
         let inputs = &mut self.inputs;
         inputs.chassis_node = chassis_node.clone();
         inputs.unreadable_spec = unreadable_fields(chassis_node).in_spec().describe();
-        if let Some(settings) = inputs.verifier.settings() {
-            inputs.chassis_node.spec.settings = settings.clone();
-        }
+        inputs.verifier.select(&mut inputs.chassis_node.spec);
         inputs.probes = self.probes.borrow_and_update().clone();
         if self.args.db_dir.is_some() {
             inputs.system_id_file = read_system_id_file(&self.node.dirs.system_id_conf());

@@ -91,7 +91,7 @@ fn remotes_in_use(ctx: &Context, chassis: &ObjectKey, desired: &Endpoints) -> Ve
     let nodes = ctx.chassis_nodes_of(chassis);
     let distinct: BTreeSet<_> = nodes
         .iter()
-        .filter_map(|node| node.spec.settings.ovn_remote.as_ref())
+        .filter_map(|node| node.spec.southbound_servers())
         .collect();
     let mut remotes: Vec<Endpoints> = distinct
         .into_iter()

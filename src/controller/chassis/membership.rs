@@ -1,6 +1,6 @@
 //! Reads which nodes belong to an OVNChassis, and their rollout state, from the caches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::budget::Neighbor;
 use super::member::{Member, neighbor, rolling_node};
 use super::rollout::{self, RollingNode};
 use super::settings;
-use crate::api::{NodeRecord, OVNChassis, OVNChassisNode, Role};
+use crate::api::{NodeRecord, OVNChassis, OVNChassisNode, Role, SouthboundAddress};
 use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
 use crate::controller::cloud::CachedCloud;
 use crate::controller::context::Context;
@@ -21,6 +21,7 @@ use crate::controller::node::facts;
 use crate::controller::resources::daemon_sets;
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::{IndexKey, ObjectKey, call, pods};
+use crate::model::ids::SystemId;
 use crate::model::names::OWNER_LABEL;
 use crate::model::reason::Reason;
 
@@ -114,6 +115,28 @@ impl<'a> Membership<'a> {
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub fn max_unavailable(&self) -> usize {
         daemon_sets::max_handovers(self.chassis, self.members.len() + self.new_nodes.len())
+    }
+
+    /// Returns the system-ids of the members whose daemons have run.
+    pub fn running_ids(&self) -> BTreeSet<SystemId> {
+        let members = self.members.iter();
+        let running = members.filter(|member| member.assessed.health.has_run);
+        running.filter_map(|member| member.id.clone()).collect()
+    }
+
+    /// Returns `status.rollout.southbound`. If that is lost, the nodes still have their address.
+    pub fn known_addresses(&self) -> Vec<SouthboundAddress> {
+        if let Some(rollout) = &self.chassis.status_or_default().rollout {
+            return rollout.southbound.clone();
+        }
+        let address = self.members.iter().find_map(|member| {
+            let spec = &member.assessed.chassis_node.spec;
+            Some(SouthboundAddress {
+                written: spec.settings.ovn_remote.clone()?,
+                members: spec.southbound_servers()?.clone(),
+            })
+        });
+        Vec::from_iter(address)
     }
 
     /// Returns the health of the members by node name.

@@ -143,8 +143,23 @@ async fn reconcile_nodes(
     let owned_elsewhere = membership.find_new_nodes();
     let waiting_for_southbound = membership.probe_southbound();
 
+    let known = membership.known_addresses();
+    let address = central.as_ref().map(|central| {
+        let ids = membership.running_ids();
+        state
+            .central
+            .plan_address(ctx, chassis, central, &known, &ids)
+    });
+    let addresses = Vec::from_iter(address.into_iter().chain(known));
+
     let is_upgrading = matches!(central_error, Some((CENTRAL_UPGRADING, _)));
-    let mut revisions = Revisions::plan(&mut membership, &pods, central.as_ref(), is_upgrading);
+    let mut revisions = Revisions::plan(
+        &mut membership,
+        &pods,
+        central.as_ref(),
+        addresses,
+        is_upgrading,
+    );
     if !chassis.orphans_nodes() && revisions.store(ctx, chassis).await? {
         return Ok(Action::requeue(Duration::ZERO));
     }
@@ -173,7 +188,7 @@ async fn reconcile_nodes(
     let facts = ChassisFacts {
         central_error,
         resolved_addresses: central.is_some().then(|| state.central.dns.addresses()),
-        dns_warning: state.central.dns.warning(),
+        address_warning: state.central.warning(),
         client_secret: central
             .as_ref()
             .and_then(|central| central.databases.client_secret.clone()),

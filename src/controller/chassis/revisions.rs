@@ -16,7 +16,8 @@ use super::settings::{self, Override};
 use super::status::Outcome;
 use super::templates::{self, Templates};
 use crate::api::{
-    OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings, UpdateStrategyType,
+    OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings, SouthboundAddress,
+    UpdateStrategyType,
 };
 use crate::controller::central::Central;
 use crate::controller::context::Context;
@@ -52,11 +53,13 @@ pub struct Revisions {
 impl Revisions {
     /// Decides on the revisions, and records each member's next [`Update`].
     ///
-    /// While `holds_new_images`, a template with an image that is not in use yet is not applied.
+    /// `addresses` starts with the desired Southbound address, followed by the known ones. While
+    /// `holds_new_images`, a template with an image that is not in use yet is not applied.
     pub fn plan(
         membership: &mut Membership<'_>,
         pods: &[Arc<Pod>],
         central: Option<&Central>,
+        addresses: Vec<SouthboundAddress>,
         holds_new_images: bool,
     ) -> Self {
         let Membership { ctx, chassis, .. } = *membership;
@@ -99,12 +102,16 @@ impl Revisions {
             }
         }
 
-        let desired = desired_settings(chassis, central, &nodes);
+        let desired = SharedSettings {
+            ovn_remote: addresses.first().map(|address| address.written.clone()),
+            ..shared_settings(chassis)
+        };
         let name = desired.revision();
         let request = read_override(chassis, &name);
         let rollout = settings::Rollout::new(&desired, &name, &nodes, request);
         let mut status = rollout.advance(stored);
         status.pods = pod_status;
+        status.southbound = addresses_in_use(addresses, &status.stable_settings);
         let updates = rollout.plan(&status);
         let condition = rollout_condition(
             chassis,
@@ -243,25 +250,22 @@ fn read_override(chassis: &OVNChassis, revision: &str) -> Override {
     }
 }
 
-/// Returns the settings in the spec. Without a central, the last Southbound address stays.
-fn desired_settings(
-    chassis: &OVNChassis,
-    central: Option<&Central>,
-    nodes: &[settings::Node<'_>],
-) -> SharedSettings {
-    let mut settings = shared_settings(chassis);
-    let mut current = nodes.iter().map(|node| &node.chassis_node.spec.settings);
-    if let Some(central) = central {
-        settings.ovn_remote = Some(central.ovn_remote.to_string());
-        settings.unresolved_remote = central.unresolved_remote.clone();
-    } else if let Some(stored) = &chassis.status_or_default().rollout {
-        settings.ovn_remote = stored.ovn_remote.clone();
-        settings.unresolved_remote = stored.unresolved_remote.clone();
-    } else if let Some(current) = current.find(|settings| settings.ovn_remote.is_some()) {
-        settings.ovn_remote = current.ovn_remote.clone();
-        settings.unresolved_remote = current.unresolved_remote.clone();
+/// Keeps the first of `addresses`, and the next one that the last good revision has.
+fn addresses_in_use(
+    addresses: Vec<SouthboundAddress>,
+    stable: &SharedSettings,
+) -> Vec<SouthboundAddress> {
+    let mut addresses = addresses.into_iter();
+    let desired = addresses.next();
+    let is_stable =
+        |address: &SouthboundAddress| Some(&address.written) == stable.ovn_remote.as_ref();
+    if desired.as_ref().is_some_and(is_stable) {
+        return Vec::from_iter(desired);
     }
-    settings
+    desired
+        .into_iter()
+        .chain(addresses.find(is_stable))
+        .collect()
 }
 
 /// Renders the DaemonSets. Without a central, they keep the Secret that they have. They are not

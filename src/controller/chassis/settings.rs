@@ -184,10 +184,6 @@ impl<'a> Rollout<'a> {
             status.failure = None;
         }
         self.name.clone_into(&mut status.revision);
-        status.ovn_remote.clone_from(&self.desired.ovn_remote);
-        status
-            .unresolved_remote
-            .clone_from(&self.desired.unresolved_remote);
         if status.stable_revision == self.name || self.is_halted(&status) {
             return status;
         }

@@ -16,7 +16,7 @@ use super::membership::Membership;
 use super::pool::Pool;
 use super::revisions::Revisions;
 use super::rollout::{self, Change, Inputs, Stage, Target};
-use crate::api::{NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, SharedSettings};
+use crate::api::{NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, RolloutStatus};
 use crate::controller::context::Context;
 use crate::controller::gateway::cloud::Cloud;
 use crate::controller::gateway::plans::Source;
@@ -66,11 +66,10 @@ pub async fn write(membership: &mut Membership<'_>, revisions: &Revisions) -> Re
             let patch = merge_patch(&member.assessed.chassis_node.spec, &spec)?;
             Some(patch_spec(ctx, &member.assessed.chassis_node, patch).boxed())
         });
-    let stable = revisions.settings(Target::Stable);
     let creations = membership
         .new_nodes
         .iter()
-        .map(|node| create_chassis_node(ctx, chassis, node, stable).boxed());
+        .map(|node| create_chassis_node(ctx, chassis, node, &revisions.status).boxed());
     let writes: Vec<_> = patches
         .chain(creations)
         .take(MAX_WRITES_PER_RECONCILE)
@@ -154,11 +153,19 @@ fn desired_spec(
     let in_mass_departure = verdict.cause == Some(Cause::MassDeparture);
     let handover = member.desired_slot(decision, inputs, call::now());
 
+    let settings = target.map_or(&current.settings, |target| revisions.settings(target));
+    let members = revisions.status.members(settings);
+    let members = members.or(current
+        .ovn_remote_members
+        .as_ref()
+        .filter(|_| target.is_none()));
+
     let is_unchanged = current.role == decision.role
         && current.hold == hold
         && current.in_mass_departure == in_mass_departure
         && current.handover == handover
-        && current.machine == machine;
+        && current.machine == machine
+        && current.ovn_remote_members.as_ref() == members;
     if is_unchanged && target.is_none() {
         return None;
     }
@@ -169,6 +176,7 @@ fn desired_spec(
         in_mass_departure,
         handover,
         machine,
+        ovn_remote_members: members.cloned(),
         ..current.clone()
     };
     if spec.role > current.role {
@@ -177,14 +185,13 @@ fn desired_spec(
         spec.departure_time = Some(Time(call::now()));
     }
     if let Some(target) = target {
-        spec.settings = revisions.settings(target).clone();
+        spec.settings = settings.clone();
         spec.skip_verification = target == Target::Forced;
         if let Some(node) = &member.assessed.node {
             spec.hostname = hostname::configured(&spec.settings, node);
         }
-        spec = with_settings(&member.assessed.chassis, spec);
     }
-    Some(spec)
+    Some(with_settings(&member.assessed.chassis, spec))
 }
 
 async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Result<()> {
@@ -210,7 +217,7 @@ async fn create_chassis_node(
     ctx: &Context,
     chassis: &OVNChassis,
     node: &Node,
-    settings: &SharedSettings,
+    rollout: &RolloutStatus,
 ) -> Result<()> {
     let name = node.name_any();
     let previous = chassis.node_record(&name).cloned().unwrap_or_default();
@@ -224,7 +231,8 @@ async fn create_chassis_node(
     let mut desired = chassis_node(chassis, &NodeName::new(name), role, system_uuid(node));
     let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
     desired.spec.system_id = previous.system_id.filter(|id| annotated_id == Some(id));
-    desired.spec.settings = settings.clone();
+    desired.spec.settings = rollout.stable_settings.clone();
+    desired.spec.ovn_remote_members = rollout.members(&rollout.stable_settings).cloned();
     desired.spec = with_settings(chassis, desired.spec);
 
     match ctx.api.create(&desired).await {

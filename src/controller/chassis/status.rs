@@ -51,7 +51,8 @@ pub struct ChassisFacts<'a> {
     pub lease: Option<String>,
     /// IP addresses by DNS name. `None` keeps the stored ones.
     pub resolved_addresses: Option<BTreeMap<String, Vec<String>>>,
-    pub dns_warning: Option<String>,
+    /// Why a part of a database address is not in use.
+    pub address_warning: Option<String>,
     /// Selected nodes that another OVNChassis owns.
     pub owned_elsewhere: Vec<String>,
     /// Why Nodes cannot be listed.

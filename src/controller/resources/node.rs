@@ -34,7 +34,6 @@ pub fn shared_settings(chassis: &OVNChassis) -> SharedSettings {
         revalidator_threads: ovs.revalidator_threads,
         remote_probe_interval_ms: spec.remote_probe_interval_ms,
         ovn_remote: None,
-        unresolved_remote: None,
     }
 }
 

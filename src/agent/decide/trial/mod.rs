@@ -60,6 +60,8 @@ const MAX_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 struct Stable {
     name: String,
     settings: SharedSettings,
+    /// The last `spec.ovnRemoteMembers` of its address.
+    members: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -107,6 +109,8 @@ pub struct Verifier {
     stable: Option<Stable>,
     /// The settings in the spec.
     requested: Option<SharedSettings>,
+    /// `spec.ovnRemoteMembers`, which belongs to the address in `requested`.
+    members: Option<String>,
     phase: Phase,
     /// When the phase began.
     since: Duration,
@@ -132,6 +136,22 @@ impl Verifier {
             Phase::Applying | Phase::Trying(_) | Phase::Verified => self.requested.as_ref(),
             _ => self.stable.as_ref().map(|stable| &stable.settings),
         }
+    }
+
+    /// Replaces the settings in `spec` with those that must be in effect, and the Southbound servers
+    /// with those of their address.
+    pub fn select(&self, spec: &mut OVNChassisNodeSpec) {
+        let Some(settings) = self.settings() else {
+            return;
+        };
+        if settings.ovn_remote != spec.settings.ovn_remote {
+            let stable = self.stable.as_ref();
+            spec.ovn_remote_members = match stable.filter(|stable| stable.settings == *settings) {
+                Some(stable) => stable.members.clone(),
+                None => self.members.clone(),
+            };
+        }
+        spec.settings = settings.clone();
     }
 
     /// Whether the requested revision has its final result.
@@ -190,6 +210,13 @@ impl Verifier {
             self.unsteady_at = Some(now);
         }
 
+        self.members.clone_from(&spec.ovn_remote_members);
+        if let Some(stable) = &mut self.stable
+            && stable.settings.ovn_remote == spec.settings.ovn_remote
+        {
+            stable.members.clone_from(&spec.ovn_remote_members);
+        }
+
         let next = if self.requested.as_ref() == Some(&spec.settings) {
             self.advance(spec, &observed, elapsed.min(MAX_UPDATE_INTERVAL), now)
         } else {
@@ -224,8 +251,11 @@ impl Verifier {
                 let mut settings = requested.clone();
                 // A revision without a remote keeps the node's, which a revert has to restore.
                 settings.ovn_remote = settings.ovn_remote.or_else(|| observed.remote.clone());
-                let name = requested.revision();
-                self.stable = Some(Stable { name, settings });
+                self.stable = Some(Stable {
+                    name: requested.revision(),
+                    settings,
+                    members: self.members.clone(),
+                });
             }
             (Phase::Trying(trial), _) => self.was_connected = trial.baseline.is_connected,
             (Phase::Inconclusive(_), _) => self.attempts = self.attempts.saturating_add(1),

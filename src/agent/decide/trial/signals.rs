@@ -316,7 +316,7 @@ fn flatten(settings: &SharedSettings) -> BTreeMap<String, String> {
 
     let fields = serde_json::json!(settings);
     for (field, value) in fields.as_object().into_iter().flatten() {
-        if matches!(field.as_str(), "bridgeMappings" | "unresolvedRemote") {
+        if field == "bridgeMappings" {
             continue;
         }
         let Some(map) = value.as_object() else {

@@ -496,6 +496,26 @@ fn revert_restores_inherited_remote() {
 }
 
 #[test]
+fn members_need_no_trial_and_survive_a_revert() {
+    let servers = |node: &Node| {
+        let mut spec = node.spec.clone();
+        node.verifier.select(&mut spec);
+        spec.southbound_servers().cloned().unwrap()
+    };
+    let mut node = Node::new();
+    node.spec.ovn_remote_members = Some("ssl:192.0.2.7:6642".into());
+    assert_eq!(node.run(1), Verified);
+
+    node.change_remote();
+    node.spec.ovn_remote_members = Some("ssl:192.0.2.8:6642".into());
+    node.effect = DISCONNECTED;
+    assert_eq!(node.run(1), Verifying);
+    assert_eq!(servers(&node), "ssl:192.0.2.8:6642");
+    assert_eq!(node.run(20), Failed);
+    assert_eq!(servers(&node), "ssl:192.0.2.7:6642");
+}
+
+#[test]
 fn reverted_node_still_applies_role() {
     let mut node = Node::trying(NO_FLOWS);
     node.run(20);

@@ -102,7 +102,7 @@ impl ChassisFacts<'_> {
         if let Some(error) = &self.central_error {
             return Err(error.clone());
         }
-        let message = self.dns_warning.clone().unwrap_or_default();
+        let message = self.address_warning.clone().unwrap_or_default();
         Ok(("CentralResolved", message))
     }
 

@@ -1,0 +1,150 @@
+//! Decides whether a Southbound address is a new one, or the same database with other members. Pure.
+//!
+//! A revision holds the address as it was written. Its *members*, the IP addresses that the nodes
+//! connect to, are not part of the revision, so they change on all nodes at once. A member is added
+//! only once our Chassis rows have been found there. Any other address makes a new revision.
+
+use crate::api::SouthboundAddress;
+
+/// One element of the address in the spec.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Such as `ssl:ovn-sb:6642`.
+    pub written: String,
+    /// The same with each of its IP addresses. Empty if its name has none.
+    pub resolved: Vec<String>,
+}
+
+/// Tells whether a server has our Chassis rows. `None` until it has been asked.
+pub type Findings<'a> = &'a dyn Fn(&str) -> Option<bool>;
+
+/// The result of [`plan`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    pub address: SouthboundAddress,
+    /// The servers that become members once our Chassis rows are found there.
+    pub candidates: Vec<String>,
+}
+
+/// Returns the address for the desired revision. `known` is `status.rollout.southbound`.
+pub fn plan(known: &[SouthboundAddress], wanted: &[Entry], findings: Findings<'_>) -> Plan {
+    let new = as_written(wanted);
+    let identical = known.iter().filter(|known| known.written == new.written);
+    let mut candidates = identical.chain(known.iter().rev());
+    let followed = candidates.find_map(|known| follow(known, wanted, findings));
+    followed.unwrap_or(Plan {
+        address: new,
+        candidates: Vec::new(),
+    })
+}
+
+/// Returns the address with all of its servers as members.
+fn as_written(wanted: &[Entry]) -> SouthboundAddress {
+    let written = Vec::from_iter(wanted.iter().map(|entry| entry.written.as_str()));
+    SouthboundAddress {
+        written: written.join(","),
+        members: servers(wanted).join(","),
+    }
+}
+
+fn servers(wanted: &[Entry]) -> Vec<&str> {
+    let mut servers = Vec::new();
+    for server in wanted.iter().flat_map(|entry| &entry.resolved) {
+        if !servers.contains(&server.as_str()) {
+            servers.push(server.as_str());
+        }
+    }
+    servers
+}
+
+/// Returns `known` with the members of `wanted`, or `None` if that may be another database.
+fn follow(known: &SouthboundAddress, wanted: &[Entry], findings: Findings<'_>) -> Option<Plan> {
+    let is_member = |server: &str| known.members.split(',').any(|member| member == server);
+    let is_written = |entry: &Entry| known.written.split(',').any(|old| old == entry.written);
+    let has_member = |entry: &Entry| entry.resolved.iter().any(|server| is_member(server));
+
+    let remains = |entry: &Entry| {
+        let is_name = !entry.resolved.contains(&entry.written);
+        has_member(entry) || (is_name && is_written(entry))
+    };
+    let is_foreign = |entry: &Entry| {
+        let mut results = entry.resolved.iter().map(|server| findings(server));
+        let is_new = !has_member(entry) && !is_written(entry) && !entry.resolved.is_empty();
+        is_new && results.all(|result| result == Some(false))
+    };
+    if !wanted.iter().any(remains) || wanted.iter().any(is_foreign) {
+        return None;
+    }
+
+    let is_ours = |server: &&str| is_member(server) || findings(server) == Some(true);
+    let members: Vec<_> = servers(wanted).into_iter().filter(is_ours).collect();
+    let mut candidates = servers(wanted);
+    candidates.retain(|server| !is_member(server));
+
+    let mut address = known.clone();
+    if !members.is_empty() {
+        address.members = members.join(",");
+    }
+    Some(Plan {
+        address,
+        candidates: candidates.into_iter().map(str::to_owned).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    /// Parses `a name=b+c`.
+    fn entries(text: &str) -> Vec<Entry> {
+        let entries = text.split(' ').map(|entry| {
+            let (written, resolved) = entry.split_once('=').unwrap_or((entry, entry));
+            Entry {
+                written: written.to_owned(),
+                resolved: resolved.split_terminator('+').map(str::to_owned).collect(),
+            }
+        });
+        entries.collect()
+    }
+
+    fn run(known: &[&str], wanted: &str) -> String {
+        let known = Vec::from_iter(known.iter().map(|text| as_written(&entries(text))));
+        let findings = |server: &str| match server {
+            "ours" => Some(true),
+            "unasked" => None,
+            _ => Some(false),
+        };
+        let address = plan(&known, &entries(wanted), &findings).address;
+        format!("{} -> {}", address.written, address.members)
+    }
+
+    #[rstest]
+    #[case::member_removed("a b c", "a c", "a,b,c -> a,c")]
+    #[case::member_added("a b", "a b ours", "a,b -> a,b,ours")]
+    #[case::member_is_being_checked("a b", "a unasked", "a,b -> a")]
+    #[case::foreign_member("a b", "a other", "a,other -> a,other")]
+    #[case::replaced_as_a_whole("a b", "ours", "ours -> ours")]
+    #[case::answer_removed("sb=a+b", "sb=a", "sb -> a")]
+    #[case::answer_added("sb=a", "sb=a+ours+other", "sb -> a,ours")]
+    #[case::answer_replaced("sb=a", "sb=ours", "sb -> ours")]
+    #[case::foreign_answer("sb=a", "sb=other", "sb -> a")]
+    #[case::name_without_answer("a", "a sb=", "a -> a")]
+    #[case::name_for_the_same_servers("a b", "sb=a+b", "a,b -> a,b")]
+    fn tells_members_from_addresses(
+        #[case] known: &str,
+        #[case] wanted: &str,
+        #[case] expected: &str,
+    ) {
+        assert_eq!(run(&[known], wanted), expected);
+    }
+
+    #[rstest]
+    #[case::goes_on("a unasked", "a,unasked -> a,unasked")]
+    #[case::reverted("a b", "a,b -> a,b")]
+    #[case::corrected("a", "a,b -> a")]
+    fn address_in_a_rollout(#[case] wanted: &str, #[case] expected: &str) {
+        assert_eq!(run(&["a unasked", "a b"], wanted), expected);
+    }
+}
