@@ -151,7 +151,7 @@ tests:
   - {series: 'ovn_chassis_controller_failed_drains{namespace="n", chassis="c"}', values: 1x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="CentralReady", reason="DatabaseNotReachable"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="other", condition="CentralReady", reason="CentralNotFound"}', values: 0x90}
-  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="SpecAccepted", reason="CRDReplaced"}', values: 0x90}
+  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="SpecAccepted", reason="UnreadableSpec"}', values: 0x90}
   - {series: 'ovn_chassis_controller_nodes{phase="Active", reason="CertificateNotSigned"}', values: 2x90}
   - {series: 'up{job="ovn-chassis-system/ovn-chassis", node="a"}', values: 0x90}
   - {series: 'up{job="ovn-chassis-system/ovn-chassis", pod="ovn-chassis-controller"}', values: 0x90}

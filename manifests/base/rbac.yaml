@@ -27,11 +27,6 @@ rules:
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovncentrals]
   verbs: [get, list, watch]
-# Detect that another chart has replaced the CRD.
-- apiGroups: [apiextensions.k8s.io]
-  resources: [customresourcedefinitions]
-  resourceNames: [ovnchassis.ovn.openstack.c5c3.io]
-  verbs: [list, watch]
 # Exchange spec and status with the agents.
 - apiGroups: [ovn.openstack.c5c3.io]
   resources: [ovnchassisnodes]

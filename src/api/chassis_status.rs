@@ -60,10 +60,6 @@ pub struct OVNChassisStatus {
     pub unserved_ports: Option<UnservedPorts>,
     /// The desired, the last good and any failed revision of the settings and of the pods.
     pub rollout: Option<RolloutStatus>,
-    /// Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
-    /// that the object was pruned.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub schema_marker: bool,
 }
 
 /// A summary of one node.

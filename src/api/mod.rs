@@ -13,7 +13,6 @@ mod placement;
 mod probe;
 mod revision;
 mod rollout;
-mod schema;
 mod selectors;
 mod serialization;
 mod uplinks;
@@ -32,7 +31,6 @@ pub use placement::*;
 pub use probe::*;
 pub use revision::*;
 pub use rollout::*;
-pub use schema::pruned_fields;
 pub use selectors::Selectors;
 pub use uplinks::InvalidUplinks;
 
@@ -52,6 +50,13 @@ const KEEP_ANNOTATIONS: [(&str, &str); 3] = [
     ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
 ];
 
+/// Opts a CRD in to the admission policy `ovn-chassis-crd-protection`. The policy recognizes an
+/// upgrade or a rollback by a change of the value.
+const PROTECTION_LABEL: (&str, &str) = (
+    "ovn.openstack.c5c3.io/protected-by",
+    concat!("ovn-chassis-", env!("CARGO_PKG_VERSION")),
+);
+
 /// Our CustomResourceDefinitions, in the order in which they are printed.
 pub fn crds() -> [CustomResourceDefinition; 2] {
     let mut crds = [OVNChassis::crd(), OVNChassisNode::crd()];
@@ -60,6 +65,9 @@ pub fn crds() -> [CustomResourceDefinition; 2] {
         for (key, value) in KEEP_ANNOTATIONS {
             annotations.insert(key.to_owned(), value.to_owned());
         }
+
+        let (key, value) = PROTECTION_LABEL;
+        crd.metadata.labels = Some([(key.to_owned(), value.to_owned())].into());
 
         let is_written_by_agents = crd.spec.names.kind == OVNChassisNode::kind(&());
         let schemas = crd

@@ -80,17 +80,6 @@ pub const EXTERNAL_IDS_UNRESERVED: &str = concat!(
 pub const DATABASE_DIRECTORY_UNRESERVED: &str =
     "!self.matches('^/(var/run|etc/ovn-chassis|opt/ovn-chassis)(/|$)')";
 
-/// The exception to a transition rule that lets an administrator restore a value that another CRD
-/// has pruned.
-macro_rules! or_restored {
-    () => {
-        concat!(
-            " || has(oldSelf.status) && has(oldSelf.status.conditions)",
-            " && oldSelf.status.conditions.exists(c,",
-            " c.reason in ['CRDReplaced', 'ConfirmationRequired'])",
-        )
-    };
-}
 /// A transition rule for the whole OVNChassis. `orValue()` would exceed the API server's cost
 /// budget.
 pub const DATABASE_DIRECTORY_UNCHANGED: &str = concat!(
@@ -98,13 +87,9 @@ pub const DATABASE_DIRECTORY_UNCHANGED: &str = concat!(
     " ? self.spec.ovs.databaseDirectory : '/var/lib/openvswitch') ==",
     " (has(oldSelf.spec.ovs) && has(oldSelf.spec.ovs.databaseDirectory)",
     " ? oldSelf.spec.ovs.databaseDirectory : '/var/lib/openvswitch')",
-    or_restored!(),
 );
 /// A transition rule for the whole OVNChassis.
-pub const DATAPATH_TYPE_UNCHANGED: &str = concat!(
-    "self.spec.datapathType == oldSelf.spec.datapathType",
-    or_restored!(),
-);
+pub const DATAPATH_TYPE_UNCHANGED: &str = "self.spec.datapathType == oldSelf.spec.datapathType";
 
 /// The schema of a string map. The API server estimates the cost of CEL rules from these bounds;
 /// the limits that users see are in the rules.

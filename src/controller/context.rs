@@ -8,7 +8,6 @@ use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, ServiceAccount};
 use k8s_openapi::api::rbac::v1::RoleBinding;
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -20,7 +19,6 @@ use super::databases::{DatabaseClients, DatabaseConfig, Listener};
 use super::resources::ControllerImage;
 use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
-use crate::controller::chassis::acceptance::{self, Suspension};
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::{
     ApiServer, Cache, Events, IndexKey, KubeError, ObjectKey, Reconciler, Result, pods,
@@ -50,10 +48,6 @@ pub struct Context {
     pub daemon_sets: Cache<DaemonSet>,
     pub service_accounts: Cache<ServiceAccount>,
     pub role_bindings: Cache<RoleBinding>,
-    /// The installed OVNChassis CRD.
-    pub crd: Cache<CustomResourceDefinition>,
-    /// The paths of the fields that are missing from the installed CRD.
-    pub pruned_fields: Mutex<Vec<String>>,
     pub centrals: Cache<OVNCentral>,
     pub certificate_requests: Cache<CertificateRequest>,
     pub chassis_reconciler: Arc<Reconciler>,
@@ -129,7 +123,6 @@ impl Context {
             self.chassis_nodes.unreadable(),
             self.nodes.unreadable(),
             self.centrals.unreadable(),
-            self.crd.unreadable(),
             self.pods.unreadable(),
             self.jobs.unreadable(),
             self.daemon_sets.unreadable(),
@@ -139,11 +132,6 @@ impl Context {
             self.certificate_requests.unreadable(),
         ]
         .concat()
-    }
-
-    /// Returns the reason if reconciliation of this OVNChassis is suspended.
-    pub fn suspension(&self, chassis: &OVNChassis) -> Option<Suspension> {
-        acceptance::suspension(chassis, &self.pruned_fields.lock())
     }
 
     /// Returns a snapshot of the shared state of an OVNChassis.

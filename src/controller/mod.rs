@@ -194,8 +194,6 @@ fn build_context(
         daemon_sets: cache(ctx, triggers::owned_object_changed),
         service_accounts: cache(ctx, triggers::owned_object_changed),
         role_bindings: cache(ctx, triggers::owned_object_changed),
-        crd: cache(ctx, triggers::crd_changed),
-        pruned_fields: Default::default(),
         centrals: cache(ctx, |ctx, _, _| triggers::enqueue_all_chassis(ctx)),
         database_listener: triggers::database_listener(ctx),
         counters: metrics.counters.clone(),

@@ -4,15 +4,12 @@ use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
 
 use super::context::{Context, SharedState};
 use super::databases::{Change, DatabaseClients, DatabaseConfig, Listener};
-use super::{chassis, health, node};
-use crate::api::{
-    CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeStatus, pruned_fields,
-};
+use super::{health, node};
+use crate::api::{CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeStatus};
 use crate::k8s::cache::CachedResource;
 use crate::k8s::{Cache, IndexKey, ObjectKey, nodes, pods};
 use crate::model::ids::SystemId;
@@ -98,18 +95,6 @@ pub fn certificate_request_changed(
         .enqueue(node::certificates::owner_key(request));
 }
 
-pub fn crd_changed(
-    ctx: &Context,
-    crd: &CustomResourceDefinition,
-    _: Versions<CustomResourceDefinition>,
-) {
-    *ctx.pruned_fields.lock() = pruned_fields(crd);
-    enqueue_all_chassis(ctx);
-    for chassis in ctx.chassis.all() {
-        ctx.enqueue_nodes(IndexKey::Owner(ObjectKey::from_object(&*chassis)));
-    }
-}
-
 pub fn node_changed(ctx: &Context, node: &Node, versions: Versions<Node>) {
     if !matches!(versions, [Some(old), Some(new)] if is_equivalent_node(old, new)) {
         ctx.enqueue_nodes(IndexKey::Node(node.name_any()));
@@ -167,8 +152,6 @@ fn has_same_desired_state(old: &OVNChassis, new: &OVNChassis) -> bool {
         && old.metadata.generation == new.metadata.generation
         && old.is_deleted() == new.is_deleted()
         && old.has_orphan_finalizer() == new.has_orphan_finalizer()
-        && chassis::acceptance::needs_confirmation(old)
-            == chassis::acceptance::needs_confirmation(new)
 }
 
 pub fn chassis_node_changed(

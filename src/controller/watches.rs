@@ -10,12 +10,11 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, select_all};
+use kube::Client;
 use kube::runtime::watcher::Config;
-use kube::{Client, CustomResourceExt};
 
 use super::context::Context;
 use super::triggers;
-use crate::api::OVNChassis;
 use crate::k8s::pods;
 use crate::k8s::watch::OnMissingKind::{AssumeEmpty, Wait};
 use crate::k8s::watch::Watches;
@@ -27,14 +26,11 @@ const PODS_PER_PAGE: u32 = 10;
 /// Runs all watches.
 pub async fn run(client: Client, ctx: Arc<Context>) -> Infallible {
     let all = Config::default();
-    // RBAC grants this one object through `resourceNames`.
-    let our_crd = Config::default().fields(&format!("metadata.name={}", OVNChassis::crd_name()));
 
     let mut watches = Watches::new(client.clone());
     watches.add(&ctx.nodes, &all, Wait);
     watches.add(&ctx.chassis, &all, Wait);
     watches.add(&ctx.chassis_nodes, &all, Wait);
-    watches.add(&ctx.crd, &our_crd, AssumeEmpty);
     watches.when_synced(follow_namespaces(&client, &ctx)).await
 }
 

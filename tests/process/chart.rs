@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::crd_protection::{CHASSIS_CRD, NODE_CRD, SCHEMA, is_protected, lift_protection};
 use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
 use test_support::daemon::{CommandError, run};
@@ -13,7 +14,7 @@ use test_support::kube_api::{CRD, DAEMON_SET, NAMESPACE, OVN_CHASSIS, POD};
 use test_support::proxy::ProxyMode;
 use test_support::scratch::ScratchDir;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
-use test_support::{binaries, poll_until};
+use test_support::{binaries, poll_until, poll_until_true};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart");
 const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests");
@@ -69,14 +70,14 @@ fn list_installed(control_plane: &ControlPlane, kustomization: &str) -> String {
         .unwrap()
 }
 
-/// Returns the short names of the OVNChassisNode CRD.
-fn fetch_short_names(control_plane: &ControlPlane) -> Value {
-    let name = "ovnchassisnodes.ovn.openstack.c5c3.io";
-    let crd = control_plane.admin.get(CRD, "", name).unwrap();
-    crd["spec"]["names"]["shortNames"].clone()
+/// Returns whether the installed OVNChassisNode CRD has `spec.machine`.
+fn has_newer_field(control_plane: &ControlPlane) -> bool {
+    let crd = control_plane.admin.get(CRD, "", NODE_CRD).unwrap();
+    let pointer = format!("{SCHEMA}/properties/spec/properties/machine");
+    crd.pointer(&pointer).is_some()
 }
 
-/// Writes a copy of the chart whose CRD has the short name `older`, and returns its path.
+/// Writes the chart of an older version, whose CRD lacks `spec.machine`, and returns its path.
 fn write_older_chart(directory: &ScratchDir) -> String {
     let chart = directory.join("chart").display().to_string();
     run(
@@ -87,8 +88,11 @@ fn write_older_chart(directory: &ScratchDir) -> String {
 
     let path = directory.join("chart/templates/kept/ovnchassisnodes.yaml");
     let crd = fs::read_to_string(&path).unwrap();
-    assert!(crd.contains("    - ocn\n"));
-    fs::write(&path, crd.replace("    - ocn\n", "    - older\n")).unwrap();
+    let version = concat!("ovn-chassis-", env!("CARGO_PKG_VERSION"));
+    let crd = crd.replace(version, "ovn-chassis-0.0.1");
+    let (before, rest) = crd.split_once("              machine:\n").unwrap();
+    let (_, after) = rest.split_once("                type: string\n").unwrap();
+    fs::write(&path, format!("{before}{after}")).unwrap();
     chart
 }
 
@@ -111,12 +115,20 @@ fn crds_are_upgraded_and_kept() {
         &[&older_chart, "--create-namespace"],
     )
     .unwrap();
-    assert_eq!(fetch_short_names(&control_plane), json!(["older"]));
+    assert!(!has_newer_field(&control_plane));
+    poll_until_true("the policy to be enforced", DEFAULT_TIMEOUT, || {
+        is_protected(&control_plane, NODE_CRD)
+    });
+
     helm(&control_plane, "upgrade", &[CHART]).unwrap();
-    assert_eq!(fetch_short_names(&control_plane), json!(["ocn"]));
+    assert!(has_newer_field(&control_plane));
     helm(&control_plane, "rollback", &[]).unwrap();
-    assert_eq!(fetch_short_names(&control_plane), json!(["older"]));
+    assert!(!has_newer_field(&control_plane));
+    assert!(is_protected(&control_plane, NODE_CRD));
+
+    lift_protection(&control_plane, CHASSIS_CRD);
     helm(&control_plane, "upgrade", &[CHART]).unwrap();
+    assert!(is_protected(&control_plane, CHASSIS_CRD));
 
     let namespace = json!({"metadata": {"name": "openstack"}});
     control_plane.admin.create(NAMESPACE, "", namespace);
@@ -135,6 +147,7 @@ fn crds_are_upgraded_and_kept() {
         control_plane.admin.get(OVN_CHASSIS, "openstack", "drain"),
         Some(chassis)
     );
+    assert!(is_protected(&control_plane, CHASSIS_CRD));
 
     // The Deployment never becomes ready here. Removing the failed release keeps the same objects.
     let args = [CHART, "--rollback-on-failure", "--timeout", "3s"];

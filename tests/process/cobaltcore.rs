@@ -1,21 +1,19 @@
 //! Running beside CobaltCore's operator, with the commands of `docs/cobaltcore.md`.
 
-use axum::http::Request;
-use futures::StreamExt;
 use serde_json::{Value, json};
 
+use crate::crd_protection::{CHASSIS_CRD, is_protected, lift_protection};
 use crate::docs_examples::{prepare_home, read_code_blocks, run_script};
+use crate::gateways::patch_spec;
 use test_support::central::Topology;
 use test_support::kube_api::{
     CONFIG_MAP, CRD, DAEMON_SET, JOB, KubeApi, OVN_CENTRAL, OVN_CHASSIS, RequestError, condition,
 };
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true, runtime};
+use test_support::{poll_until, poll_until_true};
 
 const NODE: &str = "node-a";
 const SYSTEM_ID: &str = "7d1f0c52-3b7e-4a55-9c0e-5a1d2e3f4b6c";
-const CRD_NAME: &str = "ovnchassis.ovn.openstack.c5c3.io";
-const CONFIRM_ANNOTATION: &str = "ovn.openstack.c5c3.io/confirm-spec";
 
 /// Runs the page's shell block that contains `text`.
 fn run_documented(world: &World, text: &str) {
@@ -84,33 +82,34 @@ fn cobaltcore_schema() -> Value {
     }})
 }
 
-/// Replaces the whole CRD, as Flux does.
-fn install_cobaltcore_crd(world: &World) {
-    let mut crd = world.kube.get(CRD, "", CRD_NAME).unwrap();
-    crd["metadata"]["labels"] = Value::Null;
-    crd["metadata"]["annotations"] = Value::Null;
+/// Returns the installed CRD with CobaltCore's schema and without our metadata.
+fn cobaltcore_crd(world: &World) -> Value {
+    let mut crd = world.kube.get(CRD, "", CHASSIS_CRD).unwrap();
+    let version = crd["metadata"]["resourceVersion"].take();
+    crd["metadata"] = json!({"name": CHASSIS_CRD, "resourceVersion": version});
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = cobaltcore_schema();
-    let path = CRD.path("", CRD_NAME);
+    crd
+}
+
+/// Replaces the whole CRD, as Flux's `CreateReplace` does.
+fn replace_crd(world: &World) -> Result<Value, RequestError> {
+    let path = CRD.path("", CHASSIS_CRD);
+    let crd = cobaltcore_crd(world);
     world
         .kube
         .request("PUT", &path, "application/json", Some(&crd))
-        .unwrap();
-    wait_for_schema(world, false);
 }
 
-/// Reinstalls our CRD as documented, and waits until the API server has closed the watches that
-/// were opened before. Until then, they deliver objects that are pruned by the previous schema.
-fn restore_our_crd(world: &World) {
-    let uri = format!("{}?watch=1", OVN_CHASSIS.path(&world.namespace, ""));
-    let request = Request::get(uri).body(Vec::new()).unwrap();
-    let watch = world.kube.client.request_events::<Value>(request);
-    let events = runtime().block_on(watch).unwrap();
-
-    run_documented(world, "--reset-then-reuse-values");
-    wait_for_schema(world, true);
-    runtime()
-        .block_on(async { tokio::time::timeout(DEFAULT_TIMEOUT, events.count()).await })
-        .expect("the API server closes the old watches");
+/// Replaces the schema with a server-side apply, which keeps our label.
+fn apply_crd(world: &World) -> Result<Value, RequestError> {
+    let path = format!(
+        "{}?fieldManager=other&force=true",
+        CRD.path("", CHASSIS_CRD)
+    );
+    let crd = cobaltcore_crd(world);
+    world
+        .kube
+        .request("PATCH", &path, "application/apply-patch+yaml", Some(&crd))
 }
 
 /// The API server takes a moment to serve a changed schema. Only ours defaults `datapathType`.
@@ -156,12 +155,6 @@ fn true_condition(type_: &str) -> Value {
         "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     })
-}
-
-fn patch_chassis(world: &World, patch: Value) {
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
 }
 
 /// Returns whether the request was rejected by the chart's admission policy, the "fence".
@@ -231,7 +224,9 @@ fn takes_over_behind_the_fence() {
     let (mut world, operator) = world_with_operator();
     let namespace = &world.namespace.clone();
     let name = &world.chassis.clone();
-    install_cobaltcore_crd(&world);
+    lift_protection(&world.control_plane, CHASSIS_CRD);
+    replace_crd(&world).unwrap();
+    wait_for_schema(&world, false);
     let chassis = create_cobaltcore_objects(&mut world, &operator);
     let job_name = &world.job_name("apply", NODE);
     let map_name = &format!("{name}-nodes");
@@ -294,16 +289,6 @@ fn takes_over_behind_the_fence() {
     poll_until("the fence to be lifted", DEFAULT_TIMEOUT, || {
         operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write)
     });
-
-    // The operator's status writes drop unknown fields, so a second migration needs a confirmation.
-    operator.merge_status(OVN_CHASSIS, namespace, name, json!({"schemaMarker": null}));
-    run_documented(&world, "helm upgrade --install");
-    poll_until_true("the fence", DEFAULT_TIMEOUT, || {
-        is_fenced(operator.try_merge(OVN_CHASSIS, namespace, name, "status", &write))
-    });
-    world.controllers[0].respawn();
-    world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
-    run_documented(&world, CONFIRM_ANNOTATION);
 }
 
 #[test]
@@ -377,81 +362,35 @@ fn unsupported_chassis_are_skipped() {
 }
 
 #[test]
-fn pruned_spec_needs_confirmation() {
+fn crd_is_replaced_only_on_request() {
     let (mut world, _) = world_with_operator();
     run_documented(&world, "helm upgrade --install");
-    let spec = json!({"ovs": {
-        "externalIDs": {"ovn-monitor-all": "true"},
-        "databaseDirectory": "/var/lib/ovs",
-    }});
-    world.create_chassis(spec.clone());
+    let spec = json!({"ovs": {"externalIDs": {"ovn-monitor-all": "true"}}});
+    let created = world.create_chassis(spec.clone());
+
+    for result in [replace_crd(&world), apply_crd(&world)] {
+        let error = result.map(drop).unwrap_err();
+        assert!(error.message.contains("spec.upgrade.crds"), "{error}");
+    }
+    assert_eq!(world.chassis_object(), created);
+
+    // The return to CobaltCore.
+    run_documented(&world, "kubectl delete");
+    run_documented(&world, "kubectl label crd");
+    replace_crd(&world).unwrap();
+    wait_for_schema(&world, false);
+    patch_spec(&world, json!({"remoteProbeIntervalMs": 5000}));
+    assert_eq!(world.chassis_object()["spec"]["ovs"], json!({}));
+
+    // The second migration.
+    run_documented(&world, "manifests/crds");
+    wait_for_schema(&world, true);
+    patch_spec(&world, spec);
+    run_documented(&world, "helm upgrade --install");
+    assert!(is_protected(&world.control_plane, CHASSIS_CRD));
+
     world.add_node(NODE, true, false);
     world.start_controller(&[], &[]);
     world.start_agent(NODE);
-    world.wait_applied(NODE);
-    let node_before = world.chassis_node(NODE).unwrap();
-    let daemon_set_before = wait_for_ovs_daemon_set(&world);
-
-    install_cobaltcore_crd(&world);
-    world.wait_condition_message(
-        "SpecAccepted",
-        "False",
-        "CRDReplaced",
-        &["spec.availabilityZones"],
-    );
-    world.wait_condition("Ready", "False", "NotAllReady");
-    let error = run_script(&world, &format!("ovn-chassis drain {NODE}")).unwrap_err();
-    assert!(error.to_string().contains("CRDReplaced"), "{error}");
-
-    // Neither a premature confirmation, nor a restart, nor our CRD ends the suspension.
-    patch_chassis(
-        &world,
-        json!({"metadata": {"annotations": {CONFIRM_ANNOTATION: "true"}}}),
-    );
-    poll_until_true("the annotation to be removed", DEFAULT_TIMEOUT, || {
-        world.chassis_object()["metadata"]["annotations"][CONFIRM_ANNOTATION].is_null()
-    });
-    world.controllers[0].terminate(DEFAULT_TIMEOUT);
-    world.controllers[0].respawn();
-    restore_our_crd(&world);
-    assert_eq!(world.chassis_object()["spec"]["ovs"], json!({}));
-
-    // A confirmation must not move the database.
-    patch_chassis(
-        &world,
-        json!({"metadata": {"annotations": {CONFIRM_ANNOTATION: "true"}}}),
-    );
-    poll_until_true("the rejection", DEFAULT_TIMEOUT, || {
-        !world.events("ConfirmationRejected").is_empty()
-    });
-    patch_chassis(&world, json!({"spec": spec}));
-    run_documented(&world, CONFIRM_ANNOTATION);
-
-    // The second time, no controller ever sees CobaltCore's CRD.
-    world.controllers[0].terminate(DEFAULT_TIMEOUT);
-    let ours = world.kube.get(CRD, "", CRD_NAME).unwrap();
-    install_cobaltcore_crd(&world);
-    patch_chassis(&world, json!({"spec": {"remoteProbeIntervalMs": 5000}}));
-    world
-        .kube
-        .merge(CRD, "", CRD_NAME, json!({"spec": ours["spec"]}));
-    wait_for_schema(&world, true);
-    world.controllers[0].respawn();
-    world.wait_condition("SpecAccepted", "False", "ConfirmationRequired");
-    for (before, after) in [
-        (node_before, world.chassis_node(NODE).unwrap()),
-        (daemon_set_before, wait_for_ovs_daemon_set(&world)),
-    ] {
-        assert_eq!(
-            before["metadata"]["generation"],
-            after["metadata"]["generation"]
-        );
-    }
-
-    patch_chassis(&world, json!({"spec": spec}));
-    run_documented(&world, CONFIRM_ANNOTATION);
-    world
-        .node(NODE)
-        .wait_external_id("ovn-remote-probe-interval", "5000");
-    assert_eq!(world.node(NODE).external_id("ovn-monitor-all"), "true");
+    world.node(NODE).wait_external_id("ovn-monitor-all", "true");
 }

@@ -317,6 +317,8 @@ fn values_of_a_later_release_stop_nothing_else() {
     patch_spec(&world, json!({"deletionPolicy": "Later"}));
     let field = "spec.deletionPolicy";
     world.wait_condition_message("SpecAccepted", "False", "UnreadableSpec", &[field]);
+    world.wait_condition("Ready", "False", "NotAllReady");
+    assert_command(&world, &format!("drain {node}"), 1, &["UnreadableSpec"]);
     patch_spec(&world, json!({"deletionPolicy": "Orphan"}));
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);

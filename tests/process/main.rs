@@ -21,6 +21,7 @@ mod cobaltcore;
 mod conditions;
 mod controller_crashes;
 mod cordon;
+mod crd_protection;
 mod database_contents;
 mod docs_examples;
 mod drain_failures;

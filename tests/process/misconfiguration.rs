@@ -15,6 +15,7 @@ use test_support::world::{
 use test_support::{poll_until, poll_until_true};
 
 use crate::cordon::annotate;
+use crate::crd_protection::{NODE_CRD, lift_protection};
 use crate::gateways::{patch_spec, single_gateway};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -193,6 +194,7 @@ fn outdated_crds_are_reported() {
     );
 
     // Install CRDs that lack `spec.machine`.
+    lift_protection(&world.control_plane, NODE_CRD);
     let crds = ControlPlane::crds();
     let (before, rest) = crds.split_once("              machine:\n").unwrap();
     let (_, after) = rest.split_once("                type: string\n").unwrap();

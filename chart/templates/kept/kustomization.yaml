@@ -8,4 +8,5 @@ resources:
 - ovnchassisnodes.yaml
 - agent.yaml
 - agent-own-node.yaml
+- crd-protection.yaml
 - node-account.yaml

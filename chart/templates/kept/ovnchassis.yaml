@@ -5,6 +5,8 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     helm.sh/resource-policy: keep
     kustomize.toolkit.fluxcd.io/prune: disabled
+  labels:
+    ovn.openstack.c5c3.io/protected-by: ovn-chassis-0.1.0
   name: ovnchassis.ovn.openstack.c5c3.io
 spec:
   group: ovn.openstack.c5c3.io
@@ -1473,11 +1475,6 @@ spec:
                 - stableRevision
                 - stableSettings
                 type: object
-              schemaMarker:
-                description: |-
-                  Set when the spec is accepted. Other CRDs of this name lack the field, so its loss shows
-                  that the object was pruned.
-                type: boolean
               unservedPorts:
                 description: The gateway ports that are bound nowhere, or to a node that does not forward.
                 properties:
@@ -1517,12 +1514,9 @@ spec:
         - message: "metadata.name must have at most 42 characters, because Job names are derived from it: use a shorter name"
           rule: size(self.metadata.name) <= 42
         - message: "spec.ovs.databaseDirectory is immutable: drain the nodes and move them to an OVNChassis with the new directory"
-          rule: "(has(self.spec.ovs) && has(self.spec.ovs.databaseDirectory) ? self.spec.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.spec.ovs) && has(oldSelf.spec.ovs.databaseDirectory) ? oldSelf.spec.ovs.databaseDirectory : '/var/lib/openvswitch') || has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.reason in ['CRDReplaced', 'ConfirmationRequired'])"
+          rule: "(has(self.spec.ovs) && has(self.spec.ovs.databaseDirectory) ? self.spec.ovs.databaseDirectory : '/var/lib/openvswitch') == (has(oldSelf.spec.ovs) && has(oldSelf.spec.ovs.databaseDirectory) ? oldSelf.spec.ovs.databaseDirectory : '/var/lib/openvswitch')"
         - message: "spec.datapathType is immutable: drain the nodes and move them to an OVNChassis with the new datapath"
-          rule: >-
-            self.spec.datapathType == oldSelf.spec.datapathType || has(oldSelf.status) &&
-            has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.reason in
-            ['CRDReplaced', 'ConfirmationRequired'])
+          rule: self.spec.datapathType == oldSelf.spec.datapathType
     served: true
     storage: true
     subresources:

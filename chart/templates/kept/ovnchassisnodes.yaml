@@ -5,6 +5,8 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     helm.sh/resource-policy: keep
     kustomize.toolkit.fluxcd.io/prune: disabled
+  labels:
+    ovn.openstack.c5c3.io/protected-by: ovn-chassis-0.1.0
   name: ovnchassisnodes.ovn.openstack.c5c3.io
 spec:
   group: ovn.openstack.c5c3.io

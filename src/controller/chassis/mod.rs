@@ -93,11 +93,7 @@ async fn reconcile_lifecycle(
         return Ok(Action::requeue(RESYNC_INTERVAL.get()));
     }
 
-    let suspension = ctx.suspension(chassis);
-    if suspension::consume_confirmation(ctx, chassis, suspension.as_ref()).await? {
-        return Ok(Action::requeue(Duration::ZERO));
-    }
-    if let Some(suspension) = suspension {
+    if let Some(suspension) = acceptance::suspension(chassis) {
         suspension::report(ctx, chassis, &suspension).await?;
         return Ok(Action::requeue(RESYNC_INTERVAL.get()));
     }

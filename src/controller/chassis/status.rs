@@ -242,7 +242,6 @@ pub fn render(
         departed,
         unserved_ports: facts.unserved_ports.clone(),
         rollout: stored.rollout.clone(),
-        schema_marker: stored.schema_marker,
     }
 }
 

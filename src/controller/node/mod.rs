@@ -34,6 +34,7 @@ use self::phase::Next;
 use self::state::NodeState;
 use self::transactions::TRANSACTION_RETRY_DELAY;
 use crate::api::{DrainReport, NodePhase, OVNChassis, OVNChassisNode};
+use crate::controller::chassis::acceptance;
 use crate::controller::cloud::CachedCloud;
 use crate::controller::context::Context;
 use crate::controller::gateway::plans::Source;
@@ -110,7 +111,7 @@ async fn reconcile_once(
             .map(Outcome::Done);
     };
     // This also delays a deletion, because `deletionPolicy: Drain` may have been pruned.
-    if ctx.suspension(&chassis).is_some() {
+    if acceptance::suspension(&chassis).is_some() {
         return Ok(Outcome::Done(Action::await_change()));
     }
     let is_cascade_orphan =

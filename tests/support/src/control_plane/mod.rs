@@ -179,6 +179,7 @@ impl ControlPlane {
         for file in [
             "chart/templates/kept/agent.yaml",
             "chart/templates/kept/agent-own-node.yaml",
+            "chart/templates/kept/crd-protection.yaml",
             "chart/templates/kept/node-account.yaml",
             "manifests/base/rbac.yaml",
         ] {
