@@ -29,7 +29,7 @@ mod watches;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client};
@@ -37,7 +37,7 @@ use tokio::task::JoinSet;
 
 use crate::k8s::call::with_retries;
 use crate::k8s::lease::{self, Claim, LeaseSettings};
-use crate::k8s::{self, ApiServer, Decoded, Events, call, connect, nodes, pods};
+use crate::k8s::{ApiServer, Decoded, Events, call, connect, nodes, pods};
 use crate::ops::{self, Health, Metrics, Shutdown, format_error_chain};
 
 use context::Context;
@@ -86,19 +86,12 @@ async fn serve(
     let health = Health::default();
     let registry = Metrics::default();
     let metrics = ControllerMetrics::register(&registry);
-    health.set_not_ready("api-server", "not connected yet");
     health.set_not_ready("watches", "waiting for caches to sync");
     let listener = ops::http::bind(args.metrics_addr).await?;
     tasks.spawn(ops::http::serve(listener, health.clone(), registry.clone()).map_into());
 
     let client = connect().await?;
     let image = fetch_controller_image(&client, &args).await?;
-    ensure!(
-        k8s::jobs::supports_managed_by(&client, &args.lease_namespace, &image.reference).await?,
-        "this API server drops spec.managedBy from Jobs, so it would start pods for the \
-         controller's Jobs. Use Kubernetes 1.32 or later, or enable the JobManagedBy feature gate"
-    );
-    health.set_ready("api-server");
 
     let (events, publisher) = Events::new(client.clone(), &args.identity);
     let api = ApiServer::new(client.clone(), claim.clone(), metrics.requests.clone());

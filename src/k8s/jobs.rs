@@ -3,20 +3,12 @@
 //! The API server validates status updates: `startTime` must be set first, `Complete` requires
 //! `SuccessCriteriaMet`, `Failed` requires `FailureTarget`, and a finished Job stays finished.
 
-use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec};
-use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::api::batch::v1::{Job, JobCondition};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::PostParams;
-use kube::{Api, Client};
 use serde_json::{Value, json};
 
-use super::call::{KubeError, call, with_retries};
 use crate::model::lists::truncate_text;
-use crate::model::names::JOB_MANAGED_BY;
-
-/// The feature gate `JobManagedBy` is on by default since Kubernetes 1.32.
-const MANAGED_BY_MINOR_VERSION: u32 = 32;
 
 /// Maximum length of a condition message.
 const MAX_MESSAGE_LEN: usize = 4096;
@@ -97,68 +89,4 @@ fn condition(type_: &str, reason: &str, message: &str, now: Timestamp) -> Value 
         "lastProbeTime": Time(now),
         "lastTransitionTime": Time(now),
     })
-}
-
-/// Whether the API server supports `spec.managedBy`. If not, Kubernetes starts pods for our Jobs.
-///
-/// Only a dry run reveals a disabled feature gate. If a quota or an admission policy rejects the
-/// dry run, the server's version decides. Retries while the API server is unreachable.
-pub async fn supports_managed_by(
-    client: &Client,
-    namespace: &str,
-    image: &str,
-) -> Result<bool, KubeError> {
-    let version =
-        with_retries(|| call("get the server version", client.apiserver_version())).await?;
-    match dry_run_job(client, namespace, image).await {
-        Ok(is_supported) => Ok(is_supported),
-        Err(error) => {
-            tracing::info!(%error, "cannot probe the Job API; relying on the server version");
-            // Managed distributions report minor versions like "32+".
-            let minor = version.minor.trim_end_matches('+').parse::<u32>();
-            Ok(!minor.is_ok_and(|minor| minor < MANAGED_BY_MINOR_VERSION))
-        }
-    }
-}
-
-/// Returns whether `spec.managedBy` survived the dry run.
-async fn dry_run_job(client: &Client, namespace: &str, image: &str) -> Result<bool, KubeError> {
-    let container = Container {
-        name: "never".into(),
-        image: Some(image.into()),
-        ..Container::default()
-    };
-    let pod = PodSpec {
-        restart_policy: Some("Never".into()),
-        containers: vec![container],
-        ..PodSpec::default()
-    };
-    let template = PodTemplateSpec {
-        spec: Some(pod),
-        ..PodTemplateSpec::default()
-    };
-    let spec = JobSpec {
-        managed_by: Some(JOB_MANAGED_BY.into()),
-        template,
-        ..JobSpec::default()
-    };
-    let metadata = ObjectMeta {
-        name: Some("ovn-chassis-managed-by-check".into()),
-        ..ObjectMeta::default()
-    };
-    let api: Api<Job> = Api::namespaced(client.clone(), namespace);
-    let params = PostParams {
-        dry_run: true,
-        ..PostParams::default()
-    };
-    let job = Job {
-        metadata,
-        spec: Some(spec),
-        status: None,
-    };
-
-    let what = format!("create Job (dry run) in {namespace}");
-    let created = call(what, api.create(&params, &job)).await?;
-    let managed_by = created.spec.and_then(|spec| spec.managed_by);
-    Ok(managed_by.as_deref() == Some(JOB_MANAGED_BY))
 }

@@ -6,7 +6,7 @@ use test_support::central::Topology;
 use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, JOB, Kind, OVN_CHASSIS, RESOURCE_QUOTA, ROLE_BINDING, SERVICE_ACCOUNT,
 };
-use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 const NODE: &str = "node-a";
@@ -48,20 +48,15 @@ fn runs_when_jobs_are_rejected() {
         "restartPolicy": "Never",
         "containers": [{"name": "probe", "image": "none.example/probe"}],
     }}});
-    for namespace in [SYSTEM_NAMESPACE, &world.namespace] {
-        forbid_creation(&world, namespace, "no-jobs", JOB, job_spec.clone());
-    }
+    forbid_creation(&world, &world.namespace, "no-jobs", JOB, job_spec);
 
     world.create_chassis(json!({}));
     world.add_node(NODE, true, true);
     world.start_controller(&[], &[]);
     world.start_agent(NODE);
     world.wait_gateway(NODE);
-    poll_until_true("the rejection to be logged", DEFAULT_TIMEOUT, || {
-        world.controllers[0].log().contains("exceeded quota")
-    });
 
-    // A drain needs Jobs only in the namespace of the OVNChassis, and reports their rejection.
+    // Only a drain needs Jobs, and it reports their rejection.
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
     world.wait_condition_message(
         "MaintenanceReady",
@@ -73,9 +68,6 @@ fn runs_when_jobs_are_rejected() {
         .kube
         .delete(RESOURCE_QUOTA, &world.namespace, "no-jobs");
     world.wait_evacuated(NODE);
-    world
-        .kube
-        .delete(RESOURCE_QUOTA, SYSTEM_NAMESPACE, "no-jobs");
 }
 
 /// Fetches an object without the metadata that the API server maintains.

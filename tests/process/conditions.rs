@@ -5,12 +5,10 @@ use serde_json::{Value, json};
 
 use crate::history;
 use test_support::central::Topology;
-use test_support::control_plane::{ControlPlane, base64};
-use test_support::daemon::DaemonCommand;
-use test_support::kube_api::{CONFIG_MAP, JOB, NAMESPACE, OVN_CENTRAL, OVN_CHASSIS, SECRET};
-use test_support::scratch::{self, ScratchDir};
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
-use test_support::{binaries, poll_until};
+use test_support::control_plane::base64;
+use test_support::kube_api::{CONFIG_MAP, JOB, OVN_CENTRAL, SECRET};
+use test_support::poll_until;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 const NODE: &str = "node-a";
 const CENTRAL: &str = "central";
@@ -225,37 +223,4 @@ fn other_label_values_remove_roles() {
     world.label(NODE, &[(CHASSIS_LABEL, Some(""))]);
     world.wait_removed(NODE);
     assert!(world.central.chassis_names().is_empty());
-}
-
-/// Without `spec.managedBy`, Kubernetes would start pods for the controller's Jobs.
-#[test]
-fn exits_without_job_managed_by() {
-    let control_plane = ControlPlane::start("cp-old", &["--feature-gates=JobManagedBy=false"]);
-    control_plane.install_product();
-    let namespace = json!({"metadata": {"name": "old"}});
-    control_plane.admin.create(NAMESPACE, "", namespace);
-    let chassis = json!({"metadata": {"name": "drain"}, "spec": World::chassis_spec(&json!({}))});
-    control_plane.admin.create(OVN_CHASSIS, "old", chassis);
-
-    let directory = ScratchDir::new("old-api-server");
-    let metrics_address = format!("127.0.0.1:{}", scratch::free_port());
-    let mut controller =
-        DaemonCommand::new("controller", binaries::ovn_chassis(), directory.path())
-            .arg("controller")
-            .args(["--lease-namespace", SYSTEM_NAMESPACE])
-            .args(["--identity", "old"])
-            .args(["--image", "registry.example/ovn-chassis:test"])
-            .args(["--metrics-addr", &metrics_address])
-            .env(
-                "KUBECONFIG",
-                control_plane.admin_kubeconfig.display().to_string(),
-            )
-            .env("RUST_LOG", "info")
-            .start();
-
-    let status = controller.wait(DEFAULT_TIMEOUT);
-    let log = controller.log();
-    assert!(!status.success(), "{log}");
-    assert!(log.contains("drops spec.managedBy"), "{log}");
-    assert!(control_plane.admin.list(JOB, "", "").is_empty());
 }
