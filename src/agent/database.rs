@@ -27,8 +27,6 @@ pub struct LocalDatabase {
     pub external_ids: BTreeMap<String, String>,
     /// `Open_vSwitch.other_config`.
     pub other_config: BTreeMap<String, String>,
-    /// Incremented by every `ovs-vsctl` that waits for `ovs-vswitchd`.
-    pub next_cfg: i64,
     /// `other_config:flow-restore-wait` is true, unless `ovn-controller` set it for the next boot.
     pub flow_restore_wait: bool,
     /// `Open_vSwitch.ovs_version`.
@@ -43,9 +41,6 @@ pub struct LocalDatabase {
     pub lacks_datapath: bool,
     /// The name of the bridge that `ovn-controller` creates and programs.
     pub integration_bridge: String,
-    /// Ports added by the user or the agent, with the details needed to recreate them. Excludes
-    /// ports on the integration bridge and ports managed by OVN.
-    pub ports: BTreeMap<String, String>,
     /// The bridge of each port that runs LACP, by port name.
     pub lacp_ports: BTreeMap<String, String>,
     /// OVN created a localnet patch port: a local workload is on a physical network or routed to
@@ -124,7 +119,6 @@ impl LocalDatabase {
         self.flow_restore_wait = is_set && !is_for_next_boot;
 
         self.ovs_version = row.optional_text("ovs_version")?.map(str::to_owned);
-        self.next_cfg = row.integer("next_cfg")?;
         self.integration_bridge = integration_bridge(row).to_owned();
         Ok(())
     }
@@ -164,11 +158,6 @@ impl LocalDatabase {
         self.has_physical_network |= external_ids
             .iter()
             .any(|(key, _)| *key == "ovn-localnet-port");
-        let is_managed_by_ovn = external_ids.iter().any(|(key, _)| key.starts_with("ovn-"));
-        if name != bridge && bridge != self.integration_bridge && !is_managed_by_ovn {
-            let description = format_port(bridge, port, &interfaces)?;
-            self.ports.insert(name.to_owned(), description);
-        }
 
         if matches!(port.optional_text("lacp")?, Some("active" | "passive")) {
             self.lacp_ports.insert(name.to_owned(), bridge.to_owned());
@@ -220,39 +209,6 @@ fn parse_map(row: &Row, column: &str) -> Result<BTreeMap<String, String>, ValueE
         .collect())
 }
 
-/// Formats what is needed to recreate a port, e.g. `br-ex, interfaces eth1 eth2, tag 7`.
-fn format_port(bridge: &str, port: &Row, interfaces: &[&Row]) -> Result<String, ValueError> {
-    let port_name = port.text("name")?;
-    let mut details = Vec::new();
-    let mut members = Vec::new();
-    for interface in interfaces {
-        details.push(("type", interface.text("type")?.to_owned()));
-        members.push(interface.text("name")?);
-    }
-    members.retain(|name| *name != port_name);
-    members.sort_unstable();
-    details.push(("interfaces", members.join(" ")));
-
-    for column in ["tag", "trunks", "bond_mode", "lacp"] {
-        if let Some(Datum::Set(atoms)) = port.get(column) {
-            let mut values = Vec::new();
-            for atom in atoms {
-                let json = serde_json::json!(atom).to_string();
-                values.push(json.trim_matches('"').to_owned());
-            }
-            details.push((column, values.join(" ")));
-        }
-    }
-
-    let mut parts = vec![bridge.to_owned()];
-    for (name, value) in details {
-        if !value.is_empty() {
-            parts.push(format!("{name} {value}"));
-        }
-    }
-    Ok(parts.join(", "))
-}
-
 /// Connects to the local database and starts the monitor.
 pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> {
     let endpoints = dirs
@@ -272,8 +228,7 @@ pub async fn monitor_database(dirs: &RunDirs) -> anyhow::Result<(Client, View)> 
 }
 
 fn monitor_requests() -> BTreeMap<String, MonitorRequest> {
-    let root =
-        MonitorRequest::columns(&["external_ids", "other_config", "ovs_version", "next_cfg"]);
+    let root = MonitorRequest::columns(&["external_ids", "other_config", "ovs_version"]);
     let bridges = MonitorRequest::columns(&[
         "name",
         "datapath_type",
@@ -281,16 +236,8 @@ fn monitor_requests() -> BTreeMap<String, MonitorRequest> {
         "ports",
         "external_ids",
     ]);
-    let ports = MonitorRequest::columns(&[
-        "name",
-        "interfaces",
-        "external_ids",
-        "tag",
-        "trunks",
-        "bond_mode",
-        "lacp",
-        "other_config",
-    ]);
+    let ports =
+        MonitorRequest::columns(&["name", "interfaces", "external_ids", "lacp", "other_config"]);
 
     // Skip healthy workload interfaces. They have `external_ids`, and there may be thousands.
     let interfaces = MonitorRequest {

@@ -158,95 +158,34 @@ fn rejoin_keeps_foreign_settings() {
 }
 
 #[test]
-fn reports_lost_foreign_settings() {
+fn reports_lost_database() {
     let mut fixture = Fixture::applied("agent-db-loss");
     let mapping = json!([{"physicalNetwork": "ext", "bridge": "br-ex"}]);
 
     fixture.patch_spec(json!({"bridgeMappings": mapping}));
     fixture.wait_applied();
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
-    fixture
-        .world
-        .node(NODE)
-        .vsctl(&["add-port", "br-ex", "eth1"]);
-
-    fixture.set_external_ids(&["ovn-monitor-all=true"]);
+    fixture.vsctl("add-port br-ex uplink -- set Interface uplink type=dummy");
     fixture.wait_condition("OVSReady", "True/Running");
-    let record = fixture.world.node(NODE).run_dir.join("ovn-chassis.json");
-    poll_until("the port to be recorded", DEFAULT_TIMEOUT, || {
-        let text = std::fs::read_to_string(&record).unwrap_or_default();
-        if text.contains("eth1") && text.contains("ovn-monitor-all") {
-            Ok(())
-        } else {
-            Err(text)
-        }
-    });
 
     let node = fixture.world.node_mut(NODE);
     node.database.kill();
     std::fs::write(node.dir.join("conf.db"), "").unwrap();
     node.database.respawn();
-    let condition = fixture.wait_condition("OVSReady", "False/DatabaseReplaced");
-    assert!(
-        condition.contains("port eth1 (on br-ex)")
-            && condition.contains("external_ids:ovn-monitor-all"),
-        "{condition}"
-    );
+    let condition = fixture.wait_condition("OVSReady", "True/DatabaseReplaced");
+    assert!(condition.contains("conf.db.broken-N"), "{condition}");
     fixture.wait_applied();
     assert_eq!(fixture.external_ids()["system-id"], "id-a");
 
-    fixture
-        .world
-        .node(NODE)
-        .vsctl(&["add-port", "br-ex", "eth1"]);
-    fixture.wait_condition("OVSReady", "True/DatabaseReplaced");
-
-    fixture.set_external_ids(&["ovn-monitor-all=true"]);
+    // An uplink that was added by hand is missed as soon as OVN connects the bridge.
+    fixture.vsctl(
+        "add-port br-ex to-int external_ids:ovn-localnet-port=provnet -- set interface to-int \
+         type=patch options:peer=to-ex",
+    );
+    let condition = fixture.wait_condition("UplinksReady", "False/UplinkMissing");
+    assert!(condition.contains("br-ex has no uplink"), "{condition}");
 
     fixture.patch_spec(json!({"encapType": "vxlan"}));
-    fixture.wait_condition("OVSReady", "True/Running");
-}
-
-#[test]
-fn reports_rollback_until_dismissed() {
-    let mut fixture = Fixture::applied("agent-rollback");
-    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
-    fixture.wait_condition("OVSReady", "True/Running");
-    let node = fixture.world.node(NODE);
-    let record = node.run_dir.join("ovn-chassis.json");
-    let older = std::fs::read(node.dir.join("conf.db")).unwrap();
-
-    // Like a user's `ovs-vsctl`, this waits for ovs-vswitchd and so increments next_cfg.
-    let socket = format!("--db=unix:{}", node.ovs_rundir.join("db.sock").display());
-    let bond = "add-br br-p -- add-bond br-p bond0 eth1 eth2 tag=7 lacp=active";
-    run(
-        Command::new("ovs-vsctl")
-            .args([&socket, "--timeout=10"])
-            .args(bond.split_whitespace()),
-        DEFAULT_TIMEOUT,
-    )
-    .unwrap();
-    poll_until("the port to be recorded", DEFAULT_TIMEOUT, || {
-        let text = std::fs::read_to_string(&record).unwrap_or_default();
-        if text.contains("bond0") {
-            Ok(())
-        } else {
-            Err(text)
-        }
-    });
-
-    let node = fixture.world.node_mut(NODE);
-    node.database.kill();
-    std::fs::write(node.dir.join("conf.db"), older).unwrap();
-    node.database.respawn();
-    let condition = fixture.wait_condition("OVSReady", "False/DatabaseReplaced");
-    for part in [
-        "bridge br-p",
-        "port bond0 (on br-p, interfaces eth1 eth2, tag 7, lacp active)",
-    ] {
-        assert!(condition.contains(part), "{condition}");
-    }
-    std::fs::remove_file(record).unwrap();
     fixture.wait_condition("OVSReady", "True/Running");
 }
 

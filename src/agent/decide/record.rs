@@ -1,36 +1,23 @@
 //! The state that the agent persists in `ovn-chassis.json`, next to the database.
 //!
-//! It records whether the agent manages the database, and what other clients have configured in it
-//! ("foreign" settings), so that these can be listed if the database is lost.
+//! It records whether the agent manages the database, and which settings it owns there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::desired::{DesiredSettings, MANAGED_KEYS, has_chassis_settings};
+use super::desired::{DesiredSettings, has_chassis_settings};
 use super::hostname::InheritedHostname;
-use super::setting::{CMS_OPTIONS, Setting, extra_settings};
+use super::setting::{Setting, extra_settings};
 use crate::agent::database::LocalDatabase;
-use crate::agent::ports::PortOrigin;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::lists::truncate_text;
 
-/// The maximum number of foreign bridges, ports and settings to record.
-const MAX_FOREIGN_ITEMS: usize = 256;
 const MAX_PREVIOUS_DATABASES: usize = 9;
 /// Values are truncated to this length so that all differences fit into one message.
 const MAX_VALUE_LENGTH: usize = 240;
-/// Keys of `other_config` that the daemons and hooks set by themselves.
-const IGNORED_OTHER_CONFIG: [&str; 2] = ["flow-restore-wait", "vlan-limit"];
-/// Keys of `external_ids` that are shared, or set by `ovs-ctl`, OVN or a warm restart.
-const IGNORED_EXTERNAL_IDS: [&str; 4] = [
-    CMS_OPTIONS,
-    "rundir",
-    "ovn-managed-flow-restore-wait",
-    "ovn-ofctrl-wait-before-clear",
-];
 
-/// The contents of `ovn-chassis.json`. The aliases are the keys that earlier versions wrote.
+/// The contents of `ovn-chassis.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
@@ -43,11 +30,8 @@ pub struct Record {
     #[serde(default)]
     pub applied: BTreeMap<String, Option<String>>,
     /// Previously managed databases, newest first. One of them may be restored from a backup.
-    #[serde(default, alias = "earlier")]
+    #[serde(default)]
     pub previous_databases: Vec<String>,
-    /// `next_cfg` when `foreign` last changed. A lower value means the database was rolled back.
-    #[serde(default, alias = "changes")]
-    pub next_cfg: i64,
     /// `enable-chassis-as-gw` was already set. It is kept until the node has had the gateway label.
     #[serde(default)]
     pub keeps_gateway_flag: bool,
@@ -55,17 +39,12 @@ pub struct Record {
     #[serde(default)]
     pub inherited_hostname: Option<InheritedHostname>,
     /// The [`extra_settings`] that the agent owns, and removes when they disappear from the spec.
-    #[serde(default, alias = "written")]
+    #[serde(default)]
     pub owned: BTreeSet<Setting>,
-    /// Descriptions of the bridges, ports and settings that other clients configured.
-    #[serde(default, alias = "ofOthers")]
-    pub foreign: BTreeMap<String, String>,
-    /// The [`OVNChassisNodeSpec::config_hash`] at the time the database was replaced.
+    /// The [`OVNChassisNodeSpec::config_hash`] at the time the database was replaced. The
+    /// replacement is reported until the settings change.
     #[serde(default)]
     pub replaced_under: Option<String>,
-    /// Foreign items of the replaced database that are still missing.
-    #[serde(default)]
-    pub lost: BTreeMap<String, String>,
 }
 
 /// The result of [`Record::plan_extra_settings`].
@@ -84,9 +63,8 @@ impl Record {
         spec: &OVNChassisNodeSpec,
     ) -> Self {
         let managing = previous.filter(|record| record.manages(database));
-        let owned = find_owned_settings(managing, database, spec);
-        let mut foreign = find_foreign_items(database, &owned);
         let mut next = previous.cloned().unwrap_or_default();
+        next.owned = find_owned_settings(managing, database, spec);
 
         if spec.gateway || spec.role == Role::None {
             next.keeps_gateway_flag = false;
@@ -94,40 +72,15 @@ impl Record {
             next.keeps_gateway_flag = true;
         }
 
-        let is_other_file = previous.is_some_and(|record| !record.is_current(database));
-        let is_rolled_back = previous.is_some_and(|record| database.next_cfg < record.next_cfg);
-        let is_replaced = is_other_file || is_rolled_back;
-        if is_replaced {
-            next.lost.append(&mut next.foreign);
+        next.replaced_under
+            .take_if(|hash| *hash != spec.config_hash);
+        if previous.is_some_and(|record| !record.is_current(database)) {
             next.replaced_under = Some(spec.config_hash.clone());
-        }
-        if is_other_file {
             next.previous_databases.insert(0, next.database.clone());
             next.previous_databases.retain(|id| *id != database.id);
             next.previous_databases.truncate(MAX_PREVIOUS_DATABASES);
         }
         next.database.clone_from(&database.id);
-
-        // An item is no longer lost once the user has restored it or the spec sets it.
-        next.lost.retain(|name, _| !foreign.contains_key(name));
-        for setting in &owned {
-            next.lost.remove(&setting.to_string());
-        }
-        next.owned = owned;
-
-        // The agent restores its own ports and bridges.
-        for (port, _) in database.ports_from(PortOrigin::Agent) {
-            foreign.remove(&format!("port {port}"));
-        }
-        for bridge in &database.created_bridges {
-            foreign.remove(&format!("bridge {bridge}"));
-        }
-
-        let foreign = foreign.into_iter().take(MAX_FOREIGN_ITEMS).collect();
-        if is_replaced || next.foreign != foreign {
-            next.next_cfg = database.next_cfg;
-            next.foreign = foreign;
-        }
         next
     }
 
@@ -189,47 +142,6 @@ impl Record {
         }
         ExtraSettingsPlan { desired, conflicts }
     }
-
-    /// Stops reporting the loss of the database.
-    pub fn dismiss_lost(&mut self) {
-        self.lost.clear();
-        self.replaced_under = None;
-    }
-
-    /// Whether a port or bridge of a replaced database is still missing.
-    pub fn has_lost_port_or_bridge(&self) -> bool {
-        self.lost
-            .keys()
-            .any(|name| name.starts_with("port ") || name.starts_with("bridge "))
-    }
-
-    /// Describes the loss of the database. Returns `None` once nothing is missing and the settings
-    /// have changed since.
-    pub fn format_loss(&self, spec: &OVNChassisNodeSpec) -> Option<String> {
-        if self.lost.is_empty() && self.replaced_under.as_ref() != Some(&spec.config_hash) {
-            return None;
-        }
-
-        let items: Vec<String> = self
-            .lost
-            .iter()
-            .map(|(name, detail)| format!("{name} ({detail})"))
-            .collect();
-        let missing = if items.is_empty() {
-            "nothing else is missing".to_owned()
-        } else {
-            format!(
-                "restore the following, or delete ovn-chassis.json in the database directory to \
-                 dismiss it: {}",
-                items.join(", ")
-            )
-        };
-        Some(format!(
-            "conf.db was lost or damaged and has been replaced by a new or older one (an \
-             unreadable one is kept as conf.db.broken-N); the managed settings are restored; \
-             {missing}"
-        ))
-    }
 }
 
 /// Returns the extra settings that the agent has written before or may write now.
@@ -251,66 +163,6 @@ fn find_owned_settings(
         }
     }
     owned
-}
-
-/// Describes the bridges and ports, and the settings that the agent could not restore by itself.
-fn find_foreign_items(
-    database: &LocalDatabase,
-    owned: &BTreeSet<Setting>,
-) -> BTreeMap<String, String> {
-    let mut items = BTreeMap::new();
-    for (port, description) in &database.ports {
-        items.insert(format!("port {port}"), format!("on {description}"));
-    }
-    for (bridge, datapath) in &database.bridges {
-        if *bridge != database.integration_bridge {
-            let datapath = if datapath.is_empty() {
-                "system"
-            } else {
-                datapath
-            };
-            items.insert(format!("bridge {bridge}"), format!("datapath {datapath}"));
-        }
-    }
-
-    let external_ids = database
-        .external_ids
-        .iter()
-        .map(|(key, value)| (Setting::ExternalId(key.clone()), value));
-    let other_config = database
-        .other_config
-        .iter()
-        .map(|(key, value)| (Setting::OtherConfig(key.clone()), value));
-    for (setting, value) in external_ids.chain(other_config) {
-        if !owned.contains(&setting) && !is_ignored(&setting) {
-            items.insert(setting.to_string(), value.clone());
-        }
-    }
-
-    let mut options = database.external_ids.get(CMS_OPTIONS).cloned();
-    for token in owned.iter().chain([&Setting::Gateway]) {
-        options = token.replace_token(options.as_deref(), None);
-    }
-    if let Some(options) = options
-        && !options.is_empty()
-    {
-        items.insert(format!("external_ids:{CMS_OPTIONS}"), options);
-    }
-    items
-}
-
-/// Whether the agent or a daemon maintains this setting.
-fn is_ignored(setting: &Setting) -> bool {
-    match setting {
-        Setting::ExternalId(key) => {
-            MANAGED_KEYS.contains(&key.as_str()) || IGNORED_EXTERNAL_IDS.contains(&key.as_str())
-        }
-        // `ovn-controller` leaves one index for each system-id that it has used.
-        Setting::OtherConfig(key) => {
-            IGNORED_OTHER_CONFIG.contains(&key.as_str()) || key.starts_with("ovn-chassis-idx-")
-        }
-        _ => false,
-    }
 }
 
 fn format_difference(name: &str, current: &str, desired: Option<&str>) -> String {
@@ -352,7 +204,7 @@ fn parse_set(text: &str) -> BTreeSet<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::decide::tests::{self, desired, pairs};
+    use crate::agent::decide::tests::{self, desired};
     use crate::api::BridgeMapping;
     use crate::api::SharedSettings;
 
@@ -381,15 +233,6 @@ mod tests {
 
     fn count_differences(external_ids: &[(&str, &str)]) -> usize {
         find_differences(&desired(&spec()), &database("1", external_ids)).len()
-    }
-
-    fn with_port(next_cfg: i64, port: Option<&str>) -> LocalDatabase {
-        let mut database = database("1", &[]);
-        database.next_cfg = next_cfg;
-        if let Some(port) = port {
-            database.ports.insert(port.into(), "br-ex".into());
-        }
-        database
     }
 
     #[test]
@@ -468,67 +311,11 @@ mod tests {
     }
 
     #[test]
-    fn lists_lost_foreign_items() {
-        let mut old = database(
-            "1",
-            &[(
-                "ovn-cms-options",
-                "availability-zones=az-1,enable-chassis-as-gw",
-            )],
-        );
-        old.bridges = pairs(&[("br-int", "system"), ("br-mgmt", "")]);
-        old.integration_bridge = "br-int".into();
-        old.other_config = pairs(&[("ovn-chassis-idx-id-a", ""), ("hw-offload", "true")]);
-        let record = Record::next(None, &old, &spec());
+    fn inherited_gateway_flag_survives_database_loss() {
+        let flagged = database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]);
+        let record = Record::next(None, &flagged, &spec());
         let record = Record::next(Some(&record), &database("2", &[]), &spec());
-        let lost = [
-            ("bridge br-mgmt", "datapath system"),
-            ("external_ids:ovn-cms-options", "availability-zones=az-1"),
-            ("other_config:hw-offload", "true"),
-        ];
-        assert_eq!(record.lost, pairs(&lost));
-        assert!(
-            record.keeps_gateway_flag,
-            "the inherited flag survives the loss"
-        );
-    }
-
-    #[test]
-    fn reads_earlier_format() {
-        let json = serde_json::json!({
-            "database": "2",
-            "earlier": ["1"],
-            "changes": 7,
-            "written": [{"otherConfig": "hw-offload"}],
-            "ofOthers": {"port eth1": "on br-ex"},
-        });
-        let expected = Record {
-            database: "2".into(),
-            previous_databases: vec!["1".into()],
-            next_cfg: 7,
-            owned: [Setting::OtherConfig("hw-offload".into())].into(),
-            foreign: pairs(&[("port eth1", "on br-ex")]),
-            ..Record::default()
-        };
-        assert_eq!(serde_json::from_value::<Record>(json).unwrap(), expected);
-    }
-
-    #[test]
-    fn detects_rollback() {
-        let record = Record::next(None, &with_port(7, Some("eth1")), &spec());
-        let removed = Record::next(Some(&record), &with_port(8, None), &spec());
-        assert_eq!(removed.format_loss(&spec()), None);
-        let older = Record::next(Some(&record), &with_port(6, None), &spec());
-        assert!(
-            older
-                .format_loss(&spec())
-                .unwrap()
-                .contains("port eth1 (on br-ex)")
-        );
-        assert_eq!(
-            Record::next(Some(&older), &with_port(6, None), &spec()),
-            older
-        );
+        assert!(record.keeps_gateway_flag);
     }
 
     #[test]

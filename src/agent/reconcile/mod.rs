@@ -45,8 +45,8 @@ use crate::ovsdb::View;
 
 /// How long the first reconcile waits for probe results.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often to check whether the user deleted the record, which dismisses the lost settings.
-const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often to retry a state file that could not be written.
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Watches and reconciles the node until the caller drops the future.
 pub async fn run(
@@ -228,7 +228,6 @@ impl Reconciler<'_> {
             self.sync_uplinks(holds_claim, now).await;
             return Ok(None);
         };
-        self.dismiss_lost_if_record_deleted();
         self.update_inputs(&chassis_node);
         self.sync_uplinks(holds_claim, now).await;
         let health_due_at = self.inputs.update_health(now);
@@ -260,8 +259,7 @@ impl Reconciler<'_> {
                 .needs_updates()
                 .then(|| now + trial::UPDATE_INTERVAL),
             has_certificate.then(|| now + certificate::CHECK_INTERVAL),
-            self.needs_record_check()
-                .then(|| now + RECORD_CHECK_INTERVAL),
+            self.has_unsaved_state().then(|| now + SAVE_RETRY_INTERVAL),
             self.execute(decision, now).await,
         ];
         Ok(requeue_times.into_iter().flatten().min())
@@ -374,16 +372,6 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    fn dismiss_lost_if_record_deleted(&mut self) {
-        if let Some(record) = &mut self.inputs.record
-            && !record.lost.is_empty()
-            && !self.args.record_file().exists()
-        {
-            record.dismiss_lost();
-            self.is_record_written = false;
-        }
-    }
-
     /// Copies the OVNChassisNode, the probe results and the restart state into the inputs.
     fn update_inputs(&mut self, chassis_node: &OVNChassisNode) {
         let inputs = &mut self.inputs;
@@ -448,11 +436,8 @@ impl Reconciler<'_> {
         }
     }
 
-    fn needs_record_check(&self) -> bool {
-        let record = self.inputs.record.as_ref();
-        !self.is_record_written
-            || self.verifier_store.has_failed()
-            || record.is_some_and(|record| !record.lost.is_empty())
+    fn has_unsaved_state(&self) -> bool {
+        !self.is_record_written || self.verifier_store.has_failed()
     }
 
     /// Publishes a report with a newly failed network without waiting for a pending write, because

@@ -78,11 +78,13 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
         return Verdict::new(false, node::INTERFACE_ERROR, message);
     }
 
-    if let Some(record) = record
-        && let Some(loss) = record.format_loss(&inputs.chassis_node.spec)
-    {
-        let is_ready = !record.has_lost_port_or_bridge();
-        return Verdict::new(is_ready, "DatabaseReplaced", format!("{running}; {loss}"));
+    if record.is_some_and(|record| record.replaced_under.is_some()) {
+        let message = format!(
+            "{running}; conf.db was lost or replaced, and a damaged file is kept next to it as \
+             conf.db.broken-N. The managed settings are restored: recreate any bridges, ports and \
+             settings that others had added"
+        );
+        return Verdict::new(true, "DatabaseReplaced", message);
     }
     if let Some(schemas) = &probes.schemas
         && schemas.database != schemas.image

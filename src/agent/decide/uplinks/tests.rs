@@ -2,7 +2,6 @@ use rstest::rstest;
 
 use super::*;
 use crate::agent::decide::decide;
-use crate::agent::decide::record::Record;
 use crate::agent::devices::Link;
 use crate::agent::devices::tests::link;
 use crate::agent::ports::BridgePort;
@@ -58,7 +57,6 @@ impl Host {
             may_be_uplink: origin != PortOrigin::Ovn,
         };
         let database = self.inputs.database_mut();
-        database.ports.insert(name.into(), bridge.into());
         database.all_ports.entry(name.into()).or_insert(port)
     }
 
@@ -254,15 +252,6 @@ fn late_device_is_not_drift() {
     host.link(3);
     assert_eq!(host.writes(), "port dev3 on br-a");
     assert!(!decide(&host.inputs).is_repair);
-}
-
-#[test]
-fn own_ports_are_never_lost() {
-    let mut host = Host::plugged("a=eth1");
-    let record = decide(host.observe()).record.unwrap();
-    let empty = LocalDatabase::default();
-    let record = Record::next(Some(&record), &empty, &host.inputs.chassis_node.spec);
-    assert_eq!(record.lost, BTreeMap::new());
 }
 
 #[test]
