@@ -1,4 +1,4 @@
-{{- with (.Values.cobaltcore).fence }}
+{{- with .Values.cobaltcore.fence }}
 {{- if .serviceAccount }}
 # CobaltCore's operator has to keep running for the OVNCentral, and its chassis controller cannot be
 # disabled. This policy denies its writes to an OVNChassis and to the objects that one owns.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::daemon::Daemon;
 use super::lock::{read_state, replace_state};
 use super::pod::Node;
-use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, Phase, read_boot_id, uptime};
+use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, read_boot_id, uptime};
 use crate::ovs::openflow::{
     Bridge, MAX_STATE_BYTES, OpenFlowError, Switch, Tables, fetch_bridges, has_created_bridges,
 };
@@ -56,14 +56,9 @@ struct Snapshot {
 
 impl Snapshot {
     /// Whether this is the state of the last `ovs-vswitchd`.
-    ///
-    /// `stopped_at` is the start of the last stop, if known. It is later than the snapshot if a
-    /// version that saves nothing has run in between.
-    fn is_current(&self, boot_id: &str, now: Duration, stopped_at: Option<Duration>) -> bool {
+    fn is_current(&self, boot_id: &str, now: Duration) -> bool {
         let age = now.checked_sub(self.saved_at);
-        self.boot_id == boot_id
-            && age.is_some_and(|age| age < STALE_SNAPSHOT_THRESHOLD)
-            && stopped_at.is_none_or(|stopped_at| stopped_at <= self.saved_at)
+        self.boot_id == boot_id && age.is_some_and(|age| age < STALE_SNAPSHOT_THRESHOLD)
     }
 
     fn tables_of(&self, bridge: &Bridge) -> Option<&Tables> {
@@ -114,7 +109,7 @@ impl Node {
         let mut earlier = self
             .read_snapshot(SAVED_FILE)
             .unwrap_or_default()
-            .filter(|earlier| earlier.is_current(&read_boot_id(), uptime(), None))
+            .filter(|earlier| earlier.is_current(&read_boot_id(), uptime()))
             .unwrap_or_default();
         let database_deadline = deadline.min(Instant::now() + DATABASE_TIMEOUT);
         let bridges = match self.fetch_bridges_until(database_deadline).await {
@@ -168,7 +163,7 @@ impl Node {
 
     /// Marks the saved snapshot as pending, or discards it if it is stale or corrupt.
     ///
-    /// Call this before `ovs-vswitchd` starts, and before its handover leaves [`Phase::Stopping`].
+    /// Call this before `ovs-vswitchd` starts.
     pub(super) fn prepare_openflow_restore(&self) {
         self.remove_state(ERROR_FILE);
         let saved = self.state_dir.file(SAVED_FILE);
@@ -179,13 +174,9 @@ impl Node {
             self.report_errors(&[format!("cannot rename {}: {error}", saved.display())]);
         }
 
-        let stopped_at = self
-            .read_handover(Daemon::OvsVswitchd)
-            .filter(|handover| handover.phase == Phase::Stopping)
-            .map(|handover| handover.since);
         match self.read_snapshot(PENDING_FILE) {
             Ok(None) => {}
-            Ok(Some(snapshot)) if snapshot.is_current(&read_boot_id(), uptime(), stopped_at) => {
+            Ok(Some(snapshot)) if snapshot.is_current(&read_boot_id(), uptime()) => {
                 return;
             }
             Ok(Some(_)) => tracing::warn!("the saved OpenFlow rules are stale; ignoring them"),
@@ -283,25 +274,18 @@ mod tests {
     use super::*;
 
     #[rstest]
-    #[case::after_stop("a", 101, Some(99), true)]
-    #[case::slow_successor("a", 700, None, true)]
-    #[case::too_old("a", 1000, None, false)]
-    #[case::other_boot("b", 101, None, false)]
-    #[case::from_the_future("a", 50, None, false)]
-    #[case::later_stop_saved_nothing("a", 200, Some(199), false)]
-    fn uses_only_current_snapshot(
-        #[case] boot_id: &str,
-        #[case] now: u64,
-        #[case] stopped_at: Option<u64>,
-        #[case] expected: bool,
-    ) {
+    #[case::after_stop("a", 101, true)]
+    #[case::slow_successor("a", 700, true)]
+    #[case::too_old("a", 1000, false)]
+    #[case::other_boot("b", 101, false)]
+    #[case::from_the_future("a", 50, false)]
+    fn uses_only_current_snapshot(#[case] boot_id: &str, #[case] now: u64, #[case] expected: bool) {
         let snapshot = Snapshot {
             boot_id: "a".to_owned(),
             saved_at: Duration::from_secs(100),
             ..Snapshot::default()
         };
         let now = Duration::from_secs(now);
-        let stopped_at = stopped_at.map(Duration::from_secs);
-        assert_eq!(snapshot.is_current(boot_id, now, stopped_at), expected);
+        assert_eq!(snapshot.is_current(boot_id, now), expected);
     }
 }

@@ -95,15 +95,11 @@ impl Handover {
 }
 
 /// Returns the machine's uptime, which is unaffected by changes to the system clock.
-///
-/// It is truncated to hundredths of a second. Earlier versions read `/proc/uptime`, and must not
-/// find a timestamp in the future.
 pub fn uptime() -> Duration {
     // Every supported kernel has this clock.
-    let now = clock_gettime(ClockId::CLOCK_BOOTTIME)
+    clock_gettime(ClockId::CLOCK_BOOTTIME)
         .map(Duration::from)
-        .unwrap_or_default();
-    Duration::from_millis(now.as_millis() as u64 / 10 * 10)
+        .unwrap_or_default()
 }
 
 /// An ID that changes with each boot, and so tells whether a stored [`uptime`] is still valid.

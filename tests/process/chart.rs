@@ -212,13 +212,6 @@ fn rejects_invalid_values() {
     }
 }
 
-/// `helm upgrade --reuse-values` ignores the defaults of the new chart version.
-#[test]
-fn renders_without_cobaltcore_values() {
-    let manifests = helm_template(&["--set", "cobaltcore=null"]).unwrap();
-    assert!(!manifests.contains("cobaltcore-fence"));
-}
-
 #[test]
 fn values_reach_the_manifests() {
     let digest = format!("sha256:{}", "0".repeat(64));

@@ -24,7 +24,7 @@ pub struct Record {
     /// The [`LocalDatabase::id`] of the managed database. Empty if it had no row yet.
     pub database: String,
     /// The UID of the OVNChassisNode. It changes when a node leaves and joins again.
-    #[serde(default, rename = "object")]
+    #[serde(default)]
     pub chassis_node_uid: String,
     /// The `ovn-*` keys of `external_ids` as last applied.
     #[serde(default)]
