@@ -322,7 +322,8 @@ fn late_failure_stops_pods() {
     let strategy = json!({"updateStrategy": {"maxUnavailable": 3}});
     patch_chassis(&world, json!({"spec": strategy}));
     world.use_timer(timers::RESTART_GRACE_PERIOD);
-    world.restart_controller();
+    world.controllers[0].kill();
+    world.start_controller(&[], &[]);
 
     for node in [first, second, failing] {
         let (old, new) = add_surge_pods(&world, node, "ovs");

@@ -1268,11 +1268,6 @@ spec:
                     - revision
                     - symptom
                     type: object
-                  ovnRemote:
-                    description: >-
-                      The Southbound address of `revision`. It stays in use while the central is not
-                      ready.
-                    type: string
                   pods:
                     description: The revisions of the pod templates.
                     properties:
@@ -1308,14 +1303,30 @@ spec:
                           type: string
                         description: The pod templates of `stableRevision` as JSON, by component.
                         type: object
-                      startTime:
-                        description: When `revision` last changed.
-                        format: date-time
-                        type: string
                     type: object
                   revision:
                     description: Name of the settings revision that the spec describes.
                     type: string
+                  southbound:
+                    description: |-
+                      The Southbound address of `revision`, followed by that of `stableRevision` if it differs.
+                      They stay in use while the central is not ready.
+                    items:
+                      description: A Southbound address, and the servers that it stands for now.
+                      properties:
+                        members:
+                          description: >-
+                            The servers that nodes with this address connect to, as a list with IP
+                            addresses.
+                          type: string
+                        written:
+                          description: The address in a revision.
+                          type: string
+                      required:
+                      - members
+                      - written
+                      type: object
+                    type: array
                   stableRevision:
                     description: Name of the last good settings revision, which new nodes get.
                     type: string
@@ -1445,9 +1456,9 @@ spec:
                         description: Additional `other_config`.
                         type: object
                       ovnRemote:
-                        description: >-
-                          Address of the Southbound database for ovn-controller. Unset while the central
-                          is not ready.
+                        description: |-
+                          Address of the Southbound database, as it was written when it was rolled out. Unset while
+                          the central is not ready.
                         type: string
                       remoteProbeIntervalMs:
                         default: 0
@@ -1460,15 +1471,7 @@ spec:
                           other nodes use 2.
                         format: int64
                         type: integer
-                      unresolvedRemote:
-                        description: |-
-                          `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
-                          count as a differing setting.
-                        type: string
                     type: object
-                  unresolvedRemote:
-                    description: "`ovnRemote` before its DNS names were resolved."
-                    type: string
                 required:
                 - pods
                 - revision

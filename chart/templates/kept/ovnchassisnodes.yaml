@@ -247,6 +247,9 @@ spec:
                   park:
                     description: Whether the node's gateway ports must move away before it is updated.
                     type: boolean
+                  podRevision:
+                    description: Name of the pod revision for which the node last got a grant.
+                    type: string
                   priorFailures:
                     description: |-
                       The failures that the node had before the handover, such as `TunnelsReady` or
@@ -319,9 +322,14 @@ spec:
                 description: Whether the settings of a previous installation may be overwritten.
                 type: boolean
               ovnRemote:
-                description: >-
-                  Address of the Southbound database for ovn-controller. Unset while the central
-                  is not ready.
+                description: |-
+                  Address of the Southbound database, as it was written when it was rolled out. Unset while
+                  the central is not ready.
+                type: string
+              ovnRemoteMembers:
+                description: |-
+                  The servers that `ovnRemote` stands for now, as a list with IP addresses. They are not part
+                  of the revision, and change without a verification. Defaults to `ovnRemote`.
                 type: string
               remoteProbeIntervalMs:
                 default: 0
@@ -351,11 +359,6 @@ spec:
                 description: |-
                   The system-id under which the node registers. Unset until the agent has reported whether the
                   node already has one.
-                type: string
-              unresolvedRemote:
-                description: |-
-                  `ovnRemote` before its DNS names were resolved. On a migrated node, this value does not
-                  count as a differing setting.
                 type: string
               uplinkOverrides:
                 description: |-
