@@ -1,4 +1,4 @@
-//! Monitors the link and BFD state that `ovs-vswitchd` writes to the local database.
+//! Monitors the state of links, bindings and BFD sessions in the local database.
 //!
 //! These columns have their own monitors, so that a link or session that changes does not trigger
 //! probes of the daemons. Statistics are not monitored, because they change all the time.
@@ -14,21 +14,32 @@ use crate::ovsdb::{
 
 /// The interface types whose link is monitored. Tunnels are left out: there may be thousands, and
 /// their link is always up.
-const LINK_TYPES: [&str; 8] = [
-    "", "system", "internal", "patch", "tap", "afxdp", "dpdk", "dummy",
+const LINK_TYPES: [&str; 10] = [
+    "",
+    "system",
+    "internal",
+    "patch",
+    "tap",
+    "afxdp",
+    "dpdk",
+    "dpdkvhostuser",
+    "dpdkvhostuserclient",
+    "dummy",
 ];
 /// Linux drivers of virtual devices, which have no physical link (`status:driver_name`).
 const VIRTUAL_DRIVERS: [&str; 3] = ["veth", "tun", "dummy"];
 /// The state under which a session is counted until `ovs-vswitchd` has written one.
 pub const UNKNOWN_BFD_STATE: &str = "unknown";
 
-/// The ports through which packets may leave the node.
+/// The ports through which packets may enter or leave the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Links {
     /// All bridges except the integration bridge, by name.
     pub bridges: BTreeMap<String, Bridge>,
     /// The number of BFD sessions by `bfd_status:state`.
     pub bfd_sessions: BTreeMap<String, usize>,
+    /// The logical port of each workload that is plugged in, and whether OVN has bound it here.
+    pub workloads: BTreeMap<String, bool>,
 }
 
 impl Links {
@@ -169,6 +180,7 @@ impl LinkMonitor {
         Ok(Some(Links {
             bridges,
             bfd_sessions: count_sessions(&sessions)?,
+            workloads: parse_workloads(&links)?,
         }))
     }
 }
@@ -181,6 +193,22 @@ fn count_sessions(sessions: &Replica) -> Result<BTreeMap<String, usize>, ValueEr
         *counts.entry(state.to_owned()).or_default() += 1;
     }
     Ok(counts)
+}
+
+/// `ovn-controller` sets `ovn-installed` once a port has its flows, and removes it when it releases
+/// the port. An interface with an error has lost its device, as when a virtual machine has stopped.
+fn parse_workloads(links: &Replica) -> Result<BTreeMap<String, bool>, ValueError> {
+    let mut workloads = BTreeMap::new();
+    for row in links.table("Interface").values() {
+        if let Some(port) = row.map_entry("external_ids", "iface-id")?
+            && parse_error(row)?.is_none()
+        {
+            let is_bound = row.map_entry("external_ids", "ovn-installed")? == Some("true");
+            // A stale interface may name the same port.
+            *workloads.entry(port.to_owned()).or_default() |= is_bound;
+        }
+    }
+    Ok(workloads)
 }
 
 fn parse_bridge(settings: &Replica, links: &Replica, row: &Row) -> Result<Bridge, ValueError> {

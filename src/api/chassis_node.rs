@@ -126,9 +126,9 @@ pub struct OVNChassisNodeSpec {
     /// The Node's first `InternalIP`.
     #[serde(rename = "nodeIP")]
     pub node_ip: Option<String>,
-    /// Hostname of the chassis. If unset, a migrated chassis keeps its hostname and any other uses
-    /// `nodeName`.
-    pub hostname: Option<String>,
+    /// The Node's annotation `ovn.openstack.c5c3.io/hostname`, which overrides `hostnameTemplate`.
+    /// The agent validates it.
+    pub hostname_override: Option<String>,
     /// Whether the settings of a previous installation may be overwritten.
     #[serde(default, skip_serializing_if = "is_false")]
     pub overwrite_settings: bool,

@@ -12,6 +12,7 @@ use crate::model::hash::sha256_hex;
 use crate::model::remotes;
 
 /// The settings that are rolled out to the nodes as one revision.
+// Only the agent may derive a node's values from these. It could not revert any others.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -51,7 +52,8 @@ pub struct SharedSettings {
     )]
     #[schemars(length(max = 16))]
     pub gateway_cms_options: Vec<String>,
-    /// The template from which the controller derives the node's `hostname`.
+    /// Template for the hostname of the chassis. If unset, a migrated chassis keeps its hostname
+    /// and any other uses the name of its Node.
     pub hostname_template: Option<String>,
     /// Additional `external_ids`.
     #[serde(
@@ -79,6 +81,16 @@ impl SharedSettings {
     pub fn maps(&self, network: &str) -> bool {
         let mut mappings = self.bridge_mappings.iter();
         mappings.any(|mapping| mapping.physical_network == network)
+    }
+
+    /// Returns the hostname that `hostnameTemplate` gives to the Node with this name.
+    pub fn render_hostname(&self, node_name: &str) -> Option<String> {
+        let template = self.hostname_template.as_deref()?;
+        let short_name = node_name.split('.').next().unwrap_or_default();
+        let hostname = template
+            .replace("{nodeName}", node_name)
+            .replace("{shortName}", short_name);
+        Some(hostname)
     }
 
     /// Whether the Southbound address needs a client certificate.

@@ -18,20 +18,33 @@ fn start_workload(fixture: &mut Fixture) -> Daemon {
     let vswitchd = node.start_vswitchd();
     node.start_ovn_controller(&world.central);
 
-    fixture.vsctl(
-        "--may-exist add-br br-int -- add-port br-int p1 -- set interface p1 type=dummy \
-         external_ids:iface-id=p1",
-    );
-    let central = &fixture.world.central;
-    central.nbctl(&["ls-add", "sw", "--", "lsp-add", "sw", "p1"]);
-    wait_for_port(fixture);
+    fixture.vsctl("--may-exist add-br br-int");
+    fixture.world.central.nbctl(&["ls-add", "sw"]);
+    plug(fixture, "p1");
     vswitchd
 }
 
-fn wait_for_port(fixture: &Fixture) {
-    poll_until("the port to be up", DEFAULT_TIMEOUT, || {
-        let state = fixture.world.central.nbctl(&["lsp-get-up", "p1"]);
-        if state.trim() == "up" {
+/// Adds a workload whose port requests the node by its hostname, as those of Neutron do.
+fn plug(fixture: &Fixture, port: &str) {
+    fixture.world.central.nbctl(&["lsp-add", "sw", port]);
+    request_chassis(fixture, port, NODE);
+    fixture.vsctl(&format!(
+        "add-port br-int {port} -- set interface {port} type=dummy external_ids:iface-id={port}"
+    ));
+    wait_for_port(fixture, port, "up");
+}
+
+fn request_chassis(fixture: &Fixture, port: &str, hostname: &str) {
+    let option = format!("requested-chassis={hostname}");
+    let central = &fixture.world.central;
+    central.nbctl(&["lsp-set-options", port, &option]);
+}
+
+#[track_caller]
+fn wait_for_port(fixture: &Fixture, port: &str, expected: &str) {
+    poll_until(&format!("{port} to be {expected}"), DEFAULT_TIMEOUT, || {
+        let state = fixture.world.central.nbctl(&["lsp-get-up", port]);
+        if state.trim() == expected {
             Ok(())
         } else {
             Err(state)
@@ -136,4 +149,59 @@ fn reverts_empty_southbound() {
     fixture.patch_spec(json!({"ovnRemote": good, "remoteProbeIntervalMs": 30000}));
     wait_for_state(&fixture, "Verified");
     fixture.wait_condition("Applied", "True/Applied");
+}
+
+#[test]
+fn reverts_hostname_that_unbinds_workloads() {
+    let mut fixture = Fixture::applied_with_northd("agent-hostname");
+    let _vswitchd = start_workload(&mut fixture);
+    plug(&fixture, "deleted");
+    // This port keeps most of the flows on the node.
+    plug(&fixture, "pinned");
+    request_chassis(&fixture, "pinned", "id-a");
+    fixture.vsctl("set open_vswitch . other_config:max-idle=20000");
+
+    fixture.patch_spec(json!({
+        "hostnameTemplate": "{nodeName}.wrong",
+        "otherConfig": {"max-idle": "30000"},
+        "overwriteSettings": true,
+    }));
+    wait_for_port(&fixture, "p1", "down");
+    // This binding never returns, which must not hide that the revert helps.
+    fixture.world.central.nbctl(&["lsp-del", "deleted"]);
+
+    let revision = wait_for_state(&fixture, "Failed");
+    let message = revision["message"].as_str().unwrap();
+    assert!(message.contains("removed the binding"), "{message}");
+    assert!(message.contains("hostnameTemplate: unset ->"), "{message}");
+
+    wait_for_port(&fixture, "p1", "up");
+    assert_eq!(fixture.world.node(NODE).external_id("hostname"), NODE);
+    let max_idle = fixture.vsctl("get open_vswitch . other_config:max-idle");
+    assert_eq!(max_idle.trim(), r#""20000""#);
+}
+
+#[test]
+fn workloads_may_leave_during_verification() {
+    let mut fixture = Fixture::applied_with_northd("agent-leave");
+    let _vswitchd = start_workload(&mut fixture);
+    for port in ["unplugged", "migrated", "crashed"] {
+        plug(&fixture, port);
+    }
+
+    fixture.patch_spec(json!({"availabilityZones": ["az-1"]}));
+    fixture.wait_applied();
+    fixture.vsctl("del-port unplugged");
+
+    request_chassis(&fixture, "migrated", "node-b");
+    wait_for_port(&fixture, "migrated", "down");
+    fixture.vsctl("del-port migrated");
+
+    // The row stays, but Open vSwitch has no device for it any more.
+    fixture.vsctl("set interface crashed type=dpdk");
+    wait_for_port(&fixture, "crashed", "down");
+
+    wait_for_state(&fixture, "Verified");
+    let log = fixture.agent_log();
+    assert!(!log.contains("reverted"), "{log}");
 }

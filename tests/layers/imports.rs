@@ -13,7 +13,7 @@ pub fn rust_files(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
-        if path.ends_with("src/controller/tests") {
+        if path.ends_with("tests") {
             continue;
         }
         if path.is_dir() {

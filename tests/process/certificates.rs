@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::{Value, json};
 
+use crate::gateways::patch_spec;
 use crate::host_options::annotate_hostname;
 use test_support::central::Topology;
 use test_support::control_plane::base64;
@@ -15,7 +16,7 @@ use test_support::kube_api::{self, DAEMON_SET, Kind, SECRET};
 use test_support::node::SimNode;
 use test_support::pki::{CertificateAuthority, TlsFiles};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
-use test_support::{binaries, poll_until, scratch};
+use test_support::{binaries, poll_until, scratch, timers};
 
 const ISSUER: Kind = Kind {
     api_version: "cert-manager.io/v1",
@@ -47,7 +48,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(test: &str, nodes: &[&str]) -> Self {
-        let world = World::new(test, Topology::default());
+        Self::with_world(World::new(test, Topology::default()), nodes)
+    }
+
+    fn with_world(world: World, nodes: &[&str]) -> Self {
         let rbac_port = scratch::free_port();
         let mut fixture = Self {
             world,
@@ -525,8 +529,10 @@ fn renewed_certificate_is_used() {
 
 /// OVN's RBAC does not let the node update the hostname in its own row.
 #[test]
-fn port_binds_after_hostname_change() {
-    let fixture = Fixture::new("rename", &["rename-a"]);
+fn port_binds_after_hostname_change_and_revert() {
+    let mut world = World::new("rename", Topology::default());
+    world.use_default_timer(timers::VERIFICATION_PERIOD);
+    let fixture = Fixture::with_world(world, &["rename-a"]);
     let world = &fixture.world;
     let node = world.node("rename-a");
     let id = node.system_id();
@@ -537,21 +543,33 @@ fn port_binds_after_hostname_change() {
         .ca_certificate
         .clone_from(&world.central.client.ca_certificate);
     let _vswitchd = node.start_vswitchd();
+    let pidfile = node.ovn_rundir.join("ovn-controller.pid");
     let _controller = DaemonCommand::new("ovn-controller", "ovn-controller", &node.dir)
         .args(files.ovs_arguments())
+        .arg(format!("--pidfile={}", pidfile.display()))
         .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
         .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
         .start();
-    fixture.wait_for_registration(&id);
+    world.wait_condition("ControllerReady", "True", "DaemonSetReady");
 
     let central = &world.central;
     central.nbctl(&["ls-add", "ls0", "--", "lsp-add", "ls0", "vm0"]);
-    central.nbctl(&["lsp-set-options", "vm0", "requested-chassis=a.example.org"]);
+    central.nbctl(&["lsp-set-options", "vm0", "requested-chassis=rename-a"]);
     poll_until("br-int to exist", DEFAULT_TIMEOUT, || {
         node.try_vsctl(&["add-port", "br-int", "vm0"])
     });
     node.vsctl(&["set", "interface", "vm0", "external_ids:iface-id=vm0"]);
+    poll_until("vm0 to be installed", DEFAULT_TIMEOUT, || {
+        node.try_vsctl(&["get", "interface", "vm0", "external_ids:ovn-installed"])
+    });
 
-    annotate_hostname(world, &node.name, Some("a.example.org"));
+    patch_spec(world, json!({"hostnameTemplate": "{nodeName}.wrong"}));
+    world.wait_condition("RolloutReady", "False", "SettingsFailed");
     fixture.wait_for_binding("vm0", &id);
+
+    central.nbctl(&["lsp-add", "ls0", "vm1"]);
+    central.nbctl(&["lsp-set-options", "vm1", "requested-chassis=a.example.org"]);
+    node.vsctl(&["set", "interface", "vm0", "external_ids:iface-id=vm1"]);
+    annotate_hostname(world, &node.name, Some("a.example.org"));
+    fixture.wait_for_binding("vm1", &id);
 }

@@ -1448,7 +1448,9 @@ spec:
                         description: Whether to derive `ovn-chassis-mac-mappings` from the system-id.
                         type: boolean
                       hostnameTemplate:
-                        description: The template from which the controller derives the node's `hostname`.
+                        description: |-
+                          Template for the hostname of the chassis. If unset, a migrated chassis keeps its hostname
+                          and any other uses the name of its Node.
                         type: string
                       otherConfig:
                         additionalProperties:

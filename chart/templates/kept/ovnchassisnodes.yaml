@@ -284,13 +284,15 @@ spec:
                 - message
                 - reason
                 type: object
-              hostname:
+              hostnameOverride:
                 description: |-
-                  Hostname of the chassis. If unset, a migrated chassis keeps its hostname and any other uses
-                  `nodeName`.
+                  The Node's annotation `ovn.openstack.c5c3.io/hostname`, which overrides `hostnameTemplate`.
+                  The agent validates it.
                 type: string
               hostnameTemplate:
-                description: The template from which the controller derives the node's `hostname`.
+                description: |-
+                  Template for the hostname of the chassis. If unset, a migrated chassis keeps its hostname
+                  and any other uses the name of its Node.
                 type: string
               inMassDeparture:
                 description: |-

@@ -73,7 +73,7 @@ pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
         .as_ref()
         .filter(|record| record.is_valid(uid, database));
     let is_managed = previous.is_some_and(|record| record.manages(database));
-    let mut record = Record::next(previous, database, spec);
+    let mut record = plan_record(inputs, previous, database);
     let loses_gateway_flag =
         Setting::Gateway.find(database).is_some() && !spec.gateway && !record.keeps_gateway_flag;
     let is_draining = is_leaving || loses_gateway_flag;
@@ -100,7 +100,7 @@ pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
     }
     let hostname_key = Setting::ExternalId("hostname".to_owned());
     match hostname::choose(spec, record.inherited_hostname.as_ref()) {
-        Ok(name) => desired.insert(hostname_key, Some(name.to_owned())),
+        Ok(name) => desired.insert(hostname_key, Some(name)),
         // An invalid hostname must not block a drain.
         Err(_) if is_draining => desired.remove(&hostname_key),
         Err(error) => return SettingsPlan::invalid(error.to_string()),
@@ -135,6 +135,25 @@ pub(super) fn plan_settings(inputs: &Inputs) -> SettingsPlan {
         record: Some(record),
         applied,
     }
+}
+
+/// Computes the new record. What a trial takes over from other clients is only borrowed.
+fn plan_record(inputs: &Inputs, previous: Option<&Record>, database: &LocalDatabase) -> Record {
+    let spec = &inputs.chassis_node.spec;
+    let Some(mut previous) = previous.cloned() else {
+        return Record::next(None, database, spec);
+    };
+    let owned = &mut previous.owned;
+    previous.borrowed.release_returned(owned, spec, database);
+
+    let mut record = Record::next(Some(&previous), database, spec);
+    if inputs.verifier.is_in_trial() {
+        let taking_over = record.owned.difference(&previous.owned);
+        record.borrowed.borrow(taking_over, spec, database);
+    } else {
+        record.borrowed.keep_requested(spec);
+    }
+    record
 }
 
 /// Plans the bridges and uplinks of a node that has no tunnel address yet, because the host may be

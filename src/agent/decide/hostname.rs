@@ -46,19 +46,24 @@ pub fn find_inherited(
     })
 }
 
-/// Returns the configured hostname, or else the inherited one, or else the name of the Node.
+/// Returns the hostname from the Node's annotation, or else from the template, or else the
+/// inherited one, or else the name of the Node.
 ///
 /// # Errors
 ///
 /// The configured name is invalid. The API server does not validate the Node annotation.
-pub fn choose<'a>(
-    spec: &'a OVNChassisNodeSpec,
-    inherited: Option<&'a InheritedHostname>,
-) -> Result<&'a str, InvalidHostname> {
-    match (&spec.hostname, inherited) {
-        (Some(name), _) if is_hostname(name) => Ok(name),
-        (Some(name), _) => Err(InvalidHostname(name.clone())),
-        (None, Some(old)) if spec.system_id.as_ref() == Some(&old.system_id) => Ok(&old.hostname),
-        (None, _) => Ok(&spec.node_name),
+pub fn choose(
+    spec: &OVNChassisNodeSpec,
+    inherited: Option<&InheritedHostname>,
+) -> Result<String, InvalidHostname> {
+    let rendered = spec.settings.render_hostname(&spec.node_name);
+    let configured = spec.hostname_override.clone().or(rendered);
+    match (configured, inherited) {
+        (Some(name), _) if is_hostname(&name) => Ok(name),
+        (Some(name), _) => Err(InvalidHostname(name)),
+        (None, Some(old)) if spec.system_id.as_ref() == Some(&old.system_id) => {
+            Ok(old.hostname.clone())
+        }
+        (None, _) => Ok(spec.node_name.clone()),
     }
 }

@@ -2,6 +2,7 @@
 //! report. Pure.
 
 mod applied;
+mod borrowed;
 pub mod certificate;
 pub mod change;
 pub mod checks;

@@ -12,7 +12,6 @@ use super::trial::{Network, Observation, Progress, Signals};
 use super::uplinks::{UplinkProblemKind, find_problems};
 use crate::agent::database::LocalDatabase;
 use crate::agent::links::Links;
-use crate::agent::ports::PortOrigin;
 use crate::hook::warm_restart::Phase;
 use crate::model::conditions::{node, versions};
 
@@ -81,10 +80,7 @@ fn collect_signals(
         rules: probes.openflow.and_then(|counts| counts.rules),
         openflow_connections: probes.openflow.map(|counts| counts.connections),
         integration_bridge: database.integration_bridge.clone(),
-        workloads: database
-            .ports_from(PortOrigin::Foreign)
-            .filter(|(_, port)| port.bridge == database.integration_bridge)
-            .count(),
+        workloads: links.workloads.clone(),
         faults: collect_faults(inputs, plan, &health),
     }
 }

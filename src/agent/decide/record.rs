@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::borrowed::BorrowedSettings;
 use super::desired::{DesiredSettings, has_chassis_settings};
 use super::hostname::InheritedHostname;
 use super::setting::{Setting, extra_settings};
@@ -35,6 +36,9 @@ pub struct Record {
     /// `enable-chassis-as-gw` was already set. It is kept until the node has had the gateway label.
     #[serde(default)]
     pub keeps_gateway_flag: bool,
+    /// What a revert has to return to other clients.
+    #[serde(default)]
+    pub borrowed: BorrowedSettings,
     /// The hostname from before a migration. It applies while none is configured.
     #[serde(default)]
     pub inherited_hostname: Option<InheritedHostname>,
@@ -140,6 +144,7 @@ impl Record {
                 conflicts.push(format_difference(&name, &current, Some(&value)));
             }
         }
+        desired.extend(self.borrowed.plan_returns(spec));
         ExtraSettingsPlan { desired, conflicts }
     }
 }

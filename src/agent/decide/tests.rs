@@ -1,3 +1,5 @@
+mod revert;
+
 use super::desired::{DesiredSettings, desired_settings};
 use super::*;
 use crate::agent::host::tests::address;
@@ -520,7 +522,7 @@ fn migration_keeps_implicit_hostname() {
 #[test]
 fn renaming_during_migration_needs_consent() {
     let mut case = migrated("old.example");
-    case.spec_mut().hostname = Some("new.example".into());
+    case.spec_mut().hostname_override = Some("new.example".into());
     case.assert_condition("Applied", "False/SettingsDiffer", "hostname is old.example");
     case.spec_mut().overwrite_settings = true;
     assert_eq!(written(&case, "hostname").unwrap(), "new.example");
@@ -536,7 +538,7 @@ fn empty_value_does_not_block_migration() {
 #[test]
 fn invalid_hostname_does_not_block_drain() {
     let mut case = Inputs::applied();
-    case.spec_mut().hostname = Some("a,b".into());
+    case.spec_mut().hostname_override = Some("a,b".into());
     case.assert_condition("Applied", "False/InvalidSettings", "c5c3.io/hostname");
     case.set("ovn-cms-options", "enable-chassis-as-gw");
     assert_eq!(case.writes(), ["ovn-cms-options"]);

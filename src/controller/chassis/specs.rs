@@ -20,7 +20,6 @@ use crate::api::{NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role
 use crate::controller::context::Context;
 use crate::controller::gateway::cloud::Cloud;
 use crate::controller::gateway::plans::Source;
-use crate::controller::node::hostname;
 use crate::controller::resources::node::{chassis_node, with_settings};
 use crate::k8s::nodes::system_uuid;
 use crate::k8s::{KubeError, Result, call, merge_patch};
@@ -187,9 +186,6 @@ fn desired_spec(
     if let Some(target) = target {
         spec.settings = settings.clone();
         spec.skip_verification = target == Target::Forced;
-        if let Some(node) = &member.assessed.node {
-            spec.hostname = hostname::configured(&spec.settings, node);
-        }
     }
     Some(with_settings(&member.assessed.chassis, spec))
 }

@@ -6,7 +6,7 @@
 
 pub mod certificates;
 pub mod facts;
-pub mod hostname;
+mod hostname;
 pub mod identity;
 mod job_sync;
 pub mod jobs;
@@ -268,8 +268,7 @@ impl Iteration<'_> {
             }
             if let Some(node) = &observed.node {
                 spec.node_ip = internal_ip(node).or(spec.node_ip);
-                let template = observed.chassis.spec.hostname_template.as_deref();
-                spec.hostname = hostname::refresh(&spec, template, node);
+                spec.hostname_override = hostname::from_annotation(node);
                 spec.uplink_overrides = node.annotations().get(UPLINKS_ANNOTATION).cloned();
                 spec.overwrite_settings = is_annotated(node, OVERWRITE_ANNOTATION);
             }

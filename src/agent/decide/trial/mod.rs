@@ -297,13 +297,11 @@ impl Verifier {
     ) -> Option<Phase> {
         if let Phase::Trying(trial) | Phase::Reverting(trial, _) = &mut self.phase {
             let signals = &observed.signals;
-            let workloads = trial
-                .baseline
-                .workloads
-                .max(self.last_observation.signals.workloads);
+            let previous = &self.last_observation.signals;
+            let workloads = trial.baseline.workloads.len().max(previous.workloads.len());
             let has_lost_role = trial.baseline.is_gateway && !signals.is_gateway;
             trial.has_lost_workloads_or_role |=
-                signals.is_ovs_running && (signals.workloads < workloads || has_lost_role);
+                signals.is_ovs_running && (signals.workloads.len() < workloads || has_lost_role);
             trial.has_restarted |= observed.is_stopping;
         }
 
@@ -403,7 +401,7 @@ impl Verifier {
         let (Some(stable), Some(requested)) = (&self.stable, &self.requested) else {
             return false;
         };
-        let is_unused = signals.workloads == 0 && !signals.is_gateway;
+        let is_unused = signals.workloads.is_empty() && !signals.is_gateway;
         trial.has_lost_workloads_or_role
             && kind.depends_on_workloads()
             && (is_unused || !may_cause(kind, &stable.settings, requested))
@@ -418,11 +416,12 @@ impl Verifier {
         elapsed: Duration,
         age: Duration,
     ) -> Option<Phase> {
-        // A more fundamental symptom may hide the cause.
         let symptoms = find_symptoms(trial, observed);
-        let persists = symptoms.iter().any(|symptom| {
-            symptom.kind == cause.kind || symptom.kind <= SymptomKind::ControllerDown
-        });
+        // A more fundamental symptom may hide the cause.
+        let may_be_hidden = symptoms
+            .iter()
+            .any(|symptom| symptom.kind <= SymptomKind::ControllerDown);
+        let persists = may_be_hidden || !cause.is_cured(&symptoms, &observed.signals);
         if persists || observed.is_restarting || observed.progress != Progress::Written {
             self.timers.symptom_free = Duration::ZERO;
             let timeout = match cause.kind {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ProbeState, ProbeStatus, SharedSettings};
-use crate::model::lists::{format_name_list, truncate_text};
+use crate::model::lists::{format_count, format_name_list, truncate_text};
 
 /// Losing fewer OpenFlow rules than this is not a symptom, even if it is more than half of them.
 const MIN_LOST_RULES: u64 = 50;
@@ -64,8 +64,8 @@ pub struct Signals {
     /// The number of OpenFlow connections to all bridges.
     pub openflow_connections: Option<u64>,
     pub integration_bridge: String,
-    /// The number of ports that the CMS has plugged into the integration bridge.
-    pub workloads: usize,
+    /// The logical port of each workload that is plugged in, and whether OVN has bound it here.
+    pub workloads: BTreeMap<String, bool>,
     /// Descriptions of other faults. A key stays the same while the details change.
     pub faults: BTreeMap<String, String>,
 }
@@ -90,6 +90,7 @@ pub enum SymptomKind {
     OpenFlowDisconnected,
     Fault,
     FlowsLost,
+    BindingLost,
     UplinkLost,
     PatchPortLost,
     TunnelsLost,
@@ -100,6 +101,8 @@ pub enum SymptomKind {
 pub struct Symptom {
     pub kind: SymptomKind,
     pub message: String,
+    /// The logical ports of [`SymptomKind::BindingLost`].
+    ports: Vec<String>,
 }
 
 impl Symptom {
@@ -107,6 +110,17 @@ impl Symptom {
         Self {
             kind,
             message: message.into(),
+            ports: Vec::new(),
+        }
+    }
+
+    /// Whether a revert has removed this symptom. `remaining` are the symptoms in `current`.
+    pub(super) fn is_cured(&self, remaining: &[Self], current: &Signals) -> bool {
+        match self.kind {
+            // A port that was deleted or has migrated also loses its binding, and is unplugged
+            // later. Only a binding that returns shows that the revision was the cause.
+            SymptomKind::BindingLost => self.ports.iter().any(|port| current.is_bound(port)),
+            kind => remaining.iter().all(|symptom| symptom.kind != kind),
         }
     }
 }
@@ -129,6 +143,8 @@ impl SymptomKind {
             Self::OpenFlowDisconnected => 10,
             // The peers have to learn a new tunnel address.
             Self::OvsDown | Self::TunnelsLost => 10,
+            // The CMS may release a port before it unplugs the interface.
+            Self::BindingLost => 10,
             Self::FlowsLost | Self::PatchPortLost => 6,
         })
     }
@@ -148,6 +164,10 @@ impl Signals {
         let mut networks = self.networks.values();
         let uses_uplink = networks.any(|network| network.has_uplink && network.has_patch_port);
         self.is_ovs_running && (self.is_connected || uses_uplink)
+    }
+
+    fn is_bound(&self, port: &str) -> bool {
+        self.workloads.get(port) == Some(&true)
     }
 
     /// Finds a daemon that ran in the baseline `self`, but not in `current`.
@@ -193,6 +213,7 @@ impl Signals {
             let message = format!("the number of OpenFlow rules fell from {before} to {after}");
             symptoms.push(Symptom::new(SymptomKind::FlowsLost, message));
         }
+        symptoms.extend(self.find_lost_bindings(current));
         if let Some(name) = self.find_degraded_network(current, |network| network.has_patch_port) {
             let message = format!("OVN removed the patch port to the physical network {name}");
             symptoms.push(Symptom::new(SymptomKind::PatchPortLost, message));
@@ -202,6 +223,21 @@ impl Signals {
             symptoms.push(Symptom::new(SymptomKind::TunnelsLost, message));
         }
         symptoms
+    }
+
+    /// Finds the workloads that were bound, and are now plugged in without a binding.
+    fn find_lost_bindings(&self, current: &Self) -> Option<Symptom> {
+        let plugged = current.workloads.keys();
+        let lost = plugged.filter(|port| self.is_bound(port) && !current.is_bound(port));
+        let ports: Vec<String> = lost.cloned().collect();
+
+        let example = ports.first()?;
+        let count = format_count(ports.len(), "workload port");
+        Some(Symptom {
+            kind: SymptomKind::BindingLost,
+            message: format!("OVN removed the binding of {count}, such as {example}"),
+            ports,
+        })
     }
 
     /// Without these connections the existing flows stay, but `ovn-controller` claims no ports.
@@ -215,7 +251,7 @@ impl Signals {
     }
 
     fn find_new_fault(&self, current: &Self) -> Option<Symptom> {
-        if self.workloads > 0 && self.integration_bridge != current.integration_bridge {
+        if !self.workloads.is_empty() && self.integration_bridge != current.integration_bridge {
             let message = format!(
                 "ovn-controller no longer manages {}, which has the ports of the workloads",
                 self.integration_bridge

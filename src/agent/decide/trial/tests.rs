@@ -16,6 +16,14 @@ const NO_OPENFLOW: Fault = |node| node.signals.openflow_connections = Some(0);
 const NO_UPLINK: Fault = |node| network(node).has_uplink = false;
 const NO_ANSWER: Fault = |node| network(node).probe.state = ProbeState::Unanswered;
 const NO_PATCH_PORT: Fault = |node| network(node).has_patch_port = false;
+const NO_BINDINGS: Fault = |node| {
+    for is_bound in node.signals.workloads.values_mut() {
+        *is_bound = false;
+    }
+};
+/// The port of one workload is deleted, or has migrated.
+const RELEASED: Fault = |node| _ = node.signals.workloads.insert("vm2".into(), false);
+const UNPLUGGED: Fault = |node| _ = node.signals.workloads.remove("vm2");
 const INVALID: Fault = |node| node.progress = Progress::Rejected("no address".into());
 
 fn network(node: &mut Observation) -> &mut Network {
@@ -107,7 +115,7 @@ impl Node {
                 has_bfd_session: true,
                 rules: Some(454),
                 openflow_connections: Some(4),
-                workloads: 2,
+                workloads: [("vm1".into(), true), ("vm2".into(), true)].into(),
                 ..Signals::default()
             },
             progress: Progress::Written,
@@ -165,6 +173,7 @@ fn reverts_each_symptom() {
         (OVS_DOWN, "Open vSwitch stopped"),
         (NO_BFD, "no BFD session"),
         (NO_FLOWS, "from 454 to 21"),
+        (NO_BINDINGS, "binding of 2 workload ports, such as vm1"),
         (NO_OPENFLOW, "lost its OpenFlow connections"),
         (NO_UPLINK, "physnet1 lost its uplink"),
         (NO_ANSWER, "192.0.2.1 does not answer"),
@@ -301,11 +310,11 @@ fn departing_workloads_are_no_failure() {
     let one_left: Fault = |node| {
         NO_PATCH_PORT(node);
         NO_FLOWS(node);
-        node.signals.workloads = 1;
+        UNPLUGGED(node);
     };
     let all_left: Fault = |node| {
         NO_BFD(node);
-        node.signals.workloads = 0;
+        node.signals.workloads.clear();
     };
     for outage in [one_left, all_left] {
         let mut node = Node::trying(NO_FAULT);
@@ -324,7 +333,7 @@ fn departure_explains_tunnels_if_revision_does_not() {
     node.run(1);
     node.outage = |node| {
         NO_BFD(node);
-        node.signals.workloads = 1;
+        UNPLUGGED(node);
     };
     assert_eq!(node.run(16), Verified);
     assert_eq!(node.reverts, 0);
@@ -333,8 +342,37 @@ fn departure_explains_tunnels_if_revision_does_not() {
 #[test]
 fn departure_does_not_hide_failure() {
     let mut node = Node::trying(NO_BFD);
-    node.outage = |node| node.signals.workloads = 1;
+    node.outage = UNPLUGGED;
     assert_eq!(node.run(20), Failed);
+}
+
+#[test]
+fn port_may_be_released_before_it_is_unplugged() {
+    for (seconds, reverts) in [(9, 0), (12, 1), (600, 1)] {
+        let mut node = Node::trying(NO_FAULT);
+        node.outage = RELEASED;
+        assert_ne!(node.run(seconds), Failed);
+        node.outage = UNPLUGGED;
+        assert_eq!(node.run(80), Verified);
+        assert_eq!(node.reverts, reverts);
+    }
+}
+
+#[test]
+fn departure_does_not_hide_lost_bindings() {
+    for outage in [RELEASED, UNPLUGGED] {
+        let mut node = Node::trying(NO_BINDINGS);
+        node.outage = outage;
+        node.run(11);
+        node.restart_agent(1);
+        assert_eq!(node.run(5), Failed);
+    }
+}
+
+#[test]
+fn new_workload_need_not_be_bound() {
+    let mut node = Node::trying(|node| _ = node.signals.workloads.insert("vm3".into(), false));
+    assert_eq!(node.run(16), Verified);
 }
 
 #[test]
@@ -412,7 +450,14 @@ fn short_wait_is_not_reported() {
 
 #[test]
 fn broken_node_accepts_correction() {
-    for outage in [OVS_DOWN, DISCONNECTED, NO_UPLINK, NO_BFD, NO_FLOWS] {
+    for outage in [
+        OVS_DOWN,
+        DISCONNECTED,
+        NO_UPLINK,
+        NO_BFD,
+        NO_FLOWS,
+        NO_BINDINGS,
+    ] {
         let mut node = Node::new();
         node.outage = outage;
         node.run(60);
