@@ -35,7 +35,6 @@ pub fn observe(inputs: &Inputs) -> Observation {
         is_stopping,
         is_restarting: is_stopping || restarts.contains(&Some(Phase::Held)),
         is_ovs_restarting: matches!(inputs.vswitchd_restart, Some(Phase::Stopping | Phase::Held)),
-        is_reported_applied: inputs.chassis_node.has_current_settings(),
         remote: remote.map(str::to_owned),
     }
 }

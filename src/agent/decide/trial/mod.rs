@@ -220,7 +220,7 @@ impl Verifier {
         let next = if self.requested.as_ref() == Some(&spec.settings) {
             self.advance(spec, &observed, elapsed.min(MAX_UPDATE_INTERVAL), now)
         } else {
-            Some(self.start_revision(spec, &observed))
+            Some(self.start_revision(spec))
         };
         let has_changed = next.is_some();
         if let Some(phase) = next {
@@ -267,7 +267,7 @@ impl Verifier {
     }
 
     /// Returns the first phase of a new revision.
-    fn start_revision(&mut self, spec: &OVNChassisNodeSpec, observed: &Observation) -> Phase {
+    fn start_revision(&mut self, spec: &OVNChassisNodeSpec) -> Phase {
         self.requested = Some(spec.settings.clone());
         self.attempts = 0;
         self.was_connected = false;
@@ -279,8 +279,6 @@ impl Verifier {
             .is_some_and(|stable| stable.name != name);
         match &self.phase {
             _ if spec.skip_verification || !can_revert => Phase::Applying,
-            // An agent version without verification has already applied this revision.
-            Phase::Verified if observed.is_reported_applied => Phase::Applying,
             // The current state may be the result of the previous revision.
             Phase::Trying(trial) | Phase::Reverting(trial, _) => Phase::Trying(trial.clone()),
             _ => Phase::Waiting,

@@ -34,8 +34,6 @@ pub struct Observation {
     pub is_restarting: bool,
     /// `ovs-vswitchd` is restarting, so the links, sessions and flows are incomplete.
     pub is_ovs_restarting: bool,
-    /// The status says that the spec has been applied.
-    pub is_reported_applied: bool,
     /// `ovn-remote` in the local database.
     pub remote: Option<String>,
 }
