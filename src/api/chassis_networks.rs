@@ -1,11 +1,11 @@
 //! The fields of an `OVNChassis` that connect its nodes to physical networks and to each other.
 
+use std::fmt;
+
 use derive_more::Display;
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use super::probe::GatewayProbe;
 
 /// Maps a physical network to a bridge.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -51,4 +51,29 @@ pub enum EncapType {
     #[default]
     Geneve,
     Vxlan,
+}
+
+/// An address that gateways probe with ARP or Neighbor Solicitation.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GatewayProbe {
+    /// IPv4 or IPv6 address of a device on the network, such as the upstream router.
+    #[schemars(length(max = 45))]
+    #[x_kube(validation = Rule::new("isIP(self) && (ip(self).isGlobalUnicast() || \
+        ip(self).isLinkLocalUnicast())")
+        .message("spec.bridgeMappings[].probe.address must be a unicast address without a prefix \
+            length, like 203.0.113.1 or fe80::1"))]
+    pub address: String,
+    /// The VLAN ID with which the uplink reaches the address. If unset, probes are not tagged.
+    #[serde(rename = "vlanID", default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 4094))]
+    pub vlan_id: Option<i32>,
+}
+
+impl fmt::Display for GatewayProbe {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.vlan_id {
+            Some(id) => write!(formatter, "{} in VLAN {id}", self.address),
+            None => write!(formatter, "{}", self.address),
+        }
+    }
 }

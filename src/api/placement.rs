@@ -113,36 +113,3 @@ pub struct FailedSuccessor {
     /// Hash of the health that the chassis reported at that time.
     pub health: String,
 }
-
-/// Gateway ports that have carried no traffic for at least 20 seconds.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UnservedPorts {
-    /// Number of ports.
-    pub count: i32,
-    /// Up to 256 of them, the foreign ones last.
-    #[schemars(length(max = 256))]
-    pub ports: Vec<UnservedPort>,
-}
-
-/// A gateway port that is bound nowhere, or to a node that does not forward.
-#[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UnservedPort {
-    /// Name of the port in the Northbound database.
-    pub name: String,
-    /// The node that it is bound to, if any.
-    pub node: Option<String>,
-    /// Whether no node of this OVNChassis is among its gateway chassis.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub foreign: bool,
-}
-
-impl UnservedPort {
-    /// Describes the port and why it carries no traffic.
-    pub fn describe(&self) -> String {
-        match &self.node {
-            Some(node) => format!("{} (on {node}, which does not forward)", self.name),
-            None => format!("{} (bound nowhere)", self.name),
-        }
-    }
-}

@@ -1,35 +1,7 @@
-//! The probe with which a gateway checks that a physical network forwards its packets.
+//! The results of the probes with which a gateway checks that its physical networks forward.
 
-use std::fmt;
-
-use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-/// An address that gateways probe with ARP or Neighbor Solicitation.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct GatewayProbe {
-    /// IPv4 or IPv6 address of a device on the network, such as the upstream router.
-    #[schemars(length(max = 45))]
-    #[x_kube(validation = Rule::new("isIP(self) && (ip(self).isGlobalUnicast() || \
-        ip(self).isLinkLocalUnicast())")
-        .message("spec.bridgeMappings[].probe.address must be a unicast address without a prefix \
-            length, like 203.0.113.1 or fe80::1"))]
-    pub address: String,
-    /// The VLAN ID with which the uplink reaches the address. If unset, probes are not tagged.
-    #[serde(rename = "vlanID", default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 4094))]
-    pub vlan_id: Option<i32>,
-}
-
-impl fmt::Display for GatewayProbe {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.vlan_id {
-            Some(id) => write!(formatter, "{} in VLAN {id}", self.address),
-            None => write!(formatter, "{}", self.address),
-        }
-    }
-}
 
 /// The result of a gateway's probe of one physical network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

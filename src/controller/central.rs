@@ -22,8 +22,8 @@ use super::dns::{Resolver, Unresolved};
 use crate::api::{
     CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis, SouthboundAddress,
 };
-use crate::controller::chassis::status::Explanation;
 use crate::k8s::{IndexKey, ObjectKey, earliest};
+use crate::model::conditions::Explanation;
 use crate::model::ids::SystemId;
 use crate::model::names::COMPONENT_NODE_TLS;
 use crate::model::remotes;

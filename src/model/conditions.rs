@@ -81,6 +81,11 @@ pub mod versions {
     pub const PINNED: &str = "PausedByVersionPin";
 }
 
+/// The reason and the message of a condition.
+pub type Explanation = (&'static str, String);
+/// `Ok` if the condition is True.
+pub type Outcome = Result<Explanation, Explanation>;
+
 /// Reasons of `RolloutReady`.
 pub mod rollout {
     pub const COMPLETE: &str = "RolloutComplete";

@@ -15,10 +15,10 @@ use super::error::SecretError;
 use super::rotation::{self, Held, Verdict, Verdicts};
 use super::secrets;
 use crate::api::OVNChassis;
-use crate::controller::chassis::status::Explanation;
 use crate::controller::context::Context;
 use crate::k8s::ObjectKey;
 use crate::k8s::events::{reference, warning};
+use crate::model::conditions::Explanation;
 use crate::model::hash::hash8;
 use crate::model::names::{
     COMPONENT_CONTROLLER_TLS, COMPONENT_NODE_TLS, FORCE_CERTIFICATE_ANNOTATION,

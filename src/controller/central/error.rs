@@ -1,7 +1,7 @@
 //! The reasons why a central cannot be used. Each is reported in the `CentralReady` condition.
 
-use crate::controller::chassis::status::Explanation;
 use crate::controller::dns::Unresolved;
+use crate::model::conditions::Explanation;
 use crate::model::conditions::chassis::CENTRAL_UPGRADING;
 use crate::ovsdb::ClientError;
 use crate::ovsdb::endpoint::ParseEndpointError;

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use super::hold::{Hold, check_evacuation, check_successors};
 use super::pool::{self, Pool};
 use super::rollout::{Change, Stage};
 use crate::api::{LastGateway, Role};
@@ -69,15 +70,6 @@ pub struct Limits {
     /// See [`Pool::new`].
     pub trusted: Vec<Change>,
     pub neighbors: Vec<Neighbor>,
-}
-
-/// Why a node does not get the role that its labels select.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hold {
-    /// These ports would be left without a gateway. Empty while the ports are unknown.
-    LastGateway(Vec<String>),
-    /// These ports can only move to these chassis, which are busy.
-    Successors(Vec<String>, BTreeSet<SystemId>),
 }
 
 /// What a node may do now.
@@ -175,14 +167,7 @@ impl<'a> Budget<'a> {
         }
 
         let may_strand_ports = self.limits.last_gateway == LastGateway::Proceed || node.is_forced;
-        let Some(ports) = self.gateway_ports(node) else {
-            return (!may_strand_ports).then(|| Hold::LastGateway(Vec::new()));
-        };
-        let stranded = ports.stranded_names();
-        if !stranded.is_empty() && !may_strand_ports {
-            return Some(Hold::LastGateway(stranded));
-        }
-        check_successors(&ports, &self.busy)
+        check_evacuation(self.gateway_ports(node), may_strand_ports, &self.busy)
     }
 
     /// Orders the nodes of the same condition. Gateways get settings first: they take longest, and
@@ -277,23 +262,6 @@ fn system_ids(nodes: &[Node], predicate: impl Fn(&Node) -> bool) -> BTreeSet<&Sy
         .filter(|node| predicate(node))
         .filter_map(|node| node.id.as_ref())
         .collect()
-}
-
-/// Holds a gateway if some of its ports have only `busy` successors.
-fn check_successors(ports: &FailoverPlan, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
-    let mut blocked_ports = Vec::new();
-    let mut awaited = BTreeSet::new();
-    for (port, successors) in &ports.successors {
-        if successors.iter().all(|id| busy.contains(id)) {
-            blocked_ports.push(port.clone());
-            awaited.extend(successors.iter().cloned());
-        }
-    }
-
-    if blocked_ports.is_empty() {
-        return None;
-    }
-    Some(Hold::Successors(blocked_ports, awaited))
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

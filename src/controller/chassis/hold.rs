@@ -1,11 +1,57 @@
-//! Words `spec.hold`: why a node keeps a role that it is no longer selected for. Pure.
+//! Why a node keeps a role that it is no longer selected for: its gateway ports cannot move, or
+//! [`super::guard`] holds it. Pure.
 
-use super::budget::Hold;
+use std::collections::BTreeSet;
+
 use super::guard::{Cause, Verdict};
 use crate::api::{HoldReason, MAX_LISTED_PORTS, OVNChassisNode, Role, RoleHold};
-use crate::controller::gateway::successors::format_waiting;
+use crate::controller::gateway::successors::{FailoverPlan, format_waiting};
+use crate::model::ids::SystemId;
 use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY};
+
+/// Why a gateway cannot give up its role now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// These ports would be left without a gateway. Empty while the ports are unknown.
+    LastGateway(Vec<String>),
+    /// These ports can only move to these chassis, which are busy.
+    Successors(Vec<String>, BTreeSet<SystemId>),
+}
+
+/// Holds a gateway whose ports cannot move to another one now. `ports` is `None` while they are
+/// unknown, and `busy` are the chassis that cannot take over any.
+pub fn check_evacuation(
+    ports: Option<FailoverPlan>,
+    may_strand_ports: bool,
+    busy: &BTreeSet<&SystemId>,
+) -> Option<Hold> {
+    let Some(ports) = ports else {
+        return (!may_strand_ports).then(|| Hold::LastGateway(Vec::new()));
+    };
+    let stranded = ports.stranded_names();
+    if !stranded.is_empty() && !may_strand_ports {
+        return Some(Hold::LastGateway(stranded));
+    }
+    check_successors(&ports, busy)
+}
+
+/// Holds a gateway if some of its ports have only `busy` successors.
+pub fn check_successors(ports: &FailoverPlan, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
+    let mut blocked_ports = Vec::new();
+    let mut awaited = BTreeSet::new();
+    for (port, successors) in &ports.successors {
+        if successors.iter().all(|id| busy.contains(id)) {
+            blocked_ports.push(port.clone());
+            awaited.extend(successors.iter().cloned());
+        }
+    }
+
+    if blocked_ports.is_empty() {
+        return None;
+    }
+    Some(Hold::Successors(blocked_ports, awaited))
+}
 
 /// Explains why the ports of a gateway cannot move.
 pub fn explain_hold(hold: &Hold) -> RoleHold {

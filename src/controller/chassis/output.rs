@@ -11,9 +11,10 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::acceptance::accepted_status;
-use super::status::{self, ChassisFacts, DrainState, WriteErrors};
+use super::status::{self, ChassisFacts, WriteErrors};
 use crate::api::{OVNChassis, OVNChassisStatus, Role};
 use crate::controller::context::Context;
+use crate::controller::node::record::DrainState;
 use crate::controller::resources::{config_map, rbac};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{

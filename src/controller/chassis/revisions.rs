@@ -13,7 +13,6 @@ use serde_json::json;
 use super::membership::Membership;
 use super::rollout::{self, Change, Target, Update};
 use super::settings::{self, Override};
-use super::status::Outcome;
 use super::templates::{self, Templates};
 use crate::api::{
     OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings, SouthboundAddress,
@@ -25,6 +24,7 @@ use crate::controller::resources::node::shared_settings;
 use crate::controller::resources::{RenderContext, daemon_sets};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{ObjectKey, Result, call, merge_patch};
+use crate::model::conditions::Outcome;
 use crate::model::conditions::rollout::{
     COMPLETE, NETWORK_IN_USE, PODS_FAILED, PROGRESSING, SETTINGS_FAILED, STALLED,
 };

@@ -6,13 +6,11 @@ use kube::ResourceExt;
 
 use super::hostname;
 use super::identity::{self, Holder, IdentityError};
-use super::jobs::{self, Jobs};
 use crate::api::{OVNChassisNode, Role};
 use crate::controller::context::Context;
 use crate::k8s::ObjectKey;
 use crate::k8s::nodes::system_uuid;
-use crate::model::ids::{NodeName, SystemId};
-use crate::model::names::JobKind;
+use crate::model::ids::SystemId;
 
 /// A tunnel address with which another chassis is already registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,23 +18,6 @@ pub struct AddressConflict {
     pub address: String,
     /// The other chassis.
     pub holder: SystemId,
-}
-
-/// Returns the Jobs of this controller that have the node's Job names.
-pub fn find_jobs(ctx: &Context, chassis_node: &OVNChassisNode) -> Jobs {
-    let owner = chassis_node.owner();
-    let node_name = NodeName::new(&chassis_node.spec.node_name);
-
-    let mut found = Jobs::new();
-    for kind in JobKind::ALL {
-        let key = ObjectKey::new(&owner.namespace, owner.job(kind, &node_name));
-        if let Some(job) = ctx.jobs.get(&key)
-            && jobs::node_name(&job).is_some()
-        {
-            found.insert(kind, job);
-        }
-    }
-    found
 }
 
 /// Returns the system-id whose database rows belong to the node.

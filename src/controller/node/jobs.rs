@@ -7,8 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 
+use super::record::is_record_current;
 use crate::api::{DrainFailure, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, Role};
-use crate::controller::chassis::status::is_record_current;
 use crate::k8s::jobs::{JobPhase, phase};
 use crate::model::names::{JOB_MANAGED_BY, JobKind, NODE_ANNOTATION};
 

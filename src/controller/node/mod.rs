@@ -15,6 +15,7 @@ mod objects;
 pub mod observation;
 mod orphan;
 pub mod phase;
+pub mod record;
 pub mod report;
 pub mod row_backoff;
 pub mod state;

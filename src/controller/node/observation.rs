@@ -10,12 +10,12 @@ use kube::runtime::controller::Action;
 
 use super::facts::{self, AddressConflict};
 use super::identity::IdentityError;
-use super::jobs::Jobs;
+use super::jobs::{self, Jobs};
 use super::phase::{Facts, GatewayRows};
+use super::record::is_record_current;
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role};
-use crate::controller::chassis::status::is_record_current;
 use crate::controller::cloud::{ADDRESSES_UNKNOWN, CachedCloud};
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
@@ -26,6 +26,7 @@ use crate::controller::health::Assessment;
 use crate::k8s::{call, earliest, pods};
 use crate::model::conditions::node::APPLIED;
 use crate::model::ids::{NodeName, SystemId};
+use crate::model::names::JobKind;
 
 /// A snapshot of one node, taken at the start of a reconcile.
 pub struct Observation {
@@ -101,7 +102,7 @@ impl Observation {
         let mut observation = Self {
             facts: Facts::default(),
             name: NodeName::new(node_name),
-            jobs: facts::find_jobs(ctx, &chassis_node),
+            jobs: find_jobs(ctx, &chassis_node),
             pods,
             pod_failure: shared.pod_failures.get(node_name).cloned(),
             phase: chassis_node.phase(),
@@ -280,4 +281,21 @@ fn has_cleared_flag(chassis_node: &OVNChassisNode) -> bool {
         .is_some_and(|observed| !observed.gateway);
 
     is_current && !chassis_node.spec.gateway && is_cleared
+}
+
+/// Returns the Jobs of this controller that have the node's Job names.
+pub fn find_jobs(ctx: &Context, chassis_node: &OVNChassisNode) -> Jobs {
+    let owner = chassis_node.owner();
+    let node_name = NodeName::new(&chassis_node.spec.node_name);
+
+    let mut found = Jobs::new();
+    for kind in JobKind::ALL {
+        let key = ObjectKey::new(&owner.namespace, owner.job(kind, &node_name));
+        if let Some(job) = ctx.jobs.get(&key)
+            && jobs::node_name(&job).is_some()
+        {
+            found.insert(kind, job);
+        }
+    }
+    found
 }

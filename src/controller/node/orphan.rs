@@ -5,9 +5,10 @@ use std::time::Instant;
 use kube::runtime::controller::Action;
 
 use super::objects::{self, delete_chassis_node, patch_drain_status, release_node};
+use super::observation::find_jobs;
 use super::state::NodeState;
 use super::transactions::{self, TRANSACTION_RETRY_DELAY};
-use super::{facts, jobs, report};
+use super::{jobs, report};
 use crate::api::{HoldDown, OVNChassisNode};
 use crate::controller::context::Context;
 use crate::k8s::Result;
@@ -48,7 +49,7 @@ pub async fn clean_up(
         warn_not_restored(ctx, chassis_node, &format_error_chain(&error)).await;
     }
 
-    for job in facts::find_jobs(ctx, chassis_node).values() {
+    for job in find_jobs(ctx, chassis_node).values() {
         if jobs::belongs_to(job, chassis_node) {
             ctx.api.delete(&ctx.jobs, job).await?;
         }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{ChassisFacts, Explanation, MAX_MESSAGE_BYTES, Outcome, WriteErrors, format_returned};
+use super::{ChassisFacts, MAX_MESSAGE_BYTES, WriteErrors, format_returned};
 use crate::api::{DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
 use crate::controller::health::Assessment;
 use crate::k8s::cache::UnreadableObject;
-use crate::model::conditions::{ConditionSpec, chassis, maintenance, node};
+use crate::model::conditions::{ConditionSpec, Explanation, Outcome, chassis, maintenance, node};
 use crate::model::lists::{format_count, format_name_list, truncate_text};
 use crate::model::reason::Reason;
 
