@@ -8,8 +8,8 @@
 //! 4. *Report*: update status and conditions, and publish events.
 //!
 //! The modules form layers, and each may only use the layers before it: [`model`], [`api`],
-//! [`ovsdb`], [`ovn`] and [`ovs`], [`k8s`] and [`ops`], [`hook`], [`agent`] and [`controller`],
-//! [`cli`]. `tests/layers` enforces this.
+//! [`ovsdb`], [`ovn`] and [`ovs`], [`k8s`] and [`ops`], [`host`], [`hook`], [`agent`] and
+//! [`controller`], [`cli`]. `tests/layers` enforces this.
 
 // Bad input must never cause a panic.
 #![warn(
@@ -24,6 +24,7 @@ pub mod api;
 pub mod cli;
 pub mod controller;
 pub mod hook;
+pub mod host;
 pub mod k8s;
 pub mod model;
 pub mod ops;

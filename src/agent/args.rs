@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::hook::lock::PodUid;
+use crate::host::lock::PodUid;
 use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 use crate::ovs::rundir::RunDirs;
 

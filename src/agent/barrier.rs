@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::gateway_probe::history::{ProbeResult, ProbeResults};
 use crate::api::OVNChassisNode;
-use crate::hook::daemon::Daemon;
+use crate::host::daemon::Daemon;
 use crate::k8s::{Cache, ObjectKey};
 use crate::ovs::rundir::RunDirs;
 

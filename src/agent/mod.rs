@@ -39,11 +39,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::hook::changes::Changes;
-use crate::hook::claim::Claim;
-use crate::hook::daemon::Daemon;
-use crate::hook::lock::{LockError, StateDir};
-use crate::hook::pod::Node;
+use crate::host::changes::Changes;
+use crate::host::claim::Claim;
+use crate::host::daemon::Daemon;
+use crate::host::lock::{LockError, StateDir};
+use crate::host::pod::Node;
 use crate::k8s::connect;
 use crate::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
 use metrics::AgentMetrics;

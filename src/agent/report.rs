@@ -18,7 +18,7 @@ use super::metrics::{AgentMetrics, count_outcome};
 use crate::api::{
     MAX_STATUS_NAME_LENGTH, MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus,
 };
-use crate::hook::lock::PodUid;
+use crate::host::lock::PodUid;
 use crate::k8s::call::{BACKOFF, now};
 use crate::k8s::{Cache, Decoded, ObjectKey, Result, call};
 use crate::model::conditions::{ConditionSpec, set_condition};

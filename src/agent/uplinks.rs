@@ -10,7 +10,7 @@ use super::decide::Inputs;
 use super::decide::uplinks::{plan_activation, watched_devices};
 use super::devices::{Devices, UplinkInputs};
 use super::netlink::{NetlinkError, Subscription, read_devices, set_up};
-use crate::hook::warm_restart::read_boot_id;
+use crate::host::warm_restart::read_boot_id;
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::UplinkChange;
 

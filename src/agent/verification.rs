@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::decide::trial::Verifier;
 use super::state_file::{read_state_file, write_state_file};
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec};
-use crate::hook::warm_restart::{read_boot_id, uptime};
+use crate::host::warm_restart::{read_boot_id, uptime};
 
 /// The contents of `ovn-chassis-revision.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]

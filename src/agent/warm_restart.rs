@@ -10,11 +10,11 @@ use super::database::{LocalDatabase, next_change};
 use super::decide::warm_restart::{
     Completion, History, Observation, check_controller, check_flow_restore_wait,
 };
-use crate::hook::changes::Changes;
-use crate::hook::claim::Claim;
-use crate::hook::daemon::Daemon;
-use crate::hook::pod::Node;
-use crate::hook::warm_restart::{Handover, Phase, uptime};
+use crate::host::changes::Changes;
+use crate::host::claim::Claim;
+use crate::host::daemon::Daemon;
+use crate::host::pod::Node;
+use crate::host::warm_restart::{Handover, Phase, uptime};
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::{appctl, datapath};
 use crate::ovsdb::{Client, View};

@@ -1,38 +1,25 @@
 //! The Kubernetes API types. Their doc comments become the descriptions in `kubectl explain`.
 
-mod central;
-mod certificate_request;
 mod chassis;
-mod chassis_daemons;
-mod chassis_databases;
-mod chassis_networks;
-mod chassis_node;
-mod chassis_status;
-mod drain;
-mod placement;
-mod probe;
-mod revision;
-mod rollout;
-mod selectors;
+mod external;
+mod node;
 mod serialization;
-mod uplinks;
-mod validation;
 
-pub use central::*;
-pub use certificate_request::*;
+pub use chassis::daemons::*;
+pub use chassis::databases::*;
+pub use chassis::networks::*;
+pub use chassis::revision::*;
+pub use chassis::rollout::*;
+pub use chassis::selectors::Selectors;
+pub use chassis::status::*;
 pub use chassis::*;
-pub use chassis_daemons::*;
-pub use chassis_databases::*;
-pub use chassis_networks::*;
-pub use chassis_node::*;
-pub use chassis_status::*;
-pub use drain::*;
-pub use placement::*;
-pub use probe::*;
-pub use revision::*;
-pub use rollout::*;
-pub use selectors::Selectors;
-pub use uplinks::InvalidUplinks;
+pub use external::central::*;
+pub use external::certificate_request::*;
+pub use node::drain::*;
+pub use node::placement::*;
+pub use node::probe::*;
+pub use node::uplinks::InvalidUplinks;
+pub use node::*;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,

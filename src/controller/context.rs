@@ -15,9 +15,9 @@ use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Hi
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 
+use super::args::ControllerArgs;
 use super::databases::{DatabaseClients, DatabaseConfig, Listener};
 use super::resources::ControllerImage;
-use super::settings::ControllerArgs;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::{

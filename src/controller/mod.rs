@@ -11,18 +11,20 @@
 //! This module starts the two reconcilers. `watches` fills their caches, and `triggers` decides
 //! which changes enqueue them. See `docs/architecture.md` for the other modules.
 
+mod args;
 mod central;
 mod chassis;
-mod cloud;
 mod context;
 mod databases;
-mod dns;
+mod drain;
 mod gateway;
 pub mod health;
+mod identity;
 mod metrics;
 mod node;
 pub mod resources;
-mod settings;
+mod rollout;
+mod status;
 mod triggers;
 mod watches;
 
@@ -40,10 +42,10 @@ use crate::k8s::lease::{self, Claim, LeaseSettings};
 use crate::k8s::{ApiServer, Decoded, Events, call, connect, nodes, pods};
 use crate::ops::{self, Health, Metrics, Shutdown, format_error_chain};
 
+pub use args::ControllerArgs;
 use context::Context;
 pub use metrics::ControllerMetrics;
 use resources::ControllerImage;
-pub use settings::ControllerArgs;
 use triggers::cache;
 
 /// Reconciles mostly wait for I/O, so these limits exceed the number of CPUs.

@@ -8,7 +8,7 @@ use kube::ResourceExt;
 
 use super::context::{Context, SharedState};
 use super::databases::{Change, DatabaseClients, DatabaseConfig, Listener};
-use super::{health, node};
+use super::{drain, health, identity};
 use crate::api::{CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeStatus};
 use crate::k8s::cache::CachedResource;
 use crate::k8s::{Cache, IndexKey, ObjectKey, nodes, pods};
@@ -83,7 +83,7 @@ pub fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, versions: Vers
 
 pub fn job_changed(ctx: &Context, job: &Job, _: Versions<Job>) {
     ctx.node_reconciler
-        .enqueue(sibling_key(job, node::jobs::node_name(job)));
+        .enqueue(sibling_key(job, drain::jobs::node_name(job)));
 }
 
 pub fn certificate_request_changed(
@@ -92,7 +92,7 @@ pub fn certificate_request_changed(
     _: Versions<CertificateRequest>,
 ) {
     ctx.node_reconciler
-        .enqueue(node::certificates::owner_key(request));
+        .enqueue(identity::certificates::owner_key(request));
 }
 
 pub fn node_changed(ctx: &Context, node: &Node, versions: Versions<Node>) {

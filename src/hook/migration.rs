@@ -12,9 +12,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use super::daemon::Daemon;
-use super::lock::{LockError, read_state, read_uid, replace_state, write_uid};
-use super::pod::{Node, Pod};
+use crate::host::daemon::Daemon;
+use crate::host::lock::{LockError, read_state, read_uid, replace_state, write_uid};
+use crate::host::pod::{Node, Pod};
 use crate::ovs::datapath::{read_kernel_ports, remove_flow_restore_wait};
 use crate::ovs::schema::{copy_database, read_interface_names};
 

@@ -1,7 +1,7 @@
 //! The entrypoint, the preStop hook and the readiness probe of each daemon's container.
 //!
 //! None of them needs the API server or the agent. During a handover, the old and the new pod of a
-//! node share a state directory: [`claim`] decides which pod acts, and [`lock`] tracks which
+//! node share a state directory: `host::claim` decides which pod acts, and `host::lock` tracks which
 //! daemons are running.
 //!
 //! - `start` checks the image's binaries, waits for the node's certificate and takes the claim. It
@@ -13,22 +13,15 @@
 //! - `ready` queries the daemons if the pod holds the claim. For a standby it checks the
 //!   certificate, the grant and the binaries.
 
-pub mod changes;
-pub mod claim;
-pub mod daemon;
-pub mod foreign;
 pub mod install;
-pub mod lock;
 mod migration;
 mod openflow;
-pub mod pod;
 mod ready;
 mod start;
 mod stop;
 mod supervise;
 mod takeover;
 mod tunnels;
-pub mod warm_restart;
 
 use std::process::ExitCode;
 

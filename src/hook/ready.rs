@@ -11,9 +11,9 @@ use futures::future::try_join_all;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::changes::Changes;
-use super::daemon::Daemon;
-use super::pod::Pod;
+use crate::host::changes::Changes;
+use crate::host::daemon::Daemon;
+use crate::host::pod::Pod;
 use crate::ops::format_error_chain;
 use crate::ovs::run::run as run_tool;
 

@@ -13,13 +13,13 @@ use nix::sys::stat::{Mode, umask};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::daemon::Daemon;
-use super::foreign::remove_stale_files;
-use super::pod::Pod;
 use super::ready::check_binaries;
 use super::supervise::{Exit, exit_code, linger, supervise};
 use super::takeover;
-use super::warm_restart::uptime;
+use crate::host::daemon::Daemon;
+use crate::host::foreign::remove_stale_files;
+use crate::host::pod::Pod;
+use crate::host::warm_restart::uptime;
 use crate::ops::{PolicyTimer, Shutdown};
 use crate::ovs::datapath::{is_configured, uses_kernel_datapath};
 use crate::ovs::run::run as run_tool;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::daemon::Daemon;
-use super::lock::{LockError, poll};
 use super::migration::{export_if_requested, prepare_export};
-use super::pod::Pod;
+use crate::host::daemon::Daemon;
+use crate::host::lock::{LockError, poll};
+use crate::host::pod::Pod;
 use crate::ovs::appctl;
 
 /// Leaves the rest of the pod's 60-second grace period for SIGTERM and the agent, which exits last.

@@ -15,12 +15,12 @@ use signal_hook_tokio::Signals;
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
-use super::changes::Changes;
-use super::daemon::Daemon;
-use super::lock::LOCK_POLL_INTERVAL;
-use super::pod::Pod;
 use super::stop::{release_if_last, stop_daemon};
 use super::tunnels::TunnelOverrides;
+use crate::host::changes::Changes;
+use crate::host::daemon::Daemon;
+use crate::host::lock::LOCK_POLL_INTERVAL;
+use crate::host::pod::Pod;
 use crate::ops::Shutdown;
 use crate::ops::one_thread::sleep_until;
 

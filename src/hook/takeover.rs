@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::daemon::Daemon;
-use super::foreign::{find_foreign, find_foreign_controller, find_foreign_ovs};
-use super::lock::{LOCK_POLL_INTERVAL, LockError};
 use super::migration::{self, Source};
-use super::pod::{Node, Pod};
+use crate::host::daemon::Daemon;
+use crate::host::foreign::{find_foreign, find_foreign_controller, find_foreign_ovs};
+use crate::host::lock::{LOCK_POLL_INTERVAL, LockError};
+use crate::host::pod::{Node, Pod};
 use crate::model::lists::format_name_list;
 
 /// An exiting daemon of our own can hold its pidfile slightly longer than our lock.

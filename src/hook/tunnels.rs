@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
-use super::daemon::Daemon;
-use super::lock::{LockError, read_state, replace_state};
-use super::pod::Node;
-use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
+use crate::host::daemon::Daemon;
+use crate::host::lock::{LockError, read_state, replace_state};
+use crate::host::pod::Node;
+use crate::host::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
 use crate::ovs::appctl::AppctlError;
 use crate::ovs::tunnels::{Forwarding, Session, fetch_sessions, mark_sessions_up, set_forwarding};
 
@@ -325,9 +325,9 @@ mod tests {
 
     #[test]
     fn fuzz_hook_state_files() {
-        use crate::hook::daemon::Daemon;
-        use crate::hook::lock::PodUid;
-        use crate::hook::warm_restart::Handover;
+        use crate::host::daemon::Daemon;
+        use crate::host::lock::PodUid;
+        use crate::host::warm_restart::Handover;
 
         let seeds = [
             "100000\novn-a-0\novn-b-0",

@@ -16,10 +16,11 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("ovs", &["model", "ovsdb"]),
     ("k8s", &["model", "api"]),
     ("ops", &["model"]),
-    ("hook", &["model", "ovs", "ops"]),
+    ("host", &["model", "ovs", "ops"]),
+    ("hook", &["model", "ovs", "ops", "host"]),
     (
         "agent",
-        &["model", "api", "ovsdb", "ovs", "k8s", "ops", "hook"],
+        &["model", "api", "ovsdb", "ovs", "k8s", "ops", "host"],
     ),
     (
         "controller",
@@ -42,28 +43,24 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The files in `src/controller` that must be pure. So must `gateway`, and every module named
-/// `decide`.
-const PURE_CONTROLLER_FILES: &[&str] = &[
-    "central/address.rs",
-    "central/rotation.rs",
-    "chassis/budget.rs",
-    "chassis/guard.rs",
-    "chassis/hold.rs",
-    "chassis/member.rs",
-    "chassis/pool.rs",
-    "chassis/rollout.rs",
-    "chassis/settings.rs",
-    "chassis/status.rs",
-    "chassis/status/conditions.rs",
-    "chassis/templates.rs",
-    "health.rs",
-    "node/identity.rs",
-    "node/jobs.rs",
-    "node/messages.rs",
-    "node/phase.rs",
-    "node/report.rs",
-    "node/row_backoff.rs",
+/// The modules of `src/controller`. Each may use only those before it.
+const CONTROLLER_ORDER: &[&str] = &[
+    "args",
+    "health",
+    "databases",
+    "resources",
+    "context",
+    "central",
+    "gateway",
+    "identity",
+    "drain",
+    "rollout",
+    "status",
+    "chassis",
+    "node",
+    "metrics",
+    "triggers",
+    "watches",
 ];
 
 /// Code that performs I/O or reads the clock or the environment.
@@ -94,17 +91,16 @@ fn is_in_decide_module(file: &Path) -> bool {
         .any(|component| component == "decide" || component == "decide.rs")
 }
 
+/// Whether the comment at the top of the file contains the sentence "Pure."
+fn is_declared_pure(file: &Path) -> bool {
+    let source = std::fs::read_to_string(file).unwrap();
+    let mut header = source.lines().take_while(|line| line.starts_with("//!"));
+    header.any(|line| line.contains("Pure."))
+}
+
 fn pure_files() -> Vec<PathBuf> {
     let mut files = rust_files(&source_dir());
-    files.retain(|file| is_in_decide_module(file));
-
-    let controller = source_dir().join("controller");
-    files.extend(rust_files(&controller.join("gateway")));
-    files.extend(
-        PURE_CONTROLLER_FILES
-            .iter()
-            .map(|file| controller.join(file)),
-    );
+    files.retain(|file| is_in_decide_module(file) || is_declared_pure(file));
     files
 }
 
@@ -114,8 +110,8 @@ fn parser_finds_known_imports() {
     let modules = read_modules();
     let imports = modules.imports();
     for expected in [
-        "controller::node::phase",
-        "api::chassis_node",
+        "controller::drain::phase",
+        "api::node",
         "model::names",
         "k8s::patch",
     ] {
@@ -144,6 +140,22 @@ fn layers_use_only_lower_layers() {
 }
 
 #[test]
+fn controller_features_use_only_earlier_ones() {
+    let position = |module: &str| {
+        let feature = module.strip_prefix("controller::")?.split("::").next()?;
+        let position = CONTROLLER_ORDER.iter().position(|name| *name == feature);
+        Some(position.unwrap_or_else(|| panic!("add {feature} to CONTROLLER_ORDER")))
+    };
+    for (module, imports) in read_modules().imports() {
+        for import in &imports {
+            if let (Some(user), Some(used)) = (position(module), position(import)) {
+                assert!(used <= user, "{module} must not use {import}");
+            }
+        }
+    }
+}
+
+#[test]
 fn no_import_cycles() {
     let modules = read_modules();
     let imports = modules.imports();
@@ -164,8 +176,11 @@ fn no_import_cycles() {
 
 #[test]
 fn decision_code_is_pure() {
+    let files = pure_files();
+    assert!(files.iter().any(|file| file.ends_with("drain/phase.rs")));
+
     let mut violations = Vec::new();
-    for file in pure_files() {
+    for file in files {
         let source = read_without_tests(&file);
         for pattern in IMPURE_PATTERNS {
             if imports::code_lines(&source).any(|line| line.contains(pattern)) {

@@ -15,7 +15,7 @@ use crate::agent::gateway_probe::history::ProbeResults;
 use crate::agent::links::Links;
 use crate::agent::probe::Probes;
 use crate::api::{OVNChassisNode, OVNChassisNodeStatus};
-use crate::hook::warm_restart::Phase;
+use crate::host::warm_restart::Phase;
 use crate::ovsdb::ValueError;
 
 /// The reason why the local database cannot be read.

@@ -12,7 +12,7 @@ use super::trial::{Network, Observation, Progress, Signals};
 use super::uplinks::{UplinkProblemKind, find_problems};
 use crate::agent::database::LocalDatabase;
 use crate::agent::links::Links;
-use crate::hook::warm_restart::Phase;
+use crate::host::warm_restart::Phase;
 use crate::model::conditions::{node, versions};
 
 /// Observes the node under the settings in `inputs.chassis_node`.

@@ -6,7 +6,7 @@ use crate::agent::host::tests::address;
 use crate::agent::probe::SchemaVersions;
 use crate::api::SharedSettings;
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
-use crate::hook::warm_restart::Phase;
+use crate::host::warm_restart::Phase;
 use crate::ovs::appctl::AppctlError;
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::hook::warm_restart::{FLOW_INSTALL_TIMEOUT, FLOW_RESTORE_WAIT_TIMEOUT, Handover, Phase};
+use crate::host::warm_restart::{FLOW_INSTALL_TIMEOUT, FLOW_RESTORE_WAIT_TIMEOUT, Handover, Phase};
 
 /// The flow tables are stable once this many consecutive samples have the same rule count.
 const MIN_STABLE_SAMPLES: u32 = 4;

@@ -15,7 +15,7 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use crate::agent::decide::health::{DatapathSummary, UplinkSummary};
 use crate::agent::host::read_conntrack;
-use crate::hook::daemon::Daemon;
+use crate::host::daemon::Daemon;
 use crate::ops::Metrics;
 use crate::ovs::appctl::fetch_openflow_counts;
 use crate::ovs::rundir::RunDirs;

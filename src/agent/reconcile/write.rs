@@ -8,7 +8,7 @@ use crate::agent::decide::{Decision, decide};
 use crate::agent::metrics::count_outcome;
 use crate::agent::uplinks::set_up_new_ports;
 use crate::agent::write_backoff::WriteBackoff;
-use crate::hook::warm_restart::uptime;
+use crate::host::warm_restart::uptime;
 use crate::ovs::run::RunError;
 use crate::ovs::vsctl::{DatabaseChange, apply_change};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::controller::dns::LOOKUP_INTERVAL;
+use super::dns::LOOKUP_INTERVAL;
 use crate::k8s::{ObjectKey, Reconciler};
 use crate::model::ids::SystemId;
 use crate::model::lists::format_name_list;

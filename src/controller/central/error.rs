@@ -1,6 +1,6 @@
 //! The reasons why a central cannot be used. Each is reported in the `CentralReady` condition.
 
-use crate::controller::dns::Unresolved;
+use super::dns::Unresolved;
 use crate::model::conditions::Explanation;
 use crate::model::conditions::chassis::CENTRAL_UPGRADING;
 use crate::ovsdb::ClientError;

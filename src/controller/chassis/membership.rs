@@ -7,18 +7,18 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 
-use super::budget::Neighbor;
-use super::member::{Member, neighbor, rolling_node};
-use super::rollout::{self, RollingNode};
-use super::settings;
 use crate::api::{NodeRecord, OVNChassis, OVNChassisNode, Role, SouthboundAddress};
 use crate::controller::central::OUTAGE_REPORT_THRESHOLD;
-use crate::controller::cloud::CachedCloud;
 use crate::controller::context::Context;
+use crate::controller::gateway::cached_cloud::CachedCloud;
 use crate::controller::gateway::gate::Survey;
 use crate::controller::health::{Assessment, DaemonState};
-use crate::controller::node::facts;
+use crate::controller::identity::holders;
 use crate::controller::resources::daemon_sets;
+use crate::controller::rollout::budget::Neighbor;
+use crate::controller::rollout::member::{Member, neighbor, rolling_node};
+use crate::controller::rollout::settings;
+use crate::controller::rollout::stage::{self, RollingNode};
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::{IndexKey, ObjectKey, call, pods};
 use crate::model::ids::SystemId;
@@ -185,13 +185,13 @@ impl<'a> Membership<'a> {
 
             self.check_tunnel_address(chassis_node);
             self.members.push(Member {
-                id: facts::owned_system_id(ctx, chassis_node),
+                id: holders::owned_system_id(ctx, chassis_node),
                 assessed,
                 rolling,
             });
         }
 
-        let is_outage = rollout::is_southbound_outage(self.rolling_nodes(), southbound_since, now);
+        let is_outage = stage::is_southbound_outage(self.rolling_nodes(), southbound_since, now);
         for member in &mut self.members {
             member.rolling.is_in_outage = is_outage;
         }
@@ -200,7 +200,7 @@ impl<'a> Membership<'a> {
     /// Triggers the node reconciler if another chassis has taken or released the node's tunnel
     /// address. No watch event does that.
     fn check_tunnel_address(&self, chassis_node: &Arc<OVNChassisNode>) {
-        let is_taken = facts::find_address_conflict(self.ctx, chassis_node).is_some();
+        let is_taken = holders::find_address_conflict(self.ctx, chassis_node).is_some();
         let is_reported = chassis_node.reason() == Some(Reason::TunnelAddressTaken);
         if is_taken != is_reported {
             let key = ObjectKey::from_object(&**chassis_node);
@@ -285,7 +285,7 @@ impl<'a> Membership<'a> {
     /// Probes the Southbound database if an ovn-controller standby is waiting for a grant. Returns
     /// the waiting nodes if the probe failed.
     pub fn probe_southbound(&mut self) -> Vec<String> {
-        let waiting = rollout::nodes_needing_southbound(self.rolling_nodes());
+        let waiting = stage::nodes_needing_southbound(self.rolling_nodes());
         if waiting.is_empty() {
             return Vec::new();
         }

@@ -1,24 +1,10 @@
 //! Reconciles one OVNChassis: which nodes belong to it, which role each may have now, and whose
 //! pods or settings are updated next.
 
-pub mod acceptance;
-pub mod budget;
-mod guard;
-mod hold;
-pub mod member;
 mod membership;
-pub mod output;
 mod ownership;
-pub mod pod_failures;
-pub mod pool;
 mod revisions;
-pub mod rollout;
-pub mod settings;
 mod specs;
-pub mod status;
-pub mod suspension;
-mod templates;
-pub mod versions;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,13 +13,14 @@ use kube::runtime::controller::Action;
 use serde_json::json;
 
 use self::membership::Membership;
-use self::pod_failures::PodFailures;
 use self::revisions::Revisions;
-use self::status::ChassisFacts;
 use crate::api::{NodePhase, OVNChassis};
 use crate::controller::central::Connection;
 use crate::controller::context::Context;
 use crate::controller::gateway::unserved;
+use crate::controller::rollout::pod_failures::PodFailures;
+use crate::controller::status::ChassisFacts;
+use crate::controller::status::{acceptance, output, suspension};
 use crate::k8s::cache::ALL_NAMESPACES;
 use crate::k8s::{ObjectKey, Result, earliest, finalizers_with};
 use crate::model::conditions::chassis::CENTRAL_UPGRADING;

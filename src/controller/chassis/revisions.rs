@@ -11,9 +11,6 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::membership::Membership;
-use super::rollout::{self, Change, Target, Update};
-use super::settings::{self, Override};
-use super::templates::{self, Templates};
 use crate::api::{
     OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings, SouthboundAddress,
     UpdateStrategyType,
@@ -22,6 +19,9 @@ use crate::controller::central::Central;
 use crate::controller::context::Context;
 use crate::controller::resources::node::shared_settings;
 use crate::controller::resources::{RenderContext, daemon_sets};
+use crate::controller::rollout::settings::{self, Override};
+use crate::controller::rollout::stage::{self, Change, Target, Update};
+use crate::controller::rollout::templates::{self, Templates};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{ObjectKey, Result, call, merge_patch};
 use crate::model::conditions::Outcome;
@@ -285,7 +285,7 @@ fn render_daemon_sets(
     };
     let nodes: Vec<_> = membership.rolling_nodes().collect();
     let blocked_standbys =
-        COMPONENTS.map(|name| (name, rollout::count_blocked_standbys(&nodes, name)));
+        COMPONENTS.map(|name| (name, stage::count_blocked_standbys(&nodes, name)));
     let api_server_host = ctx.settings.agent_api_server_host.clone();
 
     let context = RenderContext {

@@ -8,19 +8,19 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use serde_json::Value;
 
-use super::budget::{self, Decision, Limits};
-use super::guard::{self, Candidate, Cause, Verdict};
-use super::hold::{explain_hold, explain_verdict};
-use super::member::Member;
 use super::membership::Membership;
-use super::pool::Pool;
 use super::revisions::Revisions;
-use super::rollout::{self, Change, Inputs, Stage, Target};
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, RolloutStatus};
 use crate::controller::context::Context;
+use crate::controller::drain::guard::{self, Candidate, Cause, Verdict};
+use crate::controller::drain::hold::{explain_hold, explain_verdict};
 use crate::controller::gateway::cloud::Cloud;
 use crate::controller::gateway::plans::Source;
 use crate::controller::resources::node::{chassis_node, with_settings};
+use crate::controller::rollout::budget::{self, Decision, Limits};
+use crate::controller::rollout::member::Member;
+use crate::controller::rollout::pool::Pool;
+use crate::controller::rollout::stage::{self, Change, Inputs, Stage, Target};
 use crate::k8s::nodes::system_uuid;
 use crate::k8s::{KubeError, Result, call, merge_patch};
 use crate::model::ids::NodeName;
@@ -91,7 +91,7 @@ fn read_inputs<'a>(membership: &'a Membership<'_>, revisions: &'a Revisions) -> 
     Inputs {
         settings_revision: &revisions.status.revision,
         pod_revision: &revisions.pod_revision,
-        standby_revisions: rollout::standby_revisions(membership.rolling_nodes()),
+        standby_revisions: stage::standby_revisions(membership.rolling_nodes()),
         southbound_available: membership.southbound_available,
     }
 }

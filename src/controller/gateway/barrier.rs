@@ -1,5 +1,5 @@
-//! Holds a batch of gateway ports until the ovn-controllers at both ends are idle. This module is
-//! pure: the caller passes the current time.
+//! Holds a batch of gateway ports until the ovn-controllers at both ends are idle. Pure.
+//! The caller passes the current time.
 //!
 //! The release and the claim of a port race, and the ovn-controller that loses recomputes all of its
 //! flows. A batch that arrived meanwhile would be down for that long, and would provoke the next

@@ -1,4 +1,4 @@
-//! What the placement of gateway ports reads: the nodes, and both OVN databases.
+//! What the placement of gateway ports reads: the nodes, and both OVN databases. Pure.
 
 use std::sync::Arc;
 

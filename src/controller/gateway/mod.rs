@@ -1,10 +1,12 @@
-//! Decides where gateway ports go. Everything here is pure. `docs/architecture.md` has the rules.
+//! Decides where gateway ports go. `docs/architecture.md` has the rules. Everything but
+//! [`cached_cloud`] is pure.
 //!
 //! [`placement::decide`] is the entry point for one node. It asks [`parking`] whether the node may
 //! host ports, [`plans`] and [`successors`] where they can go, [`port_move`] which priority changes
 //! are due, and [`gate`] whether they may be committed now.
 
 pub mod barrier;
+pub mod cached_cloud;
 pub mod cloud;
 pub mod gate;
 pub mod pace;

@@ -1,4 +1,4 @@
-//! Paces a planned move of gateway ports. This module is pure: the caller passes the current time.
+//! Paces a planned move of gateway ports. Pure. The caller passes the current time.
 //!
 //! The old gateway releases a port before the new one has its flows, and each port of a transaction
 //! waits for the flows of all others. Ports therefore move in batches. The first has one port, and

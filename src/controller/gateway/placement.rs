@@ -1,5 +1,5 @@
 //! Decides, for one node, what to store about its gateway ports and which priorities to change.
-//! Pure: the caller passes the time, and stores [`Placement::status`] before it acts.
+//! Pure. The caller passes the time, and stores [`Placement::status`] before it acts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -6,7 +6,7 @@
 //! 3. Rows that move no port change last. ovn-controller processes these too, which would delay a
 //!    batch.
 //!
-//! This module is pure: the caller passes the current time.
+//! Pure. The caller passes the current time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
 //! Plans the failover of a chassis' gateway ports: which have to move, and which chassis can take
-//! them. It also plans their return. This module is pure.
+//! them. It also plans their return. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

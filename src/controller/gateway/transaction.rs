@@ -1,4 +1,4 @@
-//! The priority changes that are committed together.
+//! The priority changes that are committed together. Pure.
 
 use crate::ovn::northbound::Step;
 use crate::ovn::northbound::priority::MIN_PRIORITY;

@@ -1,4 +1,4 @@
-//! Remembers the chassis that did not claim the ports of a planned move. This module is pure.
+//! Remembers the chassis that did not claim the ports of a planned move. Pure.
 //!
 //! The ports go to the next chassis, or back to the node unless it is being drained. If it is the
 //! node itself whose ports did not return, it is parked again. The move is retried when the request

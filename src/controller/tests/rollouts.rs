@@ -14,15 +14,15 @@ use serde_json::json;
 
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, RevisionState, RevisionStatus};
 use crate::api::{Role, RolloutStatus, SharedSettings};
-use crate::controller::chassis::budget::{self, Limits};
-use crate::controller::chassis::member::{Member, rolling_node};
-use crate::controller::chassis::rollout::{Change, Inputs, Target, standby_revisions};
-use crate::controller::chassis::settings::{self, Override};
 use crate::controller::gateway::cloud::AssessedNode;
 use crate::controller::gateway::gate::Survey;
 use crate::controller::health::tests::{self as health, pod, time};
 use crate::controller::health::{Evidence, assess};
 use crate::controller::resources::tests::chassis;
+use crate::controller::rollout::budget::{self, Limits};
+use crate::controller::rollout::member::{Member, rolling_node};
+use crate::controller::rollout::settings::{self, Override};
+use crate::controller::rollout::stage::{Change, Inputs, Target, standby_revisions};
 use crate::k8s::pods::PodView;
 use crate::model::conditions::node::{TUNNELS_READY, UPLINKS_READY};
 

@@ -3,7 +3,7 @@
 use crate::agent::decide::inputs::Inputs;
 use crate::agent::decide::record::Record;
 use crate::agent::decide::verdict::Verdict;
-use crate::hook::warm_restart::Phase;
+use crate::host::warm_restart::Phase;
 use crate::model::conditions::node;
 use crate::model::lists::format_name_list;
 

@@ -18,7 +18,7 @@ use super::inputs::Inputs;
 use super::record::Record;
 use super::uplinks::{UplinkProblem, UplinkProblemKind, find_problems};
 use super::verdict::Verdict;
-use crate::hook::warm_restart::Phase;
+use crate::host::warm_restart::Phase;
 use crate::model::conditions::ConditionSpec;
 use crate::model::conditions::node::{self, NOT_OBSERVED};
 pub(super) use daemons::database_unreachable;

@@ -1,0 +1,9 @@
+//! What the agent and the hooks share on a node: the state directory, the claim and the daemons.
+
+pub mod changes;
+pub mod claim;
+pub mod daemon;
+pub mod foreign;
+pub mod lock;
+pub mod pod;
+pub mod warm_restart;

@@ -1,0 +1,375 @@
+//! The steps of a warm restart, during which the kernel keeps forwarding.
+//!
+//! - `ovs-vswitchd` starts with `flow-restore-wait`, so the kernel keeps its flows until the
+//!   OpenFlow tables have been refilled.
+//! - `ovn-controller` leaves the old flows in the tables until it has computed new ones.
+//!   `ovs-vswitchd` is not restarted until they are installed.
+//!
+//! A state file per daemon records the restart in progress, so that any later process can finish
+//! it. Normally the agent does so as soon as the flows are installed. Otherwise a watchdog in PID 1
+//! of the `ovs-vswitchd` container clears the flag after a timeout. One lock serializes all steps.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use nix::time::{ClockId, clock_gettime};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::changes::Changes;
+use super::daemon::Daemon;
+use super::lock::{LockError, poll, read_state, replace_state, try_lock};
+use super::pod::Node;
+use crate::ops::PolicyTimer;
+use crate::ovs::datapath;
+
+/// How long `flow-restore-wait` may stay set.
+pub const FLOW_RESTORE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// When the watchdog clears it.
+const WATCHDOG_TIMEOUT: PolicyTimer =
+    PolicyTimer::new("WATCHDOG_TIMEOUT", FLOW_RESTORE_WAIT_TIMEOUT);
+/// How long to wait for a new `ovn-controller` to install its flows.
+pub const FLOW_INSTALL_TIMEOUT: Duration = Duration::from_secs(40);
+/// A pod terminates within this time, so an older [`Phase::Stopping`] is stale.
+const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
+/// How long the other daemon waits for a standby to start the successor of a stopped daemon.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// The part of a stop's timeout that is not spent on waiting for the other daemon's handover.
+const RESERVED_STOP_PERIOD: Duration = Duration::from_secs(10);
+/// Each step holds the lock for a few short calls.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often to check whether the other daemon's handover expired, and to retry clearing the flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The phase of a daemon's warm restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+pub enum Phase {
+    /// The old daemon is being stopped. There is nothing to undo yet.
+    Stopping,
+    /// The new daemon is starting: `flow-restore-wait` is set, or `ovn-controller` has not
+    /// installed its flows yet.
+    Held,
+    /// The wait timed out, and the flows are still missing.
+    Overdue,
+}
+
+/// The state of a daemon's warm restart, stored as `PHASE MILLISECONDS`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Handover {
+    /// The current phase.
+    pub phase: Phase,
+    /// The machine's [`uptime`] when the phase began. A reboot ends every warm restart.
+    pub since: Duration,
+}
+
+impl Handover {
+    /// Returns the age of the phase. A start in the future predates a reboot and counts as expired.
+    pub fn age(&self, now: Duration) -> Duration {
+        now.checked_sub(self.since).unwrap_or(Duration::MAX)
+    }
+
+    /// Returns whether this restart of `daemon` should still delay a stop of the other daemon.
+    pub fn is_in_flight(&self, daemon: Daemon, now: Duration) -> bool {
+        let max_age = match (self.phase, daemon) {
+            (Phase::Overdue, _) => return false,
+            (Phase::Stopping, _) => SUCCESSOR_TIMEOUT,
+            (Phase::Held, Daemon::OvnController) => FLOW_INSTALL_TIMEOUT,
+            // The running ovn-controller gets half of the time, and its successor the other half.
+            (Phase::Held, _) => FLOW_RESTORE_WAIT_TIMEOUT / 2,
+        };
+        self.age(now) < max_age
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (phase, since) = text.trim().split_once(' ')?;
+        Some(Self {
+            phase: phase.parse().ok()?,
+            since: Duration::from_millis(since.parse().ok()?),
+        })
+    }
+
+    fn serialize(self) -> String {
+        format!("{} {}\n", self.phase, self.since.as_millis())
+    }
+}
+
+/// Returns the machine's uptime, which is unaffected by changes to the system clock.
+pub fn uptime() -> Duration {
+    // Every supported kernel has this clock.
+    clock_gettime(ClockId::CLOCK_BOOTTIME)
+        .map(Duration::from)
+        .unwrap_or_default()
+}
+
+/// An ID that changes with each boot, and so tells whether a stored [`uptime`] is still valid.
+/// Empty if it cannot be read.
+pub fn read_boot_id() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+}
+
+impl Node {
+    fn handover_file(&self, daemon: Daemon) -> PathBuf {
+        self.state_dir.file(format!("{daemon}.hand-over"))
+    }
+
+    /// Reads the state of the daemon's warm restart.
+    ///
+    /// A stale [`Phase::Stopping`] is ignored: the stop failed, or no successor started.
+    pub fn read_handover(&self, daemon: Daemon) -> Option<Handover> {
+        let text = read_state(&self.handover_file(daemon)).ok()?;
+        let handover = Handover::parse(&text)?;
+        if handover.phase == Phase::Stopping && handover.age(uptime()) >= TERMINATION_GRACE_PERIOD {
+            return None;
+        }
+        Some(handover)
+    }
+
+    /// Reads the state of `ovs-vswitchd`'s restart if it is in [`Phase::Held`].
+    pub(crate) fn read_flow_hold(&self) -> Option<Handover> {
+        self.read_handover(Daemon::OvsVswitchd)
+            .filter(|handover| handover.phase == Phase::Held)
+    }
+
+    fn write_handover(&self, daemon: Daemon, handover: Option<Handover>) -> Result<(), LockError> {
+        if self.read_handover(daemon) == handover {
+            return Ok(());
+        }
+        let text = handover.map(Handover::serialize).unwrap_or_default();
+        replace_state(&self.handover_file(daemon), &text)
+    }
+
+    fn enter_phase(&self, daemon: Daemon, phase: Phase) -> Result<(), LockError> {
+        let since = uptime();
+        self.write_handover(daemon, Some(Handover { phase, since }))
+    }
+
+    /// Enters [`Phase::Overdue`] but keeps the start time, so that flows installed since count.
+    fn mark_overdue(&self, daemon: Daemon) -> Result<(), LockError> {
+        let since = match self.read_handover(daemon) {
+            Some(handover) if handover.phase != Phase::Stopping => handover.since,
+            // The start time is unknown if we did not set the flag, so flows of any age count.
+            _ => Duration::ZERO,
+        };
+        let phase = Phase::Overdue;
+        self.write_handover(daemon, Some(Handover { phase, since }))
+    }
+
+    /// Takes the lock that serializes the steps.
+    ///
+    /// Returns `None` on timeout. The step then runs without the lock, because a stuck process must
+    /// not prevent the flag from being cleared.
+    async fn lock_warm_restart(&self) -> Result<Option<File>, LockError> {
+        let path = self.state_dir.file("warm-restart.lock");
+        match timeout(LOCK_TIMEOUT, poll(|| try_lock(&path))).await {
+            Ok(lock) => lock.map(Some),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Sets `flow-restore-wait` before `ovs-vswitchd` starts, unless there are no kernel flows to
+    /// preserve. Returns whether it was set.
+    pub(crate) async fn hold_flows(&self) -> anyhow::Result<bool> {
+        let _lock = self.lock_warm_restart().await?;
+        datapath::remove_wait_before_clear(&self.dirs).await?;
+        if datapath::uses_kernel_datapath(&self.dirs).await? != Some(true) {
+            self.write_handover(Daemon::OvsVswitchd, None)?;
+            return Ok(false);
+        }
+
+        // Write the state first. If this process dies in between, the agent clears a state without
+        // a flag within seconds, whereas a flag without a state would stay for a minute.
+        self.enter_phase(Daemon::OvsVswitchd, Phase::Held)?;
+        datapath::set_flow_restore_wait(&self.dirs).await?;
+        Ok(true)
+    }
+
+    /// Clears `flow-restore-wait`.
+    ///
+    /// If `overdue`, the state stays [`Phase::Overdue`] until the flows are installed, so that the
+    /// agent can report it.
+    pub async fn release_flows(&self, overdue: bool) -> anyhow::Result<()> {
+        let _lock = self.lock_warm_restart().await?;
+        let previous = self.read_handover(Daemon::OvsVswitchd);
+
+        // Write the state first, because the agent reads it when the database changes. The flag is
+        // cleared even if this fails.
+        if overdue && let Err(error) = self.mark_overdue(Daemon::OvsVswitchd) {
+            tracing::warn!("cannot record that the flows are overdue: {error}");
+        }
+
+        // Only a running ovs-vswitchd can acknowledge the change.
+        let wait = self.state_dir.is_running(Daemon::OvsVswitchd)?;
+        if let Err(error) = datapath::remove_flow_restore_wait(&self.dirs, wait).await {
+            self.write_handover(Daemon::OvsVswitchd, previous)?;
+            return Err(error.into());
+        }
+
+        if !overdue {
+            self.write_handover(Daemon::OvsVswitchd, None)?;
+        }
+        Ok(())
+    }
+
+    /// Clears `flow-restore-wait` if the entrypoint set it but did not start `ovs-vswitchd`.
+    pub(crate) async fn cancel_flow_hold(&self) {
+        if self.read_flow_hold().is_none()
+            || self
+                .state_dir
+                .is_running(Daemon::OvsVswitchd)
+                .unwrap_or(true)
+        {
+            return;
+        }
+        if let Err(error) = self.release_flows(false).await {
+            tracing::warn!("flow-restore-wait may still be set at the next start: {error}");
+        }
+    }
+
+    /// Clears `flow-restore-wait` once it has been set for [`WATCHDOG_TIMEOUT`].
+    ///
+    /// Returns the delay until the next call, or `None` once the flag is cleared. Only the next
+    /// start sets it again.
+    pub(crate) async fn run_watchdog(&self) -> Option<Duration> {
+        let timeout = WATCHDOG_TIMEOUT.get();
+        let hold = self.read_flow_hold()?;
+        let remaining = timeout.saturating_sub(hold.age(uptime()));
+        if !remaining.is_zero() {
+            return Some(remaining);
+        }
+
+        let seconds = timeout.as_secs_f64();
+        match self.release_flows(true).await {
+            Ok(()) => tracing::warn!("the watchdog cleared flow-restore-wait after {seconds:.0} s"),
+            Err(error) => {
+                tracing::error!("cannot clear flow-restore-wait after {seconds:.0} s: {error}");
+            }
+        }
+        Some(POLL_INTERVAL)
+    }
+
+    /// Preserves the old flows and records the restart, before `ovn-controller` starts.
+    pub(crate) async fn begin_flow_install(&self) -> Result<(), LockError> {
+        if let Err(error) = datapath::set_wait_before_clear(&self.dirs).await {
+            tracing::warn!("ovn-controller may clear the old flows too early: {error}");
+        }
+        if let Err(error) = datapath::reset_nb_cfg(&self.dirs).await {
+            tracing::warn!("the new flows may be considered complete too early: {error}");
+        }
+
+        let _lock = self.lock_warm_restart().await?;
+        self.enter_phase(Daemon::OvnController, Phase::Held)
+    }
+
+    /// Records that the flows of `ovn-controller` are installed, or that they are `overdue`.
+    pub async fn finish_flow_install(&self, overdue: bool) -> anyhow::Result<()> {
+        let _lock = self.lock_warm_restart().await?;
+        if overdue {
+            self.mark_overdue(Daemon::OvnController)?;
+        } else {
+            self.write_handover(Daemon::OvnController, None)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a handover of the other daemon to finish, then marks `daemon` as stopping.
+    ///
+    /// The daemon that is marked first goes first, so the two cannot deadlock.
+    pub(crate) async fn begin_handover(
+        &self,
+        daemon: Daemon,
+        stop_timeout: Duration,
+    ) -> Result<(), LockError> {
+        let other = if daemon == Daemon::OvnController {
+            Daemon::OvsVswitchd
+        } else {
+            Daemon::OvnController
+        };
+        let deadline = Instant::now() + other_handover_timeout(stop_timeout);
+        let changes = Changes::watch(&self.state_dir);
+        let mut is_logged = false;
+
+        loop {
+            let lock = self.lock_warm_restart().await?;
+            let is_blocked = self
+                .read_handover(other)
+                .is_some_and(|handover| handover.is_in_flight(other, uptime()));
+            if !is_blocked || Instant::now() >= deadline {
+                return self.enter_phase(daemon, Phase::Stopping);
+            }
+            drop(lock);
+
+            if !is_logged {
+                tracing::info!("{daemon}: waiting for the handover of {other}");
+                is_logged = true;
+            }
+            // The other handover can expire without any file changing.
+            let next_poll = deadline.min(Instant::now() + POLL_INTERVAL);
+            let _ = timeout_at(next_poll, changes.next()).await;
+        }
+    }
+}
+
+/// Returns how much of `stop_timeout` may be spent on waiting for the other daemon's handover.
+fn other_handover_timeout(stop_timeout: Duration) -> Duration {
+    stop_timeout
+        .saturating_sub(RESERVED_STOP_PERIOD)
+        .max(stop_timeout.mul_f64(0.5))
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    /// Checks a handover that began at an uptime of 100 seconds.
+    fn in_flight_at(phase: Phase, daemon: Daemon, now: u64) -> bool {
+        let since = Duration::from_secs(100);
+        Handover { phase, since }.is_in_flight(daemon, Duration::from_secs(now))
+    }
+
+    #[test]
+    fn state_round_trips() {
+        let since = Duration::from_millis(12_345);
+        for phase in [Phase::Stopping, Phase::Held, Phase::Overdue] {
+            let handover = Handover { phase, since };
+            assert_eq!(Handover::parse(&handover.serialize()), Some(handover));
+        }
+    }
+
+    #[test]
+    fn ignores_malformed_state() {
+        for text in ["", "held", "held x", "other 5"] {
+            assert_eq!(Handover::parse(text), None);
+        }
+    }
+
+    #[rstest]
+    #[case(Phase::Stopping, Daemon::OvsVswitchd, 105)]
+    #[case(Phase::Stopping, Daemon::OvnController, 105)]
+    #[case(Phase::Held, Daemon::OvnController, 140)]
+    #[case(Phase::Held, Daemon::OvsVswitchd, 130)]
+    fn handover_expires(#[case] phase: Phase, #[case] daemon: Daemon, #[case] expiry: u64) {
+        assert!(in_flight_at(phase, daemon, expiry - 1));
+        assert!(!in_flight_at(phase, daemon, expiry));
+    }
+
+    #[test]
+    fn overdue_handover_does_not_block() {
+        assert!(!in_flight_at(Phase::Overdue, Daemon::OvsVswitchd, 100));
+    }
+
+    #[test]
+    fn reboot_ends_the_handover() {
+        assert!(!in_flight_at(Phase::Held, Daemon::OvsVswitchd, 5));
+    }
+
+    #[rstest]
+    #[case(40, 30)]
+    #[case(6, 3)]
+    fn reserves_time_for_the_stop(#[case] stop_secs: u64, #[case] wait_secs: u64) {
+        let timeout = other_handover_timeout(Duration::from_secs(stop_secs));
+        assert_eq!(timeout, Duration::from_secs(wait_secs));
+    }
+}
