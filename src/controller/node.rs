@@ -15,7 +15,7 @@ use tokio::sync::MutexGuard;
 use crate::api::{DrainReport, NodePhase, OVNChassis, OVNChassisNode};
 use crate::controller::context::Context;
 use crate::controller::drain::objects::{delete_chassis_node, patch_drain_status};
-use crate::controller::drain::observation::Observation;
+use crate::controller::drain::observation::ObservedNode;
 use crate::controller::drain::phase::Next;
 use crate::controller::drain::state::NodeState;
 use crate::controller::drain::transactions::TRANSACTION_RETRY_DELAY;
@@ -129,7 +129,7 @@ async fn reconcile_once(
     };
     let mut iteration = Iteration {
         ctx,
-        observed: Observation::read(ctx, chassis, chassis_node, state),
+        observed: ObservedNode::read(ctx, chassis, chassis_node, state),
         state,
     };
     let result = iteration.run(id_guard).await;
@@ -161,7 +161,7 @@ fn find_owner(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<Arc<OVNCha
 /// One iteration of [`reconcile`]. Methods that return a `bool` report whether they wrote anything.
 struct Iteration<'a> {
     ctx: &'a Context,
-    observed: Observation,
+    observed: ObservedNode,
     state: &'a mut NodeState,
 }
 

@@ -108,8 +108,8 @@ impl<'a> Membership<'a> {
     }
 
     /// Iterates over the members as the rollouts of settings and templates see them.
-    pub fn settings_nodes(&self) -> impl Iterator<Item = settings::Node<'_>> {
-        self.members.iter().map(Member::settings_node)
+    pub fn recipients(&self) -> impl Iterator<Item = settings::Recipient<'_>> {
+        self.members.iter().map(Member::recipient)
     }
 
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.

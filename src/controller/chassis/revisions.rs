@@ -83,7 +83,7 @@ impl Revisions {
             );
 
         let pod_request = read_override(chassis, &templates::revision(&desired_templates));
-        let mut nodes: Vec<_> = membership.settings_nodes().collect();
+        let mut nodes: Vec<_> = membership.recipients().collect();
         if sets.is_some() && !is_held {
             let rollout = templates::Rollout {
                 desired: &desired_templates,
@@ -365,7 +365,7 @@ fn rollout_condition(
     desired: &SharedSettings,
     rollout: &settings::Rollout<'_>,
     updates: &[Update],
-    nodes: &[settings::Node<'_>],
+    nodes: &[settings::Recipient<'_>],
     desired_templates: &Templates,
 ) -> Outcome {
     let name = &status.revision;

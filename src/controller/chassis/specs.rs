@@ -20,7 +20,7 @@ use crate::controller::resources::node::{chassis_node, with_settings};
 use crate::controller::rollout::budget::{self, Decision, Limits};
 use crate::controller::rollout::member::Member;
 use crate::controller::rollout::pool::Pool;
-use crate::controller::rollout::stage::{self, Change, Inputs, Stage, Target};
+use crate::controller::rollout::stage::{self, Change, RolloutInputs, Stage, Target};
 use crate::k8s::nodes::system_uuid;
 use crate::k8s::{KubeError, Result, call, merge_patch};
 use crate::model::ids::NodeName;
@@ -87,8 +87,8 @@ pub async fn write(membership: &mut Membership<'_>, revisions: &Revisions) -> Re
     Ok(())
 }
 
-fn read_inputs<'a>(membership: &'a Membership<'_>, revisions: &'a Revisions) -> Inputs<'a> {
-    Inputs {
+fn read_inputs<'a>(membership: &'a Membership<'_>, revisions: &'a Revisions) -> RolloutInputs<'a> {
+    RolloutInputs {
         settings_revision: &revisions.status.revision,
         pod_revision: &revisions.pod_revision,
         standby_revisions: stage::standby_revisions(membership.rolling_nodes()),
@@ -103,7 +103,7 @@ pub fn find_stall(
 ) -> Option<(Change, Vec<String>)> {
     let inputs = read_inputs(membership, revisions);
     let members = membership.members.iter();
-    let nodes = Vec::from_iter(members.map(|member| member.pool_node(&inputs)));
+    let nodes = Vec::from_iter(members.map(|member| member.progress(&inputs)));
     let pool = Pool::new(&nodes, membership.max_unavailable(), &revisions.trusted);
     let mut changes = Change::ALL.into_iter();
     let change = changes.find(|change| pool.is_stalled(&nodes, *change))?;
@@ -137,7 +137,7 @@ fn format_delay(
 /// Returns the new spec of a member, or `None` if it does not change.
 fn desired_spec(
     revisions: &Revisions,
-    inputs: &Inputs<'_>,
+    inputs: &RolloutInputs<'_>,
     member: &Member,
     verdict: Verdict,
     decision: &Decision,
@@ -255,12 +255,12 @@ fn apply_guard(membership: &Membership<'_>) -> Vec<Verdict> {
 fn apply_budget(
     membership: &Membership<'_>,
     revisions: &Revisions,
-    inputs: &Inputs<'_>,
+    inputs: &RolloutInputs<'_>,
     members: &[(&Member, Verdict)],
 ) -> Vec<Decision> {
     let nodes: Vec<_> = members
         .iter()
-        .map(|(member, verdict)| member.budget_node(verdict.role, inputs))
+        .map(|(member, verdict)| member.applicant(verdict.role, inputs))
         .collect();
     let limits = Limits {
         last_gateway: membership.chassis.last_gateway(),

@@ -5,7 +5,7 @@ use k8s_openapi::api::batch::v1::Job;
 use serde_json::json;
 
 use super::jobs::{self, Step};
-use super::observation::Observation;
+use super::observation::ObservedNode;
 use super::report;
 use crate::api::DrainFailure;
 use crate::controller::context::Context;
@@ -17,7 +17,7 @@ use crate::model::names::{JobKind, PORTS_ANNOTATION};
 use crate::ops::fail_point;
 
 /// Brings the Jobs of a node in line with its phase. Returns whether anything had to change.
-pub async fn sync(ctx: &Context, observed: &Observation) -> Result<bool> {
+pub async fn sync(ctx: &Context, observed: &ObservedNode) -> Result<bool> {
     let entry = observed.chassis.node_record(observed.name.as_str());
     let changes = jobs::plan(&observed.chassis_node, entry, &observed.jobs);
 
@@ -38,7 +38,7 @@ pub async fn sync(ctx: &Context, observed: &Observation) -> Result<bool> {
     Ok(!changes.is_empty())
 }
 
-async fn apply(ctx: &Context, observed: &Observation, kind: JobKind, change: &Step) -> Result<()> {
+async fn apply(ctx: &Context, observed: &ObservedNode, kind: JobKind, change: &Step) -> Result<()> {
     let Some(job) = observed.jobs.get(&kind) else {
         return create(ctx, observed, kind).await;
     };
@@ -53,7 +53,7 @@ async fn apply(ctx: &Context, observed: &Observation, kind: JobKind, change: &St
     ctx.api.patch(&ctx.jobs, job, patch).await
 }
 
-async fn create(ctx: &Context, observed: &Observation, kind: JobKind) -> Result<()> {
+async fn create(ctx: &Context, observed: &ObservedNode, kind: JobKind) -> Result<()> {
     let deadline_seconds = ctx.settings.job_deadline_seconds;
     let job = job(
         &observed.chassis,
@@ -86,7 +86,7 @@ async fn create(ctx: &Context, observed: &Observation, kind: JobKind) -> Result<
 /// cause next.
 async fn fail(
     ctx: &Context,
-    observed: &Observation,
+    observed: &ObservedNode,
     job: &Job,
     failure: &DrainFailure,
 ) -> Result<()> {

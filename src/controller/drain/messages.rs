@@ -1,6 +1,6 @@
 //! Explains why a node is in its phase, for `status.drain`. Pure.
 
-use super::observation::Observation;
+use super::observation::ObservedNode;
 use super::phase::GatewayRows;
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
@@ -49,7 +49,7 @@ impl From<&RoleHold> for Explanation {
 }
 
 /// Returns the reason for a phase in which nothing is wrong.
-pub fn default_reason(phase: NodePhase, observed: &Observation) -> Reason {
+pub fn default_reason(phase: NodePhase, observed: &ObservedNode) -> Reason {
     match phase {
         Pending => Reason::SettingsChanged,
         Active => Reason::UpToDate,
@@ -70,7 +70,7 @@ pub fn default_reason(phase: NodePhase, observed: &Observation) -> Reason {
 }
 
 /// Explains what the node is waiting for in its current phase.
-pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
+pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> Explanation {
     let reason = default_reason(observed.phase, observed);
     let last_error = format_last_error(state);
     let database_error = observed.database_error.as_deref().unwrap_or_default();
@@ -134,7 +134,7 @@ pub fn explain_phase(observed: &Observation, state: &NodeState) -> Explanation {
 }
 
 /// Formats how many ports have moved, and what the next batch waits for.
-fn format_moved(observed: &Observation, state: &NodeState) -> String {
+fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
     let placement = &observed.placement;
     let awaited = match &placement.clearance {
         Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
@@ -156,7 +156,7 @@ fn format_moved(observed: &Observation, state: &NodeState) -> String {
     join(&[&count, &awaited, &ignored])
 }
 
-fn format_hold_down(observed: &Observation) -> String {
+fn format_hold_down(observed: &ObservedNode) -> String {
     let period = hold_down_time(observed.placement.status.hold_down.as_ref());
     let message = format!(
         "gateway traffic returns once the node has stayed healthy for {}s",
@@ -165,14 +165,14 @@ fn format_hold_down(observed: &Observation) -> String {
     join(&[&message, observed.health.problem().unwrap_or_default()])
 }
 
-fn format_undone(observed: &Observation) -> String {
+fn format_undone(observed: &ObservedNode) -> String {
     let failures = observed.placement.status.failed_successors.iter();
     let messages: Vec<_> = failures.map(|failure| failure.message.clone()).collect();
     format_list("the move was undone", &messages)
 }
 
 fn explain_move(
-    observed: &Observation,
+    observed: &ObservedNode,
     state: &NodeState,
     reason: Reason,
     plan: &FailoverPlan,
@@ -202,7 +202,7 @@ fn explain_move(
 }
 
 /// Explains the failure for which a gateway is parked, and which ports are still on it.
-fn explain_failover(observed: &Observation, state: &NodeState) -> Explanation {
+fn explain_failover(observed: &ObservedNode, state: &NodeState) -> Explanation {
     let cause = observed.health.problem().unwrap_or_default();
     let summary = format!("its ports return once it has recovered: {cause}");
 
@@ -236,7 +236,7 @@ fn format_unmovable(plan: &FailoverPlan) -> String {
     join(&[&ports, &format_list("unhealthy gateways", &faults)])
 }
 
-fn explain_parked_by_user(observed: &Observation, state: &NodeState) -> Explanation {
+fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> Explanation {
     let database_error = observed.database_error.as_deref().unwrap_or_default();
     let plan = match &observed.placement.departure {
         // It has taken ports as a last resort, or a successor has appeared for those that it kept.
@@ -271,7 +271,7 @@ fn explain_parked_by_user(observed: &Observation, state: &NodeState) -> Explanat
 }
 
 /// Explains what keeps the node's settings from taking effect, if anything does.
-fn explain_settings(observed: &Observation) -> Explanation {
+fn explain_settings(observed: &ObservedNode) -> Explanation {
     if let Some(AddressConflict { address, holder }) = &observed.address_conflict {
         let message = format!(
             "node {} has the tunnel address {address}, with which chassis {holder} is already \
@@ -313,7 +313,7 @@ fn explain_settings(observed: &Observation) -> Explanation {
 }
 
 /// Keeps the message that `Evacuated` began with, and appends what has gone wrong since.
-fn explain_evacuated(observed: &Observation, backoff: &RowBackoff) -> Explanation {
+fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> Explanation {
     let stored = observed
         .chassis_node
         .drain()

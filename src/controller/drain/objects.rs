@@ -3,7 +3,7 @@
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::observation::Observation;
+use super::observation::ObservedNode;
 use super::report;
 use crate::api::{DrainReport, NodePhase, OVNChassisNode, Role, Selectors};
 use crate::controller::context::Context;
@@ -71,7 +71,7 @@ pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode
 
 /// Keeps the owner label, the system-id and the selectors on the Node for as long as its pods are
 /// needed. Returns whether the Node was patched.
-pub async fn sync_node_metadata(ctx: &Context, observed: &Observation) -> Result<bool> {
+pub async fn sync_node_metadata(ctx: &Context, observed: &ObservedNode) -> Result<bool> {
     let chassis_node = &observed.chassis_node;
     let Some(node) = &observed.node else {
         return Ok(false);

@@ -29,7 +29,7 @@ use crate::model::ids::{NodeName, SystemId};
 use crate::model::names::{JobKind, ObjectKey};
 
 /// A snapshot of one node, taken at the start of a reconcile.
-pub struct Observation {
+pub struct ObservedNode {
     /// The input of [`super::phase::next`].
     pub facts: Facts,
     pub name: NodeName,
@@ -66,7 +66,7 @@ pub struct Observation {
     requeue_after: Option<Duration>,
 }
 
-impl Observation {
+impl ObservedNode {
     /// Observes a node, and advances the timers in `state`.
     pub fn read(
         ctx: &Context,

@@ -8,7 +8,7 @@ use kube::runtime::events::Event;
 
 use super::jobs;
 use super::messages::{self, Explanation, format_last_error, format_list, join};
-use super::observation::Observation;
+use super::observation::ObservedNode;
 use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
 use crate::api::{
@@ -52,7 +52,7 @@ fn bounded_text(text: &str) -> Option<String> {
 
 /// Builds the transition to the phase `next`. `pins` lists the objects pinned to the chassis.
 pub fn entering(
-    observed: &Observation,
+    observed: &ObservedNode,
     state: &NodeState,
     next: NodePhase,
     pins: &[String],
@@ -152,7 +152,7 @@ pub fn entering(
 }
 
 /// Builds the events about the difference between the stored placement and the new one.
-pub fn placement_events(observed: &Observation) -> Vec<Event> {
+pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
     let name = &observed.name;
     let old = &observed.chassis_node.drain().placement;
     let new = &observed.placement.status;
@@ -179,7 +179,7 @@ pub fn placement_events(observed: &Observation) -> Vec<Event> {
 }
 
 /// Returns the failover plan if entering `next` leaves ports without a gateway.
-fn stranding_plan(observed: &Observation, next: NodePhase) -> Option<FailoverPlan> {
+fn stranding_plan(observed: &ObservedNode, next: NodePhase) -> Option<FailoverPlan> {
     let gives_up_ports = match next {
         ClearingFlag => true,
         RemovingRows => observed.phase <= Active,
@@ -198,7 +198,7 @@ fn stranding_plan(observed: &Observation, next: NodePhase) -> Option<FailoverPla
 }
 
 /// Returns a warning if stopping the node's daemons disconnects workloads.
-fn workloads_warning(observed: &Observation) -> Option<Event> {
+fn workloads_warning(observed: &ObservedNode) -> Option<Event> {
     let status = observed.chassis_node.status.as_ref()?;
     let workloads = status.describe_workloads().join(" and ");
     if workloads.is_empty() {
@@ -215,7 +215,7 @@ fn workloads_warning(observed: &Observation) -> Option<Event> {
 /// Builds the report of a node that stays in its phase. `rejection` is the error of a request that
 /// the API server rejected.
 pub fn waiting(
-    observed: &Observation,
+    observed: &ObservedNode,
     state: &NodeState,
     rejection: Option<&KubeError>,
 ) -> DrainReport {
@@ -274,7 +274,7 @@ pub fn waiting(
 }
 
 /// Returns a note if the node is being drained and its Job names are in use for another node.
-fn format_job_name_collision(observed: &Observation) -> Option<String> {
+fn format_job_name_collision(observed: &ObservedNode) -> Option<String> {
     if observed.phase <= Active || observed.chassis_node.keeps_rows() {
         return None;
     }
@@ -290,7 +290,7 @@ fn format_job_name_collision(observed: &Observation) -> Option<String> {
 }
 
 /// Builds the report of a drain that fails in `job`.
-pub fn failing(observed: &Observation, state: &NodeState, job: &Job, reason: &str) -> DrainReport {
+pub fn failing(observed: &ObservedNode, state: &NodeState, job: &Job, reason: &str) -> DrainReport {
     let mut drain = observed.chassis_node.drain().clone();
 
     let cause = if observed.phase == ClearingFlag {
@@ -329,7 +329,7 @@ pub fn failing(observed: &Observation, state: &NodeState, job: &Job, reason: &st
     drain
 }
 
-fn format_agent_timeout(observed: &Observation) -> String {
+fn format_agent_timeout(observed: &ObservedNode) -> String {
     let chassis_node = &observed.chassis_node;
     let last_report = match chassis_node.condition(APPLIED) {
         Some(applied) if applied.status != "True" => {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::observation::Observation;
+use super::observation::ObservedNode;
 use super::phase::Work;
 use super::state::NodeState;
 use crate::api::{LastGateway, NodePhase, OVNChassisNode, ParkingCause};
@@ -29,7 +29,7 @@ const HOSTNAME_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 /// Runs the transaction for `work`. `time_left` is the time until the phase times out.
 pub async fn run(
     ctx: &Context,
-    observed: &Observation,
+    observed: &ObservedNode,
     state: &mut NodeState,
     work: Work,
     time_left: Duration,
@@ -100,7 +100,7 @@ pub async fn run(
     Ok(())
 }
 
-fn count_moves(ctx: &Context, observed: &Observation, transaction: &Transaction) {
+fn count_moves(ctx: &Context, observed: &ObservedNode, transaction: &Transaction) {
     let placement = &observed.placement;
     let cause = match (transaction.direction, placement.cause()) {
         (Direction::Back, _) if observed.phase == NodePhase::Returning => "return",
@@ -151,7 +151,7 @@ pub async fn restore_orphan_priority(
 /// Updates the hostname in the Southbound database: see [`hostname::to_register`].
 pub async fn sync_hostname(
     ctx: &Context,
-    observed: &mut Observation,
+    observed: &mut ObservedNode,
     state: &mut NodeState,
 ) -> Result<()> {
     let desired = hostname::to_register(&observed.chassis_node);

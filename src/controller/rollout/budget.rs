@@ -17,7 +17,7 @@ use crate::model::ids::SystemId;
 
 /// The budget's view of one node.
 #[derive(Clone, Debug, Default)]
-pub struct Node {
+pub struct Applicant {
     /// A node without a system-id has no gateway ports.
     pub id: Option<SystemId>,
     /// The role that its labels select, as far as [`crate::controller::drain::guard`] allows.
@@ -39,10 +39,10 @@ pub struct Node {
     /// It has got a grant or settings with its rollout slot.
     pub has_started: bool,
     pub is_healthy: bool,
-    pub rollout: pool::Node,
+    pub rollout: pool::Progress,
 }
 
-impl Node {
+impl Applicant {
     fn moves_ports_first(&self) -> bool {
         self.rollout.must_park_first && !self.restarts_in_place
     }
@@ -91,12 +91,12 @@ pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<FailoverPlan>;
 /// Returns one decision per node. Earlier nodes use up the budget first.
 ///
 /// `lookup` is called only for the few gateways whose decision depends on it.
-pub fn plan(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Decision> {
+pub fn plan(nodes: &[Applicant], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Decision> {
     let mut budget = Budget::new(nodes, limits, lookup);
     let mut decisions: Vec<_> = nodes.iter().map(|node| budget.decide_role(node)).collect();
 
     let mut queue: Vec<_> = nodes.iter().zip(&mut decisions).collect();
-    queue.sort_by_cached_key(|(node, _)| (node.rollout.condition, budget.rank(node)));
+    queue.sort_by_cached_key(|(node, _)| (node.rollout.fitness, budget.rank(node)));
     for (node, decision) in queue {
         budget.decide_slot(node, decision);
     }
@@ -118,7 +118,7 @@ struct Budget<'a> {
 }
 
 impl<'a> Budget<'a> {
-    fn new(nodes: &'a [Node], limits: &'a Limits, lookup: PortLookup<'a>) -> Self {
+    fn new(nodes: &'a [Applicant], limits: &'a Limits, lookup: PortLookup<'a>) -> Self {
         let pool_nodes = Vec::from_iter(nodes.iter().map(|node| node.rollout));
         let mut rolling = system_ids(nodes, |node| node.rollout.held_slot().is_some());
         let mut healthy = system_ids(nodes, |node| node.is_healthy);
@@ -141,7 +141,7 @@ impl<'a> Budget<'a> {
         }
     }
 
-    fn decide_role(&mut self, node: &'a Node) -> Decision {
+    fn decide_role(&mut self, node: &'a Applicant) -> Decision {
         let hold = self.check_evacuation(node);
         let role = match hold {
             Some(_) => node.role,
@@ -161,7 +161,7 @@ impl<'a> Budget<'a> {
     }
 
     /// Holds a gateway whose ports cannot move to another one now.
-    fn check_evacuation(&self, node: &Node) -> Option<Hold> {
+    fn check_evacuation(&self, node: &Applicant) -> Option<Hold> {
         if !node.gives_up_gateway_role() {
             return None;
         }
@@ -170,10 +170,10 @@ impl<'a> Budget<'a> {
         check_evacuation(self.gateway_ports(node), may_strand_ports, &self.busy)
     }
 
-    /// Orders the nodes of the same condition. Gateways get settings first: they take longest, and
+    /// Orders the nodes of the same fitness. Gateways get settings first: they take longest, and
     /// they use every physical network. One that cannot move its ports is the last choice for the
     /// first node.
-    fn rank(&self, node: &Node) -> Rank {
+    fn rank(&self, node: &Applicant) -> Rank {
         if node.rollout.settings != Stage::Waiting || node.role != Role::Gateway {
             return Rank::Normal;
         }
@@ -186,7 +186,7 @@ impl<'a> Budget<'a> {
     }
 
     /// Lets the node keep its rollout slot, or gives it one that it waits for.
-    fn decide_slot(&mut self, node: &'a Node, decision: &mut Decision) {
+    fn decide_slot(&mut self, node: &'a Applicant, decision: &mut Decision) {
         let held = node.rollout.held_slot();
         let Some(change) = held.or(node.rollout.awaited_slot()) else {
             return;
@@ -223,14 +223,14 @@ impl<'a> Budget<'a> {
 
     /// Two OVNChassis may give slots to each other's successors at the same time. The smaller
     /// system-id goes first.
-    fn yields_to_neighbor(&self, node: &Node, ports: Option<&FailoverPlan>) -> bool {
+    fn yields_to_neighbor(&self, node: &Applicant, ports: Option<&FailoverPlan>) -> bool {
         let rolling = self.limits.neighbors.iter().filter(|other| other.has_slot);
         let ids = rolling.map(|other| &other.id);
         let earlier = ids.filter(|id| Some(*id) < node.id.as_ref()).collect();
         ports.is_some_and(|ports| check_successors(ports, &earlier).is_some())
     }
 
-    fn may_park(&self, node: &Node, change: Change, ports: Option<&FailoverPlan>) -> bool {
+    fn may_park(&self, node: &Applicant, change: Change, ports: Option<&FailoverPlan>) -> bool {
         // The node may host ports that are about to return, and those would move twice.
         if self
             .returning
@@ -248,7 +248,7 @@ impl<'a> Budget<'a> {
         check_successors(ports, &unavailable).is_none()
     }
 
-    fn gateway_ports(&self, node: &Node) -> Option<FailoverPlan> {
+    fn gateway_ports(&self, node: &Applicant) -> Option<FailoverPlan> {
         match &node.id {
             Some(id) => (self.lookup)(id),
             None => Some(FailoverPlan::default()),
@@ -256,7 +256,7 @@ impl<'a> Budget<'a> {
     }
 }
 
-fn system_ids(nodes: &[Node], predicate: impl Fn(&Node) -> bool) -> BTreeSet<&SystemId> {
+fn system_ids(nodes: &[Applicant], predicate: impl Fn(&Applicant) -> bool) -> BTreeSet<&SystemId> {
     nodes
         .iter()
         .filter(|node| predicate(node))

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::budget::{self, Decision, Neighbor};
-use super::stage::{Change, Condition, Inputs, RollingNode};
+use super::stage::{Change, Fitness, RollingNode, RolloutInputs};
 use super::{pool, settings};
 use crate::api::{Handover, MoveState, NodePhase, ParkingCause, Role};
 use crate::controller::gateway::cloud::AssessedNode;
@@ -58,9 +58,9 @@ pub fn rolling_node(
         controller: health.controller,
         has_failures: failures.iter().any(|failure| !is_daemon(failure)),
         has_new_failure: failures.iter().any(is_new_failure),
-        prior_condition: prior_failures.map(|prior| match prior.is_empty() {
-            true => Condition::Healthy,
-            false => Condition::Broken,
+        prior_fitness: prior_failures.map(|prior| match prior.is_empty() {
+            true => Fitness::Healthy,
+            false => Fitness::Broken,
         }),
         is_in_outage: false,
         reported_by: chassis_node.reported_by().cloned(),
@@ -105,7 +105,7 @@ impl Member {
     }
 
     /// `desired_role` is the verdict of [`crate::controller::drain::guard`].
-    pub fn budget_node(&self, desired_role: Role, inputs: &Inputs<'_>) -> budget::Node {
+    pub fn applicant(&self, desired_role: Role, inputs: &RolloutInputs<'_>) -> budget::Applicant {
         let AssessedNode {
             chassis_node, node, ..
         } = &self.assessed;
@@ -126,7 +126,7 @@ impl Member {
         });
         let is_away = matches!(rolling.phase, NodePhase::Parked | NodePhase::Returning);
 
-        budget::Node {
+        budget::Applicant {
             id: self.id.clone(),
             desired_role,
             role: spec.role,
@@ -138,12 +138,12 @@ impl Member {
             awaits_move: rolling.awaits_move,
             has_started: rolling.has_started(),
             is_healthy: rolling.is_healthy(),
-            rollout: self.pool_node(inputs),
+            rollout: self.progress(inputs),
         }
     }
 
-    pub fn settings_node(&self) -> settings::Node<'_> {
-        settings::Node {
+    pub fn recipient(&self) -> settings::Recipient<'_> {
+        settings::Recipient {
             chassis_node: &self.assessed.chassis_node,
             health: &self.assessed.health,
             rolling: &self.rolling,
@@ -151,12 +151,12 @@ impl Member {
         }
     }
 
-    pub fn pool_node(&self, inputs: &Inputs<'_>) -> pool::Node {
+    pub fn progress(&self, inputs: &RolloutInputs<'_>) -> pool::Progress {
         let rolling = &self.rolling;
-        pool::Node {
+        pool::Progress {
             pods: rolling.pod_stage(inputs),
             settings: rolling.settings_stage(rolling.update),
-            condition: rolling.condition_for_slot(),
+            fitness: rolling.fitness_for_slot(),
             is_gateway: self.assessed.chassis_node.spec.role == Role::Gateway,
             must_park_first: rolling.needs_parking(),
         }
@@ -168,7 +168,7 @@ impl Member {
     pub fn desired_slot(
         &self,
         decision: &Decision,
-        inputs: &Inputs<'_>,
+        inputs: &RolloutInputs<'_>,
         now: Timestamp,
     ) -> Option<Handover> {
         let change = decision.slot?;

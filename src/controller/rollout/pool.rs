@@ -5,24 +5,24 @@
 //! - A revision waits while a node has failed with it, or while two nodes that worked have no
 //!   result. Broken nodes cannot show that it does harm, so only two get it before it has proof.
 
-use super::stage::{Change, Condition, Stage};
+use super::stage::{Change, Fitness, Stage};
 
 /// How many nodes may have a revision without proving it.
 pub const MAX_UNPROVEN_NODES: usize = 2;
 
 /// The pool's view of one node.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Node {
+pub struct Progress {
     pub pods: Stage,
     pub settings: Stage,
-    /// Its condition when it got its slot, or now if it has none.
-    pub condition: Condition,
+    /// Its fitness when it got its slot, or now if it has none.
+    pub fitness: Fitness,
     pub is_gateway: bool,
     /// Its gateway traffic must move before it is updated.
     pub must_park_first: bool,
 }
 
-impl Node {
+impl Progress {
     pub fn stage(&self, change: Change) -> Stage {
         match change {
             Change::Pods => self.pods,
@@ -62,7 +62,7 @@ pub struct Results {
 
 impl Results {
     /// Counts the results. Those against a revision are ignored if it `is_trusted`.
-    pub fn new(nodes: &[Node], change: Change, is_trusted: bool) -> Self {
+    pub fn new(nodes: &[Progress], change: Change, is_trusted: bool) -> Self {
         let mut results = Self::default();
         for node in nodes {
             match node.stage(change) {
@@ -71,25 +71,25 @@ impl Results {
                 Stage::Proven => results.proven += 1,
                 _ if is_trusted => {}
                 Stage::Failed => results.failed += 1,
-                Stage::Overdue if node.condition == Condition::Healthy => results.overdue += 1,
+                Stage::Overdue if node.fitness == Fitness::Healthy => results.overdue += 1,
                 Stage::Overdue | Stage::Unproven => results.unproven += 1,
             }
         }
         results
     }
 
-    /// Whether the revision waits for nodes that have it already, before a node in this condition
+    /// Whether the revision waits for nodes that have it already, before a node in this fitness
     /// may get it.
-    fn hold_back(&self, condition: Condition) -> bool {
+    fn hold_back(&self, fitness: Fitness) -> bool {
         let lacks_proof = self.proven == 0 && self.unproven >= MAX_UNPROVEN_NODES;
         self.failed > 0
             || self.overdue >= MAX_UNPROVEN_NODES
-            || (lacks_proof && condition != Condition::Healthy)
+            || (lacks_proof && fitness != Fitness::Healthy)
     }
 
     /// Whether a node has proved the revision, and no result is missing or speaks against it.
     pub fn are_good(&self) -> bool {
-        self.proven > 0 && self.updating == 0 && !self.hold_back(Condition::Healthy)
+        self.proven > 0 && self.updating == 0 && !self.hold_back(Fitness::Healthy)
     }
 
     fn has_room(&self) -> bool {
@@ -108,7 +108,7 @@ pub struct Pool {
 impl Pool {
     /// `trusted` lists the changes whose revision needs no proof: it is forced, or the last good
     /// settings.
-    pub fn new(nodes: &[Node], max_unavailable: usize, trusted: &[Change]) -> Self {
+    pub fn new(nodes: &[Progress], max_unavailable: usize, trusted: &[Change]) -> Self {
         let results = |change| Results::new(nodes, change, trusted.contains(&change));
         let pods = results(Change::Pods);
         let settings = results(Change::Settings);
@@ -140,16 +140,16 @@ impl Pool {
         results.proven == 0 && results.has_room()
     }
 
-    pub fn has_slot_for(&self, node: &Node, change: Change) -> bool {
+    pub fn has_slot_for(&self, node: &Progress, change: Change) -> bool {
         let results = self.results(change);
         let yields_to_gateway = node.is_exclusive(change) && self.gateway_has_slot;
         self.free > 0
             && results.has_room()
-            && !results.hold_back(node.condition)
+            && !results.hold_back(node.fitness)
             && !yields_to_gateway
     }
 
-    pub fn reserve(&mut self, node: &Node, change: Change) {
+    pub fn reserve(&mut self, node: &Progress, change: Change) {
         match change {
             Change::Pods => self.pods.updating += 1,
             Change::Settings => self.settings.updating += 1,
@@ -160,14 +160,14 @@ impl Pool {
 
     /// Whether the results so far keep this change from all nodes that wait for it, or from the
     /// rest of the cloud.
-    pub fn is_stalled(&self, nodes: &[Node], change: Change) -> bool {
+    pub fn is_stalled(&self, nodes: &[Progress], change: Change) -> bool {
         let results = self.results(change);
         let mut waiting = nodes
             .iter()
             .filter(|node| node.stage(change) == Stage::Waiting);
         let only_broken_nodes_wait = results.updating == 0
             && waiting.clone().next().is_some()
-            && waiting.all(|node| results.hold_back(node.condition));
-        results.hold_back(Condition::Healthy) || only_broken_nodes_wait
+            && waiting.all(|node| results.hold_back(node.fitness));
+        results.hold_back(Fitness::Healthy) || only_broken_nodes_wait
     }
 }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::pool::{self, Results};
-use super::stage::{Change, Condition, RollingNode, Target, Update};
+use super::stage::{Change, Fitness, RollingNode, Target, Update};
 use crate::api::{
     NodePhase, OVNChassisNode, RevisionState, Role, RolloutFailure, RolloutStatus, SharedSettings,
 };
@@ -40,7 +40,7 @@ pub enum Override {
 
 /// The state of one node, from its OVNChassisNode and its pods.
 #[derive(Clone, Copy)]
-pub struct Node<'a> {
+pub struct Recipient<'a> {
     pub chassis_node: &'a OVNChassisNode,
     pub health: &'a Assessment,
     pub rolling: &'a RollingNode,
@@ -48,7 +48,7 @@ pub struct Node<'a> {
     pub awaits_pods: bool,
 }
 
-impl Node<'_> {
+impl Recipient<'_> {
     fn settings(&self) -> &SharedSettings {
         &self.chassis_node.spec.settings
     }
@@ -98,7 +98,7 @@ impl Node<'_> {
     fn can_verify(&self) -> bool {
         let report = self.chassis_node.revision_status();
         let is_busy = report.is_some_and(|report| report.state == RevisionState::Verifying);
-        !is_busy && self.rolling.condition() != Condition::Unsettled
+        !is_busy && self.rolling.fitness() != Fitness::Unsettled
     }
 
     /// Describes why the node has not recovered from its update.
@@ -144,7 +144,7 @@ pub fn changed_fields(old: &SharedSettings, new: &SharedSettings) -> Vec<&'stati
 pub struct Rollout<'a> {
     desired: &'a SharedSettings,
     name: &'a str,
-    nodes: &'a [Node<'a>],
+    nodes: &'a [Recipient<'a>],
     request: Override,
     /// The physical networks that `desired` removes, with the nodes that still use them.
     pub networks_in_use: BTreeMap<&'a str, Vec<String>>,
@@ -155,7 +155,7 @@ impl<'a> Rollout<'a> {
     pub fn new(
         desired: &'a SharedSettings,
         name: &'a str,
-        nodes: &'a [Node<'a>],
+        nodes: &'a [Recipient<'a>],
         request: Override,
     ) -> Self {
         let mut networks_in_use: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -223,7 +223,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Iterates over the nodes that have the desired revision and report `state` for it.
-    fn nodes_in(&self, state: RevisionState) -> impl Iterator<Item = &Node<'a>> {
+    fn nodes_in(&self, state: RevisionState) -> impl Iterator<Item = &Recipient<'a>> {
         self.nodes
             .iter()
             .filter(move |node| node.settings() == self.desired && node.state(self.name) == state)
@@ -256,21 +256,21 @@ impl<'a> Rollout<'a> {
 
     /// Whether the revision has proof, and every node that could disprove it has had its turn.
     fn is_good(&self, status: &RolloutStatus) -> bool {
-        if self.nodes.iter().all(Node::is_new) {
+        if self.nodes.iter().all(Recipient::is_new) {
             return true;
         }
 
         let mut stages = Vec::new();
         for node in self.nodes {
             let update = self.decide(node, status);
-            let can_disprove = !node.is_skipped() && node.rolling.condition() != Condition::Broken;
+            let can_disprove = !node.is_skipped() && node.rolling.fitness() != Fitness::Broken;
             if update.is_pending() && can_disprove {
                 return false;
             }
-            stages.push(pool::Node {
+            stages.push(pool::Progress {
                 settings: node.rolling.settings_stage(update),
-                condition: node.rolling.condition_for_slot(),
-                ..pool::Node::default()
+                fitness: node.rolling.fitness_for_slot(),
+                ..pool::Progress::default()
             });
         }
         Results::new(&stages, Change::Settings, false).are_good()
@@ -282,7 +282,7 @@ impl<'a> Rollout<'a> {
         nodes.map(|node| self.decide(node, status)).collect()
     }
 
-    fn decide(&self, node: &Node<'_>, status: &RolloutStatus) -> Update {
+    fn decide(&self, node: &Recipient<'_>, status: &RolloutStatus) -> Update {
         let spec = &node.chassis_node.spec;
         let has_desired = spec.settings == *self.desired;
         let is_forced = has_desired && (spec.skip_verification || node.has_verified(self.name));
@@ -299,7 +299,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Returns the update of a node that has the desired revision.
-    fn read_result(&self, node: &Node<'_>, status: &RolloutStatus) -> Update {
+    fn read_result(&self, node: &Recipient<'_>, status: &RolloutStatus) -> Update {
         // An expired slot is kept only as evidence against a revision that is on trial.
         let is_good = status.stable_revision == self.name;
         if node.is_new() || (is_good && node.rolling.is_overdue()) {
@@ -313,7 +313,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Returns the update of a node that has another revision, or one that is halted.
-    fn plan_outdated(&self, node: &Node<'_>, status: &RolloutStatus) -> Update {
+    fn plan_outdated(&self, node: &Recipient<'_>, status: &RolloutStatus) -> Update {
         let rolling = node.rolling;
         let has_stable = *node.settings() == status.stable_settings;
         // A node keeps an abandoned revision that works there. Otherwise one node's report could
@@ -351,7 +351,7 @@ impl<'a> Rollout<'a> {
     }
 }
 
-fn symptom(node: &Node<'_>) -> String {
+fn symptom(node: &Recipient<'_>) -> String {
     let report = node.chassis_node.revision_status();
     let message = report.and_then(|report| report.message.as_deref());
     truncate_text(message.unwrap_or("no details"), MAX_SYMPTOM_BYTES)

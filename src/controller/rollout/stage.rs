@@ -37,7 +37,7 @@ impl Change {
 
 /// The health of a node, in the order in which nodes get a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Condition {
+pub enum Fitness {
     /// It has a lasting failure, which the update may correct.
     Broken,
     #[default]
@@ -123,7 +123,7 @@ impl Update {
 
 /// What is being rolled out, which is the same for all nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Inputs<'a> {
+pub struct RolloutInputs<'a> {
     /// The name of the desired settings.
     pub settings_revision: &'a str,
     /// The name of the templates that the DaemonSets get.
@@ -154,8 +154,8 @@ pub struct RollingNode {
     pub has_failures: bool,
     /// It has a failure that it did not have when it got its slot, and its daemons worked then.
     pub has_new_failure: bool,
-    /// Its condition when it got its slot. `None` without a slot.
-    pub prior_condition: Option<Condition>,
+    /// Its fitness when it got its slot. `None` without a slot.
+    pub prior_fitness: Option<Fitness>,
     /// See [`is_southbound_outage`].
     pub is_in_outage: bool,
     /// The UID of the pod whose agent reported the health. `None` for an agent outside a pod.
@@ -164,11 +164,11 @@ pub struct RollingNode {
     pub granted: Vec<String>,
     /// The current `spec.handover.podRevision`.
     pub granted_revision: Option<String>,
-    /// See [`super::budget::Node::restarts_in_place`].
+    /// See [`super::budget::Applicant::restarts_in_place`].
     pub restarts_in_place: bool,
     /// The move of its ports is blocked.
     pub is_blocked: bool,
-    /// See [`super::budget::Node::awaits_move`].
+    /// See [`super::budget::Applicant::awaits_move`].
     pub awaits_move: bool,
     /// See [`crate::controller::health::Assessment::absence`].
     pub is_down: bool,
@@ -181,7 +181,7 @@ pub struct RollingNode {
 
 impl RollingNode {
     /// Returns the stage of the node's pods.
-    pub fn pod_stage(&self, inputs: &Inputs<'_>) -> Stage {
+    pub fn pod_stage(&self, inputs: &RolloutInputs<'_>) -> Stage {
         if self.has_slot() && !(self.is_settled() && self.has_rested) {
             // A revision is not held against its correction.
             let is_current = self.granted_revision.as_deref() == Some(inputs.pod_revision);
@@ -249,29 +249,29 @@ impl RollingNode {
     }
 
     fn updated_stage(&self) -> Stage {
-        match self.condition() {
+        match self.fitness() {
             _ if self.is_down => Stage::Idle,
-            Condition::Healthy => Stage::Proven,
-            Condition::Broken | Condition::Unsettled => Stage::Unproven,
+            Fitness::Healthy => Stage::Proven,
+            Fitness::Broken | Fitness::Unsettled => Stage::Unproven,
         }
     }
 
-    pub fn condition(&self) -> Condition {
+    pub fn fitness(&self) -> Fitness {
         let daemons = [self.ovs, self.controller];
         if daemons.contains(&DaemonState::Unhealthy) {
-            Condition::Broken
+            Fitness::Broken
         } else if daemons.contains(&DaemonState::NotReady) {
-            Condition::Unsettled
+            Fitness::Unsettled
         } else if self.has_failures {
-            Condition::Broken
+            Fitness::Broken
         } else {
-            Condition::Healthy
+            Fitness::Healthy
         }
     }
 
-    /// Its condition when it got its slot, or now if it has none.
-    pub fn condition_for_slot(&self) -> Condition {
-        self.prior_condition.unwrap_or_else(|| self.condition())
+    /// Its fitness when it got its slot, or now if it has none.
+    pub fn fitness_for_slot(&self) -> Fitness {
+        self.prior_fitness.unwrap_or_else(|| self.fitness())
     }
 
     /// Whether it has got a grant or settings with its slot.
@@ -285,7 +285,7 @@ impl RollingNode {
 
     /// Whether its update has broken something that worked, for longer than a restart takes.
     pub fn has_failed(&self) -> bool {
-        let is_stuck = self.prior_condition == Some(Condition::Healthy)
+        let is_stuck = self.prior_fitness == Some(Fitness::Healthy)
             && self.pods.iter().any(|pod| {
                 let is_superseded = self.has_standby(&pod.component) && !self.has_predecessor(pod);
                 self.is_granted(pod) && !self.has_taken_over(pod) && !is_superseded
@@ -341,7 +341,7 @@ impl RollingNode {
 
     /// Whether it is up, and its agent reports no failure at all.
     pub fn is_healthy(&self) -> bool {
-        self.condition() == Condition::Healthy && !self.is_down
+        self.fitness() == Fitness::Healthy && !self.is_down
     }
 
     /// Whether the datapath runs and ovn-controller is connected.
@@ -361,9 +361,7 @@ impl RollingNode {
 
     /// Whether the node is as healthy as before its handover.
     pub fn has_recovered(&self) -> bool {
-        self.report_is_current()
-            && self.condition() != Condition::Unsettled
-            && !self.has_new_failure
+        self.report_is_current() && self.fitness() != Fitness::Unsettled && !self.has_new_failure
     }
 
     /// Whether it holds a rollout slot for pods.
@@ -415,7 +413,7 @@ impl RollingNode {
 
     /// Whether the pod has taken over. On a node that was broken, it need not be ready.
     fn is_in_place(&self, pod: &PodView) -> bool {
-        let was_broken = self.prior_condition == Some(Condition::Broken);
+        let was_broken = self.prior_fitness == Some(Fitness::Broken);
         (pod.ready || was_broken) && !pod.terminating && !self.has_predecessor(pod)
     }
 

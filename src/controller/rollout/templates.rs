@@ -13,7 +13,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::settings::{MAX_SYMPTOM_BYTES, Node, Override};
+use super::settings::{MAX_SYMPTOM_BYTES, Override, Recipient};
 use super::stage::{RollingNode, SLOT_TIMEOUT, exceeds_restart};
 use crate::api::{DatapathType, PodRollout, RolloutFailure};
 use crate::k8s::pods::{self, PodView};
@@ -98,7 +98,7 @@ pub struct Rollout<'a> {
     pub desired: &'a Templates,
     /// The templates that the DaemonSets have now.
     pub live: &'a Templates,
-    pub nodes: &'a [Node<'a>],
+    pub nodes: &'a [Recipient<'a>],
     pub pods: &'a [Arc<Pod>],
     pub request: Override,
     pub now: Timestamp,

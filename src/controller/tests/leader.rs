@@ -16,7 +16,7 @@ use crate::controller::health::tests::time;
 use crate::controller::health::{Evidence, assess};
 use crate::controller::rollout::budget::{self, Limits};
 use crate::controller::rollout::member::{Member, rolling_node};
-use crate::controller::rollout::stage::{Inputs, standby_revisions};
+use crate::controller::rollout::stage::{RolloutInputs, standby_revisions};
 use crate::model::ids::SystemId;
 use crate::ovn::indexed::NotSynced;
 use crate::ovn::northbound::{GatewayIndex, PhysicalNetworks};
@@ -159,14 +159,14 @@ impl Leader {
             });
         let members: Vec<_> = members.collect();
 
-        let inputs = Inputs {
+        let inputs = RolloutInputs {
             standby_revisions: standby_revisions(members.iter().map(|member| &member.rolling)),
             southbound_available: true,
-            ..Inputs::default()
+            ..RolloutInputs::default()
         };
         let nodes = members
             .iter()
-            .map(|member| member.budget_node(member.selected_role(), &inputs));
+            .map(|member| member.applicant(member.selected_role(), &inputs));
         let limits = Limits {
             max_unavailable: 8,
             ..budget::tests::limits()

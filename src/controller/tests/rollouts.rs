@@ -22,7 +22,7 @@ use crate::controller::resources::tests::chassis;
 use crate::controller::rollout::budget::{self, Limits};
 use crate::controller::rollout::member::{Member, rolling_node};
 use crate::controller::rollout::settings::{self, Override};
-use crate::controller::rollout::stage::{Change, Inputs, Target, standby_revisions};
+use crate::controller::rollout::stage::{Change, RolloutInputs, Target, standby_revisions};
 use crate::k8s::pods::PodView;
 use crate::model::conditions::node::{TUNNELS_READY, UPLINKS_READY};
 
@@ -295,7 +295,7 @@ impl Cloud {
         let mut members = self.read_members();
         let desired = settings_named(&self.settings);
         let name = desired.revision();
-        let nodes = Vec::from_iter(members.iter().map(Member::settings_node));
+        let nodes = Vec::from_iter(members.iter().map(Member::recipient));
         let rollout = settings::Rollout::new(&desired, &name, &nodes, Override::None);
         let status = rollout.advance(self.status.as_ref());
         let updates = rollout.plan(&status);
@@ -304,7 +304,7 @@ impl Cloud {
         }
 
         let pod_revision = self.pods.clone();
-        let inputs = Inputs {
+        let inputs = RolloutInputs {
             settings_revision: &name,
             pod_revision: &pod_revision,
             standby_revisions: standby_revisions(members.iter().map(|member| &member.rolling)),
@@ -318,7 +318,7 @@ impl Cloud {
         };
         let nodes = members
             .iter()
-            .map(|member| member.budget_node(Role::Chassis, &inputs));
+            .map(|member| member.applicant(Role::Chassis, &inputs));
         let decisions = budget::plan(&Vec::from_iter(nodes), &limits, &budget::tests::no_ports);
 
         for (index, (member, decision)) in members.iter().zip(decisions).enumerate() {

@@ -2,20 +2,20 @@ use rstest::rstest;
 
 use super::Stage::{Abandoned, Failed, Overdue, Proven, Unproven, Updating, Waiting};
 use super::*;
-use crate::controller::rollout::stage::Condition::{self, Broken, Healthy, Unsettled};
+use crate::controller::rollout::stage::Fitness::{self, Broken, Healthy, Unsettled};
 
 /// A healthy node that has the role its labels select.
-pub fn node(role: Role) -> Node {
-    Node {
+pub fn node(role: Role) -> Applicant {
+    Applicant {
         desired_role: role,
         role,
         is_healthy: true,
-        rollout: pool::Node {
+        rollout: pool::Progress {
             is_gateway: role == Role::Gateway,
             must_park_first: role == Role::Gateway,
-            ..pool::Node::default()
+            ..pool::Progress::default()
         },
-        ..Node::default()
+        ..Applicant::default()
     }
 }
 
@@ -28,13 +28,13 @@ pub fn limits() -> Limits {
     }
 }
 
-fn with_pods(mut node: Node, stage: Stage) -> Node {
+fn with_pods(mut node: Applicant, stage: Stage) -> Applicant {
     node.rollout.pods = stage;
     node
 }
 
-fn unlabeled_gateway(id: &str) -> Node {
-    Node {
+fn unlabeled_gateway(id: &str) -> Applicant {
+    Applicant {
         id: Some(id.into()),
         desired_role: Role::Chassis,
         ..node(Role::Gateway)
@@ -69,7 +69,7 @@ fn mutual_successors(id: &SystemId) -> Option<FailoverPlan> {
     port_with(vec![other.into()])
 }
 
-fn planned_roles(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Role> {
+fn planned_roles(nodes: &[Applicant], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Role> {
     let decisions = plan(nodes, limits, lookup);
     decisions.iter().map(|decision| decision.role).collect()
 }
@@ -85,7 +85,7 @@ fn follows_last_gateway_policy(
     #[case] is_forced: bool,
     #[case] expected: Role,
 ) {
-    let node = Node {
+    let node = Applicant {
         is_deleted,
         is_forced,
         ..unlabeled_gateway("a")
@@ -118,12 +118,12 @@ fn drains_mutual_successors_in_order() {
 
 #[test]
 fn rollout_waits_for_busy_successor() {
-    let waiting = Node {
+    let waiting = Applicant {
         desired_role: Role::Gateway,
         ..with_pods(unlabeled_gateway("b"), Waiting)
     };
     let draining = unlabeled_gateway("a");
-    let rolling = Node {
+    let rolling = Applicant {
         desired_role: Role::Gateway,
         ..with_pods(draining.clone(), Updating)
     };
@@ -142,17 +142,17 @@ fn parked_successor(_: &SystemId) -> Option<FailoverPlan> {
 }
 
 #[rstest]
-#[case::waits(Waiting, |_: &mut [Node; 2]| {}, None)]
-#[case::gives_up_its_slot(Updating, |_: &mut [Node; 2]| {}, None)]
-#[case::has_started(Updating, |nodes: &mut [Node; 2]| nodes[0].has_started = true, Some(true))]
-#[case::successor_failed(Waiting, |nodes: &mut [Node; 2]| nodes[1].is_healthy = false, Some(true))]
-#[case::in_place(Waiting, |nodes: &mut [Node; 2]| nodes[0].restarts_in_place = true, Some(false))]
+#[case::waits(Waiting, |_: &mut [Applicant; 2]| {}, None)]
+#[case::gives_up_its_slot(Updating, |_: &mut [Applicant; 2]| {}, None)]
+#[case::has_started(Updating, |nodes: &mut [Applicant; 2]| nodes[0].has_started = true, Some(true))]
+#[case::successor_failed(Waiting, |nodes: &mut [Applicant; 2]| nodes[1].is_healthy = false, Some(true))]
+#[case::in_place(Waiting, |nodes: &mut [Applicant; 2]| nodes[0].restarts_in_place = true, Some(false))]
 fn rollout_waits_for_parked_successor(
     #[case] stage: Stage,
-    #[case] change: fn(&mut [Node; 2]),
+    #[case] change: fn(&mut [Applicant; 2]),
     #[case] must_park: Option<bool>,
 ) {
-    let mut nodes = ["a", "b"].map(|id| Node {
+    let mut nodes = ["a", "b"].map(|id| Applicant {
         id: Some(id.into()),
         ..node(Role::Gateway)
     });
@@ -175,7 +175,7 @@ fn successor_in_another_chassis_counts(
     #[case] has_slot: bool,
     #[case] gets_slot: bool,
 ) {
-    let gateway = Node {
+    let gateway = Applicant {
         id: Some(id.into()),
         ..with_pods(node(Role::Gateway), stage)
     };
@@ -194,7 +194,7 @@ fn successor_in_another_chassis_counts(
 
 #[test]
 fn no_slot_while_ports_move() {
-    let waiting = Node {
+    let waiting = Applicant {
         awaits_move: true,
         ..outdated(Role::Chassis)
     };
@@ -202,7 +202,7 @@ fn no_slot_while_ports_move() {
 }
 
 /// Runs a whole rollout and returns how many nodes hand over in each wave.
-fn wave_sizes(mut nodes: Vec<Node>) -> Vec<usize> {
+fn wave_sizes(mut nodes: Vec<Applicant>) -> Vec<usize> {
     for node in &mut nodes {
         node.rollout.pods = Waiting;
     }
@@ -249,7 +249,7 @@ fn rollout_starts_slowly() {
 #[case::two_timeouts(&[(Proven, Healthy), (Overdue, Healthy), (Overdue, Healthy)], [false, false])]
 #[case::two_stay_broken(&[(Unproven, Broken), (Overdue, Broken)], [true, false])]
 #[case::until_proof(&[(Unproven, Broken), (Unproven, Broken), (Proven, Healthy)], [false, true])]
-fn assigns_slots_by_results(#[case] earlier: &[(Stage, Condition)], #[case] expected: [bool; 2]) {
+fn assigns_slots_by_results(#[case] earlier: &[(Stage, Fitness)], #[case] expected: [bool; 2]) {
     let waiting = [(Waiting, Healthy), (Waiting, Broken)];
     let nodes = in_stages(waiting.iter().chain(earlier));
     let decisions = plan(&nodes, &limits(), &no_ports);
@@ -259,10 +259,10 @@ fn assigns_slots_by_results(#[case] earlier: &[(Stage, Condition)], #[case] expe
     );
 }
 
-fn in_stages<'a>(stages: impl IntoIterator<Item = &'a (Stage, Condition)>) -> Vec<Node> {
-    let nodes = stages.into_iter().map(|(stage, condition)| {
+fn in_stages<'a>(stages: impl IntoIterator<Item = &'a (Stage, Fitness)>) -> Vec<Applicant> {
+    let nodes = stages.into_iter().map(|(stage, fitness)| {
         let mut node = with_pods(node(Role::Chassis), *stage);
-        node.rollout.condition = *condition;
+        node.rollout.fitness = *fitness;
         node
     });
     nodes.collect()
@@ -285,13 +285,13 @@ fn forced_pods_pass_a_failed_node() {
     assert_eq!(slots(&nodes, &limits, &no_ports), [Some(Change::Pods); 2]);
 }
 
-fn outdated(role: Role) -> Node {
+fn outdated(role: Role) -> Applicant {
     let mut node = node(role);
     node.rollout.settings = Waiting;
     node
 }
 
-fn slots(nodes: &[Node], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Option<Change>> {
+fn slots(nodes: &[Applicant], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Option<Change>> {
     let decisions = plan(nodes, limits, lookup);
     decisions.iter().map(|decision| decision.slot).collect()
 }

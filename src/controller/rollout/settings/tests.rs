@@ -113,7 +113,7 @@ fn run_from(
         ..assess(evidence(&node.chassis_node, 1000))
     });
     let health = Vec::from_iter(health);
-    let nodes = nodes.iter().zip(&health).map(|(node, health)| Node {
+    let nodes = nodes.iter().zip(&health).map(|(node, health)| Recipient {
         health,
         chassis_node: &node.chassis_node,
         rolling: &node.rolling,

@@ -71,20 +71,20 @@ fn gateway(node: RollingNode, phase: NodePhase, parked_for_rollout: bool) -> Rol
 
 /// Plans a rollout with one slot and formats the resulting grants as `node: uid uid, ...`.
 fn plan_grants(nodes: &[RollingNode], southbound_available: bool) -> String {
-    let inputs = Inputs {
+    let inputs = RolloutInputs {
         standby_revisions: standby_revisions(nodes.iter()),
         southbound_available,
-        ..Inputs::default()
+        ..RolloutInputs::default()
     };
     let budget_nodes: Vec<_> = nodes
         .iter()
-        .map(|node| budget::Node {
+        .map(|node| budget::Applicant {
             is_healthy: node.is_healthy(),
-            rollout: pool::Node {
+            rollout: pool::Progress {
                 pods: node.pod_stage(&inputs),
-                condition: node.condition_for_slot(),
+                fitness: node.fitness_for_slot(),
                 must_park_first: node.needs_parking(),
-                ..pool::Node::default()
+                ..pool::Progress::default()
             },
             ..budget::tests::node(Role::Chassis)
         })
@@ -366,9 +366,9 @@ fn node_that_does_not_recover(
         granted_revision: Some("r".into()),
         ..node("a", vec![ovs("o-new", true, 2)], &["o-new"])
     };
-    let inputs = Inputs {
+    let inputs = RolloutInputs {
         pod_revision,
-        ..Inputs::default()
+        ..RolloutInputs::default()
     };
     assert_eq!(node.pod_stage(&inputs), expected);
 }
@@ -377,10 +377,10 @@ fn node_that_does_not_recover(
 fn settings_slot_is_released_before_pods() {
     let mut node = gateway(with_ovs_standby("a"), NodePhase::Active, false);
     node.has_settings_slot = true;
-    assert_eq!(node.pod_stage(&Inputs::default()), Stage::Idle);
+    assert_eq!(node.pod_stage(&RolloutInputs::default()), Stage::Idle);
 
     node.has_settings_slot = false;
-    assert_eq!(node.pod_stage(&Inputs::default()), Stage::Waiting);
+    assert_eq!(node.pod_stage(&RolloutInputs::default()), Stage::Waiting);
     assert!(node.needs_parking());
 }
 

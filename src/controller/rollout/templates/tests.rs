@@ -67,7 +67,7 @@ impl Case {
     }
 
     fn advance_from(&self, status: PodRollout, seconds: i64) -> PodRollout {
-        let node = Node {
+        let node = Recipient {
             chassis_node: &self.chassis_node,
             health: &assess(evidence(&self.chassis_node, seconds)),
             rolling: &self.rolling,
