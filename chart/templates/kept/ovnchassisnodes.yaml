@@ -333,6 +333,12 @@ spec:
                   The servers that `ovnRemote` stands for now, as a list with IP addresses. They are not part
                   of the revision, and change without a verification. Defaults to `ovnRemote`.
                 type: string
+              proofTime:
+                description: |-
+                  When the node's last rollout slot ended, if it was healthy then. A later failure counts
+                  against the revision.
+                format: date-time
+                type: string
               remoteProbeIntervalMs:
                 default: 0
                 description: Inactivity probe interval of the Southbound connection, in milliseconds.

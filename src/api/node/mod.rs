@@ -147,6 +147,9 @@ pub struct OVNChassisNodeSpec {
     pub northd_version: Option<String>,
     /// Set while the node has a rollout slot.
     pub handover: Option<Handover>,
+    /// When the node's last rollout slot ended, if it was healthy then. A later failure counts
+    /// against the revision.
+    pub proof_time: Option<Time>,
     /// Set if the node uses a per-node certificate for the Southbound database.
     pub certificate: Option<NodeCertificate>,
     /// The node's revision of the settings that all nodes share.

@@ -27,15 +27,25 @@ pub struct Plan {
 }
 
 /// Returns the address for the desired revision. `known` is `status.rollout.southbound`.
-pub fn plan(known: &[SouthboundAddress], wanted: &[Entry], findings: Findings<'_>) -> Plan {
+///
+/// While the revision `is_forced`, the servers of its own address need no finding.
+pub fn plan(
+    known: &[SouthboundAddress],
+    wanted: &[Entry],
+    findings: Findings<'_>,
+    is_forced: bool,
+) -> Plan {
     let new = as_written(wanted);
-    let identical = known.iter().filter(|known| known.written == new.written);
-    let mut candidates = identical.chain(known.iter().rev());
-    let followed = candidates.find_map(|known| follow(known, wanted, findings));
-    followed.unwrap_or(Plan {
-        address: new,
-        candidates: Vec::new(),
-    })
+    // The same text is the same revision, so it could not be rolled out again.
+    let identical = known.iter().find(|known| known.written == new.written);
+    let mut related = known.iter().rev();
+    match identical.or_else(|| related.find(|known| is_same_database(known, wanted, findings))) {
+        Some(known) => follow(known, wanted, findings, is_forced),
+        None => Plan {
+            address: new,
+            candidates: Vec::new(),
+        },
+    }
 }
 
 /// Returns the address with all of its servers as members.
@@ -57,12 +67,17 @@ fn servers(wanted: &[Entry]) -> Vec<&str> {
     servers
 }
 
-/// Returns `known` with the members of `wanted`, or `None` if that may be another database.
-fn follow(known: &SouthboundAddress, wanted: &[Entry], findings: Findings<'_>) -> Option<Plan> {
-    let is_member = |server: &str| known.members.split(',').any(|member| member == server);
-    let is_written = |entry: &Entry| known.written.split(',').any(|old| old == entry.written);
-    let has_member = |entry: &Entry| entry.resolved.iter().any(|server| is_member(server));
+fn is_listed(list: &str, element: &str) -> bool {
+    list.split(',').any(|other| other == element)
+}
 
+/// Whether a part of `known` remains in `wanted`, and nothing foreign is added to it.
+fn is_same_database(known: &SouthboundAddress, wanted: &[Entry], findings: Findings<'_>) -> bool {
+    let is_written = |entry: &Entry| is_listed(&known.written, &entry.written);
+    let has_member = |entry: &Entry| {
+        let mut servers = entry.resolved.iter();
+        servers.any(|server| is_listed(&known.members, server))
+    };
     let remains = |entry: &Entry| {
         let is_name = !entry.resolved.contains(&entry.written);
         has_member(entry) || (is_name && is_written(entry))
@@ -72,23 +87,33 @@ fn follow(known: &SouthboundAddress, wanted: &[Entry], findings: Findings<'_>) -
         let is_new = !has_member(entry) && !is_written(entry) && !entry.resolved.is_empty();
         is_new && results.all(|result| result == Some(false))
     };
-    if !wanted.iter().any(remains) || wanted.iter().any(is_foreign) {
-        return None;
-    }
+    wanted.iter().any(remains) && !wanted.iter().any(is_foreign)
+}
 
-    let is_ours = |server: &&str| is_member(server) || findings(server) == Some(true);
-    let members: Vec<_> = servers(wanted).into_iter().filter(is_ours).collect();
+/// Returns `known` with the servers of `wanted` that are ours. If none is, the members stay.
+fn follow(
+    known: &SouthboundAddress,
+    wanted: &[Entry],
+    findings: Findings<'_>,
+    is_forced: bool,
+) -> Plan {
     let mut candidates = servers(wanted);
-    candidates.retain(|server| !is_member(server));
+    candidates.retain(|server| !is_listed(&known.members, server));
+
+    let is_trusted = is_forced && as_written(wanted).written == known.written;
+    let mut members = servers(wanted);
+    members.retain(|server| {
+        is_trusted || !candidates.contains(server) || findings(server) == Some(true)
+    });
 
     let mut address = known.clone();
     if !members.is_empty() {
         address.members = members.join(",");
     }
-    Some(Plan {
+    Plan {
         address,
         candidates: candidates.into_iter().map(str::to_owned).collect(),
-    })
+    }
 }
 
 #[cfg(test)]
@@ -116,7 +141,7 @@ mod tests {
             "unasked" => None,
             _ => Some(false),
         };
-        let address = plan(&known, &entries(wanted), &findings).address;
+        let address = plan(&known, &entries(wanted), &findings, false).address;
         format!("{} -> {}", address.written, address.members)
     }
 
@@ -138,6 +163,18 @@ mod tests {
         #[case] expected: &str,
     ) {
         assert_eq!(run(&[known], wanted), expected);
+    }
+
+    #[rstest]
+    #[case::waits(false, "b")]
+    #[case::forced(true, "a")]
+    fn earlier_member_is_checked_again(#[case] is_forced: bool, #[case] expected: &str) {
+        let known = SouthboundAddress {
+            written: "a".into(),
+            members: "b".into(),
+        };
+        let plan = plan(&[known], &entries("a"), &|_| Some(false), is_forced);
+        assert_eq!(plan.address.members, expected);
     }
 
     #[rstest]

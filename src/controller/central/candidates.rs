@@ -76,8 +76,8 @@ impl Candidates {
         }
         failures.first()?;
         Some(format!(
-            "the nodes do not get the Southbound server {}. To use it anyway, write its IP address \
-             in the spec",
+            "the nodes do not get the Southbound server {}. To use it anyway, force the current \
+             revision",
             format_name_list(&failures)
         ))
     }

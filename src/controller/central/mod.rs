@@ -26,7 +26,7 @@ use crate::api::{
 use crate::k8s::{IndexKey, ObjectKey, earliest};
 use crate::model::conditions::Explanation;
 use crate::model::ids::SystemId;
-use crate::model::names::COMPONENT_NODE_TLS;
+use crate::model::names::{COMPONENT_NODE_TLS, FORCE_REVISION_ANNOTATION};
 use crate::model::remotes;
 use crate::model::service_names::canonical_service_name;
 use crate::ops::PolicyTimer;
@@ -407,7 +407,10 @@ impl Connection {
         // Without a running node, there is nothing to look for and nothing to protect.
         let known = if ids.is_empty() { &[] } else { known };
         let findings = |server: &str| self.candidates.has_our_rows(server);
-        let plan = address::plan(known, &central.entries, &findings);
+        let forced = chassis.annotations().get(FORCE_REVISION_ANNOTATION);
+        let rollout = chassis.status_or_default().rollout.as_ref();
+        let is_forced = rollout.is_some_and(|rollout| Some(&rollout.revision) == forced);
+        let plan = address::plan(known, &central.entries, &findings, is_forced);
 
         let material = self.nodes.material.as_ref();
         let search = Search {

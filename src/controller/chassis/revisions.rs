@@ -422,6 +422,13 @@ fn rollout_condition(
     if updates.contains(&Update::Deferred) {
         parts.push("some nodes wait for their new pods, or for their daemons to be ready".into());
     }
+    let can_prove = |node: &settings::Recipient<'_>| node.rolling.is_healthy() && !node.is_new();
+    if *name != status.stable_revision && !is_verifying && !nodes.iter().any(can_prove) {
+        parts.push(format!(
+            "no node is healthy, so none may prove it. To apply it anyway, run: {annotate} \
+             {FORCE_REVISION_ANNOTATION}={name}"
+        ));
+    }
     let inconclusive = rollout.describe_nodes(RevisionState::Inconclusive);
     if !inconclusive.is_empty() {
         let details = format_name_list(&inconclusive);

@@ -91,6 +91,7 @@ fn read_inputs<'a>(membership: &'a Membership<'_>, revisions: &'a Revisions) -> 
     RolloutInputs {
         settings_revision: &revisions.status.revision,
         pod_revision: &revisions.pod_revision,
+        are_pods_forced: revisions.trusted.contains(&Change::Pods),
         standby_revisions: stage::standby_revisions(membership.rolling_nodes()),
         southbound_available: membership.southbound_available,
     }
@@ -110,7 +111,9 @@ pub fn find_stall(
 
     let mut causes = Vec::new();
     for (member, node) in membership.members.iter().zip(&nodes) {
-        if let Stage::Failed | Stage::Overdue | Stage::Unproven = node.stage(change) {
+        if let Stage::Failed | Stage::Overdue | Stage::Relapsed | Stage::Unproven =
+            node.stage(change)
+        {
             let problem = member.assessed.health.problem().unwrap_or("no result");
             causes.push(format!("{} ({problem})", member.rolling.name));
         }
@@ -173,6 +176,7 @@ fn desired_spec(
         role: decision.role,
         hold,
         in_mass_departure,
+        proof_time: member.proof_time(handover.as_ref(), call::now()),
         handover,
         machine,
         ovn_remote_members: members.cloned(),

@@ -80,6 +80,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
             .clone()
             .filter(|_| spec.settings.encap_cidrs.is_empty()),
         handover: None,
+        proof_time: None,
         northd_version: None,
         certificate: None,
         config_hash: String::new(),

@@ -73,6 +73,7 @@ pub fn rolling_node(
         is_down: health.absence.is_some(),
         has_settings_slot: slot.is_some_and(|slot| slot.revision.is_some()),
         slot_age: changed_at.map(|time| now.duration_since(time.0)),
+        proof_time: chassis_node.spec.proof_time.as_ref().map(|time| time.0),
         update: Default::default(),
     }
 }
@@ -160,6 +161,17 @@ impl Member {
             is_gateway: self.assessed.chassis_node.spec.role == Role::Gateway,
             must_park_first: rolling.needs_parking(),
         }
+    }
+
+    /// Returns `spec.proofTime`, given the node's next slot.
+    pub fn proof_time(&self, slot: Option<&Handover>, now: Timestamp) -> Option<Time> {
+        let spec = &self.assessed.chassis_node.spec;
+        let is_kept =
+            slot.is_some_and(|slot| slot.revision.is_some() == self.rolling.has_settings_slot);
+        if !self.rolling.has_started() || is_kept {
+            return spec.proof_time.clone();
+        }
+        self.rolling.is_healthy().then_some(Time(now))
     }
 
     /// Returns `spec.handover`.

@@ -3,7 +3,8 @@
 //! - At most `maxUnavailable` nodes are updated at a time, and of the gateways only one.
 //! - A revision starts on one node, and then gets as many slots as nodes have proved it.
 //! - A revision waits while a node has failed with it, or while two nodes that worked have no
-//!   result. Broken nodes cannot show that it does harm, so only two get it before it has proof.
+//!   result or have broken later.
+//! - Broken nodes cannot show that a revision does harm, so only two get it before it has proof.
 
 use super::stage::{Change, Fitness, Stage};
 
@@ -54,8 +55,8 @@ pub struct Results {
     updating: usize,
     proven: usize,
     failed: usize,
-    /// Nodes that worked before, and have no result in time.
-    overdue: usize,
+    /// Nodes that worked before, and have no result in time or have broken after it.
+    doubtful: usize,
     /// Nodes that were broken before, and still are.
     unproven: usize,
 }
@@ -66,13 +67,16 @@ impl Results {
         let mut results = Self::default();
         for node in nodes {
             match node.stage(change) {
-                Stage::Idle | Stage::Waiting | Stage::Abandoned => {}
+                Stage::Idle | Stage::Waiting => {}
                 Stage::Updating => results.updating += 1,
                 Stage::Proven => results.proven += 1,
                 _ if is_trusted => {}
                 Stage::Failed => results.failed += 1,
-                Stage::Overdue if node.fitness == Fitness::Healthy => results.overdue += 1,
-                Stage::Overdue | Stage::Unproven => results.unproven += 1,
+                Stage::Overdue if node.fitness != Fitness::Healthy => results.unproven += 1,
+                // The next gateway may be the last one that works.
+                Stage::Overdue if node.is_gateway => results.failed += 1,
+                Stage::Overdue | Stage::Relapsed => results.doubtful += 1,
+                Stage::Unproven => results.unproven += 1,
             }
         }
         results
@@ -83,7 +87,7 @@ impl Results {
     fn hold_back(&self, fitness: Fitness) -> bool {
         let lacks_proof = self.proven == 0 && self.unproven >= MAX_UNPROVEN_NODES;
         self.failed > 0
-            || self.overdue >= MAX_UNPROVEN_NODES
+            || self.doubtful >= MAX_UNPROVEN_NODES
             || (lacks_proof && fitness != Fitness::Healthy)
     }
 

@@ -13,7 +13,7 @@ use super::stage::{Change, Fitness, RollingNode, Target, Update};
 use crate::api::{
     NodePhase, OVNChassisNode, RevisionState, Role, RolloutFailure, RolloutStatus, SharedSettings,
 };
-use crate::controller::health::Assessment;
+use crate::controller::health::{Assessment, DaemonState};
 use crate::model::lists::truncate_text;
 
 /// Limit for a symptom that is copied from a node.
@@ -54,7 +54,7 @@ impl Recipient<'_> {
     }
 
     /// Whether the node has never forwarded traffic with our settings, so it cannot verify any.
-    fn is_new(&self) -> bool {
+    pub fn is_new(&self) -> bool {
         !self.health.has_run
             || self.rolling.phase == NodePhase::Pending
             || self.settings().ovn_remote.is_none()
@@ -90,11 +90,11 @@ impl Recipient<'_> {
                 || report.name == self.settings().revision();
             is_current && report.state == RevisionState::Verified
         });
-        is_verified && !(self.rolling.has_settings_slot && self.rolling.has_failed())
+        is_verified && !(self.rolling.has_settings_slot && self.rolling.disproves_revision())
     }
 
-    /// Whether its state is a baseline for a verification. It is none during a restart, an outage
-    /// of the Southbound database or another verification.
+    /// Whether its state is a baseline for a verification. It is none during a restart or another
+    /// verification.
     fn can_verify(&self) -> bool {
         let report = self.chassis_node.revision_status();
         let is_busy = report.is_some_and(|report| report.state == RevisionState::Verifying);
@@ -235,7 +235,7 @@ impl<'a> Rollout<'a> {
         let reverted = reverted.map(|node| (node, symptom(node)));
         let broken = self
             .nodes_in(RevisionState::Verified)
-            .filter(|node| node.rolling.has_settings_slot && node.rolling.has_failed())
+            .filter(|node| node.rolling.has_settings_slot && node.rolling.disproves_revision())
             .map(|node| (node, node.describe_fault()));
 
         let (node, symptom) = reverted.chain(broken).next()?;
@@ -254,7 +254,7 @@ impl<'a> Rollout<'a> {
             .collect()
     }
 
-    /// Whether the revision has proof, and every node that could disprove it has had its turn.
+    /// Whether the revision has proof, and every node that is up has had its turn.
     fn is_good(&self, status: &RolloutStatus) -> bool {
         if self.nodes.iter().all(Recipient::is_new) {
             return true;
@@ -263,8 +263,7 @@ impl<'a> Rollout<'a> {
         let mut stages = Vec::new();
         for node in self.nodes {
             let update = self.decide(node, status);
-            let can_disprove = !node.is_skipped() && node.rolling.fitness() != Fitness::Broken;
-            if update.is_pending() && can_disprove {
+            if update.is_pending() && !node.is_skipped() {
                 return false;
             }
             stages.push(pool::Progress {
@@ -338,7 +337,11 @@ impl<'a> Rollout<'a> {
 
         let slot = node.chassis_node.spec.handover.as_ref();
         let has_slot = slot.is_some_and(|slot| slot.revision.as_deref() == Some(self.name));
-        if node.awaits_pods || !node.can_verify() {
+        // Without a connection, the node would pass almost any revision.
+        let is_cut_off = rolling.is_in_outage && rolling.controller != DaemonState::Ready;
+        let keeps_address = node.settings().ovn_remote == self.desired.ovn_remote;
+        let is_on_trial = status.stable_revision != self.name;
+        if node.awaits_pods || !node.can_verify() || (is_cut_off && keeps_address && is_on_trial) {
             return Update::Deferred;
         }
         let changes = changed_fields(node.settings(), self.desired);

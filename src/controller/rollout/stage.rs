@@ -61,9 +61,8 @@ pub enum Stage {
     Overdue,
     /// It worked before its update, and has not recovered. It keeps its slot until it does.
     Failed,
-    /// It has not recovered from pods that are no longer being rolled out. It keeps its slot for the
-    /// next ones, and holds up no other node.
-    Abandoned,
+    /// It was healthy after its update, and has broken since.
+    Relapsed,
     /// It is updated, but not healthy.
     Unproven,
     /// It is updated and healthy.
@@ -73,10 +72,7 @@ pub enum Stage {
 impl Stage {
     /// Whether `spec.handover` is set for this change.
     pub fn holds_slot(self) -> bool {
-        matches!(
-            self,
-            Self::Updating | Self::Overdue | Self::Failed | Self::Abandoned
-        )
+        matches!(self, Self::Updating | Self::Overdue | Self::Failed)
     }
 }
 
@@ -128,6 +124,7 @@ pub struct RolloutInputs<'a> {
     pub settings_revision: &'a str,
     /// The name of the templates that the DaemonSets get.
     pub pod_revision: &'a str,
+    pub are_pods_forced: bool,
     /// See [`standby_revisions`].
     pub standby_revisions: BTreeSet<&'a str>,
     /// False while new ovn-controller pods must wait for the Southbound database.
@@ -176,6 +173,8 @@ pub struct RollingNode {
     pub has_settings_slot: bool,
     /// The time since it last got a grant or settings with its rollout slot.
     pub slot_age: Option<SignedDuration>,
+    /// The current `spec.proofTime`.
+    pub proof_time: Option<Timestamp>,
     pub update: Update,
 }
 
@@ -183,10 +182,12 @@ impl RollingNode {
     /// Returns the stage of the node's pods.
     pub fn pod_stage(&self, inputs: &RolloutInputs<'_>) -> Stage {
         if self.has_slot() && !(self.is_settled() && self.has_rested) {
-            // A revision is not held against its correction.
+            // The record of a bad result is kept only while it is evidence. Without it, the node
+            // can get a slot for the correction.
             let is_current = self.granted_revision.as_deref() == Some(inputs.pod_revision);
+            let is_overridden = inputs.are_pods_forced && self.standbys().next().is_none();
             return match self.slot_stage(self.is_settled()) {
-                Stage::Failed | Stage::Overdue if !is_current => Stage::Abandoned,
+                Stage::Failed | Stage::Overdue if !is_current || is_overridden => Stage::Idle,
                 stage => stage,
             };
         }
@@ -199,14 +200,13 @@ impl RollingNode {
             return Stage::Waiting;
         }
 
-        let has_new_pod = self
-            .pods
-            .iter()
-            .any(|pod| has_revision(pod, &inputs.standby_revisions));
-        if has_new_pod && self.standbys().next().is_none() {
-            self.updated_stage()
-        } else {
-            Stage::Idle
+        let new_pods = self.pods.iter();
+        let new_pods = new_pods.filter(|pod| has_revision(pod, &inputs.standby_revisions));
+        match new_pods.map(|pod| pod.created).max() {
+            Some(created) if self.standbys().next().is_none() => {
+                self.updated_stage(self.proof_time.is_some() && self.proof_time >= created)
+            }
+            _ => Stage::Idle,
         }
     }
 
@@ -229,7 +229,7 @@ impl RollingNode {
 
         match update {
             Update::Outdated { .. } if self.may_get_slot() && !self.has_slot() => Stage::Waiting,
-            Update::Verified => self.updated_stage(),
+            Update::Verified => self.updated_stage(self.proof_time.is_some()),
             _ => Stage::Idle,
         }
     }
@@ -248,8 +248,9 @@ impl RollingNode {
         }
     }
 
-    fn updated_stage(&self) -> Stage {
+    fn updated_stage(&self, was_proven: bool) -> Stage {
         match self.fitness() {
+            Fitness::Broken if was_proven => Stage::Relapsed,
             _ if self.is_down => Stage::Idle,
             Fitness::Healthy => Stage::Proven,
             Fitness::Broken | Fitness::Unsettled => Stage::Unproven,
@@ -291,7 +292,12 @@ impl RollingNode {
                 self.is_granted(pod) && !self.has_taken_over(pod) && !is_superseded
             });
         let is_lasting = self.slot_age.is_some_and(exceeds_restart);
-        (self.has_new_failure || is_stuck) && is_lasting && !self.is_in_outage
+        (self.has_new_failure || is_stuck) && is_lasting
+    }
+
+    /// Whether it has failed, and no outage can be the cause. Only then is a revision withdrawn.
+    pub fn disproves_revision(&self) -> bool {
+        self.has_failed() && !self.is_in_outage
     }
 
     /// Returns the settings that the node gets now, given what its rollout slot is for.

@@ -180,6 +180,7 @@ impl Rollout<'_> {
 
         unproven.iter().find_map(|(component, template)| {
             let mut failures = Vec::new();
+            let mut is_starting = false;
             for pod in self.pods {
                 let view = PodView::from_pod(pod);
                 let is_new = view.component == *component && view.template == hash(template);
@@ -190,9 +191,14 @@ impl Rollout<'_> {
                 let is_down = down.contains(node);
                 match self.start_failure(pod, is_down) {
                     Some(cause) => failures.push((node.to_owned(), cause)),
-                    None if view.running && !is_down => return None,
-                    None => {}
+                    None if is_down => {}
+                    None if view.running => return None,
+                    None => is_starting = true,
                 }
+            }
+            if is_starting {
+                // Kubernetes replaces the pods of broken nodes first.
+                failures.retain(|(node, _)| !down.contains(node.as_str()));
             }
             failures.into_iter().min()
         })
@@ -233,7 +239,7 @@ impl Rollout<'_> {
 /// Whether a node has failed after its handover to an unproven template.
 fn has_failed_handover(node: &RollingNode, unproven: &Templates) -> bool {
     let mut granted = node.pods.iter().filter(|pod| node.is_granted(pod));
-    node.has_failed() && granted.any(|pod| is_from(pod, unproven))
+    node.disproves_revision() && granted.any(|pod| is_from(pod, unproven))
 }
 
 /// Whether a node whose pods are replaced without a handover has not recovered.

@@ -307,6 +307,7 @@ impl Cloud {
         let inputs = RolloutInputs {
             settings_revision: &name,
             pod_revision: &pod_revision,
+            are_pods_forced: false,
             standby_revisions: standby_revisions(members.iter().map(|member| &member.rolling)),
             southbound_available: true,
         };
@@ -341,7 +342,9 @@ impl Cloud {
                 }
                 None => {}
             }
-            self.machines[index].chassis_node.spec.handover = slot;
+            let spec = &mut self.machines[index].chassis_node.spec;
+            spec.proof_time = member.proof_time(slot.as_ref(), time(self.second));
+            spec.handover = slot;
         }
 
         let stable = &status.stable_settings.cms_options[0];

@@ -31,7 +31,7 @@ use signals::{Symptom, SymptomKind, format_changes, may_cause};
 /// How long a revision must run without a symptom. It exceeds `ovn-ofctrl-wait-before-clear`.
 const VERIFICATION_PERIOD: PolicyTimer =
     PolicyTimer::new("VERIFICATION_PERIOD", Duration::from_secs(15));
-/// A trial that has no result after this long is reverted.
+/// A trial ends after this long, at the latest. If it has seen a symptom, it is reverted.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(180);
 /// A trial that no agent has watched for this long is accepted: it is too late to revert it.
 const ABANDONED_TRIAL_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -1,6 +1,6 @@
 use rstest::rstest;
 
-use super::Stage::{Abandoned, Failed, Overdue, Proven, Unproven, Updating, Waiting};
+use super::Stage::{Failed, Overdue, Proven, Relapsed, Unproven, Updating, Waiting};
 use super::*;
 use crate::controller::rollout::stage::Fitness::{self, Broken, Healthy, Unsettled};
 
@@ -244,7 +244,8 @@ fn rollout_starts_slowly() {
 #[case::proof_widens_the_wave(&[(Proven, Healthy), (Proven, Healthy)], [true, true])]
 #[case::only_proof_does(&[(Proven, Healthy), (Unproven, Broken)], [false, true])]
 #[case::late_failure_stops(&[(Proven, Healthy), (Proven, Healthy), (Failed, Healthy)], [false, false])]
-#[case::earlier_revision_does_not(&[(Abandoned, Healthy)], [false, true])]
+#[case::one_relapse(&[(Relapsed, Broken)], [false, true])]
+#[case::two_relapses(&[(Proven, Healthy), (Relapsed, Broken), (Relapsed, Broken)], [false, false])]
 #[case::one_timeout(&[(Overdue, Healthy)], [false, true])]
 #[case::two_timeouts(&[(Proven, Healthy), (Overdue, Healthy), (Overdue, Healthy)], [false, false])]
 #[case::two_stay_broken(&[(Unproven, Broken), (Overdue, Broken)], [true, false])]
@@ -273,6 +274,15 @@ fn restarting_node_goes_last() {
     let nodes = in_stages(&[(Waiting, Unsettled), (Waiting, Healthy)]);
     let expected = [None, Some(Change::Pods)];
     assert_eq!(slots(&nodes, &limits(), &no_ports), expected);
+}
+
+#[test]
+fn silent_gateway_stops_the_rollout() {
+    let nodes = [Overdue, Waiting].map(|stage| with_pods(node(Role::Gateway), stage));
+    assert_eq!(
+        slots(&nodes, &limits(), &no_ports),
+        [Some(Change::Pods), None]
+    );
 }
 
 #[test]

@@ -4,8 +4,8 @@ use rstest::rstest;
 use super::RevisionState::{Failed, Inconclusive, Verified, Verifying};
 use super::*;
 use crate::api::{BridgeMapping, RevisionStatus};
+use crate::controller::health::assess;
 use crate::controller::health::tests::evidence;
-use crate::controller::health::{DaemonState, assess};
 
 const OUTDATED: Update = Update::Outdated {
     affects_traffic: true,
@@ -190,8 +190,8 @@ fn down_node_does_not_block() {
 
 #[rstest]
 #[case::proof(vec![], true)]
-#[case::broken_node_is_not_awaited(vec![node(old(), Verified).broken()], true)]
-#[case::working_node_is(vec![node(old(), Verified)], false)]
+#[case::broken_node_is_awaited(vec![node(old(), Verified).broken()], false)]
+#[case::working_node_is_awaited(vec![node(old(), Verified)], false)]
 #[case::result_is_awaited(vec![node(new(), Verifying).with_slot(599)], false)]
 #[case::one_timeout(vec![overdue()], true)]
 #[case::two_timeouts(vec![overdue(), overdue()], false)]
@@ -217,6 +217,15 @@ fn failure_after_verification_stops() {
     let (status, updates) = run(&new(), &[first, node(old(), Verified)]);
     assert!(status.failure.is_some());
     assert_eq!(updates, [Update::Apply(Target::Stable), Update::None]);
+}
+
+#[rstest]
+#[case::unrelated(new(), Update::Deferred)]
+#[case::new_address(new_remote(), OUTDATED)]
+fn relay_outage_admits_only_an_address(#[case] desired: SharedSettings, #[case] expected: Update) {
+    let mut node = node(old(), Verified).broken();
+    node.rolling.is_in_outage = true;
+    assert_eq!(run(&desired, &[node]).1, [expected]);
 }
 
 #[test]

@@ -350,9 +350,8 @@ fn down_node_gets_no_slot() {
 #[rstest]
 #[case::restarting(89, false, "r", Stage::Updating)]
 #[case::failed(90, false, "r", Stage::Failed)]
-#[case::corrected(90, false, "fix", Stage::Abandoned)]
-#[case::outage(599, true, "r", Stage::Updating)]
-#[case::long_outage(600, true, "r", Stage::Overdue)]
+#[case::corrected(90, false, "fix", Stage::Idle)]
+#[case::outage_or_new_leader(90, true, "r", Stage::Failed)]
 fn node_that_does_not_recover(
     #[case] seconds: i64,
     #[case] is_in_outage: bool,

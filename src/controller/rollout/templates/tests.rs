@@ -146,7 +146,8 @@ fn userspace_datapath_fails_without_grant(#[case] age: i64, #[case] fails: bool)
 
 #[rstest]
 #[case::runs_elsewhere("Running", false)]
-#[case::runs_nowhere("ContainerCreating", true)]
+#[case::starts_elsewhere("ContainerCreating", false)]
+#[case::runs_nowhere("CrashLoopBackOff", true)]
 fn broken_node_does_not_fail_template(#[case] state: &str, #[case] fails: bool) {
     let mut case = Case::new(&["CrashLoopBackOff"]);
     case.rolling.is_down = true;
