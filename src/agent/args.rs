@@ -83,7 +83,7 @@ impl AgentArgs {
         }
     }
 
-    /// The path of the persisted [`Record`](super::decide::record::Record).
+    /// The path of the persisted [`Record`](super::apply::record::Record).
     pub(super) fn record_file(&self) -> PathBuf {
         self.db_dir
             .as_ref()
@@ -91,7 +91,7 @@ impl AgentArgs {
             .join("ovn-chassis.json")
     }
 
-    /// The path of the persisted [`Verifier`](super::decide::trial::Verifier).
+    /// The path of the persisted [`Verifier`](super::verification::trial::Verifier).
     pub(super) fn revision_file(&self) -> PathBuf {
         self.record_file()
             .with_file_name("ovn-chassis-revision.json")

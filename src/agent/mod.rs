@@ -8,29 +8,24 @@
 //! ```
 //!
 //! The agent connects only to the node's own database. While the API server is unreachable, it
-//! works from its cache. It reverts shared settings that break the node, see `decide::trial`.
+//! works from its cache. It reverts shared settings that break the node, see `verification`.
 
+mod apply;
 mod args;
 mod barrier;
 mod certificate;
-mod database;
 mod decide;
-mod devices;
 mod gateway_probe;
-mod host;
-mod links;
+mod health;
 pub mod metrics;
-mod netlink;
-mod ports;
-mod probe;
+mod observe;
 mod reconcile;
 mod report;
+mod restart;
 mod state_file;
 mod uplinks;
+mod verdict;
 mod verification;
-mod warm_restart;
-mod workloads;
-mod write_backoff;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

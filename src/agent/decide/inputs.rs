@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use super::certificate::CertificateStatus;
-use super::checks::Problems;
-use super::health::HealthHistory;
-use super::record::Record;
-use super::trial::Verifier;
-use super::used_networks::UsedNetworks;
-use crate::agent::database::LocalDatabase;
-use crate::agent::devices::UplinkInputs;
+use crate::agent::apply::record::Record;
+use crate::agent::certificate::plan::CertificateStatus;
 use crate::agent::gateway_probe::history::ProbeResults;
-use crate::agent::links::Links;
-use crate::agent::probe::Probes;
+use crate::agent::health::HealthHistory;
+use crate::agent::health::checks::Problems;
+use crate::agent::health::used_networks::UsedNetworks;
+use crate::agent::observe::database::LocalDatabase;
+use crate::agent::observe::links::Links;
+use crate::agent::observe::probe::Probes;
+use crate::agent::uplinks::devices::UplinkInputs;
+use crate::agent::verification::trial::Verifier;
 use crate::api::{OVNChassisNode, OVNChassisNodeStatus};
 use crate::host::warm_restart::Phase;
 use crate::ovsdb::ValueError;
@@ -89,7 +89,7 @@ impl Inputs {
     }
 
     /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.
-    pub(super) fn is_takeover_pending(&self) -> bool {
+    pub fn is_takeover_pending(&self) -> bool {
         self.database_error.is_some()
             && (self.probes.foreign.is_some() || self.probes.ovsdb_blocker.is_some())
     }

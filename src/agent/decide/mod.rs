@@ -1,39 +1,22 @@
 //! Compares the desired and the observed state of the node. Decides what to write and what to
 //! report. Pure.
 
-mod applied;
-mod borrowed;
-pub mod certificate;
-pub mod change;
-pub mod checks;
-pub mod desired;
-pub mod gateway_probe;
-pub mod health;
-pub mod hostname;
-mod inputs;
-mod observation;
-pub mod record;
-pub mod setting;
-pub mod trial;
-pub mod uplinks;
-mod used_networks;
-mod verdict;
-mod versions;
-pub mod warm_restart;
+pub mod inputs;
 
-use super::database::LocalDatabase;
+use super::observe::database::LocalDatabase;
+use crate::agent::apply::plan::plan_settings;
+use crate::agent::apply::record::Record;
+use crate::agent::apply::setting::{CMS_OPTIONS, Setting};
+use crate::agent::gateway_probe::plan::list_statuses;
+use crate::agent::health::checks::Problems;
+use crate::agent::health::versions::{OvnVersions, is_pinned};
+use crate::agent::health::{self, DatapathSummary};
+use crate::agent::verdict::Verdict;
+pub use crate::agent::verification::observation::observe;
 use crate::api::{NodeVersions, OVNChassisNodeStatus, ObservedSettings};
 use crate::model::conditions::{ConditionSpec, node};
 use crate::ovs::vsctl::DatabaseChange;
-use applied::plan_settings;
-use checks::Problems;
-use health::DatapathSummary;
 pub use inputs::{DatabaseError, Inputs};
-pub use observation::observe;
-use record::Record;
-use setting::{CMS_OPTIONS, Setting};
-use verdict::Verdict;
-use versions::{OvnVersions, is_pinned};
 
 /// The desired status of the OVNChassisNode.
 #[derive(Debug, Clone, PartialEq)]
@@ -191,7 +174,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
             agent: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }),
         revision: inputs.verifier.status(),
-        probes: gateway_probe::list_statuses(inputs),
+        probes: list_statuses(inputs),
         ..OVNChassisNodeStatus::default()
     };
     if let Some(names) = &inputs.used_networks.names {
@@ -210,7 +193,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
     status
 }
 
-fn ovn_versions(inputs: &Inputs) -> OvnVersions<'_> {
+pub fn ovn_versions(inputs: &Inputs) -> OvnVersions<'_> {
     let spec = &inputs.chassis_node.spec;
     let external_ids = match &inputs.last_database {
         Some(database) => &database.external_ids,
@@ -256,4 +239,4 @@ fn observed_settings(database: &LocalDatabase, system_id_file: Option<&str>) -> 
 }
 
 #[cfg(test)]
-mod tests;
+pub mod tests;

@@ -1,9 +1,9 @@
 mod revert;
 
-use super::desired::{DesiredSettings, desired_settings};
 use super::*;
-use crate::agent::host::tests::address;
-use crate::agent::probe::SchemaVersions;
+use crate::agent::apply::desired::{DesiredSettings, desired_settings};
+use crate::agent::observe::host::tests::address;
+use crate::agent::observe::probe::SchemaVersions;
 use crate::api::SharedSettings;
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
 use crate::host::warm_restart::Phase;
@@ -82,27 +82,27 @@ impl Inputs {
         inputs
     }
 
-    pub(super) fn applied() -> Self {
+    pub fn applied() -> Self {
         Self::with_database(applied())
     }
 
-    pub(super) fn spec_mut(&mut self) -> &mut OVNChassisNodeSpec {
+    pub fn spec_mut(&mut self) -> &mut OVNChassisNodeSpec {
         &mut self.chassis_node.spec
     }
 
-    pub(super) fn database_mut(&mut self) -> &mut LocalDatabase {
+    pub fn database_mut(&mut self) -> &mut LocalDatabase {
         self.last_database.as_mut().unwrap()
     }
 
     /// Sets a key of `external_ids`, as another client would.
-    pub(super) fn set(&mut self, key: &str, value: &str) {
+    pub fn set(&mut self, key: &str, value: &str) {
         self.database_mut()
             .external_ids
             .insert(key.into(), value.into());
     }
 
     /// The names of the keys that would be written.
-    pub(super) fn writes(&self) -> Vec<String> {
+    pub fn writes(&self) -> Vec<String> {
         decide(self).change.names()
     }
 
@@ -119,7 +119,7 @@ impl Inputs {
 
     /// Asserts a condition's `Status/Reason` and a substring of its message.
     #[track_caller]
-    pub(super) fn assert_condition(&self, type_: &str, state: &str, fragment: &str) {
+    pub fn assert_condition(&self, type_: &str, state: &str, fragment: &str) {
         let conditions = decide(self).report.conditions;
         let found = conditions
             .iter()

@@ -5,6 +5,7 @@
 
 mod frames;
 pub mod history;
+pub mod plan;
 mod socket;
 
 use std::collections::BTreeMap;

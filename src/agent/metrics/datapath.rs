@@ -13,8 +13,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use crate::agent::decide::health::{DatapathSummary, UplinkSummary};
-use crate::agent::host::read_conntrack;
+use crate::agent::health::{DatapathSummary, UplinkSummary};
+use crate::agent::observe::host::read_conntrack;
 use crate::host::daemon::Daemon;
 use crate::ops::Metrics;
 use crate::ovs::appctl::fetch_openflow_counts;

@@ -11,26 +11,27 @@ use kube::{Api, Client};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::apply::record::Record;
 use super::args::AgentArgs;
 use super::barrier::pass_barriers;
 use super::certificate::{self, CertificateStore};
-use super::database::{LocalDatabase, monitor_database, read_system_id_file};
-use super::decide::checks::find_problems;
-use super::decide::record::Record;
-use super::decide::trial::{self, Verifier};
-use super::decide::{DatabaseError, Inputs, Report, decide, gateway_probe, observe};
+use super::decide::{DatabaseError, Inputs, Report, decide, observe};
+use super::health::checks::find_problems;
+use super::observe::database::{LocalDatabase, monitor_database, read_system_id_file};
+use super::verification::trial::{self, Verifier};
+
+use super::apply::backoff::WriteBackoff;
 use super::gateway_probe::history::{ProbeResults, Target};
-use super::gateway_probe::probe_networks;
-use super::host::{read_addresses, read_hostname};
-use super::links::{LinkMonitor, Links};
+use super::gateway_probe::{self, probe_networks};
 use super::metrics::AgentMetrics;
-use super::probe::{ProbeError, Probes, count_workloads, probe_daemons};
+use super::observe::host::{read_addresses, read_hostname};
+use super::observe::links::{LinkMonitor, Links};
+use super::observe::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::report::{log_transitions, sync_status};
+use super::restart::{Restarts, complete_restarts};
 use super::state_file::{read_state_file, write_state_file};
 use super::uplinks::UplinkMonitor;
-use super::verification::VerifierStore;
-use super::warm_restart::{Restarts, complete_restarts};
-use super::write_backoff::WriteBackoff;
+use super::verification::store::VerifierStore;
 use crate::api::OVNChassisNode;
 use crate::host::claim::Claim;
 use crate::host::lock::{LockError, PodUid};
@@ -400,7 +401,7 @@ impl Reconciler<'_> {
     /// Exchanges the targets and results of the gateway probes. Returns the passed barrier, which
     /// must not be newer than those results.
     fn sync_gateway_probes(&mut self) -> Option<i64> {
-        let targets = gateway_probe::plan_targets(&self.inputs);
+        let targets = gateway_probe::plan::plan_targets(&self.inputs);
         self.publish_targets
             .send_if_modified(|current| std::mem::replace(current, targets) != *current);
         self.inputs.gateway_probes = self.probe_results.borrow_and_update().clone();
@@ -412,7 +413,7 @@ impl Reconciler<'_> {
         let inputs = &mut self.inputs;
         let mut found = find_problems(inputs.database()?, &inputs.probes);
         found.extend(inputs.health.find_unused_missing_uplinks());
-        found.extend(gateway_probe::find_problems(inputs));
+        found.extend(gateway_probe::plan::find_problems(inputs));
         inputs
             .problems
             .update(found, inputs.chassis_node.conditions(), now)

@@ -4,10 +4,10 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use super::{PendingWrite, Reconciler};
+use crate::agent::apply::backoff::WriteBackoff;
 use crate::agent::decide::{Decision, decide};
 use crate::agent::metrics::count_outcome;
 use crate::agent::uplinks::set_up_new_ports;
-use crate::agent::write_backoff::WriteBackoff;
 use crate::host::warm_restart::uptime;
 use crate::ovs::run::RunError;
 use crate::ovs::vsctl::{DatabaseChange, apply_change};

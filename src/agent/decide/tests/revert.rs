@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::agent::decide::trial::UPDATE_INTERVAL;
-use crate::agent::decide::uplinks::watched_devices;
-use crate::agent::devices::Device;
-use crate::agent::devices::tests::link;
-use crate::agent::links::Links;
-use crate::agent::ports::{BridgePort, PortOrigin};
+use crate::agent::observe::links::Links;
+use crate::agent::observe::ports::{BridgePort, PortOrigin};
+use crate::agent::uplinks::devices::Device;
+use crate::agent::uplinks::devices::tests::link;
+use crate::agent::uplinks::plan::watched_devices;
+use crate::agent::verification::trial::UPDATE_INTERVAL;
 use crate::api::{BridgeMapping, ProbeStatus, RevisionState};
 
 /// A value for each field of a revision. All differ from [`first_settings`].

@@ -1,0 +1,10 @@
+//! Decides what the agent writes to the local database, and which settings it owns there.
+
+pub mod backoff;
+mod borrowed;
+pub mod change;
+pub mod desired;
+pub mod hostname;
+pub mod plan;
+pub mod record;
+pub mod setting;

@@ -1,0 +1,281 @@
+//! Plans the settings of the local database and computes the `Applied` condition. Pure.
+
+use super::change::{find_overrides, find_wrong_datapaths, plan_bridges, plan_change};
+use super::desired::{
+    DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, has_chassis_settings,
+    without_equivalent_remote,
+};
+use super::hostname;
+use super::record::{Record, find_differences};
+use super::setting::Setting;
+use crate::agent::decide::inputs::Inputs;
+use crate::agent::health::database_unreachable;
+use crate::agent::observe::database::LocalDatabase;
+use crate::agent::uplinks::plan::plan_uplinks;
+use crate::agent::verdict::Verdict;
+use crate::api::{OVNChassisNodeSpec, Role};
+use crate::model::conditions::node;
+use crate::model::lists::format_count;
+use crate::model::names::OVERWRITE_ANNOTATION;
+use crate::ovs::vsctl::{DatabaseChange, UplinkChange};
+
+pub struct SettingsPlan {
+    pub change: DatabaseChange,
+    /// `None` while the agent does not manage the database.
+    pub record: Option<Record>,
+    pub applied: Verdict,
+}
+
+impl SettingsPlan {
+    /// A plan that leaves the database and the record untouched.
+    fn skip(applied: Verdict) -> Self {
+        Self {
+            change: DatabaseChange::default(),
+            record: None,
+            applied,
+        }
+    }
+
+    fn invalid(message: String) -> Self {
+        Self::skip(Verdict::new(false, "InvalidSettings", message))
+    }
+}
+
+pub fn plan_settings(inputs: &Inputs) -> SettingsPlan {
+    let spec = &inputs.chassis_node.spec;
+    let uid = inputs
+        .chassis_node
+        .metadata
+        .uid
+        .as_deref()
+        .unwrap_or_default();
+    let is_leaving = spec.role == Role::None;
+
+    let Some(database) = inputs.database() else {
+        return SettingsPlan::skip(Verdict {
+            // A leaving node has nothing to remove from another installation's database.
+            status: is_leaving && inputs.is_takeover_pending(),
+            ..database_unreachable(inputs)
+        });
+    };
+    if let Some(fields) = &inputs.unreadable_spec {
+        return SettingsPlan::invalid(format!(
+            "this version of the agent cannot read {fields}; the node keeps its settings"
+        ));
+    }
+    let Some(system_id) = &spec.system_id else {
+        let message = "waiting for the controller to assign a system-id";
+        return SettingsPlan::skip(Verdict::new(false, "WaitingForSystemID", message));
+    };
+
+    let previous = inputs
+        .record
+        .as_ref()
+        .filter(|record| record.is_valid(uid, database));
+    let is_managed = previous.is_some_and(|record| record.manages(database));
+    let mut record = plan_record(inputs, previous, database);
+    let loses_gateway_flag =
+        Setting::Gateway.find(database).is_some() && !spec.gateway && !record.keeps_gateway_flag;
+    let is_draining = is_leaving || loses_gateway_flag;
+
+    let desired = plan_encap_ip(inputs, database, is_draining)
+        .and_then(|encap_ip| desired_settings(spec, system_id, encap_ip));
+    let mut desired = match desired {
+        Ok(desired) => desired,
+        Err(error) => {
+            let mut plan = SettingsPlan::invalid(format!("{error}; the node keeps its settings"));
+            let may_write =
+                is_managed || spec.overwrite_settings || !has_chassis_settings(database);
+            if matches!(error, InvalidSetting::NoAddressInCidrs { .. }) && may_write && !is_leaving
+            {
+                plan.change = plan_tunnel_bridges(inputs, database);
+            }
+            return plan;
+        }
+    };
+
+    if !is_managed {
+        let found = hostname::find_inherited(database, inputs.kernel_hostname.as_deref());
+        record.inherited_hostname = found.or(record.inherited_hostname);
+    }
+    let hostname_key = Setting::ExternalId("hostname".to_owned());
+    match hostname::choose(spec, record.inherited_hostname.as_ref()) {
+        Ok(name) => desired.insert(hostname_key, Some(name)),
+        // An invalid hostname must not block a drain.
+        Err(_) if is_draining => desired.remove(&hostname_key),
+        Err(error) => return SettingsPlan::invalid(error.to_string()),
+    };
+
+    let extra = record.plan_extra_settings(spec, database);
+    if !is_managed
+        && !spec.overwrite_settings
+        && let Some(verdict) = check_migration(inputs, database, &desired, &extra.conflicts)
+    {
+        return SettingsPlan::skip(verdict);
+    }
+
+    record.set_applied(uid, &desired);
+    if record.keeps_gateway_flag {
+        desired.insert(Setting::Gateway, Some(String::new()));
+    }
+    desired.extend(extra.desired);
+
+    let mut change = plan_change(&desired, spec, database);
+    let applied = if change.is_empty() {
+        check_applied(inputs, database, &desired, &record, &extra.conflicts)
+    } else if let Some(error) = &inputs.write_error {
+        Verdict::new(false, "ApplyFailed", error)
+    } else {
+        Verdict::new(false, "Applying", format!("writing {change}"))
+    };
+    // `Applied` does not cover the uplinks, so that they cannot block a drain.
+    change.uplinks = plan_uplinks(inputs, database);
+    SettingsPlan {
+        change,
+        record: Some(record),
+        applied,
+    }
+}
+
+/// Computes the new record. What a trial takes over from other clients is only borrowed.
+fn plan_record(inputs: &Inputs, previous: Option<&Record>, database: &LocalDatabase) -> Record {
+    let spec = &inputs.chassis_node.spec;
+    let Some(mut previous) = previous.cloned() else {
+        return Record::next(None, database, spec);
+    };
+    let owned = &mut previous.owned;
+    previous.borrowed.release_returned(owned, spec, database);
+
+    let mut record = Record::next(Some(&previous), database, spec);
+    if inputs.verifier.is_in_trial() {
+        let taking_over = record.owned.difference(&previous.owned);
+        record.borrowed.borrow(taking_over, spec, database);
+    } else {
+        record.borrowed.keep_requested(spec);
+    }
+    record
+}
+
+/// Plans the bridges and uplinks of a node that has no tunnel address yet, because the host may be
+/// waiting to put that address on one of them. Removes nothing, as the old mappings still apply.
+fn plan_tunnel_bridges(inputs: &Inputs, database: &LocalDatabase) -> DatabaseChange {
+    let mut uplinks = plan_uplinks(inputs, database);
+    uplinks.remove_bridges.clear();
+    if !uplinks.remove_ports.is_empty() {
+        uplinks = UplinkChange::default();
+    }
+    DatabaseChange {
+        bridges: plan_bridges(&inputs.chassis_node.spec, database),
+        uplinks,
+        ..DatabaseChange::default()
+    }
+}
+
+/// Chooses the encap IP. A draining node falls back to its current one, because the loss of its
+/// tunnel network may be the reason for the drain.
+fn plan_encap_ip(
+    inputs: &Inputs,
+    database: &LocalDatabase,
+    is_draining: bool,
+) -> Result<String, InvalidSetting> {
+    let spec = &inputs.chassis_node.spec;
+    let current = database.external_id("ovn-encap-ip");
+    let chosen = choose_encap_ip(spec, &inputs.host_ip, &inputs.probes.addresses, current);
+    match (chosen, current) {
+        (Err(_), Some(current)) if is_draining => Ok(current.to_owned()),
+        (chosen, _) => chosen,
+    }
+}
+
+/// Returns the reason not to take over the database of an earlier installation, if any.
+fn check_migration(
+    inputs: &Inputs,
+    database: &LocalDatabase,
+    desired: &DesiredSettings,
+    conflicts: &[String],
+) -> Option<Verdict> {
+    let spec = &inputs.chassis_node.spec;
+    let remote = database.external_ids.get("ovn-remote");
+    let compared = without_equivalent_remote(desired, &inputs.chassis_node, remote);
+    let mut differences = find_differences(&compared, database);
+    differences.extend_from_slice(conflicts);
+
+    if !differences.is_empty() {
+        if spec.role == Role::None {
+            let message = "this node leaves with the settings of an earlier installation; \
+                nothing was written";
+            return Some(Verdict::new(true, node::SETTINGS_DIFFER, message));
+        }
+        let summary = "this node has settings of an earlier installation, and nothing was written";
+        return Some(settings_differ(summary, &differences, spec));
+    }
+
+    if spec.settings.ovn_remote.is_none() && remote.is_some() {
+        let message = "the Southbound address is not known yet; until then this node keeps the \
+            settings of an earlier installation";
+        return Some(Verdict::new(false, "WaitingForCentral", message));
+    }
+    None
+}
+
+/// Computes the `Applied` condition when nothing is left to write.
+fn check_applied(
+    inputs: &Inputs,
+    database: &LocalDatabase,
+    desired: &DesiredSettings,
+    record: &Record,
+    conflicts: &[String],
+) -> Verdict {
+    let spec = &inputs.chassis_node.spec;
+
+    let overrides = find_overrides(desired, database);
+    if !overrides.is_empty() {
+        let message = format!(
+            "chassis-specific keys in Open_vSwitch.external_ids override the settings: {}; \
+             remove them with `ovs-vsctl remove open_vswitch . external_ids KEY`",
+            overrides.join(", ")
+        );
+        return Verdict::new(false, "Overridden", message);
+    }
+
+    let mismatches = find_wrong_datapaths(spec, database);
+    if !mismatches.is_empty() {
+        let message = format!(
+            "{}; changing it tears the bridge down, so an administrator has to do it",
+            mismatches.join("; ")
+        );
+        return Verdict::new(false, "BridgeMismatch", message);
+    }
+
+    if !conflicts.is_empty() && spec.role != Role::None {
+        let summary = "values set by another client were kept; everything else is applied";
+        return settings_differ(summary, conflicts, spec);
+    }
+    if spec.settings.ovn_remote.is_none() {
+        let message =
+            "the Southbound address is not known yet; everything except ovn-remote is applied";
+        return Verdict::new(false, "WaitingForCentral", message);
+    }
+    if inputs.repairs > 0 {
+        let times = format_count(inputs.repairs as usize, "time");
+        let keys = inputs.repaired.join(", ");
+        let message = format!("drift repaired {times}, last: {keys}");
+        return Verdict::new(true, "DriftRepaired", message);
+    }
+    if record.keeps_gateway_flag {
+        let message = "the settings are applied; the existing enable-chassis-as-gw is kept until \
+            this node has had the gateway label once";
+        return Verdict::new(true, "GatewayFlagKept", message);
+    }
+    Verdict::new(true, "Applied", "the settings are applied")
+}
+
+fn settings_differ(summary: &str, differences: &[String], spec: &OVNChassisNodeSpec) -> Verdict {
+    let message = format!(
+        "{summary}: {}. Put the values to keep into the OVNChassis, or allow the change: kubectl \
+         annotate node {} {OVERWRITE_ANNOTATION}=true",
+        differences.join("; "),
+        spec.node_name
+    );
+    Verdict::new(false, node::SETTINGS_DIFFER, message)
+}

@@ -1,0 +1,143 @@
+//! Computes the `OVSReady` and `ControllerReady` conditions. Pure.
+
+use crate::agent::apply::record::Record;
+use crate::agent::decide::inputs::Inputs;
+use crate::agent::verdict::Verdict;
+use crate::host::warm_restart::Phase;
+use crate::model::conditions::node;
+use crate::model::lists::format_name_list;
+
+/// Explains why the local database is unreachable.
+pub fn database_unreachable(inputs: &Inputs) -> Verdict {
+    if let Some(foreign) = &inputs.probes.foreign {
+        let message = format!(
+            "{foreign} runs on this host and was left untouched; to migrate this node, stop that \
+             Open vSwitch first"
+        );
+        return Verdict::new(false, "ForeignOpenVSwitch", message);
+    }
+    if let Some(blocker) = &inputs.probes.ovsdb_blocker {
+        return Verdict::new(false, "DatabaseNotFound", blocker);
+    }
+
+    let message = match &inputs.database_error {
+        Some(error) => format!("ovsdb-server is not responding: {error}"),
+        None => "ovsdb-server is not responding".to_owned(),
+    };
+    Verdict::new(false, "DatabaseUnreachable", message)
+}
+
+pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
+    let Some(database) = inputs.database() else {
+        return database_unreachable(inputs);
+    };
+    let probes = &inputs.probes;
+
+    if let Some(foreign) = &probes.foreign {
+        let message = format!(
+            "{foreign} was started on this host beside ours, and each breaks the other's \
+             bridges: stop it, then delete this node's ovs pod"
+        );
+        return Verdict::new(false, "ForeignOpenVSwitch", message);
+    }
+    let running = match &probes.vswitchd {
+        Ok(version) => format!("Open vSwitch {version} is running"),
+        Err(error) => {
+            let message = format!("ovs-vswitchd is not responding: {error}");
+            return Verdict::new(false, node::NOT_RESPONDING, message);
+        }
+    };
+
+    if database.flow_restore_wait {
+        let message =
+            "other_config:flow-restore-wait is set: only existing datapath flows are forwarded";
+        return Verdict::new(false, node::FLOW_RESTORE_WAIT, message);
+    }
+    if !probes.pending_tunnels.is_empty() {
+        // Naming the tunnels would update the status for every session that comes up.
+        let message = format!(
+            "{running}; some tunnels that forwarded before its restart have no BFD session yet: \
+             see ovs-appctl bfd/show"
+        );
+        return Verdict::new(false, "BFDSessionsPending", message);
+    }
+    if inputs.vswitchd_restart == Some(Phase::Overdue) {
+        let message = format!(
+            "{running}; other_config:flow-restore-wait was removed, but ovn-controller's flows \
+             are still missing: see ControllerReady and the logs of this pod"
+        );
+        return Verdict::new(false, node::FLOW_RESTORE_OVERDUE, message);
+    }
+    if !database.broken_interfaces.is_empty() {
+        let broken: Vec<String> = database
+            .broken_interfaces
+            .iter()
+            .map(|broken| format!("{} on {}: {}", broken.name, broken.bridge, broken.error))
+            .collect();
+        let message = format!("{running}, but cannot set up {}", format_name_list(&broken));
+        return Verdict::new(false, node::INTERFACE_ERROR, message);
+    }
+
+    if record.is_some_and(|record| record.replaced_under.is_some()) {
+        let message = format!(
+            "{running}; conf.db was lost or replaced, and a damaged file is kept next to it as \
+             conf.db.broken-N. The managed settings are restored: recreate any bridges, ports and \
+             settings that others had added"
+        );
+        return Verdict::new(true, "DatabaseReplaced", message);
+    }
+    if let Some(schemas) = &probes.schemas
+        && schemas.database != schemas.image
+    {
+        let message = format!(
+            "{running}; the database has schema {}, the image has {}",
+            schemas.database, schemas.image
+        );
+        return Verdict::new(true, "SchemaDiffers", message);
+    }
+    Verdict::new(true, "Running", running)
+}
+
+pub(super) fn controller_ready(inputs: &Inputs) -> Verdict {
+    if inputs.is_takeover_pending() {
+        return database_unreachable(inputs);
+    }
+    if let Some(blocker) = &inputs.probes.controller_blocker {
+        return Verdict::new(false, "ForeignOVNController", blocker);
+    }
+
+    let status = match &inputs.probes.ovn_controller {
+        Ok(status) => status,
+        Err(error) => {
+            let message = format!("ovn-controller is not responding: {error}");
+            return Verdict::new(false, node::NOT_RESPONDING, message);
+        }
+    };
+    if status != "connected" {
+        let mut message = "ovn-controller is not connected to the Southbound database".to_owned();
+        if status != "not connected" {
+            message = format!("{message}: {status}");
+        }
+        return Verdict::new(false, "NotConnected", message);
+    }
+
+    match inputs.controller_restart {
+        // False as soon as the old daemon stops, because the controller may make a ready node a
+        // gateway.
+        Some(Phase::Stopping | Phase::Held) => {
+            let message =
+                "ovn-controller is restarting and has not installed its flows in br-int yet";
+            Verdict::new(false, "FlowsPending", message)
+        }
+        Some(Phase::Overdue) => {
+            let message = "ovn-controller is connected to the Southbound database, but has not \
+                installed its flows in br-int since it started: see the logs of its pod (with \
+                ovn-match-northd-version it waits for a northd of its own version)";
+            Verdict::new(false, node::FLOWS_OVERDUE, message)
+        }
+        None => {
+            let message = "ovn-controller is connected to the Southbound database";
+            Verdict::new(true, "Connected", message)
+        }
+    }
+}

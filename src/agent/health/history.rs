@@ -1,0 +1,113 @@
+//! Debounces the state of the uplinks and tunnels, also across restarts. Pure.
+
+use std::time::{Duration, Instant};
+
+use super::networks::Networks;
+use super::tunnels::Tunnels;
+use crate::agent::observe::database::LocalDatabase;
+use crate::agent::observe::links::Links;
+use crate::agent::observe::probe::Probes;
+use crate::api::OVNChassisNode;
+use crate::model::conditions::node::{self, NOT_OBSERVED};
+
+/// How long a bond may take to find its LACP partner again after a restart of `ovs-vswitchd`.
+pub(super) const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
+
+/// The state of the node at one moment.
+pub(super) struct Observation<'a> {
+    pub chassis_node: &'a OVNChassisNode,
+    /// `None` while the database is unreachable.
+    pub database: Option<&'a LocalDatabase>,
+    pub links: Option<&'a Links>,
+    pub probes: &'a Probes,
+    /// Whether Open vSwitch is down, or does not process LACP and BFD packets yet.
+    pub is_restarting: bool,
+}
+
+/// What the agent remembers of earlier observations.
+#[derive(Debug, Clone, Default)]
+pub struct HealthHistory {
+    /// Whether the verdicts of the previous agent have been loaded from the status.
+    is_restored: bool,
+    /// Whether this agent has seen `ovs-vswitchd` respond.
+    has_seen_vswitchd: bool,
+    /// Whether this agent or a previous one has observed the datapath.
+    pub(super) is_observed: bool,
+    was_restarting: bool,
+    restarted_at: Option<Instant>,
+    pub(super) networks: Networks,
+    pub(super) tunnels: Tunnels,
+}
+
+impl HealthHistory {
+    /// Records the current observations. Returns when a verdict changes if they stay the same.
+    pub(super) fn update(
+        &mut self,
+        observation: &Observation<'_>,
+        now: Instant,
+    ) -> Option<Instant> {
+        if !self.is_restored {
+            self.restore(observation.chassis_node);
+        }
+
+        let is_restarting = observation.is_restarting;
+        if is_restarting || self.was_restarting {
+            self.restarted_at = Some(now);
+        }
+        self.was_restarting = is_restarting;
+        if is_restarting {
+            self.tunnels.restart_grace_period();
+        }
+
+        self.has_seen_vswitchd |= observation.probes.vswitchd.is_ok();
+        if !self.has_seen_vswitchd {
+            return None;
+        }
+        let database = observation.database?;
+        let links = observation.links?;
+        self.is_observed = true;
+
+        let lacp_due_at = self
+            .restarted_at
+            .map(|at| at + LACP_GRACE_PERIOD)
+            .filter(|due_at| now < *due_at);
+        let is_negotiating = lacp_due_at.is_some();
+        let spec = &observation.chassis_node.spec;
+        let addresses = &observation.probes.addresses;
+        let networks_due_at =
+            self.networks
+                .update(spec, database, links, addresses, is_negotiating, now);
+        if is_restarting {
+            return networks_due_at;
+        }
+
+        let tunnels_due_at =
+            self.tunnels
+                .update(&links.bfd_sessions, observation.chassis_node, now);
+        [lacp_due_at, networks_due_at, tunnels_due_at]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Describes the missing uplinks of networks that the node does not need yet.
+    pub fn find_unused_missing_uplinks(&self) -> Vec<String> {
+        self.networks.find_unused_missing()
+    }
+
+    /// The interfaces of a physical network's uplink. Empty if it has failed.
+    pub fn working_interfaces(&self, network: &str) -> &[String] {
+        self.networks.working_interfaces(network)
+    }
+
+    fn restore(&mut self, chassis_node: &OVNChassisNode) {
+        self.is_restored = true;
+        self.is_observed = chassis_node
+            .condition(node::TUNNELS_READY)
+            .is_some_and(|condition| condition.reason != NOT_OBSERVED);
+        if self.is_observed {
+            self.networks = Networks::restore(chassis_node);
+            self.tunnels = Tunnels::restore(chassis_node);
+        }
+    }
+}

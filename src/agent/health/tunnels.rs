@@ -1,0 +1,101 @@
+//! Computes the `TunnelsReady` condition from the node's BFD sessions. Pure.
+//!
+//! A session that is down does not show which end has failed. A node therefore reports a failure
+//! only if it has several sessions and none of them is up.
+//!
+//! OVN moves the ports of a gateway long before that failure is reported. A node with gateway rows
+//! therefore tells at once that it has lost its sessions, so that it does not get the ports back.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::agent::observe::links::UNKNOWN_BFD_STATE;
+use crate::agent::verdict::Verdict;
+use crate::api::OVNChassisNode;
+use crate::model::conditions::node;
+use crate::model::hash::sha256_hex;
+
+/// With fewer sessions, a failure of this node cannot be told from a failure of its peer.
+const MIN_SESSIONS: usize = 2;
+/// How long all sessions may be down. New sessions start in that state.
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// Spreads the status updates when all gateways fail, which every other node sees at once.
+pub(super) const MAX_JITTER: Duration = Duration::from_secs(10);
+
+/// The debounced state of the node's tunnels.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Tunnels {
+    has_failed: bool,
+    down_since: Option<Instant>,
+    /// A session has been up since there have been enough of them.
+    was_up: bool,
+    is_gateway: bool,
+}
+
+impl Tunnels {
+    /// Restores the state from the condition in the status.
+    pub(super) fn restore(chassis_node: &OVNChassisNode) -> Self {
+        let condition = chassis_node.condition(node::TUNNELS_READY);
+        Self {
+            has_failed: condition.is_some_and(|condition| condition.status == "False"),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn restart_grace_period(&mut self) {
+        self.down_since = None;
+    }
+
+    /// Records the number of sessions by state. Returns the time at which to report a failure.
+    pub(super) fn update(
+        &mut self,
+        sessions: &BTreeMap<String, usize>,
+        chassis_node: &OVNChassisNode,
+        now: Instant,
+    ) -> Option<Instant> {
+        let total: usize = sessions.values().sum();
+        if total < MIN_SESSIONS || sessions.contains_key("up") {
+            *self = Self {
+                was_up: total >= MIN_SESSIONS,
+                ..Self::default()
+            };
+            return None;
+        }
+        self.is_gateway = chassis_node.drain().placement.has_gateway_rows;
+
+        let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
+        if total - unknown < MIN_SESSIONS {
+            self.down_since = None;
+            return None;
+        }
+
+        let delay = GRACE_PERIOD + jitter(&chassis_node.spec.node_name);
+        let due_at = *self.down_since.get_or_insert(now) + delay;
+        self.has_failed |= now >= due_at;
+        (!self.has_failed).then_some(due_at)
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        if self.has_failed {
+            let message = "all BFD sessions are down, so the node reaches none of their peers \
+                through its tunnels: check the tunnel network and its firewalls, and whether the \
+                gateways are running";
+            return Verdict::new(false, "BFDSessionsDown", message);
+        }
+        if self.is_gateway && self.was_up && self.down_since.is_some() {
+            return Verdict::new(
+                true,
+                node::BFD_SESSIONS_LOST,
+                "all BFD sessions have gone down",
+            );
+        }
+        let message = "BFD shows no failure of this node's tunnels";
+        Verdict::new(true, "TunnelsUp", message)
+    }
+}
+
+/// A delay of up to [`MAX_JITTER`] that is always the same for one node.
+fn jitter(node_name: &str) -> Duration {
+    let share = u16::from_str_radix(&sha256_hex(node_name, 4), 16).unwrap_or_default();
+    MAX_JITTER * u32::from(share) / u32::from(u16::MAX)
+}

@@ -1,0 +1,198 @@
+//! Completes each warm restart as soon as its flows are installed. Between restarts this task does
+//! not poll: it waits for a change in the run directory or the database.
+
+mod plan;
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use self::plan::{Completion, History, Observation, check_controller, check_flow_restore_wait};
+use super::observe::database::{LocalDatabase, next_change};
+use crate::host::changes::Changes;
+use crate::host::claim::Claim;
+use crate::host::daemon::Daemon;
+use crate::host::pod::Node;
+use crate::host::warm_restart::{Handover, Phase, uptime};
+use crate::ops::one_thread::sleep_until;
+use crate::ovs::{appctl, datapath};
+use crate::ovsdb::{Client, View};
+
+/// Poll interval during a restart.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Poll interval after a flow dump. Each dump starts a process.
+const FLOW_DUMP_INTERVAL: Duration = Duration::from_millis(600);
+/// Poll interval while only the status waits for the flows. That may last as long as a Southbound
+/// outage.
+const OVERDUE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for one request to a daemon.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The restarts in progress. A field is `None` once that daemon's flows are installed.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Restarts {
+    pub vswitchd: Option<Handover>,
+    pub controller: Option<Handover>,
+}
+
+impl Restarts {
+    /// Reads the handover files in the run directory.
+    pub fn read(node: &Node) -> Self {
+        Self {
+            vswitchd: node.read_handover(Daemon::OvsVswitchd),
+            controller: node.read_handover(Daemon::OvnController),
+        }
+    }
+}
+
+/// Completes warm restarts while the pod is active, and signals each step on `restart_steps`.
+pub async fn complete_restarts(
+    database: &Client,
+    mut view: View,
+    node: &Node,
+    claim: &Claim,
+    restart_steps: watch::Sender<()>,
+) -> Infallible {
+    let changes = Changes::watch(&node.state_dir);
+    let mut history = History::default();
+    let mut last_restarts = Restarts::default();
+    // `None` while no restart is in progress.
+    let mut next_poll = None;
+
+    loop {
+        let started_at = Instant::now();
+        let restarts = Restarts::read(node);
+        let has_changed = restarts != last_restarts;
+        if has_changed {
+            last_restarts = restarts;
+            restart_steps.send_replace(());
+        }
+
+        if has_changed || next_poll.is_none_or(|at| started_at >= at) {
+            let delay = poll(database, &view, node, claim, restarts, &mut history).await;
+            // A slow machine spends at most half of its time polling.
+            next_poll = delay.map(|delay| Instant::now() + delay.max(started_at.elapsed()));
+        }
+
+        tokio::select! {
+            () = changes.next() => {}
+            () = next_change(&mut view) => {}
+            () = sleep_until(next_poll) => {}
+        }
+    }
+}
+
+/// Polls once and acts on the result. Returns the delay until the next poll, or `None` if no
+/// restart is in progress.
+async fn poll(
+    database: &Client,
+    view: &View,
+    node: &Node,
+    claim: &Claim,
+    restarts: Restarts,
+    history: &mut History,
+) -> Option<Duration> {
+    let snapshot = view
+        .current()
+        .and_then(|replica| LocalDatabase::parse(&replica).ok());
+    let mut observed = Observation {
+        now: uptime(),
+        flow_restore_wait: snapshot.as_ref().map(|snapshot| snapshot.flow_restore_wait),
+        vswitchd: restarts.vswitchd.filter(has_started),
+        controller: restarts.controller.filter(has_started),
+        openflow_restore_pending: node.is_openflow_restore_pending(),
+        ..Observation::default()
+    };
+    if !observed.needs_polling() || !claim.is_held().unwrap_or(false) {
+        *history = History::default();
+        return None;
+    }
+
+    query_daemons(node, database, &mut observed).await;
+    history.record(&observed);
+
+    let dump_flows = observed.should_dump_flows(history);
+    if dump_flows {
+        let bridge = match &snapshot {
+            Some(snapshot) => snapshot.integration_bridge.as_str(),
+            None => datapath::INTEGRATION_BRIDGE,
+        };
+        // A failed dump is retried by the next poll.
+        observed.oldest_flow = datapath::fetch_oldest_flow_age(&node.dirs, bridge)
+            .await
+            .ok()
+            .flatten();
+        // Flow ages refer to the time of the dump. On a busy machine that is well after the start
+        // of this poll.
+        observed.now = uptime();
+    }
+
+    if let Some(completion) = check_flow_restore_wait(&observed, history) {
+        let result = node
+            .release_flows(completion != Completion::FlowsInstalled)
+            .await;
+        log_completion("flow-restore-wait", completion, result, &observed);
+    }
+    if let Some(completion) = check_controller(&observed, history) {
+        let result = node
+            .finish_flow_install(completion == Completion::Overdue)
+            .await;
+        log_completion("ovn-controller startup", completion, result, &observed);
+    }
+
+    if observed.is_all_overdue() {
+        Some(OVERDUE_POLL_INTERVAL)
+    } else if dump_flows {
+        Some(FLOW_DUMP_INTERVAL)
+    } else {
+        Some(POLL_INTERVAL)
+    }
+}
+
+/// Whether the new daemon has started. There are no flows to wait for while the old one stops.
+fn has_started(restart: &Handover) -> bool {
+    restart.phase != Phase::Stopping
+}
+
+async fn query_daemons(node: &Node, database: &Client, observed: &mut Observation) {
+    let holds_lock = node
+        .state_dir
+        .is_running(Daemon::OvnController)
+        .unwrap_or(false);
+    let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
+    let (status, counts, nb_cfg_pending) = tokio::join!(
+        Daemon::OvnController.call_any_instance(&node.dirs, "connection-status", QUERY_TIMEOUT),
+        appctl::fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT),
+        datapath::is_nb_cfg_pending(database, QUERY_TIMEOUT)
+    );
+
+    // During a migration the flows come from the previous installation's ovn-controller.
+    observed.controller_running = holds_lock || status.is_ok();
+    observed.connected = status.is_ok_and(|status| status == "connected");
+    observed.nb_cfg_pending = nb_cfg_pending.unwrap_or(false);
+    observed.rules = counts.ok().and_then(|counts| counts.rules);
+}
+
+fn log_completion(
+    step: &str,
+    completion: Completion,
+    result: Result<(), impl std::fmt::Display>,
+    observed: &Observation,
+) {
+    let rules = match observed.rules {
+        Some(count) => count.to_string(),
+        None => "an unknown number of".to_owned(),
+    };
+    match result {
+        Ok(()) if completion == Completion::Overdue => {
+            tracing::warn!(
+                "{step} is overdue: flows are incomplete; ovs-vswitchd has {rules} rules"
+            );
+        }
+        Ok(()) => {
+            tracing::info!("{step} completed ({completion:?}); ovs-vswitchd has {rules} rules");
+        }
+        Err(error) => tracing::error!("cannot complete {step}: {error}"),
+    }
+}
