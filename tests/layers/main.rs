@@ -2,7 +2,7 @@
 
 mod imports;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use imports::{ModuleTree, read_without_tests, rust_files, source_dir};
@@ -63,6 +63,26 @@ const CONTROLLER_ORDER: &[&str] = &[
     "watches",
 ];
 
+/// The modules of `src/agent`. Each may use only those before it.
+const AGENT_ORDER: &[&str] = &[
+    "args",
+    "state_file",
+    "verdict",
+    "observe",
+    "certificate",
+    "restart",
+    "uplinks",
+    "apply",
+    "health",
+    "gateway_probe",
+    "barrier",
+    "verification",
+    "decide",
+    "metrics",
+    "report",
+    "reconcile",
+];
+
 /// Code that performs I/O or reads the clock or the environment.
 const IMPURE_PATTERNS: &[&str] = &[
     "tokio",
@@ -86,11 +106,6 @@ fn layer_of(module: &str) -> &str {
     module.split("::").next().unwrap()
 }
 
-fn is_in_decide_module(file: &Path) -> bool {
-    file.iter()
-        .any(|component| component == "decide" || component == "decide.rs")
-}
-
 /// Whether the comment at the top of the file contains the sentence "Pure."
 fn is_declared_pure(file: &Path) -> bool {
     let source = std::fs::read_to_string(file).unwrap();
@@ -100,7 +115,7 @@ fn is_declared_pure(file: &Path) -> bool {
 
 fn pure_files() -> Vec<PathBuf> {
     let mut files = rust_files(&source_dir());
-    files.retain(|file| is_in_decide_module(file) || is_declared_pure(file));
+    files.retain(|file| is_declared_pure(file));
     files
 }
 
@@ -140,31 +155,31 @@ fn layers_use_only_lower_layers() {
 }
 
 #[test]
-fn controller_features_use_only_earlier_ones() {
-    let position = |module: &str| {
-        let feature = module.strip_prefix("controller::")?.split("::").next()?;
-        let position = CONTROLLER_ORDER.iter().position(|name| *name == feature);
-        Some(position.unwrap_or_else(|| panic!("add {feature} to CONTROLLER_ORDER")))
-    };
-    for (module, imports) in read_modules().imports() {
-        for import in &imports {
-            if let (Some(user), Some(used)) = (position(module), position(import)) {
-                assert!(used <= user, "{module} must not use {import}");
+fn features_use_only_earlier_ones() {
+    let modules = read_modules();
+    for (prefix, order) in [("controller::", CONTROLLER_ORDER), ("agent::", AGENT_ORDER)] {
+        let position = |module: &str| {
+            let feature = module.strip_prefix(prefix)?.split("::").next()?;
+            let position = order.iter().position(|name| *name == feature);
+            Some(position.unwrap_or_else(|| panic!("add {prefix}{feature} to its order")))
+        };
+        for (module, imports) in modules.imports() {
+            for import in &imports {
+                if let (Some(user), Some(used)) = (position(module), position(import)) {
+                    assert!(used <= user, "{module} must not use {import}");
+                }
             }
         }
     }
 }
 
-#[test]
-fn no_import_cycles() {
-    let modules = read_modules();
-    let imports = modules.imports();
-
+#[track_caller]
+fn assert_acyclic(imports: &BTreeMap<&str, BTreeSet<String>>) {
     for &start in imports.keys() {
         let mut visited = BTreeSet::new();
         let mut stack = vec![(start, start.to_owned())];
         while let Some((module, path)) = stack.pop() {
-            for import in &imports[module] {
+            for import in imports.get(module).into_iter().flatten() {
                 assert!(import != start, "import cycle: {path} -> {start}");
                 if visited.insert(import) {
                     stack.push((import, format!("{path} -> {import}")));
@@ -172,6 +187,33 @@ fn no_import_cycles() {
             }
         }
     }
+}
+
+#[test]
+fn no_cycles_between_files() {
+    assert_acyclic(&read_modules().imports());
+}
+
+/// Returns the module's ancestors and the module itself: `a`, `a::b`, `a::b::c`.
+fn lineage(module: &str) -> impl Iterator<Item = &str> {
+    let ancestors = module.match_indices("::").map(|(end, _)| &module[..end]);
+    ancestors.chain([module])
+}
+
+#[test]
+fn no_cycles_between_folders() {
+    let modules = read_modules();
+    let mut folders: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (module, imports) in modules.imports() {
+        for import in &imports {
+            // An import ties the two neighbors together below which the paths part.
+            let mut pairs = lineage(module).zip(lineage(import));
+            if let Some((user, used)) = pairs.find(|(user, used)| user != used) {
+                folders.entry(user).or_default().insert(used.to_owned());
+            }
+        }
+    }
+    assert_acyclic(&folders);
 }
 
 #[test]

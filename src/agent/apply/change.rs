@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::desired::{DesiredSettings, desired_bridges};
+use super::desired::DesiredSettings;
 use super::setting::{CMS_OPTIONS, Setting};
 use crate::agent::observe::database::LocalDatabase;
+use crate::agent::uplinks::plan::desired_bridges;
 use crate::api::{DatapathType, OVNChassisNodeSpec};
 use crate::ovs::vsctl::DatabaseChange;
 

@@ -8,10 +8,9 @@ use ipnet::IpNet;
 use super::setting::Setting;
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::host::Address;
-use crate::api::{DatapathType, OVNChassisNode, OVNChassisNodeSpec};
+use crate::api::{OVNChassisNode, OVNChassisNodeSpec};
 use crate::model::lists::format_name_list;
 use crate::model::service_names::canonical_service_name;
-use crate::ovs::datapath::INTEGRATION_BRIDGE;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, ParseEndpointError};
 
@@ -165,21 +164,6 @@ fn format_bridge_mappings(spec: &OVNChassisNodeSpec) -> Option<String> {
         .map(|mapping| format!("{}:{}", mapping.physical_network, mapping.bridge))
         .collect();
     (!mappings.is_empty()).then(|| mappings.join(","))
-}
-
-/// Returns the bridges that must exist.
-pub fn desired_bridges(spec: &OVNChassisNodeSpec) -> BTreeSet<&str> {
-    let mut bridges: BTreeSet<&str> = spec
-        .settings
-        .bridge_mappings
-        .iter()
-        .map(|mapping| mapping.bridge.as_str())
-        .collect();
-    if spec.datapath_type == DatapathType::Netdev {
-        // ovn-controller would create it with the kernel datapath.
-        bridges.insert(INTEGRATION_BRIDGE);
-    }
-    bridges
 }
 
 /// Returns `desired` without `ovn-remote` if `current` has the DNS names that it was resolved from,

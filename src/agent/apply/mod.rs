@@ -4,6 +4,7 @@ pub mod backoff;
 mod borrowed;
 pub mod change;
 pub mod desired;
+pub mod history;
 pub mod hostname;
 pub mod plan;
 pub mod record;

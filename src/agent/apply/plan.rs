@@ -5,13 +5,12 @@ use super::desired::{
     DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, has_chassis_settings,
     without_equivalent_remote,
 };
+use super::history::ApplyHistory;
 use super::hostname;
 use super::record::{Record, find_differences};
 use super::setting::Setting;
-use crate::agent::decide::inputs::Inputs;
-use crate::agent::health::database_unreachable;
 use crate::agent::observe::database::LocalDatabase;
-use crate::agent::uplinks::plan::plan_uplinks;
+use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
 use crate::api::{OVNChassisNodeSpec, Role};
 use crate::model::conditions::node;
@@ -19,6 +18,17 @@ use crate::model::lists::format_count;
 use crate::model::names::OVERWRITE_ANNOTATION;
 use crate::ovs::vsctl::{DatabaseChange, UplinkChange};
 
+/// The inputs of [`plan_settings`].
+pub struct SettingsInputs<'a> {
+    pub snapshot: &'a Snapshot,
+    pub history: &'a ApplyHistory,
+    /// What has to change about the uplinks, in the same transaction.
+    pub uplinks: &'a UplinkChange,
+    /// The settings are being verified, and may yet be reverted.
+    pub is_in_trial: bool,
+}
+
+/// The result of [`plan_settings`].
 pub struct SettingsPlan {
     pub change: DatabaseChange,
     /// `None` while the agent does not manage the database.
@@ -41,9 +51,11 @@ impl SettingsPlan {
     }
 }
 
-pub fn plan_settings(inputs: &Inputs) -> SettingsPlan {
-    let spec = &inputs.chassis_node.spec;
+/// Returns what to write to the local database, and whether the settings are applied.
+pub fn plan_settings(inputs: &SettingsInputs<'_>) -> SettingsPlan {
+    let spec = &inputs.snapshot.chassis_node.spec;
     let uid = inputs
+        .snapshot
         .chassis_node
         .metadata
         .uid
@@ -51,14 +63,14 @@ pub fn plan_settings(inputs: &Inputs) -> SettingsPlan {
         .unwrap_or_default();
     let is_leaving = spec.role == Role::None;
 
-    let Some(database) = inputs.database() else {
+    let Some(database) = inputs.snapshot.database() else {
         return SettingsPlan::skip(Verdict {
             // A leaving node has nothing to remove from another installation's database.
-            status: is_leaving && inputs.is_takeover_pending(),
-            ..database_unreachable(inputs)
+            status: is_leaving && inputs.snapshot.is_takeover_pending(),
+            ..inputs.snapshot.explain_unreachable_database()
         });
     };
-    if let Some(fields) = &inputs.unreadable_spec {
+    if let Some(fields) = &inputs.snapshot.unreadable_spec {
         return SettingsPlan::invalid(format!(
             "this version of the agent cannot read {fields}; the node keeps its settings"
         ));
@@ -69,6 +81,7 @@ pub fn plan_settings(inputs: &Inputs) -> SettingsPlan {
     };
 
     let previous = inputs
+        .history
         .record
         .as_ref()
         .filter(|record| record.is_valid(uid, database));
@@ -95,7 +108,7 @@ pub fn plan_settings(inputs: &Inputs) -> SettingsPlan {
     };
 
     if !is_managed {
-        let found = hostname::find_inherited(database, inputs.kernel_hostname.as_deref());
+        let found = hostname::find_inherited(database, inputs.snapshot.kernel_hostname.as_deref());
         record.inherited_hostname = found.or(record.inherited_hostname);
     }
     let hostname_key = Setting::ExternalId("hostname".to_owned());
@@ -123,13 +136,13 @@ pub fn plan_settings(inputs: &Inputs) -> SettingsPlan {
     let mut change = plan_change(&desired, spec, database);
     let applied = if change.is_empty() {
         check_applied(inputs, database, &desired, &record, &extra.conflicts)
-    } else if let Some(error) = &inputs.write_error {
+    } else if let Some(error) = &inputs.history.write_error {
         Verdict::new(false, "ApplyFailed", error)
     } else {
         Verdict::new(false, "Applying", format!("writing {change}"))
     };
     // `Applied` does not cover the uplinks, so that they cannot block a drain.
-    change.uplinks = plan_uplinks(inputs, database);
+    change.uplinks = inputs.uplinks.clone();
     SettingsPlan {
         change,
         record: Some(record),
@@ -138,8 +151,12 @@ pub fn plan_settings(inputs: &Inputs) -> SettingsPlan {
 }
 
 /// Computes the new record. What a trial takes over from other clients is only borrowed.
-fn plan_record(inputs: &Inputs, previous: Option<&Record>, database: &LocalDatabase) -> Record {
-    let spec = &inputs.chassis_node.spec;
+fn plan_record(
+    inputs: &SettingsInputs<'_>,
+    previous: Option<&Record>,
+    database: &LocalDatabase,
+) -> Record {
+    let spec = &inputs.snapshot.chassis_node.spec;
     let Some(mut previous) = previous.cloned() else {
         return Record::next(None, database, spec);
     };
@@ -147,7 +164,7 @@ fn plan_record(inputs: &Inputs, previous: Option<&Record>, database: &LocalDatab
     previous.borrowed.release_returned(owned, spec, database);
 
     let mut record = Record::next(Some(&previous), database, spec);
-    if inputs.verifier.is_in_trial() {
+    if inputs.is_in_trial {
         let taking_over = record.owned.difference(&previous.owned);
         record.borrowed.borrow(taking_over, spec, database);
     } else {
@@ -158,14 +175,14 @@ fn plan_record(inputs: &Inputs, previous: Option<&Record>, database: &LocalDatab
 
 /// Plans the bridges and uplinks of a node that has no tunnel address yet, because the host may be
 /// waiting to put that address on one of them. Removes nothing, as the old mappings still apply.
-fn plan_tunnel_bridges(inputs: &Inputs, database: &LocalDatabase) -> DatabaseChange {
-    let mut uplinks = plan_uplinks(inputs, database);
+fn plan_tunnel_bridges(inputs: &SettingsInputs<'_>, database: &LocalDatabase) -> DatabaseChange {
+    let mut uplinks = inputs.uplinks.clone();
     uplinks.remove_bridges.clear();
     if !uplinks.remove_ports.is_empty() {
         uplinks = UplinkChange::default();
     }
     DatabaseChange {
-        bridges: plan_bridges(&inputs.chassis_node.spec, database),
+        bridges: plan_bridges(&inputs.snapshot.chassis_node.spec, database),
         uplinks,
         ..DatabaseChange::default()
     }
@@ -174,13 +191,18 @@ fn plan_tunnel_bridges(inputs: &Inputs, database: &LocalDatabase) -> DatabaseCha
 /// Chooses the encap IP. A draining node falls back to its current one, because the loss of its
 /// tunnel network may be the reason for the drain.
 fn plan_encap_ip(
-    inputs: &Inputs,
+    inputs: &SettingsInputs<'_>,
     database: &LocalDatabase,
     is_draining: bool,
 ) -> Result<String, InvalidSetting> {
-    let spec = &inputs.chassis_node.spec;
+    let spec = &inputs.snapshot.chassis_node.spec;
     let current = database.external_id("ovn-encap-ip");
-    let chosen = choose_encap_ip(spec, &inputs.host_ip, &inputs.probes.addresses, current);
+    let chosen = choose_encap_ip(
+        spec,
+        &inputs.snapshot.host_ip,
+        &inputs.snapshot.probes.addresses,
+        current,
+    );
     match (chosen, current) {
         (Err(_), Some(current)) if is_draining => Ok(current.to_owned()),
         (chosen, _) => chosen,
@@ -189,14 +211,14 @@ fn plan_encap_ip(
 
 /// Returns the reason not to take over the database of an earlier installation, if any.
 fn check_migration(
-    inputs: &Inputs,
+    inputs: &SettingsInputs<'_>,
     database: &LocalDatabase,
     desired: &DesiredSettings,
     conflicts: &[String],
 ) -> Option<Verdict> {
-    let spec = &inputs.chassis_node.spec;
+    let spec = &inputs.snapshot.chassis_node.spec;
     let remote = database.external_ids.get("ovn-remote");
-    let compared = without_equivalent_remote(desired, &inputs.chassis_node, remote);
+    let compared = without_equivalent_remote(desired, &inputs.snapshot.chassis_node, remote);
     let mut differences = find_differences(&compared, database);
     differences.extend_from_slice(conflicts);
 
@@ -220,13 +242,13 @@ fn check_migration(
 
 /// Computes the `Applied` condition when nothing is left to write.
 fn check_applied(
-    inputs: &Inputs,
+    inputs: &SettingsInputs<'_>,
     database: &LocalDatabase,
     desired: &DesiredSettings,
     record: &Record,
     conflicts: &[String],
 ) -> Verdict {
-    let spec = &inputs.chassis_node.spec;
+    let spec = &inputs.snapshot.chassis_node.spec;
 
     let overrides = find_overrides(desired, database);
     if !overrides.is_empty() {
@@ -256,9 +278,9 @@ fn check_applied(
             "the Southbound address is not known yet; everything except ovn-remote is applied";
         return Verdict::new(false, "WaitingForCentral", message);
     }
-    if inputs.repairs > 0 {
-        let times = format_count(inputs.repairs as usize, "time");
-        let keys = inputs.repaired.join(", ");
+    if inputs.history.repairs > 0 {
+        let times = format_count(inputs.history.repairs as usize, "time");
+        let keys = inputs.history.repaired.join(", ");
         let message = format!("drift repaired {times}, last: {keys}");
         return Verdict::new(true, "DriftRepaired", message);
     }

@@ -4,6 +4,7 @@ use super::*;
 use crate::agent::apply::desired::{DesiredSettings, desired_settings};
 use crate::agent::observe::host::tests::address;
 use crate::agent::observe::probe::SchemaVersions;
+use crate::agent::observe::snapshot::DatabaseError;
 use crate::api::SharedSettings;
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
 use crate::host::warm_restart::Phase;
@@ -64,21 +65,19 @@ pub fn applied() -> LocalDatabase {
 impl Inputs {
     /// A healthy node whose database the agent already manages.
     fn with_database(database: LocalDatabase) -> Self {
-        let mut inputs = Self {
-            last_database: Some(database),
-            host_ip: "192.0.2.9".into(),
-            ..Self::default()
-        };
-        inputs.record = Some(Record {
+        let mut inputs = Self::default();
+        inputs.snapshot.last_database = Some(database);
+        inputs.snapshot.host_ip = "192.0.2.9".into();
+        inputs.applied.record = Some(Record {
             database: "1".into(),
             ..Record::default()
         });
-        inputs.chassis_node = OVNChassisNode::new("node-a", spec());
-        inputs.chassis_node.metadata.uid = Some("uid-1".into());
-        inputs.chassis_node.metadata.generation = Some(7);
-        inputs.probes.vswitchd = Ok("3.1.0".into());
-        inputs.probes.ovn_controller = Ok("connected".into());
-        inputs.probes.ovn_version = Some("23.03.1".into());
+        inputs.snapshot.chassis_node = OVNChassisNode::new("node-a", spec());
+        inputs.snapshot.chassis_node.metadata.uid = Some("uid-1".into());
+        inputs.snapshot.chassis_node.metadata.generation = Some(7);
+        inputs.snapshot.probes.vswitchd = Ok("3.1.0".into());
+        inputs.snapshot.probes.ovn_controller = Ok("connected".into());
+        inputs.snapshot.probes.ovn_version = Some("23.03.1".into());
         inputs
     }
 
@@ -87,11 +86,11 @@ impl Inputs {
     }
 
     pub fn spec_mut(&mut self) -> &mut OVNChassisNodeSpec {
-        &mut self.chassis_node.spec
+        &mut self.snapshot.chassis_node.spec
     }
 
     pub fn database_mut(&mut self) -> &mut LocalDatabase {
-        self.last_database.as_mut().unwrap()
+        self.snapshot.last_database.as_mut().unwrap()
     }
 
     /// Sets a key of `external_ids`, as another client would.
@@ -150,7 +149,7 @@ fn each_failure_sets_one_condition() {
         // The reported generation is the one that the settings belong to.
         assert_eq!(case.applied_revision(), Some(("h1".into(), 7)));
         let versions = report.status.versions.unwrap();
-        let ovs_version = case.probes.vswitchd.as_deref().unwrap_or("2.17.0");
+        let ovs_version = case.snapshot.probes.vswitchd.as_deref().unwrap_or("2.17.0");
         assert_eq!(versions.ovs.as_deref(), Some(ovs_version));
         assert_eq!(versions.ovn.as_deref(), Some("23.03.1"));
     }
@@ -165,33 +164,33 @@ fn each_failure_sets_one_condition() {
         "False/NotConnected",
         "database: no",
         |case| {
-            case.probes.ovn_controller = Ok("no".into());
-            case.controller_restart = Some(Phase::Overdue);
+            case.snapshot.probes.ovn_controller = Ok("no".into());
+            case.snapshot.controller_restart = Some(Phase::Overdue);
         },
     );
     // The condition is False from the stop of the old ovn-controller until the new flows are
     // installed.
     assert_reports("ControllerReady", "False/FlowsPending", "", |case| {
-        case.controller_restart = Some(Phase::Stopping)
+        case.snapshot.controller_restart = Some(Phase::Stopping)
     });
     assert_reports("ControllerReady", "False/FlowsPending", "", |case| {
-        case.controller_restart = Some(Phase::Held)
+        case.snapshot.controller_restart = Some(Phase::Held)
     });
     assert_reports("ControllerReady", "False/FlowsOverdue", "", |case| {
-        case.controller_restart = Some(Phase::Overdue)
+        case.snapshot.controller_restart = Some(Phase::Overdue)
     });
     // The version comes from the daemon, not from the database.
     assert_reports(
         "OVSReady",
         "True/Running",
         "Open vSwitch 3.1.0 is running",
-        |case| case.vswitchd_restart = Some(Phase::Held),
+        |case| case.snapshot.vswitchd_restart = Some(Phase::Held),
     );
     assert_reports(
         "OVSReady",
         "False/FlowRestoreOverdue",
         "3.1.0 is running",
-        |case| case.vswitchd_restart = Some(Phase::Overdue),
+        |case| case.snapshot.vswitchd_restart = Some(Phase::Overdue),
     );
     assert_reports("OVSReady", "False/FlowRestoreWait", "", |case| {
         case.database_mut().flow_restore_wait = true
@@ -200,14 +199,14 @@ fn each_failure_sets_one_condition() {
         "OVSReady",
         "False/NotResponding",
         "responding: timed out",
-        |case| case.probes.vswitchd = Err(AppctlError::NoReply("timed out".into()).into()),
+        |case| case.snapshot.probes.vswitchd = Err(AppctlError::NoReply("timed out".into()).into()),
     );
     assert_reports(
         "OVSReady",
         "False/BFDSessionsPending",
         "no BFD session yet",
         |case| {
-            case.probes.pending_tunnels = vec!["ovn-b-0".into(), "ovn-c-0".into()];
+            case.snapshot.probes.pending_tunnels = vec!["ovn-b-0".into(), "ovn-c-0".into()];
         },
     );
     assert_reports(
@@ -215,7 +214,7 @@ fn each_failure_sets_one_condition() {
         "True/SchemaDiffers",
         "the database has schema 8.5.0, the image has 8.3.1",
         |case| {
-            case.probes.schemas = Some(SchemaVersions {
+            case.snapshot.probes.schemas = Some(SchemaVersions {
                 database: "8.5.0".into(),
                 image: "8.3.1".into(),
             });
@@ -229,7 +228,7 @@ fn reports_existing_system_id() {
     case.spec_mut().system_id = None;
     assert_eq!(case.status().observed, Some(ObservedSettings::default()));
     for (in_database, id) in [(None, "from-file"), (Some("from-db"), "from-db")] {
-        case.system_id_file = Some("from-file".into());
+        case.snapshot.system_id_file = Some("from-file".into());
         case.database_mut()
             .external_ids
             .extend(in_database.map(|id| ("system-id".to_owned(), id.to_owned())));
@@ -247,8 +246,8 @@ fn reports_existing_system_id() {
 fn outage_keeps_last_status() {
     let mut case = Inputs::applied();
     case.commit(&decide(&case));
-    case.chassis_node.metadata.generation = Some(8);
-    case.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
+    case.snapshot.chassis_node.metadata.generation = Some(8);
+    case.snapshot.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
     assert_eq!(
         case.status().observed.unwrap().system_id.as_deref(),
         Some("id-a")
@@ -256,7 +255,7 @@ fn outage_keeps_last_status() {
     assert!(case.writes().is_empty());
     assert_eq!(case.applied_revision(), Some(("h1".into(), 7)));
     // A database that was never reachable is not reported as empty.
-    case.last_database = None;
+    case.snapshot.last_database = None;
     assert_eq!(case.status().observed, None);
     for type_ in ["Applied", "OVSReady"] {
         case.assert_condition(
@@ -277,7 +276,7 @@ fn pending_change_is_not_applied() {
     assert!(!decide(&case).is_repair);
     assert_eq!(case.applied_revision(), None);
     case.assert_condition("Applied", "False/Applying", "");
-    case.write_error = Some("`ovs-vsctl …` exited with status: 1: no row".into());
+    case.applied.write_error = Some("`ovs-vsctl …` exited with status: 1: no row".into());
     case.assert_condition("Applied", "False/ApplyFailed", "no row");
 }
 
@@ -290,7 +289,7 @@ fn reports_drift_until_spec_changes() {
     assert_eq!(decision.change.names(), vec!["ovn-remote".to_owned()]);
     assert!(decision.is_repair);
     case.commit(&decision);
-    case.last_database = Some(applied());
+    case.snapshot.last_database = Some(applied());
     case.assert_condition(
         "Applied",
         "True/DriftRepaired",
@@ -305,9 +304,9 @@ fn reports_drift_until_spec_changes() {
 fn new_node_address_is_not_drift() {
     let mut case = Inputs::applied();
     case.spec_mut().settings.encap_cidrs = vec!["192.0.2.0/24".into()];
-    case.probes.addresses = vec![address("192.0.2.9")];
+    case.snapshot.probes.addresses = vec![address("192.0.2.9")];
     case.commit(&decide(&case));
-    case.probes.addresses = vec![address("192.0.2.10")];
+    case.snapshot.probes.addresses = vec![address("192.0.2.10")];
     assert_eq!(case.writes(), vec!["ovn-encap-ip".to_owned()]);
     assert!(!decide(&case).is_repair);
     case.set("ovn-encap-ip", "198.51.100.1");
@@ -334,7 +333,7 @@ fn override_blocks_applied() {
 #[test]
 fn unresolved_remote_is_no_difference() {
     let mut case = Inputs::applied();
-    case.record = None;
+    case.applied.record = None;
     case.spec_mut().ovn_remote_members = case.spec_mut().settings.ovn_remote.take();
     case.spec_mut().settings.ovn_remote =
         Some("ssl:sb-0.sb.ovn.svc:6642,ssl:sb-1.sb.ovn:6642".into());
@@ -370,14 +369,14 @@ fn keeps_remote_without_central() {
 #[test]
 fn unmanaged_node_leaves_untouched() {
     let mut foreign = Inputs::applied();
-    foreign.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
-    foreign.probes.foreign =
+    foreign.snapshot.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
+    foreign.snapshot.probes.foreign =
         Some("another ovsdb-server (process 7, /run/openvswitch/cni.pid)".into());
     let mut differs = Inputs::with_database(database(&[
         ("ovn-encap-ip", "10.20.0.12"),
         ("ovn-cms-options", "enable-chassis-as-gw"),
     ]));
-    differs.record = None;
+    differs.applied.record = None;
     for mut case in [foreign, differs] {
         assert_eq!(case.applied_revision(), None);
         case.spec_mut().role = Role::None;
@@ -402,11 +401,11 @@ fn drains_without_tunnel_network() {
 #[test]
 fn rejoin_keeps_foreign_settings() {
     let mut case = Inputs::applied();
-    case.record = decide(&case).record;
+    case.applied.record = decide(&case).record;
     case.spec_mut().settings.remote_probe_interval_ms = 5000;
     // `ovs-ctl` does this when the host boots.
     case.set("hostname", "node-a.example");
-    case.chassis_node.metadata.uid = Some("uid-2".into());
+    case.snapshot.chassis_node.metadata.uid = Some("uid-2".into());
     assert_eq!(
         case.writes(),
         ["hostname", "ovn-remote-probe-interval"],
@@ -417,7 +416,7 @@ fn rejoin_keeps_foreign_settings() {
     assert!(case.writes().is_empty());
     assert_eq!(decide(&case).record, None);
     case.assert_condition("Applied", "False/SettingsDiffer", "10.20.0.12");
-    case.chassis_node.metadata.uid = Some("uid-1".into());
+    case.snapshot.chassis_node.metadata.uid = Some("uid-1".into());
     assert!(
         case.writes().contains(&"ovn-encap-ip".to_owned()),
         "drift on a node that never left"
@@ -441,7 +440,7 @@ fn conflict_blocks_only_its_key() {
     case.spec_mut().overwrite_settings = true;
     assert_eq!(case.writes(), ["hw-offload"]);
     // The agent now owns the key, even without the annotation, and removes it with the spec entry.
-    case.record = decide(&case).record;
+    case.applied.record = decide(&case).record;
     case.spec_mut().overwrite_settings = false;
     assert_eq!(case.writes(), ["hw-offload"]);
     case.spec_mut().settings.other_config.clear();
@@ -475,7 +474,7 @@ fn defaults_to_two_revalidators() {
 #[test]
 fn conflict_blocks_migration() {
     let mut case = Inputs::with_database(database(&[("ovn-monitor-all", "false")]));
-    case.record = None;
+    case.applied.record = None;
     case.spec_mut().settings.external_ids = pairs(&[("ovn-monitor-all", "true")]);
     assert!(case.writes().is_empty());
     assert_eq!(decide(&case).record, None);
@@ -489,7 +488,7 @@ fn conflict_blocks_migration() {
 /// A chassis of another installation that the agent sees for the first time.
 fn migrated(hostname: &str) -> Inputs {
     let mut case = Inputs::applied();
-    case.record = None;
+    case.applied.record = None;
     case.set("hostname", hostname);
     case
 }
@@ -502,9 +501,9 @@ fn written(case: &Inputs, key: &str) -> Option<String> {
 fn inherited_hostname_survives_database_loss() {
     let mut case = migrated("old.example");
     case.assert_condition("Applied", "True/Applied", "");
-    case.record = decide(&case).record;
+    case.applied.record = decide(&case).record;
 
-    case.last_database = Some(database(&[]));
+    case.snapshot.last_database = Some(database(&[]));
     case.database_mut().id = "2".into();
     assert_eq!(written(&case, "hostname").unwrap(), "old.example");
 
@@ -515,7 +514,7 @@ fn inherited_hostname_survives_database_loss() {
 #[test]
 fn migration_keeps_implicit_hostname() {
     let mut case = migrated("");
-    case.kernel_hostname = Some("kernel.example".into());
+    case.snapshot.kernel_hostname = Some("kernel.example".into());
     assert_eq!(written(&case, "hostname").unwrap(), "kernel.example");
 }
 

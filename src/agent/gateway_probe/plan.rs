@@ -1,14 +1,15 @@
 //! Decides what a gateway probes, and reports the results. Whether a missing answer is this node's
 //! fault is for the controller to decide. Pure.
 
-use crate::agent::decide::inputs::Inputs;
-use crate::agent::gateway_probe::history::Target;
+use super::history::{ProbeResults, Target};
+use crate::agent::health::HealthHistory;
+use crate::agent::observe::snapshot::Snapshot;
 use crate::api::{ProbeState, ProbeStatus, Role};
 use crate::model::hash::sha256_hex;
 
 /// Returns the probes of the settings in effect, if the node may host gateway ports.
-fn configured_targets(inputs: &Inputs) -> Vec<Target> {
-    let node = &inputs.chassis_node;
+fn configured_targets(snapshot: &Snapshot, health: &HealthHistory) -> Vec<Target> {
+    let node = &snapshot.chassis_node;
     if node.spec.role != Role::Gateway && !node.is_candidate() {
         return Vec::new();
     }
@@ -25,7 +26,7 @@ fn configured_targets(inputs: &Inputs) -> Vec<Target> {
         targets.push(Target {
             network: network.clone(),
             probe: probe.clone(),
-            interfaces: inputs.health.working_interfaces(network).to_vec(),
+            interfaces: health.working_interfaces(network).to_vec(),
             mac_seed: u32::from_str_radix(&seed, 16).unwrap_or_default(),
         });
     }
@@ -33,34 +34,39 @@ fn configured_targets(inputs: &Inputs) -> Vec<Target> {
 }
 
 /// Returns what to probe now.
-pub fn plan_targets(inputs: &Inputs) -> Vec<Target> {
-    let mut targets = configured_targets(inputs);
+pub fn plan_targets(snapshot: &Snapshot, health: &HealthHistory) -> Vec<Target> {
+    let mut targets = configured_targets(snapshot, health);
     targets.retain(|target| !target.interfaces.is_empty());
     targets
 }
 
 /// Returns `status.probes`.
-pub fn list_statuses(inputs: &Inputs) -> Vec<ProbeStatus> {
-    let statuses = configured_targets(inputs).into_iter().map(|target| {
-        let result = inputs.gateway_probes.get(&target);
-        ProbeStatus {
-            state: result.map(|result| result.state).unwrap_or_default(),
-            target: target.probe.to_string(),
-            network: target.network,
-        }
-    });
+pub fn list_statuses(
+    snapshot: &Snapshot,
+    health: &HealthHistory,
+    results: &ProbeResults,
+) -> Vec<ProbeStatus> {
+    let statuses = configured_targets(snapshot, health)
+        .into_iter()
+        .map(|target| {
+            let result = results.get(&target);
+            ProbeStatus {
+                state: result.map(|result| result.state).unwrap_or_default(),
+                target: target.probe.to_string(),
+                network: target.network,
+            }
+        });
     statuses.collect()
 }
 
 /// Describes the probes that cannot be sent or get no answer.
-pub fn find_problems(inputs: &Inputs) -> Vec<String> {
+pub fn find_problems(results: &ProbeResults, statuses: &[ProbeStatus]) -> Vec<String> {
     let mut problems = Vec::new();
-    for (Target { network, .. }, result) in &inputs.gateway_probes {
+    for (Target { network, .. }, result) in results {
         if let Some(error) = &result.error {
             problems.push(format!("cannot probe physical network {network}: {error}"));
         }
     }
-    let statuses = list_statuses(inputs);
     let unanswered = statuses
         .iter()
         .filter(|s| s.state == ProbeState::Unanswered);

@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::probe::Probes;
+use crate::agent::verdict::Verdict;
 use crate::model::conditions::node;
 use crate::ops::PolicyTimer;
 
@@ -25,6 +26,15 @@ pub struct Problems {
 }
 
 impl Problems {
+    /// Computes the `ChecksPassed` condition.
+    pub fn verdict(&self) -> Verdict {
+        if self.reported.is_empty() {
+            Verdict::new(true, "NoProblemsFound", "no known misconfiguration found")
+        } else {
+            Verdict::new(false, "ProblemsFound", self.reported.join("; "))
+        }
+    }
+
     /// Stores the current problems. Returns when they are due to be reported, if not yet.
     ///
     /// The delay does not apply if `conditions` already report a problem.

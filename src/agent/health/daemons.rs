@@ -1,37 +1,17 @@
 //! Computes the `OVSReady` and `ControllerReady` conditions. Pure.
 
 use crate::agent::apply::record::Record;
-use crate::agent::decide::inputs::Inputs;
+use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
 use crate::host::warm_restart::Phase;
 use crate::model::conditions::node;
 use crate::model::lists::format_name_list;
 
-/// Explains why the local database is unreachable.
-pub fn database_unreachable(inputs: &Inputs) -> Verdict {
-    if let Some(foreign) = &inputs.probes.foreign {
-        let message = format!(
-            "{foreign} runs on this host and was left untouched; to migrate this node, stop that \
-             Open vSwitch first"
-        );
-        return Verdict::new(false, "ForeignOpenVSwitch", message);
-    }
-    if let Some(blocker) = &inputs.probes.ovsdb_blocker {
-        return Verdict::new(false, "DatabaseNotFound", blocker);
-    }
-
-    let message = match &inputs.database_error {
-        Some(error) => format!("ovsdb-server is not responding: {error}"),
-        None => "ovsdb-server is not responding".to_owned(),
+pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict {
+    let Some(database) = snapshot.database() else {
+        return snapshot.explain_unreachable_database();
     };
-    Verdict::new(false, "DatabaseUnreachable", message)
-}
-
-pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
-    let Some(database) = inputs.database() else {
-        return database_unreachable(inputs);
-    };
-    let probes = &inputs.probes;
+    let probes = &snapshot.probes;
 
     if let Some(foreign) = &probes.foreign {
         let message = format!(
@@ -61,7 +41,7 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
         );
         return Verdict::new(false, "BFDSessionsPending", message);
     }
-    if inputs.vswitchd_restart == Some(Phase::Overdue) {
+    if snapshot.vswitchd_restart == Some(Phase::Overdue) {
         let message = format!(
             "{running}; other_config:flow-restore-wait was removed, but ovn-controller's flows \
              are still missing: see ControllerReady and the logs of this pod"
@@ -98,15 +78,15 @@ pub(super) fn ovs_ready(inputs: &Inputs, record: Option<&Record>) -> Verdict {
     Verdict::new(true, "Running", running)
 }
 
-pub(super) fn controller_ready(inputs: &Inputs) -> Verdict {
-    if inputs.is_takeover_pending() {
-        return database_unreachable(inputs);
+pub(super) fn controller_ready(snapshot: &Snapshot) -> Verdict {
+    if snapshot.is_takeover_pending() {
+        return snapshot.explain_unreachable_database();
     }
-    if let Some(blocker) = &inputs.probes.controller_blocker {
+    if let Some(blocker) = &snapshot.probes.controller_blocker {
         return Verdict::new(false, "ForeignOVNController", blocker);
     }
 
-    let status = match &inputs.probes.ovn_controller {
+    let status = match &snapshot.probes.ovn_controller {
         Ok(status) => status,
         Err(error) => {
             let message = format!("ovn-controller is not responding: {error}");
@@ -121,7 +101,7 @@ pub(super) fn controller_ready(inputs: &Inputs) -> Verdict {
         return Verdict::new(false, "NotConnected", message);
     }
 
-    match inputs.controller_restart {
+    match snapshot.controller_restart {
         // False as soon as the old daemon stops, because the controller may make a ready node a
         // gateway.
         Some(Phase::Stopping | Phase::Held) => {

@@ -4,25 +4,13 @@ use std::time::{Duration, Instant};
 
 use super::networks::Networks;
 use super::tunnels::Tunnels;
-use crate::agent::observe::database::LocalDatabase;
-use crate::agent::observe::links::Links;
-use crate::agent::observe::probe::Probes;
+use crate::agent::observe::snapshot::Snapshot;
 use crate::api::OVNChassisNode;
+use crate::host::warm_restart::Phase;
 use crate::model::conditions::node::{self, NOT_OBSERVED};
 
 /// How long a bond may take to find its LACP partner again after a restart of `ovs-vswitchd`.
 pub(super) const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
-
-/// The state of the node at one moment.
-pub(super) struct Observation<'a> {
-    pub chassis_node: &'a OVNChassisNode,
-    /// `None` while the database is unreachable.
-    pub database: Option<&'a LocalDatabase>,
-    pub links: Option<&'a Links>,
-    pub probes: &'a Probes,
-    /// Whether Open vSwitch is down, or does not process LACP and BFD packets yet.
-    pub is_restarting: bool,
-}
 
 /// What the agent remembers of earlier observations.
 #[derive(Debug, Clone, Default)]
@@ -41,16 +29,12 @@ pub struct HealthHistory {
 
 impl HealthHistory {
     /// Records the current observations. Returns when a verdict changes if they stay the same.
-    pub(super) fn update(
-        &mut self,
-        observation: &Observation<'_>,
-        now: Instant,
-    ) -> Option<Instant> {
+    pub fn update(&mut self, snapshot: &Snapshot, now: Instant) -> Option<Instant> {
         if !self.is_restored {
-            self.restore(observation.chassis_node);
+            self.restore(&snapshot.chassis_node);
         }
 
-        let is_restarting = observation.is_restarting;
+        let is_restarting = is_ovs_restarting(snapshot);
         if is_restarting || self.was_restarting {
             self.restarted_at = Some(now);
         }
@@ -59,12 +43,12 @@ impl HealthHistory {
             self.tunnels.restart_grace_period();
         }
 
-        self.has_seen_vswitchd |= observation.probes.vswitchd.is_ok();
+        self.has_seen_vswitchd |= snapshot.probes.vswitchd.is_ok();
         if !self.has_seen_vswitchd {
             return None;
         }
-        let database = observation.database?;
-        let links = observation.links?;
+        let database = snapshot.database()?;
+        let links = snapshot.links.as_ref()?;
         self.is_observed = true;
 
         let lacp_due_at = self
@@ -72,8 +56,8 @@ impl HealthHistory {
             .map(|at| at + LACP_GRACE_PERIOD)
             .filter(|due_at| now < *due_at);
         let is_negotiating = lacp_due_at.is_some();
-        let spec = &observation.chassis_node.spec;
-        let addresses = &observation.probes.addresses;
+        let spec = &snapshot.chassis_node.spec;
+        let addresses = &snapshot.probes.addresses;
         let networks_due_at =
             self.networks
                 .update(spec, database, links, addresses, is_negotiating, now);
@@ -81,9 +65,9 @@ impl HealthHistory {
             return networks_due_at;
         }
 
-        let tunnels_due_at =
-            self.tunnels
-                .update(&links.bfd_sessions, observation.chassis_node, now);
+        let tunnels_due_at = self
+            .tunnels
+            .update(&links.bfd_sessions, &snapshot.chassis_node, now);
         [lacp_due_at, networks_due_at, tunnels_due_at]
             .into_iter()
             .flatten()
@@ -110,4 +94,16 @@ impl HealthHistory {
             self.tunnels = Tunnels::restore(chassis_node);
         }
     }
+}
+
+/// Whether Open vSwitch is down, or does not process LACP and BFD packets yet.
+fn is_ovs_restarting(snapshot: &Snapshot) -> bool {
+    snapshot.probes.vswitchd.is_err()
+        || matches!(
+            snapshot.vswitchd_restart,
+            Some(Phase::Stopping | Phase::Held)
+        )
+        || snapshot
+            .database()
+            .is_none_or(|database| database.flow_restore_wait)
 }

@@ -1,7 +1,7 @@
 //! The definition of a healthy node: its daemons run, it is connected to the Southbound database,
 //! it reaches the physical networks that it needs, and its tunnels work. Pure.
 //!
-//! [`Inputs::update_health`] debounces the observations, and [`assess`] turns them into conditions.
+//! [`HealthHistory`] debounces the observations, and [`assess`] turns them into conditions.
 //! A state that is unknown, as during a restart of the daemons, leaves the last verdict in place. A
 //! message changes only with this node's own state, so a peer that fails causes no status update.
 
@@ -15,18 +15,14 @@ pub mod used_networks;
 pub mod versions;
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use super::apply::record::Record;
-use super::decide::inputs::Inputs;
-use super::uplinks::plan::{UplinkProblem, UplinkProblemKind, find_problems};
+use super::uplinks::plan::{UplinkProblem, UplinkProblemKind};
 use super::verdict::Verdict;
-use crate::host::warm_restart::Phase;
+use crate::agent::observe::snapshot::Snapshot;
 use crate::model::conditions::ConditionSpec;
 use crate::model::conditions::node::{self, NOT_OBSERVED};
-pub use daemons::database_unreachable;
 pub use history::HealthHistory;
-use history::Observation;
 pub use networks::UplinkSummary;
 use networks::{Networks, UPLINK_MISSING};
 
@@ -50,47 +46,25 @@ pub struct DatapathSummary {
     pub bfd_sessions: BTreeMap<String, usize>,
 }
 
-impl Inputs {
-    /// Records the current observations in [`Self::health`]. Returns when to do so again.
-    pub fn update_health(&mut self, now: Instant) -> Option<Instant> {
-        let mut history = std::mem::take(&mut self.health);
-        let observation = Observation {
-            chassis_node: &self.chassis_node,
-            database: self.database(),
-            links: self.links.as_ref(),
-            probes: &self.probes,
-            is_restarting: is_restarting(self),
-        };
-        let due_at = history.update(&observation, now);
-        self.health = history;
-        due_at
-    }
-}
-
-/// Whether Open vSwitch is down, or does not process LACP and BFD packets yet.
-fn is_restarting(inputs: &Inputs) -> bool {
-    inputs.probes.vswitchd.is_err()
-        || matches!(inputs.vswitchd_restart, Some(Phase::Stopping | Phase::Held))
-        || inputs
-            .database()
-            .is_none_or(|database| database.flow_restore_wait)
-}
-
 /// Returns the health of the node.
-pub fn assess(inputs: &Inputs, record: Option<&Record>) -> NodeHealth {
-    let history = &inputs.health;
+pub fn assess(
+    snapshot: &Snapshot,
+    history: &HealthHistory,
+    record: Option<&Record>,
+    uplink_problems: &[UplinkProblem],
+) -> NodeHealth {
     let (uplinks, tunnels) = if history.is_observed {
         (history.networks.verdict(), history.tunnels.verdict())
     } else {
         (not_observed(), not_observed())
     };
-    let uplinks = add_problems(&history.networks, uplinks, find_problems(inputs));
-    let bfd_sessions = inputs.links.as_ref().map(|links| &links.bfd_sessions);
+    let uplinks = add_problems(&history.networks, uplinks, uplink_problems);
+    let bfd_sessions = snapshot.links.as_ref().map(|links| &links.bfd_sessions);
 
     NodeHealth {
         conditions: [
-            daemons::ovs_ready(inputs, record).into_condition(node::OVS_READY),
-            daemons::controller_ready(inputs).into_condition(node::CONTROLLER_READY),
+            daemons::ovs_ready(snapshot, record).into_condition(node::OVS_READY),
+            daemons::controller_ready(snapshot).into_condition(node::CONTROLLER_READY),
             uplinks.into_condition(node::UPLINKS_READY),
             tunnels.into_condition(node::TUNNELS_READY),
         ],
@@ -104,20 +78,21 @@ pub fn assess(inputs: &Inputs, record: Option<&Record>) -> NodeHealth {
 
 /// Makes `verdict` False if a declared uplink has a problem, and prepends the problems to its
 /// message. An interface that does not exist counts only if the node needs its network.
-fn add_problems(networks: &Networks, verdict: Verdict, problems: Vec<UplinkProblem>) -> Verdict {
+fn add_problems(networks: &Networks, verdict: Verdict, problems: &[UplinkProblem]) -> Verdict {
     let mut reason = None;
     let mut messages = Vec::new();
     for problem in problems {
         let is_needed = problem
             .network
-            .is_some_and(|name| networks.is_needed(&name));
+            .as_ref()
+            .is_some_and(|name| networks.is_needed(name));
         reason.get_or_insert(match problem.kind {
             UplinkProblemKind::InvalidAnnotation => "InvalidAnnotation",
             UplinkProblemKind::Refused => "UplinkRefused",
             UplinkProblemKind::NotFound if is_needed => UPLINK_MISSING,
             UplinkProblemKind::NotFound => continue,
         });
-        messages.push(problem.message);
+        messages.push(problem.message.clone());
     }
 
     let Some(reason) = reason else {

@@ -1,18 +1,20 @@
 use rstest::rstest;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::history::LACP_GRACE_PERIOD;
 use super::networks::STABLE_PERIOD;
 use super::tunnels::{GRACE_PERIOD, MAX_JITTER};
 use super::*;
 use crate::agent::decide::tests::{database, spec};
-use crate::agent::decide::{DatabaseError, decide};
+use crate::agent::decide::{Inputs, decide};
 use crate::agent::observe::host::Address;
 use crate::agent::observe::host::tests::address;
 use crate::agent::observe::links::{Bridge, Interface, InterfaceKind, Link, Links, Port};
 use crate::agent::observe::ports::{BridgePort, PortOrigin};
 use crate::agent::observe::probe::ProbeError;
+use crate::agent::observe::snapshot::DatabaseError;
+use crate::agent::uplinks::plan::plan_uplinks;
 use crate::api::{BridgeMapping, OVNChassisNode, Role};
 use crate::model::conditions::set_condition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -69,14 +71,12 @@ struct Node {
 
 impl Node {
     fn gateway(ports: Vec<Port>) -> Self {
-        let mut inputs = Inputs {
-            chassis_node: OVNChassisNode::new("node-a", spec()),
-            last_database: Some(database(&[("ovn-bridge-mappings", "ext:br-ex")])),
-            links: Some(Links::default()),
-            ..Inputs::default()
-        };
-        inputs.chassis_node.spec.role = Role::Gateway;
-        inputs.probes.vswitchd = Ok("3.1.0".into());
+        let mut inputs = Inputs::default();
+        inputs.snapshot.chassis_node = OVNChassisNode::new("node-a", spec());
+        inputs.snapshot.last_database = Some(database(&[("ovn-bridge-mappings", "ext:br-ex")]));
+        inputs.snapshot.links = Some(Links::default());
+        inputs.snapshot.chassis_node.spec.role = Role::Gateway;
+        inputs.snapshot.probes.vswitchd = Ok("3.1.0".into());
         let now = Instant::now();
         let mut node = Self { inputs, now };
         node.bridge("br-ex").ports = ports;
@@ -84,7 +84,7 @@ impl Node {
     }
 
     fn links(&mut self) -> &mut Links {
-        self.inputs.links.as_mut().unwrap()
+        self.inputs.snapshot.links.as_mut().unwrap()
     }
 
     fn bridge(&mut self, name: &str) -> &mut Bridge {
@@ -92,7 +92,12 @@ impl Node {
     }
 
     fn declare(&mut self, interface: &str) {
-        self.inputs.chassis_node.spec.settings.bridge_mappings = vec![BridgeMapping {
+        self.inputs
+            .snapshot
+            .chassis_node
+            .spec
+            .settings
+            .bridge_mappings = vec![BridgeMapping {
             physical_network: "ext".into(),
             bridge: "br-ex".into(),
             interface: Some(interface.into()),
@@ -112,7 +117,7 @@ impl Node {
     }
 
     fn add_bridge_address(&mut self) {
-        self.inputs.probes.addresses = vec![Address {
+        self.inputs.snapshot.probes.addresses = vec![Address {
             device: "br-ex".into(),
             ..address("192.0.2.9")
         }];
@@ -124,7 +129,7 @@ impl Node {
     }
 
     fn set_flow_restore_wait(&mut self, is_set: bool) {
-        let database = self.inputs.last_database.as_mut().unwrap();
+        let database = self.inputs.snapshot.last_database.as_mut().unwrap();
         database.flow_restore_wait = is_set;
     }
 
@@ -136,7 +141,18 @@ impl Node {
             self.now = due_at;
         }
         self.now = end;
-        assess(&self.inputs, None)
+        let Inputs {
+            snapshot,
+            uplinks,
+            health,
+            ..
+        } = &self.inputs;
+        assess(
+            snapshot,
+            health,
+            None,
+            &plan_uplinks(snapshot, uplinks).problems,
+        )
     }
 
     /// Returns `UplinksReady` as `Reason [failed networks]: message`.
@@ -167,9 +183,9 @@ impl Node {
         for condition in &report.conditions {
             set_condition(&mut status.conditions, condition, None, &time);
         }
-        self.inputs.chassis_node.status = Some(status);
+        self.inputs.snapshot.chassis_node.status = Some(status);
         self.inputs.health = HealthHistory::default();
-        self.inputs.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
+        self.inputs.snapshot.database_error = Some(DatabaseError::NotConnected("db.sock".into()));
     }
 }
 
@@ -226,8 +242,8 @@ fn bad_declaration_fails_no_network(
 ) {
     let mut node = Node::gateway(vec![nic(Link::Up)]);
     node.declare("eth1");
-    node.inputs.chassis_node.spec.role = role;
-    node.inputs.chassis_node.spec.uplink_overrides = Some(annotation.into());
+    node.inputs.snapshot.chassis_node.spec.role = role;
+    node.inputs.snapshot.chassis_node.spec.uplink_overrides = Some(annotation.into());
     node.inputs.uplinks.devices.insert("eth9".into(), None);
     node.assert_uplinks(TICK_INTERVAL, expected);
 }
@@ -278,7 +294,7 @@ fn address_does_not_hide_removed_port() {
 #[test]
 fn compute_node_needs_only_used_networks() {
     let mut node = Node::gateway(vec![deleted()]);
-    node.inputs.chassis_node.spec.role = Role::Chassis;
+    node.inputs.snapshot.chassis_node.spec.role = Role::Chassis;
     node.assert_uplinks(TICK_INTERVAL, "NoUplinksNeeded []");
     assert_eq!(node.inputs.health.find_unused_missing_uplinks().len(), 1);
 
@@ -309,7 +325,7 @@ fn follows_chassis_specific_mappings() {
 #[test]
 fn lone_gateway_is_healthy() {
     let mut node = Node::gateway(vec![]);
-    node.inputs.last_database = Some(database(&[]));
+    node.inputs.snapshot.last_database = Some(database(&[]));
     node.assert_uplinks(TICK_INTERVAL, "NoUplinksNeeded");
     assert_eq!(node.tunnels(GRACE_PERIOD + MAX_JITTER), "TunnelsUp");
 }
@@ -317,7 +333,7 @@ fn lone_gateway_is_healthy() {
 #[test]
 fn nothing_fails_without_vswitchd() {
     let mut node = Node::gateway(vec![]);
-    node.inputs.probes.vswitchd = Err(ProbeError::NotProbed);
+    node.inputs.snapshot.probes.vswitchd = Err(ProbeError::NotProbed);
     node.assert_uplinks(TICK_INTERVAL, "NotObserved []");
     assert_eq!(node.tunnels(TICK_INTERVAL), NOT_OBSERVED);
 }
@@ -352,7 +368,7 @@ fn verdicts_survive_restarts(
     node.assert_uplinks(long, uplinks);
     assert_eq!(node.tunnels(long), tunnels);
 
-    node.inputs.database_error = None;
+    node.inputs.snapshot.database_error = None;
     node.bridge("br-ex").ports = vec![nic(Link::Unknown)];
     node.set_sessions(&[("unknown", 2)]);
     node.assert_uplinks(long, uplinks);
@@ -402,7 +418,12 @@ fn gateway_reports_lost_sessions_at_once(
     #[case] expected: &str,
 ) {
     let mut node = Node::gateway(vec![]);
-    let status = node.inputs.chassis_node.status.get_or_insert_default();
+    let status = node
+        .inputs
+        .snapshot
+        .chassis_node
+        .status
+        .get_or_insert_default();
     let drain = status.drain.get_or_insert_default();
     drain.placement.has_gateway_rows = has_rows;
 
@@ -416,7 +437,7 @@ fn gateway_reports_lost_sessions_at_once(
 fn nodes_report_a_shared_failure_at_different_times() {
     let early_reports = (0..100).filter(|index| {
         let mut node = Node::gateway(vec![]);
-        node.inputs.chassis_node.spec.node_name = format!("node-{index}");
+        node.inputs.snapshot.chassis_node.spec.node_name = format!("node-{index}");
         node.set_sessions(&[("down", 2)]);
         node.tunnels(GRACE_PERIOD + MAX_JITTER / 2) == "BFDSessionsDown"
     });

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::agent::observe::snapshot::Snapshot;
 use crate::model::conditions::versions::{COMPATIBLE, DOWNGRADE, OLDER_THAN_NORTHD, PINNED};
 use crate::model::conditions::{ConditionSpec, node};
 
@@ -22,7 +23,24 @@ pub struct OvnVersions<'a> {
     pub is_pinned: bool,
 }
 
-impl OvnVersions<'_> {
+impl<'a> OvnVersions<'a> {
+    /// Collects the versions that count on the node.
+    pub fn from_snapshot(snapshot: &'a Snapshot) -> Self {
+        let spec = &snapshot.chassis_node.spec;
+        let external_ids = match &snapshot.last_database {
+            Some(database) => &database.external_ids,
+            None => &spec.settings.external_ids,
+        };
+        Self {
+            image: snapshot.probes.image_ovn_version.as_deref(),
+            running: snapshot.probes.ovn_version.as_deref(),
+            northd: spec.northd_version.as_deref(),
+            is_waiting: snapshot.is_takeover_pending()
+                || snapshot.probes.controller_blocker.is_some(),
+            is_pinned: is_pinned(external_ids),
+        }
+    }
+
     /// Returns `VersionsCompatible`, or None if there is nothing to compare.
     pub fn condition(&self) -> Option<ConditionSpec> {
         let (reason, message) = self
@@ -71,7 +89,7 @@ impl OvnVersions<'_> {
 }
 
 /// Reads the version pin as ovn-controller(8) does: the chassis-specific key takes precedence.
-pub fn is_pinned(external_ids: &BTreeMap<String, String>) -> bool {
+fn is_pinned(external_ids: &BTreeMap<String, String>) -> bool {
     external_ids
         .get("system-id")
         .and_then(|id| external_ids.get(&format!("{VERSION_PIN}-{id}")))

@@ -5,4 +5,5 @@ pub mod host;
 pub mod links;
 pub mod ports;
 pub mod probe;
+pub mod snapshot;
 pub mod workloads;

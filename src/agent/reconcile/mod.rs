@@ -11,13 +11,15 @@ use kube::{Api, Client};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::apply::history::ApplyHistory;
 use super::apply::record::Record;
 use super::args::AgentArgs;
 use super::barrier::pass_barriers;
 use super::certificate::{self, CertificateStore};
-use super::decide::{DatabaseError, Inputs, Report, decide, observe};
+use super::decide::{Inputs, Report, decide};
 use super::health::checks::find_problems;
 use super::observe::database::{LocalDatabase, monitor_database, read_system_id_file};
+use super::observe::snapshot::{DatabaseError, Snapshot};
 use super::verification::trial::{self, Verifier};
 
 use super::apply::backoff::WriteBackoff;
@@ -98,9 +100,15 @@ pub async fn run(
         verifier_store,
         inputs: Inputs {
             verifier,
-            host_ip: args.encap_ip.clone(),
-            kernel_hostname: read_hostname(),
-            record: read_state_file(&args.record_file()),
+            snapshot: Snapshot {
+                host_ip: args.encap_ip.clone(),
+                kernel_hostname: read_hostname(),
+                ..Snapshot::default()
+            },
+            applied: ApplyHistory {
+                record: read_state_file(&args.record_file()),
+                ..ApplyHistory::default()
+            },
             ..Inputs::default()
         },
         is_record_written: true,
@@ -194,7 +202,7 @@ impl Reconciler<'_> {
 
         loop {
             let requeue_at = self.reconcile().await?;
-            let version = &self.inputs.chassis_node.metadata.resource_version;
+            let version = &self.inputs.snapshot.chassis_node.metadata.resource_version;
             tracing::trace!(kind = %"OVNChassisNode", object = %self.key, version, "reconciled");
 
             // The senders outlive this loop, so `changed` cannot fail.
@@ -229,11 +237,11 @@ impl Reconciler<'_> {
             self.sync_uplinks(holds_claim, now).await;
             return Ok(None);
         };
-        self.update_inputs(&chassis_node);
+        self.update_snapshot(&chassis_node);
         self.sync_uplinks(holds_claim, now).await;
         let health_due_at = self.inputs.update_health(now);
         let passed_barrier = self.sync_gateway_probes();
-        let may_verify = holds_claim && self.inputs.unreadable_spec.is_none();
+        let may_verify = holds_claim && self.inputs.snapshot.unreadable_spec.is_none();
         if may_verify && self.verify(&chassis_node) {
             // The observations refer to the previous settings.
             return Ok(Some(now));
@@ -297,7 +305,7 @@ impl Reconciler<'_> {
     /// Advances the verification of the shared settings, and saves its state. Returns whether the
     /// node must be observed again before anything is written.
     fn verify(&mut self, chassis_node: &OVNChassisNode) -> bool {
-        let observed = observe(&self.inputs);
+        let observed = self.inputs.observe();
         let verifier = &mut self.inputs.verifier;
         let before = verifier.status();
         let has_changed = verifier.update(&chassis_node.spec, observed, uptime());
@@ -317,9 +325,10 @@ impl Reconciler<'_> {
             }
         }
 
-        if verifier.settings() != Some(&self.inputs.chassis_node.spec.settings) {
+        if verifier.settings() != Some(&self.inputs.snapshot.chassis_node.spec.settings) {
             // A revert or retry must not count as drift, or inherit the backoff of earlier writes.
-            self.inputs.forget_writes();
+            let hash = &self.inputs.snapshot.chassis_node.spec.config_hash;
+            self.inputs.applied.forget_writes(hash);
             self.backoff = WriteBackoff::default();
         }
         has_changed
@@ -329,16 +338,16 @@ impl Reconciler<'_> {
     fn observe_database(&mut self, now: Instant) {
         match self.read_database() {
             Ok((database, links)) => {
-                self.inputs.links = links;
+                self.inputs.snapshot.links = links;
                 self.health.set_ready("database");
-                self.inputs.last_database = Some(database);
-                self.inputs.database_error = None;
+                self.inputs.snapshot.last_database = Some(database);
+                self.inputs.snapshot.database_error = None;
                 self.unreachable_since = None;
             }
             Err(error) => {
                 self.health.set_not_ready("database", &error.to_string());
-                self.inputs.links = None;
-                self.inputs.database_error = Some(error);
+                self.inputs.snapshot.links = None;
+                self.inputs.snapshot.database_error = Some(error);
                 self.unreachable_since.get_or_insert(now);
             }
         }
@@ -373,35 +382,38 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Copies the OVNChassisNode, the probe results and the restart state into the inputs.
-    fn update_inputs(&mut self, chassis_node: &OVNChassisNode) {
-        let inputs = &mut self.inputs;
-        inputs.chassis_node = chassis_node.clone();
-        inputs.unreadable_spec = unreadable_fields(chassis_node).in_spec().describe();
-        inputs.verifier.select(&mut inputs.chassis_node.spec);
-        inputs.probes = self.probes.borrow_and_update().clone();
+    /// Copies the OVNChassisNode, the probe results and the restart state into the snapshot.
+    fn update_snapshot(&mut self, chassis_node: &OVNChassisNode) {
+        let snapshot = &mut self.inputs.snapshot;
+        snapshot.chassis_node = chassis_node.clone();
+        snapshot.unreadable_spec = unreadable_fields(chassis_node).in_spec().describe();
+        self.inputs.verifier.select(&mut snapshot.chassis_node.spec);
+        snapshot.probes = self.probes.borrow_and_update().clone();
         if self.args.db_dir.is_some() {
-            inputs.system_id_file = read_system_id_file(&self.node.dirs.system_id_conf());
+            snapshot.system_id_file = read_system_id_file(&self.node.dirs.system_id_conf());
         }
 
         // Read the files, because `complete_restarts` may not have signalled the latest step yet.
         let restarts = Restarts::read(self.node);
-        inputs.vswitchd_restart = restarts.vswitchd.map(|restart| restart.phase);
-        inputs.controller_restart = restarts.controller.map(|restart| restart.phase);
+        snapshot.vswitchd_restart = restarts.vswitchd.map(|restart| restart.phase);
+        snapshot.controller_restart = restarts.controller.map(|restart| restart.phase);
     }
 
     /// Observes the devices of the uplinks, and sets up those that are ports already.
     async fn sync_uplinks(&mut self, holds_claim: bool, now: Instant) {
-        self.uplinks.observe(&mut self.inputs, now).await;
+        let Inputs {
+            snapshot, uplinks, ..
+        } = &mut self.inputs;
+        self.uplinks.observe(snapshot, uplinks, now).await;
         if holds_claim {
-            self.uplinks.activate(&mut self.inputs).await;
+            self.uplinks.activate(snapshot, uplinks).await;
         }
     }
 
     /// Exchanges the targets and results of the gateway probes. Returns the passed barrier, which
     /// must not be newer than those results.
     fn sync_gateway_probes(&mut self) -> Option<i64> {
-        let targets = gateway_probe::plan::plan_targets(&self.inputs);
+        let targets = gateway_probe::plan::plan_targets(&self.inputs.snapshot, &self.inputs.health);
         self.publish_targets
             .send_if_modified(|current| std::mem::replace(current, targets) != *current);
         self.inputs.gateway_probes = self.probe_results.borrow_and_update().clone();
@@ -411,23 +423,27 @@ impl Reconciler<'_> {
     /// Runs the configuration checks. Returns when a new problem is due to be reported.
     fn update_problems(&mut self, now: Instant) -> Option<Instant> {
         let inputs = &mut self.inputs;
-        let mut found = find_problems(inputs.database()?, &inputs.probes);
+        let mut found = find_problems(inputs.snapshot.database()?, &inputs.snapshot.probes);
         found.extend(inputs.health.find_unused_missing_uplinks());
-        found.extend(gateway_probe::plan::find_problems(inputs));
+        let statuses = inputs.probe_statuses();
+        found.extend(gateway_probe::plan::find_problems(
+            &inputs.gateway_probes,
+            &statuses,
+        ));
         inputs
             .problems
-            .update(found, inputs.chassis_node.conditions(), now)
+            .update(found, inputs.snapshot.chassis_node.conditions(), now)
     }
 
     /// Writes the record if it has changed or if the last write failed.
     fn save_record(&mut self, changed: Option<Record>) {
         if changed.is_some() {
-            self.inputs.record = changed;
+            self.inputs.applied.record = changed;
             self.is_record_written = false;
         }
 
         if !self.is_record_written
-            && let Some(record) = &self.inputs.record
+            && let Some(record) = &self.inputs.applied.record
         {
             let path = self.args.record_file();
             match write_state_file(&path, record) {

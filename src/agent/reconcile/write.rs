@@ -35,7 +35,7 @@ impl Reconciler<'_> {
 
     /// Publishes the report of a decision that has nothing to write. Returns when to requeue.
     fn report_unchanged(&mut self, decision: Decision, now: Instant) -> Option<Instant> {
-        self.inputs.write_error = None;
+        self.inputs.applied.write_error = None;
         self.pending_write = None;
         self.inputs.commit(&decision);
 
@@ -71,7 +71,7 @@ impl Reconciler<'_> {
 
         self.backoff
             .record(finished_at, result.is_ok(), decision.is_repair);
-        self.inputs.write_error = result.as_ref().err().map(ToString::to_string);
+        self.inputs.applied.write_error = result.as_ref().err().map(ToString::to_string);
         if let Err(error) = result {
             tracing::warn!("cannot write {change}: {error}");
             self.pending_write = None;
@@ -131,7 +131,7 @@ impl Reconciler<'_> {
         }
 
         let retry_at = self.backoff.retry_at(now)?;
-        if !decision.is_repair && self.inputs.write_error.is_none() {
+        if !decision.is_repair && self.inputs.applied.write_error.is_none() {
             // New settings skip the backoff of earlier repairs.
             self.backoff = WriteBackoff::default();
             return None;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use self::plan::{Completion, History, Observation, check_controller, check_flow_restore_wait};
+use self::plan::{Completion, History, RestartState, check_controller, check_flow_restore_wait};
 use super::observe::database::{LocalDatabase, next_change};
 use crate::host::changes::Changes;
 use crate::host::claim::Claim;
@@ -96,13 +96,13 @@ async fn poll(
     let snapshot = view
         .current()
         .and_then(|replica| LocalDatabase::parse(&replica).ok());
-    let mut observed = Observation {
+    let mut observed = RestartState {
         now: uptime(),
         flow_restore_wait: snapshot.as_ref().map(|snapshot| snapshot.flow_restore_wait),
         vswitchd: restarts.vswitchd.filter(has_started),
         controller: restarts.controller.filter(has_started),
         openflow_restore_pending: node.is_openflow_restore_pending(),
-        ..Observation::default()
+        ..RestartState::default()
     };
     if !observed.needs_polling() || !claim.is_held().unwrap_or(false) {
         *history = History::default();
@@ -155,7 +155,7 @@ fn has_started(restart: &Handover) -> bool {
     restart.phase != Phase::Stopping
 }
 
-async fn query_daemons(node: &Node, database: &Client, observed: &mut Observation) {
+async fn query_daemons(node: &Node, database: &Client, observed: &mut RestartState) {
     let holds_lock = node
         .state_dir
         .is_running(Daemon::OvnController)
@@ -178,7 +178,7 @@ fn log_completion(
     step: &str,
     completion: Completion,
     result: Result<(), impl std::fmt::Display>,
-    observed: &Observation,
+    observed: &RestartState,
 ) {
     let rules = match observed.rules {
         Some(count) => count.to_string(),

@@ -22,7 +22,7 @@ const MONITOR_LAG_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// One observation of the node.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Observation {
+pub struct RestartState {
     /// The machine's uptime.
     pub now: Duration,
     /// `other_config:flow-restore-wait`, or `None` if the database is unreachable.
@@ -44,7 +44,7 @@ pub struct Observation {
     pub openflow_restore_pending: bool,
 }
 
-impl Observation {
+impl RestartState {
     /// Whether `flow-restore-wait` is set or a restart is in progress.
     pub fn needs_polling(&self) -> bool {
         self.flow_restore_wait == Some(true) || self.restarts().next().is_some()
@@ -116,7 +116,7 @@ pub struct History {
 
 impl History {
     /// Records one observation.
-    pub fn record(&mut self, observed: &Observation) {
+    pub fn record(&mut self, observed: &RestartState) {
         match observed.flow_restore_wait {
             Some(true) => self.flag_since = self.flag_since.or(Some(observed.now)),
             Some(false) => self.flag_since = None,
@@ -164,7 +164,7 @@ pub enum Completion {
 }
 
 /// Returns the reason to remove `flow-restore-wait` now, if any. `history` must include `observed`.
-pub fn check_flow_restore_wait(observed: &Observation, history: &History) -> Option<Completion> {
+pub fn check_flow_restore_wait(observed: &RestartState, history: &History) -> Option<Completion> {
     let held = observed
         .vswitchd
         .filter(|restart| restart.phase == Phase::Held);
@@ -197,7 +197,7 @@ pub fn check_flow_restore_wait(observed: &Observation, history: &History) -> Opt
 }
 
 /// Returns the reason to stop waiting for the flows of a new `ovn-controller`, if any.
-pub fn check_controller(observed: &Observation, history: &History) -> Option<Completion> {
+pub fn check_controller(observed: &RestartState, history: &History) -> Option<Completion> {
     let restart = observed.controller?;
     if observed.are_flows_installed(history, restart) {
         return Some(Completion::FlowsInstalled);
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn idle_node_is_not_polled() {
-        let idle = Observation {
+        let idle = RestartState {
             now: RESTARTED_AT,
             flow_restore_wait: Some(false),
             vswitchd: None,
@@ -253,10 +253,10 @@ mod tests {
 
     /// Polls every 400 ms, starting one second into the restart, until a wait completes. Unless
     /// `change` overrides it, the node is healthy and its flows were installed after 500 ms.
-    fn simulate(change: impl Fn(&mut Observation, Duration)) -> Option<Outcome> {
+    fn simulate(change: impl Fn(&mut RestartState, Duration)) -> Option<Outcome> {
         let mut history = History::default();
         (1000..110_000).step_by(400).find_map(|after| {
-            let mut observed = Observation {
+            let mut observed = RestartState {
                 now: RESTARTED_AT + ms(after),
                 flow_restore_wait: Some(true),
                 vswitchd: restart(Phase::Held),
@@ -304,7 +304,7 @@ mod tests {
             after: u64,
             expected: Completion,
             name: &str,
-            change: fn(&mut Observation, Duration),
+            change: fn(&mut RestartState, Duration),
         ) {
             assert_eq!(
                 simulate(change),
@@ -386,7 +386,7 @@ mod tests {
             after: u64,
             expected: Completion,
             name: &str,
-            change: fn(&mut Observation, Duration),
+            change: fn(&mut RestartState, Duration),
         ) {
             let outcome = simulate(|observed, at| {
                 observed.flow_restore_wait = Some(false);
@@ -449,7 +449,7 @@ mod tests {
     /// rules.
     #[test]
     fn late_flows_complete_restart() {
-        fn late(observed: &mut Observation, after: Duration) {
+        fn late(observed: &mut RestartState, after: Duration) {
             observed.flow_restore_wait = Some(false);
             observed.vswitchd = restart(Phase::Overdue);
             observed.controller = restart(Phase::Overdue);
@@ -465,7 +465,7 @@ mod tests {
         });
         assert_eq!(simulate(late), both);
 
-        fn busy(observed: &mut Observation, after: Duration) {
+        fn busy(observed: &mut RestartState, after: Duration) {
             late(observed, after);
             observed.rules = None;
         }
@@ -477,13 +477,13 @@ mod tests {
     fn no_dump_while_tables_change() {
         let mut history = History::default();
         for second in 0..60 {
-            let observed = Observation {
+            let observed = RestartState {
                 now: RESTARTED_AT + ms(1000 * second),
                 vswitchd: restart(Phase::Held),
                 rules: Some(second),
                 controller_running: true,
                 connected: true,
-                ..Observation::default()
+                ..RestartState::default()
             };
             history.record(&observed);
             assert!(!observed.should_dump_flows(&history));

@@ -1,4 +1,4 @@
-//! Keeps the uplinks' devices in the [`Inputs`] up to date, and sets the devices up.
+//! Watches the uplinks' devices and sets them up. [`plan`] decides which become ports.
 
 pub mod devices;
 mod netlink;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use self::devices::{Devices, UplinkInputs};
 use self::netlink::{NetlinkError, Subscription, read_devices, set_up};
 use self::plan::{plan_activation, watched_devices};
-use super::decide::Inputs;
+use crate::agent::observe::snapshot::Snapshot;
 use crate::host::warm_restart::read_boot_id;
 use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::UplinkChange;
@@ -84,16 +84,16 @@ impl UplinkMonitor {
         }
     }
 
-    /// Updates `inputs.uplinks`. Reads the devices only if they may have changed.
-    pub async fn observe(&mut self, inputs: &mut Inputs, now: Instant) {
+    /// Updates `inputs`. Reads the devices only if they may have changed.
+    pub async fn observe(&mut self, snapshot: &Snapshot, inputs: &mut UplinkInputs, now: Instant) {
         if self.retry_at.take_if(|retry_at| *retry_at <= now).is_some() {
-            inputs.uplinks.failed_change = None;
-            inputs.uplinks.set_up_errors.clear();
+            inputs.failed_change = None;
+            inputs.set_up_errors.clear();
         }
 
-        let names = watched_devices(inputs);
+        let names = watched_devices(snapshot);
         let is_due = self.refresh_at.is_some_and(|refresh_at| refresh_at <= now);
-        let has_vswitchd = inputs.probes.vswitchd.is_ok();
+        let has_vswitchd = snapshot.probes.vswitchd.is_ok();
         if names == self.names && has_vswitchd == self.has_vswitchd && !is_due {
             return;
         }
@@ -101,16 +101,16 @@ impl UplinkMonitor {
         self.names = names;
         self.has_vswitchd = has_vswitchd;
         self.refresh_at = None;
-        if let Err(error) = self.refresh(&mut inputs.uplinks.devices, now).await {
+        if let Err(error) = self.refresh(&mut inputs.devices, now).await {
             tracing::warn!("cannot read the network devices: {error}");
-            inputs.uplinks.devices.clear();
+            inputs.devices.clear();
             self.schedule_refresh(Instant::now() + RETRY_INTERVAL);
         }
     }
 
     /// Sets up the uplinks that have not been up yet. Requires the claim.
-    pub async fn activate(&mut self, inputs: &mut Inputs) {
-        let mut plan = plan_activation(inputs, &self.activated.devices);
+    pub async fn activate(&mut self, snapshot: &Snapshot, inputs: &mut UplinkInputs) {
+        let mut plan = plan_activation(snapshot, inputs, &self.activated.devices);
         for (name, index) in plan.set_up {
             match set_up(index).await {
                 Ok(()) => {
@@ -119,7 +119,7 @@ impl UplinkMonitor {
                 }
                 Err(error) => {
                     tracing::warn!("cannot set uplink {name} up: {error}");
-                    inputs.uplinks.set_up_errors.insert(name, error.to_string());
+                    inputs.set_up_errors.insert(name, error.to_string());
                     self.schedule_retry();
                 }
             }

@@ -9,12 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::devices::{Device, HostUse, OVS_KIND};
-use crate::agent::apply::desired::desired_bridges;
-use crate::agent::decide::inputs::Inputs;
+use super::devices::{Device, HostUse, OVS_KIND, UplinkInputs};
 use crate::agent::observe::database::{LocalDatabase, parse_bridge_mappings};
 use crate::agent::observe::ports::PortOrigin;
-use crate::api::{InvalidUplinks, OVNChassisNodeSpec, Role};
+use crate::agent::observe::snapshot::Snapshot;
+use crate::api::{DatapathType, InvalidUplinks, OVNChassisNodeSpec, Role};
 use crate::model::names::UPLINKS_ANNOTATION;
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
 use crate::ovs::vsctl::UplinkChange;
@@ -122,6 +121,21 @@ impl Uplink<'_> {
     }
 }
 
+/// Returns the bridges that must exist.
+pub fn desired_bridges(spec: &OVNChassisNodeSpec) -> BTreeSet<&str> {
+    let mut bridges: BTreeSet<&str> = spec
+        .settings
+        .bridge_mappings
+        .iter()
+        .map(|mapping| mapping.bridge.as_str())
+        .collect();
+    if spec.datapath_type == DatapathType::Netdev {
+        // ovn-controller would create it with the kernel datapath.
+        bridges.insert(INTEGRATION_BRIDGE);
+    }
+    bridges
+}
+
 fn declared_uplinks(spec: &OVNChassisNodeSpec) -> Result<Vec<Uplink<'_>>, InvalidUplinks> {
     let interfaces = spec.declared_uplinks()?;
     let uplinks = spec.settings.bridge_mappings.iter().filter_map(|mapping| {
@@ -135,13 +149,13 @@ fn declared_uplinks(spec: &OVNChassisNodeSpec) -> Result<Vec<Uplink<'_>>, Invali
 }
 
 /// Returns the names of the devices that the plans depend on.
-pub fn watched_devices(inputs: &Inputs) -> BTreeSet<String> {
-    let spec = &inputs.chassis_node.spec;
+pub fn watched_devices(snapshot: &Snapshot) -> BTreeSet<String> {
+    let spec = &snapshot.chassis_node.spec;
     let mut names = BTreeSet::new();
     for uplink in declared_uplinks(spec).unwrap_or_default() {
         names.insert(uplink.interface);
     }
-    if let Some(database) = &inputs.last_database {
+    if let Some(database) = &snapshot.last_database {
         for (name, port) in database.ports_from(PortOrigin::Agent) {
             names.extend([name, port.bridge.as_str()]);
         }
@@ -164,35 +178,37 @@ fn unused_bridges<'a>(spec: &OVNChassisNodeSpec, database: &'a LocalDatabase) ->
     created.filter(|bridge| !used.contains(bridge)).collect()
 }
 
-/// Returns the ports and bridges to add and remove, assuming that the mappings of the spec are
-/// applied in the same transaction.
-pub fn plan_uplinks(inputs: &Inputs, database: &LocalDatabase) -> UplinkChange {
-    Planner { inputs, database }.plan().change
+/// Plans the uplinks, assuming that the mappings of the spec are applied in the same transaction.
+pub fn plan_uplinks(snapshot: &Snapshot, observed: &UplinkInputs) -> UplinkPlan {
+    let Some(database) = &snapshot.last_database else {
+        return UplinkPlan::default();
+    };
+    let planner = Planner {
+        snapshot,
+        observed,
+        database,
+    };
+    planner.plan()
 }
 
-/// Returns at most one problem per declared uplink, or one for an invalid annotation.
-pub fn find_problems(inputs: &Inputs) -> Vec<UplinkProblem> {
-    match &inputs.last_database {
-        Some(database) => Planner { inputs, database }.plan().problems,
-        None => Vec::new(),
-    }
-}
-
-/// The result of [`Planner::plan`].
+/// The result of [`plan_uplinks`].
 #[derive(Default)]
-struct UplinkPlan {
-    change: UplinkChange,
-    problems: Vec<UplinkProblem>,
+pub struct UplinkPlan {
+    /// The ports and bridges to add and remove.
+    pub change: UplinkChange,
+    /// At most one problem per declared uplink, or one for an invalid annotation.
+    pub problems: Vec<UplinkProblem>,
 }
 
 struct Planner<'a> {
-    inputs: &'a Inputs,
+    snapshot: &'a Snapshot,
+    observed: &'a UplinkInputs,
     database: &'a LocalDatabase,
 }
 
 impl Planner<'_> {
     fn plan(&self) -> UplinkPlan {
-        let spec = &self.inputs.chassis_node.spec;
+        let spec = &self.snapshot.chassis_node.spec;
         if spec.role == Role::None {
             return UplinkPlan::default();
         }
@@ -208,7 +224,7 @@ impl Planner<'_> {
 
         let mut errors = self.find_errors(&uplinks);
         let mut change = self.plan_change(&uplinks, &errors);
-        if let Some((failed, error)) = &self.inputs.uplinks.failed_change
+        if let Some((failed, error)) = &self.observed.failed_change
             && *failed == change
         {
             for bridge in failed.add_ports.values() {
@@ -286,7 +302,7 @@ impl Planner<'_> {
             }
         }
 
-        for bridge in unused_bridges(&self.inputs.chassis_node.spec, self.database) {
+        for bridge in unused_bridges(&self.snapshot.chassis_node.spec, self.database) {
             if self.removal_blocker(bridge).is_none() {
                 change.remove_bridges.insert(bridge.to_owned());
             }
@@ -320,7 +336,7 @@ impl Planner<'_> {
     fn check_other_ports(&self, uplink: &Uplink) -> Result<(), UplinkError> {
         let interface = uplink.interface;
         if self.database.bridges.contains_key(interface)
-            || desired_bridges(&self.inputs.chassis_node.spec).contains(interface)
+            || desired_bridges(&self.snapshot.chassis_node.spec).contains(interface)
         {
             return Err(UplinkError::WrongKind);
         }
@@ -377,7 +393,7 @@ impl Planner<'_> {
 
     /// Checks an uplink that is already a port. An error is reported, but the port stays.
     fn check_attached(&self, uplink: &Uplink) -> Result<(), UplinkError> {
-        if let Some(error) = self.inputs.uplinks.set_up_errors.get(uplink.interface) {
+        if let Some(error) = self.observed.set_up_errors.get(uplink.interface) {
             return Err(UplinkError::SetUpFailed(error.clone()));
         }
         let port = self.database.all_ports.get(uplink.interface);
@@ -410,7 +426,7 @@ impl Planner<'_> {
             }
             Err(UplinkError::Unreadable) => Some("the host's addresses are unreadable".to_owned()),
             // After a boot, the host assigns the address only once the device exists.
-            Err(_) if self.inputs.probes.vswitchd.is_err() => {
+            Err(_) if self.snapshot.probes.vswitchd.is_err() => {
                 Some("its addresses are unknown until ovs-vswitchd runs".to_owned())
             }
             _ => None,
@@ -418,7 +434,7 @@ impl Planner<'_> {
     }
 
     fn device(&self, name: &str) -> Result<&Device, UplinkError> {
-        let lookup = self.inputs.uplinks.devices.get(name);
+        let lookup = self.observed.devices.get(name);
         let device = lookup.ok_or(UplinkError::Unreadable)?;
         device.as_ref().ok_or(UplinkError::NotFound)
     }
@@ -446,20 +462,24 @@ pub struct ActivationPlan {
 
 /// Plans to bring up each uplink once, after it has been added to its bridge. An uplink that goes
 /// down later was set down on purpose. A recreated device has a new index, and is set up again.
-pub fn plan_activation(inputs: &Inputs, activated: &BTreeMap<String, u32>) -> ActivationPlan {
+pub fn plan_activation(
+    snapshot: &Snapshot,
+    observed: &UplinkInputs,
+    activated: &BTreeMap<String, u32>,
+) -> ActivationPlan {
     let mut plan = ActivationPlan {
         activated: activated.clone(),
         ..ActivationPlan::default()
     };
-    let Some(database) = inputs.database() else {
+    let Some(database) = snapshot.database() else {
         return plan;
     };
-    let devices = &inputs.uplinks.devices;
+    let devices = &observed.devices;
     plan.activated.retain(|name, _| {
         database.all_ports.contains_key(name) && !matches!(devices.get(name), Some(None))
     });
 
-    let uplinks = declared_uplinks(&inputs.chassis_node.spec).unwrap_or_default();
+    let uplinks = declared_uplinks(&snapshot.chassis_node.spec).unwrap_or_default();
     let declared = uplinks
         .iter()
         .filter(|uplink| uplink.is_attached(database))
@@ -474,7 +494,7 @@ pub fn plan_activation(inputs: &Inputs, activated: &BTreeMap<String, u32>) -> Ac
             plan.activated.insert(name.to_owned(), index);
         } else if plan.activated.get(name) != Some(&index)
             && device.down_parent().is_none()
-            && !inputs.uplinks.set_up_errors.contains_key(name)
+            && !observed.set_up_errors.contains_key(name)
         {
             plan.set_up.insert(name.to_owned(), index);
         }

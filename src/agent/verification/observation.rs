@@ -1,40 +1,52 @@
-//! Condenses the inputs and the node's health into what a trial compares. Pure.
+//! Condenses the state of the node into what a trial compares. Pure.
 
 use std::collections::BTreeMap;
 
 use super::trial::{Network, Observation, Progress, Signals};
-use crate::agent::apply::plan::{SettingsPlan, plan_settings};
+use crate::agent::apply::plan::SettingsPlan;
 use crate::agent::apply::setting::Setting;
-use crate::agent::decide::inputs::Inputs;
-use crate::agent::decide::ovn_versions;
-use crate::agent::gateway_probe::plan::list_statuses;
-use crate::agent::health::{self, NodeHealth};
+use crate::agent::health::NodeHealth;
+use crate::agent::health::versions::OvnVersions;
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::links::Links;
-use crate::agent::uplinks::plan::{UplinkProblemKind, find_problems};
+use crate::agent::observe::snapshot::Snapshot;
+use crate::agent::uplinks::plan::{UplinkProblem, UplinkProblemKind};
+use crate::api::ProbeStatus;
 use crate::host::warm_restart::Phase;
 use crate::model::conditions::{node, versions};
 
-/// Observes the node under the settings in `inputs.chassis_node`.
-pub fn observe(inputs: &Inputs) -> Observation {
-    let plan = plan_settings(inputs);
-    let signals = match (inputs.database(), &inputs.links) {
-        (Some(database), Some(links)) => collect_signals(inputs, database, links, &plan),
+/// What the other features have found under the settings in the snapshot.
+pub struct Findings<'a> {
+    pub snapshot: &'a Snapshot,
+    pub plan: &'a SettingsPlan,
+    pub uplink_problems: &'a [UplinkProblem],
+    pub health: &'a NodeHealth,
+    pub gateway_probes: &'a [ProbeStatus],
+}
+
+/// Returns what a trial needs to know.
+pub fn condense(findings: &Findings<'_>) -> Observation {
+    let snapshot = findings.snapshot;
+    let signals = match (snapshot.database(), &snapshot.links) {
+        (Some(database), Some(links)) => collect_signals(findings, database, links),
         _ => Signals::default(),
     };
-    let restarts = [inputs.vswitchd_restart, inputs.controller_restart];
+    let restarts = [snapshot.vswitchd_restart, snapshot.controller_restart];
     let is_stopping = restarts.contains(&Some(Phase::Stopping));
-    let remote = inputs
+    let remote = snapshot
         .database()
         .and_then(|database| database.external_id("ovn-remote"));
 
     Observation {
         signals,
-        progress: find_progress(&plan),
-        is_fresh: inputs.probes.is_for_trial,
+        progress: find_progress(findings.plan),
+        is_fresh: snapshot.probes.is_for_trial,
         is_stopping,
         is_restarting: is_stopping || restarts.contains(&Some(Phase::Held)),
-        is_ovs_restarting: matches!(inputs.vswitchd_restart, Some(Phase::Stopping | Phase::Held)),
+        is_ovs_restarting: matches!(
+            snapshot.vswitchd_restart,
+            Some(Phase::Stopping | Phase::Held)
+        ),
         remote: remote.map(str::to_owned),
     }
 }
@@ -47,14 +59,13 @@ fn find_progress(plan: &SettingsPlan) -> Progress {
     }
 }
 
-fn collect_signals(
-    inputs: &Inputs,
-    database: &LocalDatabase,
-    links: &Links,
-    plan: &SettingsPlan,
-) -> Signals {
-    let health = health::assess(inputs, None);
-    let gateway_probes = list_statuses(inputs);
+fn collect_signals(findings: &Findings<'_>, database: &LocalDatabase, links: &Links) -> Signals {
+    let Findings {
+        snapshot,
+        health,
+        gateway_probes,
+        ..
+    } = findings;
     let mut networks = BTreeMap::new();
     for (name, bridge) in database.bridge_mappings() {
         let mut uplinks = health.datapath.uplinks.iter();
@@ -68,7 +79,7 @@ fn collect_signals(
         networks.insert(name.to_owned(), network);
     }
 
-    let probes = &inputs.probes;
+    let probes = &snapshot.probes;
     Signals {
         is_ovs_running: probes.vswitchd.is_ok(),
         is_controller_running: probes.ovn_controller.is_ok(),
@@ -80,37 +91,39 @@ fn collect_signals(
         openflow_connections: probes.openflow.map(|counts| counts.connections),
         integration_bridge: database.integration_bridge.clone(),
         workloads: links.workloads.clone(),
-        faults: collect_faults(inputs, plan, &health),
+        faults: collect_faults(findings),
     }
 }
 
-fn collect_faults(
-    inputs: &Inputs,
-    plan: &SettingsPlan,
-    health: &NodeHealth,
-) -> BTreeMap<String, String> {
+fn collect_faults(findings: &Findings<'_>) -> BTreeMap<String, String> {
+    let Findings {
+        snapshot,
+        plan,
+        health,
+        ..
+    } = findings;
     let mut faults = BTreeMap::new();
     if plan.applied.reason == "BridgeMismatch" {
         faults.insert(plan.applied.reason.to_owned(), plan.applied.message.clone());
     }
 
-    let pin = ovn_versions(inputs).condition();
+    let pin = OvnVersions::from_snapshot(snapshot).condition();
     for condition in health.conditions.iter().chain(&pin) {
         if let "InterfaceError" | node::FLOW_RESTORE_WAIT | versions::PINNED = condition.reason {
             faults.insert(condition.reason.to_owned(), condition.message.clone());
         }
     }
 
-    for problem in find_problems(inputs) {
-        let Some(network) = problem.network else {
+    for problem in findings.uplink_problems {
+        let Some(network) = &problem.network else {
             continue;
         };
         // A node need not have the interface of a network that it has never reached.
         let mut uplinks = health.datapath.uplinks.iter();
         let is_relevant =
-            uplinks.any(|uplink| uplink.network == network && (uplink.is_needed || uplink.is_up));
+            uplinks.any(|uplink| uplink.network == *network && (uplink.is_needed || uplink.is_up));
         if is_relevant || problem.kind == UplinkProblemKind::Refused {
-            faults.insert(format!("uplink of {network}"), problem.message);
+            faults.insert(format!("uplink of {network}"), problem.message.clone());
         }
     }
     faults

@@ -73,10 +73,10 @@ struct Node {
 impl Node {
     fn new(database: LocalDatabase) -> Self {
         let mut inputs = Inputs::with_database(database);
-        inputs.record = None;
-        inputs.links = Some(Links::default());
-        inputs.probes.is_for_trial = true;
-        inputs.probes.addresses = vec![address("192.0.2.9"), address("10.20.0.9")];
+        inputs.applied.record = None;
+        inputs.snapshot.links = Some(Links::default());
+        inputs.snapshot.probes.is_for_trial = true;
+        inputs.snapshot.probes.addresses = vec![address("192.0.2.9"), address("10.20.0.9")];
         let spec = OVNChassisNodeSpec {
             gateway: true,
             overwrite_settings: true,
@@ -94,7 +94,7 @@ impl Node {
 
     /// Returns everything that the agent has set up.
     fn state(&self) -> (LocalDatabase, Vec<ProbeStatus>) {
-        let mut database = self.inputs.last_database.clone().unwrap();
+        let mut database = self.inputs.snapshot.last_database.clone().unwrap();
         if let Some(options) = database.external_ids.get_mut(CMS_OPTIONS) {
             let mut tokens: Vec<&str> = options.split(',').collect();
             tokens.sort_unstable();
@@ -119,7 +119,7 @@ impl Node {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
             self.observe(works);
-            let observed = observe(&self.inputs);
+            let observed = self.inputs.observe();
             if !self.inputs.verifier.update(&self.spec, observed, self.now) {
                 self.execute(decide(&self.inputs));
                 self.now += UPDATE_INTERVAL;
@@ -132,21 +132,21 @@ impl Node {
         let inputs = &mut self.inputs;
         let settings = inputs.verifier.settings().unwrap_or(&self.spec.settings);
         let is_bound = works || *settings != self.spec.settings;
-        inputs.chassis_node.spec = OVNChassisNodeSpec {
+        inputs.snapshot.chassis_node.spec = OVNChassisNodeSpec {
             settings: settings.clone(),
             ..self.spec.clone()
         };
-        inputs.links.as_mut().unwrap().workloads = [("vm".into(), is_bound)].into();
+        inputs.snapshot.links.as_mut().unwrap().workloads = [("vm".into(), is_bound)].into();
 
         let links = [(1, link(1, "eth1")), (2, link(2, "eth2"))].into();
-        inputs.uplinks.devices = watched_devices(inputs)
+        inputs.uplinks.devices = watched_devices(&inputs.snapshot)
             .into_iter()
             .map(|name| (name.clone(), Device::find(&links, &name)))
             .collect();
     }
 
     fn execute(&mut self, decision: Decision) {
-        self.inputs.record = decision.record.or(self.inputs.record.take());
+        self.inputs.applied.record = decision.record.or(self.inputs.applied.record.take());
         let database = self.inputs.database_mut();
         let DatabaseChange {
             expect: _,

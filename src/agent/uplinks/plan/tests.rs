@@ -1,7 +1,7 @@
 use rstest::rstest;
 
 use super::*;
-use crate::agent::decide::decide;
+use crate::agent::decide::{Inputs, decide};
 use crate::agent::observe::ports::BridgePort;
 use crate::agent::observe::probe::ProbeError;
 use crate::agent::uplinks::devices::Link;
@@ -35,7 +35,7 @@ impl Host {
                 });
         }
         inputs.set("ovn-bridge-mappings", "a:br-a,b:br-b");
-        inputs.probes.vswitchd = Ok("3.1.0".into());
+        inputs.snapshot.probes.vswitchd = Ok("3.1.0".into());
         inputs.spec_mut().uplink_overrides = Some(uplinks.into());
 
         let links = [(1, link(1, "eth1")), (2, link(2, "eth2"))].into();
@@ -77,11 +77,16 @@ impl Host {
     }
 
     fn observe(&mut self) -> &Inputs {
-        self.inputs.uplinks.devices = watched_devices(&self.inputs)
+        self.inputs.uplinks.devices = watched_devices(&self.inputs.snapshot)
             .into_iter()
             .map(|name| (name.clone(), Device::find(&self.links, &name)))
             .collect();
         &self.inputs
+    }
+
+    fn activation(&mut self, activated: &BTreeMap<String, u32>) -> ActivationPlan {
+        let inputs = self.observe();
+        plan_activation(&inputs.snapshot, &inputs.uplinks, activated)
     }
 
     fn writes(&mut self) -> String {
@@ -89,7 +94,10 @@ impl Host {
     }
 
     fn problems(&mut self) -> String {
-        let problems = find_problems(self.observe()).into_iter();
+        let inputs = self.observe();
+        let problems = plan_uplinks(&inputs.snapshot, &inputs.uplinks)
+            .problems
+            .into_iter();
         let lines = problems.map(|problem| format!("{:?}: {}", problem.kind, problem.message));
         lines.collect::<Vec<_>>().join("\n")
     }
@@ -152,7 +160,7 @@ fn follows_declaration(#[case] uplinks: &str, #[case] writes: &str) {
 })]
 #[case::bridge_address("192.0.2.7 on br-a", |host: &mut Host| host.add_bridge_address(OVS_KIND))]
 #[case::after_boot("until ovs-vswitchd runs", |host: &mut Host| {
-    host.inputs.probes.vswitchd = Err(ProbeError::NotProbed);
+    host.inputs.snapshot.probes.vswitchd = Err(ProbeError::NotProbed);
 })]
 fn refusal_keeps_old_port(#[case] problem: &str, #[case] change: fn(&mut Host)) {
     let mut host = Host::plugged("a=eth2");
@@ -258,7 +266,7 @@ fn late_device_is_not_drift() {
 fn bridges_precede_tunnel_address() {
     let mut host = Host::new("a=eth1");
     host.inputs.spec_mut().settings.encap_cidrs = vec!["10.20.0.0/24".into()];
-    host.inputs.record = None;
+    host.inputs.applied.record = None;
     host.inputs.database_mut().bridges.clear();
     assert_eq!(host.writes(), "", "another installation's database");
 
@@ -271,14 +279,14 @@ fn sets_each_device_up_once() {
     let mut host = Host::plugged("invalid");
     let eth1 = BTreeMap::from([("eth1".to_owned(), 1)]);
     let none = BTreeMap::new();
-    assert_eq!(plan_activation(host.observe(), &none).activated, eth1);
+    assert_eq!(host.activation(&none).activated, eth1);
 
     host.link(1).is_up = false;
-    assert_eq!(plan_activation(host.observe(), &none).set_up, eth1);
-    assert_eq!(plan_activation(host.observe(), &eth1).set_up, none);
+    assert_eq!(host.activation(&none).set_up, eth1);
+    assert_eq!(host.activation(&eth1).set_up, none);
 
     host.link(1).index = 7;
-    assert_eq!(plan_activation(host.observe(), &eth1).set_up["eth1"], 7);
+    assert_eq!(host.activation(&eth1).set_up["eth1"], 7);
 }
 
 #[test]
@@ -295,7 +303,7 @@ fn generates_stable_chassis_macs() {
     inputs.spec_mut().settings.generate_chassis_macs = false;
     assert!(inputs.writes().is_empty(), "the value is not ours");
 
-    inputs.record = decision.record;
+    inputs.applied.record = decision.record;
     inputs.set(KEY, macs);
     assert_eq!(decide(&inputs).change.external_ids[KEY], None);
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::agent::decide::tests::spec;
-use crate::agent::decide::{Inputs, decide, observe};
+use crate::agent::decide::{Inputs, decide};
 use crate::api::{BridgeMapping, EncapType, ProbeState, ProbeStatus};
 use RevisionState::{Failed, Inconclusive, Verified, Verifying};
 
@@ -566,7 +566,7 @@ fn reverted_node_still_applies_role() {
     node.run(20);
     let mut inputs = Inputs::applied();
     inputs.verifier = node.verifier;
-    assert_eq!(observe(&inputs).progress, Progress::Written);
+    assert_eq!(inputs.observe().progress, Progress::Written);
 
     let report = decide(&inputs).report;
     assert_eq!(report.conditions[0].reason, "Reverted");
@@ -614,7 +614,7 @@ fn fuzz_agent_state_files() {
         let is_accepted = record.is_some() || verifier.is_some();
 
         let mut inputs = Inputs::applied();
-        inputs.record = record;
+        inputs.applied.record = record;
         inputs.verifier = verifier.unwrap_or_default();
         for seconds in [1000, 1001, 1100, 9000] {
             let now = Duration::from_secs(seconds);

@@ -1,0 +1,81 @@
+//! The state of the node at one moment, which every feature reads. Pure.
+
+use std::path::PathBuf;
+
+use super::database::LocalDatabase;
+use super::links::Links;
+use super::probe::Probes;
+use crate::agent::verdict::Verdict;
+use crate::api::OVNChassisNode;
+use crate::host::warm_restart::Phase;
+use crate::ovsdb::ValueError;
+
+/// The reason why the local database cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum DatabaseError {
+    #[error("no connection to {}", .0.display())]
+    NotConnected(PathBuf),
+    #[error("invalid database contents: {0}")]
+    InvalidContents(#[from] ValueError),
+}
+
+/// What the agent has last observed.
+#[derive(Debug, Default)]
+pub struct Snapshot {
+    /// Its shared settings are those that the verification selects, and may differ from the stored
+    /// spec.
+    pub chassis_node: OVNChassisNode,
+    /// The fields of the spec that hold a default, because this version cannot decode them.
+    pub unreadable_spec: Option<String>,
+    /// The latest contents of the local database. They are stale while `database_error` is set.
+    pub last_database: Option<LocalDatabase>,
+    pub database_error: Option<DatabaseError>,
+    /// `None` while the database is unreachable.
+    pub links: Option<Links>,
+    /// The ID in `system-id.conf`, used if the database has none.
+    pub system_id_file: Option<String>,
+    /// The pod's `status.hostIP` at startup.
+    pub host_ip: String,
+    pub kernel_hostname: Option<String>,
+    pub probes: Probes,
+    /// The phase of the `ovs-vswitchd` restart in progress.
+    pub vswitchd_restart: Option<Phase>,
+    /// The phase of the `ovn-controller` restart in progress.
+    pub controller_restart: Option<Phase>,
+}
+
+impl Snapshot {
+    /// Returns the database only while it is reachable, so that no write is based on stale data.
+    pub fn database(&self) -> Option<&LocalDatabase> {
+        match self.database_error {
+            None => self.last_database.as_ref(),
+            Some(_) => None,
+        }
+    }
+
+    /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.
+    pub fn is_takeover_pending(&self) -> bool {
+        self.database_error.is_some()
+            && (self.probes.foreign.is_some() || self.probes.ovsdb_blocker.is_some())
+    }
+
+    /// Explains why the local database is unreachable.
+    pub fn explain_unreachable_database(&self) -> Verdict {
+        if let Some(foreign) = &self.probes.foreign {
+            let message = format!(
+                "{foreign} runs on this host and was left untouched; to migrate this node, stop that \
+             Open vSwitch first"
+            );
+            return Verdict::new(false, "ForeignOpenVSwitch", message);
+        }
+        if let Some(blocker) = &self.probes.ovsdb_blocker {
+            return Verdict::new(false, "DatabaseNotFound", blocker);
+        }
+
+        let message = match &self.database_error {
+            Some(error) => format!("ovsdb-server is not responding: {error}"),
+            None => "ovsdb-server is not responding".to_owned(),
+        };
+        Verdict::new(false, "DatabaseUnreachable", message)
+    }
+}
