@@ -24,6 +24,7 @@ use crate::k8s::{Cache, Decoded, ObjectKey, Result, call};
 use crate::model::conditions::{ConditionSpec, set_condition};
 use crate::model::lists::truncate_text;
 use crate::model::names::AGENT_FIELD_MANAGER;
+use crate::model::reason::NodeReason;
 use crate::ops::one_thread::sleep_until;
 use crate::ops::{PolicyTimer, format_error_chain};
 
@@ -81,7 +82,7 @@ pub fn log_transitions(last: Option<&Report>, report: &Report) {
 }
 
 /// Returns the conditions that have become True, or are False for a new reason.
-fn find_transitions<'a>(last: &Report, report: &'a Report) -> Vec<&'a ConditionSpec> {
+fn find_transitions<'a>(last: &Report, report: &'a Report) -> Vec<&'a ConditionSpec<NodeReason>> {
     let mut transitions = Vec::new();
     for new in &report.conditions {
         let old = last.conditions.iter().find(|old| old.type_ == new.type_);
@@ -226,7 +227,7 @@ mod tests {
         let conditions = vec![ConditionSpec {
             type_: "Applied",
             status,
-            reason: "Applied",
+            reason: NodeReason::Applied,
             message: message.into(),
         }];
         let applied_hash = status.then(|| "h".to_owned());

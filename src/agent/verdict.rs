@@ -1,16 +1,17 @@
 //! The outcome of one check of the node. Pure.
 
 use crate::model::conditions::ConditionSpec;
+use crate::model::reason::NodeReason;
 
 /// A condition without its type.
 pub struct Verdict {
     pub status: bool,
-    pub reason: &'static str,
+    pub reason: NodeReason,
     pub message: String,
 }
 
 impl Verdict {
-    pub fn new(status: bool, reason: &'static str, message: impl Into<String>) -> Self {
+    pub fn new(status: bool, reason: NodeReason, message: impl Into<String>) -> Self {
         Self {
             status,
             reason,
@@ -18,7 +19,7 @@ impl Verdict {
         }
     }
 
-    pub fn into_condition(self, type_: &'static str) -> ConditionSpec {
+    pub fn into_condition(self, type_: &'static str) -> ConditionSpec<NodeReason> {
         ConditionSpec {
             type_,
             status: self.status,

@@ -10,12 +10,12 @@ use super::progress::Goal;
 use super::view::{Labels, NodeView};
 use crate::api::GatewayPorts;
 use crate::model::conditions::chassis::VERSIONS_COMPATIBLE;
-use crate::model::conditions::versions::PINNED;
 use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{
     ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
     DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION,
 };
+use crate::model::reason::NodeReason;
 
 /// One step of a drain: remove labels, then wait for a goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -210,7 +210,8 @@ fn find_obstacle(view: &NodeView) -> Option<String> {
         return Some(format!("the node may not release them: {cause}"));
     }
     let mut conditions = view.chassis.status_or_default().conditions.iter();
-    let pause = conditions.find(|c| c.type_ == VERSIONS_COMPATIBLE && c.reason == PINNED)?;
+    let pause = conditions
+        .find(|c| c.type_ == VERSIONS_COMPATIBLE && NodeReason::PausedByVersionPin.matches(c))?;
     Some(pause.message.clone())
 }
 

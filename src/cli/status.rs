@@ -23,12 +23,11 @@ use crate::controller::health;
 use crate::k8s::pods::PodView;
 use crate::k8s::{ObjectKey, lease, pods};
 use crate::model::conditions::chassis::{
-    CENTRAL_READY, GATEWAYS_READY, MAINTENANCE_READY, NODE_LIST_ERROR, NODE_OWNED_ELSEWHERE,
-    NODES_ERROR, NODES_READY, OBJECTS_READABLE, ROLLOUT_READY, SPEC_ACCEPTED,
+    CENTRAL_READY, GATEWAYS_READY, MAINTENANCE_READY, NODES_READY, OBJECTS_READABLE, ROLLOUT_READY,
+    SPEC_ACCEPTED,
 };
-use crate::model::conditions::rollout::COMPLETE;
 use crate::model::lists::{format_count, format_name_list};
-use crate::model::reason::Reason;
+use crate::model::reason::{MissingNodesReason, Reason, RolloutReason};
 
 /// How long `--watch` collects related changes before it prints them.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -48,9 +47,6 @@ const COLUMNS: [&str; 11] = [
 ];
 /// How many of [`COLUMNS`] are shown without `-o wide`.
 const DEFAULT_COLUMNS: usize = 4;
-
-/// The reasons of `NodesReady` that refer to nodes without an OVNChassisNode.
-const MISSING_NODE_REASONS: [&str; 3] = [NODE_LIST_ERROR, NODES_ERROR, NODE_OWNED_ELSEWHERE];
 
 /// Flags of `status`.
 #[derive(Debug, Args)]
@@ -352,10 +348,11 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
         OBJECTS_READABLE,
     ];
     for condition in &status.conditions {
-        let is_notable = !condition.message.is_empty() && condition.reason != COMPLETE;
+        let is_complete = condition.reason.parse() == Ok(RolloutReason::RolloutComplete);
+        let is_notable = !condition.message.is_empty() && !is_complete;
         // The table has no rows for nodes that could not be added.
         let lacks_nodes = condition.type_ == NODES_READY
-            && MISSING_NODE_REASONS.contains(&condition.reason.as_str());
+            && condition.reason.parse::<MissingNodesReason>().is_ok();
         if lacks_nodes || (types.contains(&condition.type_.as_str()) && is_notable) {
             let message = printable(&condition.message);
             lines.push(format!("  {}: {message}", condition.reason));
@@ -427,9 +424,9 @@ mod tests {
     }
 
     #[rstest]
-    #[case(NODE_LIST_ERROR, true)]
-    #[case(NODES_ERROR, true)]
-    #[case(NODE_OWNED_ELSEWHERE, true)]
+    #[case("NodeListError", true)]
+    #[case("NodesError", true)]
+    #[case("NodeOwnedElsewhere", true)]
     #[case("NodesNotApplied", false)]
     fn explains_missing_nodes(#[case] reason: &str, #[case] is_shown: bool) {
         let mut nodes_ready = condition(NODES_READY, "False");

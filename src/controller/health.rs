@@ -14,14 +14,12 @@ use k8s_openapi::jiff::Timestamp;
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec, ProbeStatus, RevisionState};
 use crate::k8s::pods::{self, PodView};
 use crate::model::conditions::node::{
-    BFD_SESSIONS_LOST, CONTROLLER_READY, FLOW_RESTORE_OVERDUE, FLOWS_OVERDUE, HEALTH,
-    INTERFACE_ERROR, NOT_OBSERVED, NOT_RESPONDING, OVS_READY, TUNNELS_READY, UPLINKS_READY,
-    UPLINKS_UP, VERSIONS_COMPATIBLE,
+    CONTROLLER_READY, HEALTH, OVS_READY, TUNNELS_READY, UPLINKS_READY, VERSIONS_COMPATIBLE,
 };
 use crate::model::conditions::reported_age;
-use crate::model::conditions::versions::PINNED;
 use crate::model::hash::hash8;
 use crate::model::lists::truncate_text;
+use crate::model::reason::NodeReason;
 use crate::ops::PolicyTimer;
 
 /// How long the failure of a daemon counts as a restart. The agent waits up to a minute for the
@@ -178,7 +176,8 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
     let node = evidence.chassis_node;
     let tunnels = node.condition(TUNNELS_READY);
     let ovs = evidence.daemon_state(OVS_READY);
-    let has_run = ovs == DaemonState::Ready || tunnels.is_some_and(|c| c.reason != NOT_OBSERVED);
+    let has_run =
+        ovs == DaemonState::Ready || tunnels.is_some_and(|c| !NodeReason::NotObserved.matches(c));
 
     let silence = evidence.find_silence();
     let unready_pod = pods::unreachable_agent(evidence.pods, evidence.now);
@@ -210,7 +209,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
 
     assessment.forwards = evidence.forwards();
     let pause = node.condition(VERSIONS_COMPATIBLE);
-    let pause = pause.filter(|condition| condition.reason == PINNED);
+    let pause = pause.filter(|condition| NodeReason::PausedByVersionPin.matches(condition));
     assessment.is_paused = pause.is_some();
     if let Some(lasting) = pause.or_else(|| evidence.find_lasting_failure()) {
         assessment.follows = Answer::No(quote(lasting));
@@ -239,7 +238,7 @@ impl<'a> Evidence<'a> {
     fn daemon_failures(&self) -> impl Iterator<Item = &'a Condition> {
         let failures = [self.failure(OVS_READY), self.failure(CONTROLLER_READY)];
         let failures = failures.into_iter().flatten();
-        failures.filter(|failure| failure.reason != INTERFACE_ERROR)
+        failures.filter(|failure| !NodeReason::InterfaceError.matches(failure))
     }
 
     fn age(&self, since: Timestamp) -> Duration {
@@ -256,10 +255,14 @@ impl<'a> Evidence<'a> {
     /// Whether the failure of a daemon is no longer a restart.
     fn is_lasting(&self, failure: &Condition) -> bool {
         let period = RESTART_GRACE_PERIOD.get();
-        match failure.reason.as_str() {
-            FLOW_RESTORE_OVERDUE | FLOWS_OVERDUE | INTERFACE_ERROR => true,
+        match NodeReason::of(failure) {
+            Some(
+                NodeReason::FlowRestoreOverdue
+                | NodeReason::FlowsOverdue
+                | NodeReason::InterfaceError,
+            ) => true,
             // An outage of the Southbound database does not cause this.
-            NOT_RESPONDING => self.age(failure.last_transition_time.0) >= period,
+            Some(NodeReason::NotResponding) => self.age(failure.last_transition_time.0) >= period,
             _ => self.has_lasted(failure, period),
         }
     }
@@ -269,7 +272,7 @@ impl<'a> Evidence<'a> {
             return DaemonState::NotReady;
         };
         let is_overdue =
-            condition.reason == FLOW_RESTORE_OVERDUE && self.southbound_since.is_some();
+            NodeReason::FlowRestoreOverdue.matches(condition) && self.southbound_since.is_some();
         if condition.status == "True" {
             DaemonState::Ready
         } else if is_overdue || self.has_lasted(condition, UNHEALTHY_GRACE_PERIOD) {
@@ -310,14 +313,18 @@ impl<'a> Evidence<'a> {
         if let Some(failure) = self.failure(OVS_READY)
             && self.is_lasting(failure)
         {
-            return match failure.reason.as_str() {
-                FLOW_RESTORE_OVERDUE | NOT_RESPONDING => Answer::No(quote(failure)),
+            return match NodeReason::of(failure) {
+                Some(NodeReason::FlowRestoreOverdue | NodeReason::NotResponding) => {
+                    Answer::No(quote(failure))
+                }
                 // ovs-vswitchd keeps forwarding without its database, or with one broken tunnel.
                 _ => Answer::Unknown(quote(failure)),
             };
         }
         match self.chassis_node.condition(TUNNELS_READY) {
-            Some(tunnels) if tunnels.reason == BFD_SESSIONS_LOST => Answer::Unknown(quote(tunnels)),
+            Some(tunnels) if NodeReason::BFDSessionsLost.matches(tunnels) => {
+                Answer::Unknown(quote(tunnels))
+            }
             _ => Answer::Yes,
         }
     }
@@ -450,7 +457,7 @@ pub fn awaited_uplinks(
         let is_current = is_applied
             && node.spec.settings.bridge_mappings == desired.settings.bridge_mappings
             && node.spec.uplink_overrides == desired.uplink_overrides;
-        let are_all_up = uplinks.is_some_and(|condition| condition.reason == UPLINKS_UP);
+        let are_all_up = uplinks.is_some_and(|condition| NodeReason::UplinksUp.matches(condition));
         let failed = find_failed_networks(node);
         let only_others_failed =
             !failed.is_empty() && declared.keys().all(|network| !failed.contains(*network));

@@ -1,10 +1,15 @@
-//! Generates the command, field and metric pages in `docs/reference`.
+//! Generates the command, field and metric pages in `docs/reference`, and checks the page of
+//! the conditions.
 
 use ovn_chassis::agent::metrics::AgentMetrics;
 use ovn_chassis::controller::ControllerMetrics;
+use ovn_chassis::model::reason::{
+    CentralReason, MaintenanceReason, MissingNodesReason, NodeReason, Reason, RolloutReason,
+};
 use ovn_chassis::ops::Metrics;
 use ovn_chassis::ops::metrics::MetricInfo;
 use serde_json::Value;
+use strum::VariantNames;
 
 use crate::{assert_golden, ovn_chassis, read, strings};
 
@@ -197,4 +202,20 @@ fn alerts_and_dashboard_use_known_metrics() {
         }
     }
     assert!(checked > 20, "found only {checked} uses of metrics");
+}
+
+#[test]
+fn reasons_are_documented() {
+    let page = read("docs/reference/conditions.md");
+    let mut missing = [
+        CentralReason::VARIANTS,
+        MaintenanceReason::VARIANTS,
+        MissingNodesReason::VARIANTS,
+        NodeReason::VARIANTS,
+        Reason::VARIANTS,
+        RolloutReason::VARIANTS,
+    ]
+    .concat();
+    missing.retain(|reason| !page.contains(&format!("`{reason}`")));
+    assert_eq!(missing, [""; 0]);
 }

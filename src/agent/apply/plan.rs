@@ -13,9 +13,9 @@ use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
 use crate::api::{OVNChassisNodeSpec, Role};
-use crate::model::conditions::node;
 use crate::model::lists::format_count;
 use crate::model::names::OVERWRITE_ANNOTATION;
+use crate::model::reason::NodeReason;
 use crate::ovs::vsctl::{DatabaseChange, UplinkChange};
 
 /// The inputs of [`plan_settings`].
@@ -47,7 +47,7 @@ impl SettingsPlan {
     }
 
     fn invalid(message: String) -> Self {
-        Self::skip(Verdict::new(false, "InvalidSettings", message))
+        Self::skip(Verdict::new(false, NodeReason::InvalidSettings, message))
     }
 }
 
@@ -77,7 +77,7 @@ pub fn plan_settings(inputs: &SettingsInputs<'_>) -> SettingsPlan {
     }
     let Some(system_id) = &spec.system_id else {
         let message = "waiting for the controller to assign a system-id";
-        return SettingsPlan::skip(Verdict::new(false, "WaitingForSystemID", message));
+        return SettingsPlan::skip(Verdict::new(false, NodeReason::WaitingForSystemID, message));
     };
 
     let previous = inputs
@@ -137,9 +137,9 @@ pub fn plan_settings(inputs: &SettingsInputs<'_>) -> SettingsPlan {
     let applied = if change.is_empty() {
         check_applied(inputs, database, &desired, &record, &extra.conflicts)
     } else if let Some(error) = &inputs.history.write_error {
-        Verdict::new(false, "ApplyFailed", error)
+        Verdict::new(false, NodeReason::ApplyFailed, error)
     } else {
-        Verdict::new(false, "Applying", format!("writing {change}"))
+        Verdict::new(false, NodeReason::Applying, format!("writing {change}"))
     };
     // `Applied` does not cover the uplinks, so that they cannot block a drain.
     change.uplinks = inputs.uplinks.clone();
@@ -226,7 +226,7 @@ fn check_migration(
         if spec.role == Role::None {
             let message = "this node leaves with the settings of an earlier installation; \
                 nothing was written";
-            return Some(Verdict::new(true, node::SETTINGS_DIFFER, message));
+            return Some(Verdict::new(true, NodeReason::SettingsDiffer, message));
         }
         let summary = "this node has settings of an earlier installation, and nothing was written";
         return Some(settings_differ(summary, &differences, spec));
@@ -235,7 +235,7 @@ fn check_migration(
     if spec.settings.ovn_remote.is_none() && remote.is_some() {
         let message = "the Southbound address is not known yet; until then this node keeps the \
             settings of an earlier installation";
-        return Some(Verdict::new(false, "WaitingForCentral", message));
+        return Some(Verdict::new(false, NodeReason::WaitingForCentral, message));
     }
     None
 }
@@ -257,7 +257,7 @@ fn check_applied(
              remove them with `ovs-vsctl remove open_vswitch . external_ids KEY`",
             overrides.join(", ")
         );
-        return Verdict::new(false, "Overridden", message);
+        return Verdict::new(false, NodeReason::Overridden, message);
     }
 
     let mismatches = find_wrong_datapaths(spec, database);
@@ -266,7 +266,7 @@ fn check_applied(
             "{}; changing it tears the bridge down, so an administrator has to do it",
             mismatches.join("; ")
         );
-        return Verdict::new(false, "BridgeMismatch", message);
+        return Verdict::new(false, NodeReason::BridgeMismatch, message);
     }
 
     if !conflicts.is_empty() && spec.role != Role::None {
@@ -276,20 +276,20 @@ fn check_applied(
     if spec.settings.ovn_remote.is_none() {
         let message =
             "the Southbound address is not known yet; everything except ovn-remote is applied";
-        return Verdict::new(false, "WaitingForCentral", message);
+        return Verdict::new(false, NodeReason::WaitingForCentral, message);
     }
     if inputs.history.repairs > 0 {
         let times = format_count(inputs.history.repairs as usize, "time");
         let keys = inputs.history.repaired.join(", ");
         let message = format!("drift repaired {times}, last: {keys}");
-        return Verdict::new(true, "DriftRepaired", message);
+        return Verdict::new(true, NodeReason::DriftRepaired, message);
     }
     if record.keeps_gateway_flag {
         let message = "the settings are applied; the existing enable-chassis-as-gw is kept until \
             this node has had the gateway label once";
-        return Verdict::new(true, "GatewayFlagKept", message);
+        return Verdict::new(true, NodeReason::GatewayFlagKept, message);
     }
-    Verdict::new(true, "Applied", "the settings are applied")
+    Verdict::new(true, NodeReason::Applied, "the settings are applied")
 }
 
 fn settings_differ(summary: &str, differences: &[String], spec: &OVNChassisNodeSpec) -> Verdict {
@@ -299,5 +299,5 @@ fn settings_differ(summary: &str, differences: &[String], spec: &OVNChassisNodeS
         differences.join("; "),
         spec.node_name
     );
-    Verdict::new(false, node::SETTINGS_DIFFER, message)
+    Verdict::new(false, NodeReason::SettingsDiffer, message)
 }

@@ -24,6 +24,7 @@ use self::plan::{CertificateStatus, InstalledCertificate, certificate_condition}
 use crate::api::{NodeCertificate, OVNChassisNodeSpec};
 use crate::model::certificates::{Certificate, parse_request};
 use crate::model::conditions::{ConditionSpec, node};
+use crate::model::reason::NodeReason;
 
 /// How often the agent checks for a due renewal or a clock change.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -67,7 +68,7 @@ impl CertificateStore {
                 condition: ConditionSpec {
                     type_: node::CERTIFICATE_READY,
                     status: false,
-                    reason: "CertificateNotWritten",
+                    reason: NodeReason::CertificateNotWritten,
                     message: format!(
                         "cannot store the certificate in {}: {error}",
                         self.dir.display()

@@ -6,11 +6,12 @@ use crate::agent::verdict::Verdict;
 use crate::api::NodeCertificate;
 use crate::model::certificates::Certificate;
 use crate::model::conditions::{ConditionSpec, node};
+use crate::model::reason::NodeReason;
 
 /// The certificate's part of the node status.
 #[derive(Debug)]
 pub struct CertificateStatus {
-    pub condition: ConditionSpec,
+    pub condition: ConditionSpec<NodeReason>,
     /// The pending signing request.
     pub request: Option<String>,
 }
@@ -60,12 +61,12 @@ pub fn certificate_condition(
     desired: &NodeCertificate,
     is_request_pending: bool,
     now: Timestamp,
-) -> ConditionSpec {
+) -> ConditionSpec<NodeReason> {
     let issuer = &desired.issuer;
     let verdict = match installed {
         None => {
             let message = format!("waiting for {issuer} to sign this node's certificate");
-            Verdict::new(false, "WaitingForCertificate", message)
+            Verdict::new(false, NodeReason::WaitingForCertificate, message)
         }
         Some(InstalledCertificate { certificate, .. }) if now >= certificate.not_after => {
             let message = format!(
@@ -73,7 +74,7 @@ pub fn certificate_condition(
                  signs a new one; if that time is in the future, this node's clock is wrong",
                 certificate.not_after
             );
-            Verdict::new(false, "CertificateExpired", message)
+            Verdict::new(false, NodeReason::CertificateExpired, message)
         }
         Some(installed) => {
             let renewal = if is_request_pending {
@@ -82,7 +83,7 @@ pub fn certificate_condition(
                 format!("renewal due at {}", installed.renew_at())
             };
             let message = format!("valid until {}; {renewal}", installed.certificate.not_after);
-            Verdict::new(true, "CertificateValid", message)
+            Verdict::new(true, NodeReason::CertificateValid, message)
         }
     };
     verdict.into_condition(node::CERTIFICATE_READY)
@@ -192,7 +193,7 @@ mod tests {
         let desired = desired(ISSUER);
         let waiting = certificate_condition(None, &desired, true, at(0));
         assert!(!waiting.status);
-        assert_eq!(waiting.reason, "WaitingForCertificate");
+        assert_eq!(waiting.reason, NodeReason::WaitingForCertificate);
         assert!(waiting.message.contains(ISSUER));
 
         let installed = issue(0, 90, 0);
@@ -202,6 +203,6 @@ mod tests {
 
         let expired = certificate_condition(Some(&installed), &desired, true, at(90));
         assert!(!expired.status);
-        assert_eq!(expired.reason, "CertificateExpired");
+        assert_eq!(expired.reason, NodeReason::CertificateExpired);
     }
 }

@@ -11,6 +11,7 @@ use crate::agent::health::{self, DatapathSummary};
 use crate::agent::verdict::Verdict;
 use crate::api::{NodeVersions, OVNChassisNodeStatus, ObservedSettings};
 use crate::model::conditions::{ConditionSpec, node};
+use crate::model::reason::NodeReason;
 use crate::ovs::vsctl::DatabaseChange;
 pub use inputs::Inputs;
 
@@ -19,7 +20,7 @@ pub use inputs::Inputs;
 pub struct Report {
     /// All fields except the conditions.
     pub status: OVNChassisNodeStatus,
-    pub conditions: Vec<ConditionSpec>,
+    pub conditions: Vec<ConditionSpec<NodeReason>>,
     /// The `observedGeneration` of the conditions.
     pub generation: i64,
     /// Not part of the status.
@@ -64,7 +65,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
     let (uplinks, mut plan) = inputs.plan();
     if plan.applied.status && inputs.verifier.is_waiting() {
         let message = "waiting for the daemons to settle before new settings are applied";
-        plan.applied = Verdict::new(false, "Applying", message);
+        plan.applied = Verdict::new(false, NodeReason::Applying, message);
     }
     let generation = snapshot
         .chassis_node
@@ -88,7 +89,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
     if plan.applied.status
         && let Some(message) = inputs.verifier.describe_revert()
     {
-        plan.applied = Verdict::new(false, "Reverted", message);
+        plan.applied = Verdict::new(false, NodeReason::Reverted, message);
     }
 
     let record = plan.record.as_ref().or(inputs.applied.record.as_ref());

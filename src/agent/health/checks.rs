@@ -10,6 +10,7 @@ use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::probe::Probes;
 use crate::agent::verdict::Verdict;
 use crate::model::conditions::node;
+use crate::model::reason::NodeReason;
 use crate::ops::PolicyTimer;
 
 /// A problem is reported after this time. A new bridge briefly has no port, and modules load while
@@ -29,9 +30,13 @@ impl Problems {
     /// Computes the `ChecksPassed` condition.
     pub fn verdict(&self) -> Verdict {
         if self.reported.is_empty() {
-            Verdict::new(true, "NoProblemsFound", "no known misconfiguration found")
+            Verdict::new(
+                true,
+                NodeReason::NoProblemsFound,
+                "no known misconfiguration found",
+            )
         } else {
-            Verdict::new(false, "ProblemsFound", self.reported.join("; "))
+            Verdict::new(false, NodeReason::ProblemsFound, self.reported.join("; "))
         }
     }
 

@@ -4,8 +4,8 @@ use crate::agent::apply::record::Record;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
 use crate::host::warm_restart::Phase;
-use crate::model::conditions::node;
 use crate::model::lists::format_name_list;
+use crate::model::reason::NodeReason;
 
 pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict {
     let Some(database) = snapshot.database() else {
@@ -18,20 +18,20 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
             "{foreign} was started on this host beside ours, and each breaks the other's \
              bridges: stop it, then delete this node's ovs pod"
         );
-        return Verdict::new(false, "ForeignOpenVSwitch", message);
+        return Verdict::new(false, NodeReason::ForeignOpenVSwitch, message);
     }
     let running = match &probes.vswitchd {
         Ok(version) => format!("Open vSwitch {version} is running"),
         Err(error) => {
             let message = format!("ovs-vswitchd is not responding: {error}");
-            return Verdict::new(false, node::NOT_RESPONDING, message);
+            return Verdict::new(false, NodeReason::NotResponding, message);
         }
     };
 
     if database.flow_restore_wait {
         let message =
             "other_config:flow-restore-wait is set: only existing datapath flows are forwarded";
-        return Verdict::new(false, node::FLOW_RESTORE_WAIT, message);
+        return Verdict::new(false, NodeReason::FlowRestoreWait, message);
     }
     if !probes.pending_tunnels.is_empty() {
         // Naming the tunnels would update the status for every session that comes up.
@@ -39,14 +39,14 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
             "{running}; some tunnels that forwarded before its restart have no BFD session yet: \
              see ovs-appctl bfd/show"
         );
-        return Verdict::new(false, "BFDSessionsPending", message);
+        return Verdict::new(false, NodeReason::BFDSessionsPending, message);
     }
     if snapshot.vswitchd_restart == Some(Phase::Overdue) {
         let message = format!(
             "{running}; other_config:flow-restore-wait was removed, but ovn-controller's flows \
              are still missing: see ControllerReady and the logs of this pod"
         );
-        return Verdict::new(false, node::FLOW_RESTORE_OVERDUE, message);
+        return Verdict::new(false, NodeReason::FlowRestoreOverdue, message);
     }
     if !database.broken_interfaces.is_empty() {
         let broken: Vec<String> = database
@@ -55,7 +55,7 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
             .map(|broken| format!("{} on {}: {}", broken.name, broken.bridge, broken.error))
             .collect();
         let message = format!("{running}, but cannot set up {}", format_name_list(&broken));
-        return Verdict::new(false, node::INTERFACE_ERROR, message);
+        return Verdict::new(false, NodeReason::InterfaceError, message);
     }
 
     if record.is_some_and(|record| record.replaced_under.is_some()) {
@@ -64,7 +64,7 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
              conf.db.broken-N. The managed settings are restored: recreate any bridges, ports and \
              settings that others had added"
         );
-        return Verdict::new(true, "DatabaseReplaced", message);
+        return Verdict::new(true, NodeReason::DatabaseReplaced, message);
     }
     if let Some(schemas) = &probes.schemas
         && schemas.database != schemas.image
@@ -73,9 +73,9 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
             "{running}; the database has schema {}, the image has {}",
             schemas.database, schemas.image
         );
-        return Verdict::new(true, "SchemaDiffers", message);
+        return Verdict::new(true, NodeReason::SchemaDiffers, message);
     }
-    Verdict::new(true, "Running", running)
+    Verdict::new(true, NodeReason::Running, running)
 }
 
 pub(super) fn controller_ready(snapshot: &Snapshot) -> Verdict {
@@ -83,14 +83,14 @@ pub(super) fn controller_ready(snapshot: &Snapshot) -> Verdict {
         return snapshot.explain_unreachable_database();
     }
     if let Some(blocker) = &snapshot.probes.controller_blocker {
-        return Verdict::new(false, "ForeignOVNController", blocker);
+        return Verdict::new(false, NodeReason::ForeignOVNController, blocker);
     }
 
     let status = match &snapshot.probes.ovn_controller {
         Ok(status) => status,
         Err(error) => {
             let message = format!("ovn-controller is not responding: {error}");
-            return Verdict::new(false, node::NOT_RESPONDING, message);
+            return Verdict::new(false, NodeReason::NotResponding, message);
         }
     };
     if status != "connected" {
@@ -98,7 +98,7 @@ pub(super) fn controller_ready(snapshot: &Snapshot) -> Verdict {
         if status != "not connected" {
             message = format!("{message}: {status}");
         }
-        return Verdict::new(false, "NotConnected", message);
+        return Verdict::new(false, NodeReason::NotConnected, message);
     }
 
     match snapshot.controller_restart {
@@ -107,17 +107,17 @@ pub(super) fn controller_ready(snapshot: &Snapshot) -> Verdict {
         Some(Phase::Stopping | Phase::Held) => {
             let message =
                 "ovn-controller is restarting and has not installed its flows in br-int yet";
-            Verdict::new(false, "FlowsPending", message)
+            Verdict::new(false, NodeReason::FlowsPending, message)
         }
         Some(Phase::Overdue) => {
             let message = "ovn-controller is connected to the Southbound database, but has not \
                 installed its flows in br-int since it started: see the logs of its pod (with \
                 ovn-match-northd-version it waits for a northd of its own version)";
-            Verdict::new(false, node::FLOWS_OVERDUE, message)
+            Verdict::new(false, NodeReason::FlowsOverdue, message)
         }
         None => {
             let message = "ovn-controller is connected to the Southbound database";
-            Verdict::new(true, "Connected", message)
+            Verdict::new(true, NodeReason::Connected, message)
         }
     }
 }

@@ -7,7 +7,8 @@ use super::tunnels::Tunnels;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::api::OVNChassisNode;
 use crate::host::warm_restart::Phase;
-use crate::model::conditions::node::{self, NOT_OBSERVED};
+use crate::model::conditions::node::{self};
+use crate::model::reason::NodeReason;
 
 /// How long a bond may take to find its LACP partner again after a restart of `ovs-vswitchd`.
 pub(super) const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);
@@ -88,7 +89,7 @@ impl HealthHistory {
         self.is_restored = true;
         self.is_observed = chassis_node
             .condition(node::TUNNELS_READY)
-            .is_some_and(|condition| condition.reason != NOT_OBSERVED);
+            .is_some_and(|condition| !NodeReason::NotObserved.matches(condition));
         if self.is_observed {
             self.networks = Networks::restore(chassis_node);
             self.tunnels = Tunnels::restore(chassis_node);

@@ -21,16 +21,17 @@ use super::uplinks::plan::{UplinkProblem, UplinkProblemKind};
 use super::verdict::Verdict;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::model::conditions::ConditionSpec;
-use crate::model::conditions::node::{self, NOT_OBSERVED};
+use crate::model::conditions::node::{self};
+use crate::model::reason::NodeReason;
 pub use history::HealthHistory;
+use networks::Networks;
 pub use networks::UplinkSummary;
-use networks::{Networks, UPLINK_MISSING};
 
 /// The result of [`assess`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeHealth {
     /// One condition for each type in [`node::HEALTH`].
-    pub conditions: [ConditionSpec; 4],
+    pub conditions: [ConditionSpec<NodeReason>; 4],
     /// The physical networks that the node needs but cannot reach, sorted by name.
     pub failed_networks: Vec<String>,
     pub datapath: DatapathSummary,
@@ -87,9 +88,9 @@ fn add_problems(networks: &Networks, verdict: Verdict, problems: &[UplinkProblem
             .as_ref()
             .is_some_and(|name| networks.is_needed(name));
         reason.get_or_insert(match problem.kind {
-            UplinkProblemKind::InvalidAnnotation => "InvalidAnnotation",
-            UplinkProblemKind::Refused => "UplinkRefused",
-            UplinkProblemKind::NotFound if is_needed => UPLINK_MISSING,
+            UplinkProblemKind::InvalidAnnotation => NodeReason::InvalidAnnotation,
+            UplinkProblemKind::Refused => NodeReason::UplinkRefused,
+            UplinkProblemKind::NotFound if is_needed => NodeReason::UplinkMissing,
             UplinkProblemKind::NotFound => continue,
         });
         messages.push(problem.message.clone());
@@ -105,7 +106,11 @@ fn add_problems(networks: &Networks, verdict: Verdict, problems: &[UplinkProblem
 }
 
 fn not_observed() -> Verdict {
-    Verdict::new(true, NOT_OBSERVED, "ovs-vswitchd has not run yet")
+    Verdict::new(
+        true,
+        NodeReason::NotObserved,
+        "ovs-vswitchd has not run yet",
+    )
 }
 
 #[cfg(test)]

@@ -10,15 +10,13 @@ use crate::agent::observe::host::Address;
 use crate::agent::observe::links::Links;
 use crate::agent::verdict::Verdict;
 use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
-use crate::model::conditions::node::{self, UPLINKS_UP};
+use crate::model::conditions::node::{self};
 use crate::model::lists::format_name_list;
+use crate::model::reason::NodeReason;
 
 /// A failure is reported immediately, and any other change once it has lasted this long. This
 /// limits the status updates that a flapping link causes.
 pub(super) const STABLE_PERIOD: Duration = Duration::from_secs(5);
-
-const UPLINK_DOWN: &str = "UplinkDown";
-pub(super) const UPLINK_MISSING: &str = "UplinkMissing";
 
 /// The uplink of one physical network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -90,7 +88,7 @@ impl Networks {
     pub(super) fn restore(chassis_node: &OVNChassisNode) -> Self {
         let reason = chassis_node
             .condition(node::UPLINKS_READY)
-            .map(|condition| condition.reason.as_str());
+            .and_then(NodeReason::of);
         let mappings = chassis_node
             .observed()
             .and_then(|observed| observed.bridge_mappings.as_deref());
@@ -103,14 +101,14 @@ impl Networks {
                 .any(|failed| failed == name);
             let description = "the uplink had failed before the agent restarted".to_owned();
             let state = match reason {
-                Some(UPLINK_MISSING) if has_failed => UplinkState::Missing(description),
+                Some(NodeReason::UplinkMissing) if has_failed => UplinkState::Missing(description),
                 _ if has_failed => UplinkState::Down(description),
                 _ => UplinkState::Up,
             };
             let network = Network {
                 bridge: bridge.to_owned(),
                 state,
-                is_needed: has_failed || reason == Some(UPLINKS_UP),
+                is_needed: has_failed || reason == Some(NodeReason::UplinksUp),
                 ..Network::default()
             };
             networks.insert(name.to_owned(), network);
@@ -230,9 +228,12 @@ impl Networks {
                     continue;
                 }
                 // Not a failed network, but a new gateway must not be announced yet.
-                UplinkState::Unknown => (UPLINK_DOWN, "waiting for the state of the uplink"),
-                UplinkState::Down(fault) => (UPLINK_DOWN, fault.as_str()),
-                UplinkState::Missing(fault) => (UPLINK_MISSING, fault.as_str()),
+                UplinkState::Unknown => (
+                    NodeReason::UplinkDown,
+                    "waiting for the state of the uplink",
+                ),
+                UplinkState::Down(fault) => (NodeReason::UplinkDown, fault.as_str()),
+                UplinkState::Missing(fault) => (NodeReason::UplinkMissing, fault.as_str()),
             };
             reason.get_or_insert(network_reason);
             failures.push(format!("physical network {name}: {fault}"));
@@ -243,9 +244,9 @@ impl Networks {
         }
         if working.is_empty() {
             let message = "the node uses no physical network";
-            return Verdict::new(true, "NoUplinksNeeded", message);
+            return Verdict::new(true, NodeReason::NoUplinksNeeded, message);
         }
         let message = format!("uplinks are up: {}", format_name_list(&working));
-        Verdict::new(true, UPLINKS_UP, message)
+        Verdict::new(true, NodeReason::UplinksUp, message)
     }
 }

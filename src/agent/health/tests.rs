@@ -159,7 +159,8 @@ impl Node {
     fn uplinks(&mut self, duration: Duration) -> String {
         let health = self.run(duration);
         let [_, _, condition, _] = health.conditions;
-        let is_good = ["UplinksUp", "NoUplinksNeeded", NOT_OBSERVED].contains(&condition.reason);
+        let is_good =
+            ["UplinksUp", "NoUplinksNeeded", "NotObserved"].contains(&condition.reason.into());
         assert_eq!(condition.status, is_good);
         let failed = health.failed_networks.join(",");
         format!("{} [{failed}]: {}", condition.reason, condition.message)
@@ -172,7 +173,7 @@ impl Node {
     }
 
     fn tunnels(&mut self, duration: Duration) -> &'static str {
-        self.run(duration).conditions[3].reason
+        self.run(duration).conditions[3].reason.into()
     }
 
     /// Writes the status, and replaces the agent with one that cannot reach the daemons yet.
@@ -335,7 +336,7 @@ fn nothing_fails_without_vswitchd() {
     let mut node = Node::gateway(vec![]);
     node.inputs.snapshot.probes.vswitchd = Err(ProbeError::NotProbed);
     node.assert_uplinks(TICK_INTERVAL, "NotObserved []");
-    assert_eq!(node.tunnels(TICK_INTERVAL), NOT_OBSERVED);
+    assert_eq!(node.tunnels(TICK_INTERVAL), "NotObserved");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::agent::verdict::Verdict;
 use crate::api::OVNChassisNode;
 use crate::model::conditions::node;
 use crate::model::hash::sha256_hex;
+use crate::model::reason::NodeReason;
 
 /// With fewer sessions, a failure of this node cannot be told from a failure of its peer.
 const MIN_SESSIONS: usize = 2;
@@ -80,17 +81,17 @@ impl Tunnels {
             let message = "all BFD sessions are down, so the node reaches none of their peers \
                 through its tunnels: check the tunnel network and its firewalls, and whether the \
                 gateways are running";
-            return Verdict::new(false, "BFDSessionsDown", message);
+            return Verdict::new(false, NodeReason::BFDSessionsDown, message);
         }
         if self.is_gateway && self.was_up && self.down_since.is_some() {
             return Verdict::new(
                 true,
-                node::BFD_SESSIONS_LOST,
+                NodeReason::BFDSessionsLost,
                 "all BFD sessions have gone down",
             );
         }
         let message = "BFD shows no failure of this node's tunnels";
-        Verdict::new(true, "TunnelsUp", message)
+        Verdict::new(true, NodeReason::TunnelsUp, message)
     }
 }
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use crate::agent::observe::snapshot::Snapshot;
-use crate::model::conditions::versions::{COMPATIBLE, DOWNGRADE, OLDER_THAN_NORTHD, PINNED};
 use crate::model::conditions::{ConditionSpec, node};
+use crate::model::reason::NodeReason;
 
 const VERSION_PIN: &str = "ovn-match-northd-version";
 
@@ -42,13 +42,13 @@ impl<'a> OvnVersions<'a> {
     }
 
     /// Returns `VersionsCompatible`, or None if there is nothing to compare.
-    pub fn condition(&self) -> Option<ConditionSpec> {
+    pub fn condition(&self) -> Option<ConditionSpec<NodeReason>> {
         let (reason, message) = self
             .find_downgrade()
             .or_else(|| self.compare_with_northd())?;
         Some(ConditionSpec {
             type_: node::VERSIONS_COMPATIBLE,
-            status: reason == COMPATIBLE,
+            status: reason == NodeReason::Compatible,
             reason,
             message,
         })
@@ -56,7 +56,7 @@ impl<'a> OvnVersions<'a> {
 
     /// Only applies to a migration. Later, the `ovn-controller` pod may be upgraded before ours, so
     /// the agent's image does not determine what replaces the running daemon.
-    fn find_downgrade(&self) -> Option<(&'static str, String)> {
+    fn find_downgrade(&self) -> Option<(NodeReason, String)> {
         let image = self.image?;
         let running = self.running.filter(|_| self.is_waiting)?;
         let northd = self.northd.unwrap_or("unknown");
@@ -64,10 +64,11 @@ impl<'a> OvnVersions<'a> {
             "ovn-controller would be downgraded from {running} to {image} (northd is {northd}): \
              set spec.image to an image with OVN {running}"
         );
-        (parse_version(image)? < parse_version(running)?).then_some((DOWNGRADE, message))
+        (parse_version(image)? < parse_version(running)?)
+            .then_some((NodeReason::DowngradePending, message))
     }
 
-    fn compare_with_northd(&self) -> Option<(&'static str, String)> {
+    fn compare_with_northd(&self) -> Option<(NodeReason, String)> {
         let own = self.running.filter(|_| !self.is_waiting).or(self.image)?;
         let northd = self.northd?;
         if self.is_pinned && parse_version(own) != parse_version(northd) {
@@ -75,16 +76,19 @@ impl<'a> OvnVersions<'a> {
                 "ovn-controller {own} installs no flows and binds no ports, because northd is \
                  {northd} and {VERSION_PIN} is set: run the same version on both"
             );
-            return Some((PINNED, message));
+            return Some((NodeReason::PausedByVersionPin, message));
         }
         if parse_version(own)?.release < parse_version(northd)?.release {
             let message = format!(
                 "ovn-controller {own} is older than northd {northd} and may not understand its \
                  logical flows: set spec.image to an image with OVN {northd}"
             );
-            return Some((OLDER_THAN_NORTHD, message));
+            return Some((NodeReason::OlderThanNorthd, message));
         }
-        Some((COMPATIBLE, format!("ovn-controller {own}, northd {northd}")))
+        Some((
+            NodeReason::Compatible,
+            format!("ovn-controller {own}, northd {northd}"),
+        ))
     }
 }
 
@@ -130,13 +134,13 @@ mod tests {
     #[test]
     fn compares_with_northd() {
         for (northd, is_pinned, expected) in [
-            ("25.03.2", true, Some(COMPATIBLE)),
-            ("24.09.9", false, Some(COMPATIBLE)),
-            ("25.03.3", false, Some(COMPATIBLE)),
-            ("25.09.0", false, Some(OLDER_THAN_NORTHD)),
-            ("25.03.3", true, Some(PINNED)),
-            ("24.03.0", true, Some(PINNED)),
-            ("foo", true, Some(PINNED)),
+            ("25.03.2", true, Some(NodeReason::Compatible)),
+            ("24.09.9", false, Some(NodeReason::Compatible)),
+            ("25.03.3", false, Some(NodeReason::Compatible)),
+            ("25.09.0", false, Some(NodeReason::OlderThanNorthd)),
+            ("25.03.3", true, Some(NodeReason::PausedByVersionPin)),
+            ("24.03.0", true, Some(NodeReason::PausedByVersionPin)),
+            ("foo", true, Some(NodeReason::PausedByVersionPin)),
             ("foo", false, None),
         ] {
             let versions = OvnVersions {
@@ -155,11 +159,11 @@ mod tests {
     #[test]
     fn compares_with_running_daemon() {
         for (running, is_waiting, expected) in [
-            ("26.03.0", true, DOWNGRADE),
-            ("25.03.10-1.el9", true, DOWNGRADE),
-            ("26.03.0", false, COMPATIBLE),
-            ("24.03.0", true, COMPATIBLE),
-            ("24.03.0", false, OLDER_THAN_NORTHD),
+            ("26.03.0", true, NodeReason::DowngradePending),
+            ("25.03.10-1.el9", true, NodeReason::DowngradePending),
+            ("26.03.0", false, NodeReason::Compatible),
+            ("24.03.0", true, NodeReason::Compatible),
+            ("24.03.0", false, NodeReason::OlderThanNorthd),
         ] {
             let versions = OvnVersions {
                 running: Some(running),

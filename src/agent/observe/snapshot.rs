@@ -8,6 +8,7 @@ use super::probe::Probes;
 use crate::agent::verdict::Verdict;
 use crate::api::OVNChassisNode;
 use crate::host::warm_restart::Phase;
+use crate::model::reason::NodeReason;
 use crate::ovsdb::ValueError;
 
 /// The reason why the local database cannot be read.
@@ -66,16 +67,16 @@ impl Snapshot {
                 "{foreign} runs on this host and was left untouched; to migrate this node, stop that \
              Open vSwitch first"
             );
-            return Verdict::new(false, "ForeignOpenVSwitch", message);
+            return Verdict::new(false, NodeReason::ForeignOpenVSwitch, message);
         }
         if let Some(blocker) = &self.probes.ovsdb_blocker {
-            return Verdict::new(false, "DatabaseNotFound", blocker);
+            return Verdict::new(false, NodeReason::DatabaseNotFound, blocker);
         }
 
         let message = match &self.database_error {
             Some(error) => format!("ovsdb-server is not responding: {error}"),
             None => "ovsdb-server is not responding".to_owned(),
         };
-        Verdict::new(false, "DatabaseUnreachable", message)
+        Verdict::new(false, NodeReason::DatabaseUnreachable, message)
     }
 }

@@ -13,7 +13,7 @@ use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::uplinks::plan::{UplinkProblem, UplinkProblemKind};
 use crate::api::ProbeStatus;
 use crate::host::warm_restart::Phase;
-use crate::model::conditions::{node, versions};
+use crate::model::reason::NodeReason;
 
 /// What the other features have found under the settings in the snapshot.
 pub struct Findings<'a> {
@@ -53,7 +53,9 @@ pub fn condense(findings: &Findings<'_>) -> Observation {
 
 fn find_progress(plan: &SettingsPlan) -> Progress {
     match plan.applied.reason {
-        "InvalidSettings" | "ApplyFailed" => Progress::Rejected(plan.applied.message.clone()),
+        NodeReason::InvalidSettings | NodeReason::ApplyFailed => {
+            Progress::Rejected(plan.applied.message.clone())
+        }
         _ if plan.record.is_some() && plan.change.is_empty() => Progress::Written,
         _ => Progress::Pending,
     }
@@ -103,14 +105,20 @@ fn collect_faults(findings: &Findings<'_>) -> BTreeMap<String, String> {
         ..
     } = findings;
     let mut faults = BTreeMap::new();
-    if plan.applied.reason == "BridgeMismatch" {
-        faults.insert(plan.applied.reason.to_owned(), plan.applied.message.clone());
+    if plan.applied.reason == NodeReason::BridgeMismatch {
+        faults.insert(
+            plan.applied.reason.to_string(),
+            plan.applied.message.clone(),
+        );
     }
 
     let pin = OvnVersions::from_snapshot(snapshot).condition();
     for condition in health.conditions.iter().chain(&pin) {
-        if let "InterfaceError" | node::FLOW_RESTORE_WAIT | versions::PINNED = condition.reason {
-            faults.insert(condition.reason.to_owned(), condition.message.clone());
+        if let NodeReason::InterfaceError
+        | NodeReason::FlowRestoreWait
+        | NodeReason::PausedByVersionPin = condition.reason
+        {
+            faults.insert(condition.reason.to_string(), condition.message.clone());
         }
     }
 

@@ -23,6 +23,7 @@ use crate::model::hash::hash8;
 use crate::model::names::{
     COMPONENT_CONTROLLER_TLS, COMPONENT_NODE_TLS, FORCE_CERTIFICATE_ANNOTATION,
 };
+use crate::model::reason::CentralReason;
 use crate::ops::format_error_chain;
 use crate::ovsdb::endpoint::Endpoint;
 use crate::ovsdb::{Endpoints, ServerVerification, Settings, TlsMaterial, probe};
@@ -137,7 +138,7 @@ pub struct Certificate {
     /// Why the Secret cannot be used, or the copy cannot be written.
     pub error: Option<SecretError>,
     /// Why the certificate in the Secret is not in use.
-    pub hold: Option<Explanation>,
+    pub hold: Option<Explanation<CentralReason>>,
     /// Unix timestamps by Secret name. The copy is listed only while it differs.
     pub expiries: BTreeMap<String, i64>,
     /// Whether the copy has been seen, so that pods may mount it.
@@ -281,7 +282,7 @@ impl Certificate {
         if self.hold.as_ref().is_none_or(|hold| hold.0 != reason) {
             tracing::warn!("{message}");
             ctx.events
-                .publish_later(reference(chassis), warning(reason, &message));
+                .publish_later(reference(chassis), warning(reason.into(), &message));
         }
         self.hold = Some((reason, message));
     }
@@ -343,10 +344,18 @@ fn explain(
     source: &Source,
     candidate: &TlsMaterial,
     held: Held,
-) -> Explanation {
+) -> Explanation<CentralReason> {
     let (reason, problem, cause) = match held {
-        Held::Rejected(cause) => ("ClientCertificateRejected", "does not work", cause),
-        Held::Unverified(cause) => ("ClientCertificateUnverified", "cannot be tested", cause),
+        Held::Rejected(cause) => (
+            CentralReason::ClientCertificateRejected,
+            "does not work",
+            cause,
+        ),
+        Held::Unverified(cause) => (
+            CentralReason::ClientCertificateUnverified,
+            "cannot be tested",
+            cause,
+        ),
     };
     let subject = match source.consumer {
         Consumer::Controller(_) => "The controller keeps",

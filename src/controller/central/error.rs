@@ -2,7 +2,7 @@
 
 use super::dns::Unresolved;
 use crate::model::conditions::Explanation;
-use crate::model::conditions::chassis::CENTRAL_UPGRADING;
+use crate::model::reason::CentralReason;
 use crate::ovsdb::ClientError;
 use crate::ovsdb::endpoint::ParseEndpointError;
 
@@ -53,30 +53,30 @@ pub enum CentralError {
 
 impl CentralError {
     /// Returns the reason of the `CentralReady` condition.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> CentralReason {
         match self {
-            Self::Forbidden { .. } => "CentralReadError",
-            Self::NotFound { .. } => "CentralNotFound",
-            Self::Upgrading { .. } => CENTRAL_UPGRADING,
-            Self::NotReady { .. } => "CentralNotReady",
+            Self::Forbidden { .. } => CentralReason::CentralReadError,
+            Self::NotFound { .. } => CentralReason::CentralNotFound,
+            Self::Upgrading { .. } => CentralReason::CentralUpgrading,
+            Self::NotReady { .. } => CentralReason::CentralNotReady,
             Self::InvalidAddress { .. }
             | Self::TlsRequired { .. }
-            | Self::NoNodeCertificate { .. } => "AddressInvalid",
-            Self::Unresolved(_) => "AddressNotResolved",
-            Self::Secret(SecretError::NotFound { .. }) => "ClientSecretPending",
-            Self::Secret(SecretError::Unreadable { .. }) => "ClientSecretReadError",
+            | Self::NoNodeCertificate { .. } => CentralReason::AddressInvalid,
+            Self::Unresolved(_) => CentralReason::AddressNotResolved,
+            Self::Secret(SecretError::NotFound { .. }) => CentralReason::ClientSecretPending,
+            Self::Secret(SecretError::Unreadable { .. }) => CentralReason::ClientSecretReadError,
             Self::Secret(SecretError::MissingKeys { .. } | SecretError::Invalid { .. }) => {
-                "ClientSecretIncomplete"
+                CentralReason::ClientSecretIncomplete
             }
             Self::Secret(SecretError::Foreign { .. } | SecretError::Unwritable { .. }) => {
-                "ClientSecretWriteError"
+                CentralReason::ClientSecretWriteError
             }
-            Self::Client(_) => "DatabaseNotReachable",
+            Self::Client(_) => CentralReason::DatabaseNotReachable,
         }
     }
 
     /// Returns the reason and the message of the `CentralReady` condition.
-    pub fn explain(&self) -> Explanation {
+    pub fn explain(&self) -> Explanation<CentralReason> {
         (self.reason(), self.to_string())
     }
 }

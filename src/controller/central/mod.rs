@@ -27,6 +27,7 @@ use crate::k8s::{IndexKey, ObjectKey, earliest};
 use crate::model::conditions::Explanation;
 use crate::model::ids::SystemId;
 use crate::model::names::{COMPONENT_NODE_TLS, FORCE_REVISION_ANNOTATION};
+use crate::model::reason::CentralReason;
 use crate::model::remotes;
 use crate::model::service_names::canonical_service_name;
 use crate::ops::PolicyTimer;
@@ -362,7 +363,7 @@ impl Connection {
         &mut self,
         ctx: &Context,
         chassis: &OVNChassis,
-    ) -> (Option<Central>, Option<Explanation>) {
+    ) -> (Option<Central>, Option<Explanation<CentralReason>>) {
         let key = ObjectKey::from_object(chassis);
         let referenced = chassis.spec.central_ref.as_ref().and_then(|central| {
             ctx.centrals
@@ -460,7 +461,7 @@ impl Connection {
     }
 
     /// Records whether a database is down, and returns a problem once it has been for long enough.
-    fn track_outage(&mut self, shared: &SharedState) -> Option<Explanation> {
+    fn track_outage(&mut self, shared: &SharedState) -> Option<Explanation<CentralReason>> {
         let error = shared.databases.as_ref().and_then(|databases| {
             databases
                 .northbound
@@ -473,7 +474,8 @@ impl Connection {
         };
 
         let since = self.down_since.get_or_insert_with(Instant::now);
-        (since.elapsed() >= OUTAGE_REPORT_THRESHOLD).then_some(("DatabaseNotReachable", error))
+        (since.elapsed() >= OUTAGE_REPORT_THRESHOLD)
+            .then_some((CentralReason::DatabaseNotReachable, error))
     }
 
     async fn try_connect(

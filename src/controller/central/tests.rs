@@ -28,7 +28,7 @@ fn reason(central: Option<Value>, access_error: Option<String>) -> &'static str 
     });
     match checks.and(resolve(&chassis(json!({})), central.as_ref(), access_error)) {
         Ok(_) => "CentralResolved",
-        Err(error) => error.reason(),
+        Err(error) => error.reason().into(),
     }
 }
 

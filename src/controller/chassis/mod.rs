@@ -23,7 +23,7 @@ use crate::controller::status::ChassisFacts;
 use crate::controller::status::{acceptance, output, suspension};
 use crate::k8s::cache::ALL_NAMESPACES;
 use crate::k8s::{ObjectKey, Result, earliest, finalizers_with};
-use crate::model::conditions::chassis::CENTRAL_UPGRADING;
+use crate::model::reason::CentralReason;
 use crate::ops::{PolicyTimer, fail_point};
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
@@ -135,7 +135,7 @@ async fn reconcile_nodes(
     });
     let addresses = Vec::from_iter(address.into_iter().chain(known));
 
-    let is_upgrading = matches!(central_error, Some((CENTRAL_UPGRADING, _)));
+    let is_upgrading = matches!(central_error, Some((CentralReason::CentralUpgrading, _)));
     let mut revisions = Revisions::plan(
         &mut membership,
         &pods,

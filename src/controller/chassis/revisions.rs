@@ -25,14 +25,12 @@ use crate::controller::rollout::templates::{self, Templates};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::{ObjectKey, Result, call, merge_patch};
 use crate::model::conditions::Outcome;
-use crate::model::conditions::rollout::{
-    COMPLETE, NETWORK_IN_USE, PODS_FAILED, PROGRESSING, SETTINGS_FAILED, STALLED,
-};
 use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{
     COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, FORCE_REVISION_ANNOTATION,
     RETRY_REVISION_ANNOTATION,
 };
+use crate::model::reason::RolloutReason;
 
 const COMPONENTS: [&str; 2] = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER];
 
@@ -47,7 +45,7 @@ pub struct Revisions {
     /// The DaemonSets to apply, `ovs` first.
     pub daemon_sets: Option<[DaemonSet; 2]>,
     /// The condition `RolloutReady`.
-    pub condition: Outcome,
+    pub condition: Outcome<RolloutReason>,
 }
 
 impl Revisions {
@@ -154,7 +152,7 @@ impl Revisions {
 
     /// Adds what the rollout is waiting for to `RolloutReady`, if one is in progress.
     pub fn explain_delay(&mut self, delays: &[String]) {
-        if let Ok((PROGRESSING, message)) = &mut self.condition
+        if let Ok((RolloutReason::RolloutProgressing, message)) = &mut self.condition
             && !delays.is_empty()
         {
             *message = format!("{message}; {}", format_name_list(delays));
@@ -174,7 +172,7 @@ impl Revisions {
             format_annotate_command(chassis)
         );
         if self.condition.is_ok() {
-            self.condition = Err((STALLED, message));
+            self.condition = Err((RolloutReason::RolloutStalled, message));
         }
     }
 
@@ -367,7 +365,7 @@ fn rollout_condition(
     updates: &[Update],
     nodes: &[settings::Recipient<'_>],
     desired_templates: &Templates,
-) -> Outcome {
+) -> Outcome<RolloutReason> {
     let name = &status.revision;
     let annotate = format_annotate_command(chassis);
 
@@ -378,10 +376,13 @@ fn rollout_condition(
              {FORCE_REVISION_ANNOTATION}={name} instead",
             format_failure(failure)
         );
-        return Err((SETTINGS_FAILED, message));
+        return Err((RolloutReason::SettingsFailed, message));
     }
     if let Some(failure) = &status.pods.failure {
-        return Err((PODS_FAILED, format_pod_failure(chassis, failure)));
+        return Err((
+            RolloutReason::PodsFailed,
+            format_pod_failure(chassis, failure),
+        ));
     }
     if let Some((network, users)) = rollout.networks_in_use.first_key_value() {
         let message = format!(
@@ -390,7 +391,7 @@ fn rollout_condition(
              disconnect them with: {annotate} {FORCE_REVISION_ANNOTATION}={name}",
             format_name_list(users)
         );
-        return Err((NETWORK_IN_USE, message));
+        return Err((RolloutReason::NetworkInUse, message));
     }
     let failed = rollout.describe_nodes(RevisionState::Failed);
     if *name == status.stable_revision && !failed.is_empty() {
@@ -399,7 +400,7 @@ fn rollout_condition(
              apply it there without verification: {annotate} {FORCE_REVISION_ANNOTATION}={name}",
             format_name_list(&failed)
         );
-        return Err((SETTINGS_FAILED, message));
+        return Err((RolloutReason::SettingsFailed, message));
     }
 
     let mut parts = Vec::new();
@@ -443,9 +444,9 @@ fn rollout_condition(
     }
 
     if parts.is_empty() {
-        return Ok((COMPLETE, format!("revision {name}")));
+        return Ok((RolloutReason::RolloutComplete, format!("revision {name}")));
     }
-    Ok((PROGRESSING, parts.join("; ")))
+    Ok((RolloutReason::RolloutProgressing, parts.join("; ")))
 }
 
 #[cfg(test)]

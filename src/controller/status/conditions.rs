@@ -6,9 +6,9 @@ use super::{ChassisFacts, MAX_MESSAGE_BYTES, WriteErrors, format_returned};
 use crate::api::{DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
 use crate::controller::health::Assessment;
 use crate::k8s::cache::UnreadableObject;
-use crate::model::conditions::{ConditionSpec, Explanation, Outcome, chassis, maintenance, node};
+use crate::model::conditions::{ConditionSpec, Explanation, Outcome, chassis, node};
 use crate::model::lists::{format_count, format_name_list, truncate_text};
-use crate::model::reason::Reason;
+use crate::model::reason::{CentralReason, MaintenanceReason, MissingNodesReason, Reason};
 
 impl ChassisFacts<'_> {
     /// Returns the conditions that make up `Ready`, followed by `Ready` itself.
@@ -98,12 +98,12 @@ impl ChassisFacts<'_> {
         unanswered.difference(&answered).cloned().collect()
     }
 
-    fn central_ready(&self) -> Outcome {
+    fn central_ready(&self) -> Outcome<CentralReason> {
         if let Some(error) = &self.central_error {
             return Err(error.clone());
         }
         let message = self.address_warning.clone().unwrap_or_default();
-        Ok(("CentralResolved", message))
+        Ok((CentralReason::CentralResolved, message))
     }
 
     fn nodes_ready(&self, errors: &WriteErrors) -> Outcome {
@@ -112,10 +112,10 @@ impl ChassisFacts<'_> {
                 "Nodes cannot be listed, so label changes are not detected: {error}; grant the \
                  controller this permission"
             );
-            return Err((chassis::NODE_LIST_ERROR, message));
+            return Err((MissingNodesReason::NodeListError.into(), message));
         }
         if let Some(error) = errors.chassis_nodes.as_ref().or(errors.config_map.as_ref()) {
-            return Err((chassis::NODES_ERROR, error.clone()));
+            return Err((MissingNodesReason::NodesError.into(), error.clone()));
         }
         if let Some(message) = self.describe_held_departures() {
             return Err((Reason::DepartureHeld.as_str(), message));
@@ -126,7 +126,7 @@ impl ChassisFacts<'_> {
                  delete the other OVNChassis",
                 format_name_list(&self.owned_elsewhere)
             );
-            return Err((chassis::NODE_OWNED_ELSEWHERE, message));
+            return Err((MissingNodesReason::NodeOwnedElsewhere.into(), message));
         }
 
         for reason in [
@@ -243,10 +243,12 @@ impl ChassisFacts<'_> {
 
     /// Reports the most severe state of all nodes. Maintenance in progress is not an outage, so
     /// the condition stays True for it.
-    fn maintenance_ready(&self, errors: &WriteErrors, departed: &[DepartedNode]) -> Outcome {
-        use maintenance::{DEFERRED, ERROR, IDLE, JOB_FAILED, RUNNING};
-
-        let mut states: Vec<Explanation> = self
+    fn maintenance_ready(
+        &self,
+        errors: &WriteErrors,
+        departed: &[DepartedNode],
+    ) -> Outcome<MaintenanceReason> {
+        let mut states: Vec<_> = self
             .nodes
             .iter()
             .filter_map(|node| maintenance_state(node, self.health_of(node)))
@@ -256,20 +258,18 @@ impl ChassisFacts<'_> {
                 "the rollout of ovn-controller is waiting for the Southbound database: {}",
                 format_name_list(&self.waiting_for_southbound)
             );
-            states.push((DEFERRED, message));
+            states.push((MaintenanceReason::Deferred, message));
         }
         for node in departed.iter().filter(|node| node.returned) {
-            states.push((DEFERRED, format_returned(node)));
+            states.push((MaintenanceReason::Deferred, format_returned(node)));
         }
         let rejections = errors.rbac.iter().chain(errors.daemon_sets.values());
         for message in rejections.chain(&errors.pods) {
-            states.push((ERROR, message.clone()));
+            states.push((MaintenanceReason::Error, message.clone()));
         }
 
-        let worst = [ERROR, JOB_FAILED, RUNNING, DEFERRED]
-            .into_iter()
-            .find(|candidate| states.iter().any(|(reason, _)| reason == candidate))
-            .unwrap_or(IDLE);
+        let worst = states.iter().map(|(reason, _)| *reason).max();
+        let worst = worst.unwrap_or(MaintenanceReason::Idle);
         let messages: Vec<_> = states
             .into_iter()
             .filter(|(reason, _)| *reason == worst)
@@ -277,19 +277,21 @@ impl ChassisFacts<'_> {
             .collect();
 
         match worst {
-            ERROR | JOB_FAILED => Err((worst, format_name_list(&messages))),
+            MaintenanceReason::Error | MaintenanceReason::JobFailed => {
+                Err((worst, format_name_list(&messages)))
+            }
             _ => Ok((worst, format_name_list(&messages))),
         }
     }
 }
 
-fn condition(type_: &'static str, outcome: Outcome) -> ConditionSpec {
+fn condition(type_: &'static str, outcome: Outcome<impl Into<&'static str>>) -> ConditionSpec {
     let status = outcome.is_ok();
     let (Ok((reason, message)) | Err((reason, message))) = outcome;
     ConditionSpec {
         type_,
         status,
-        reason,
+        reason: reason.into(),
         message,
     }
 }
@@ -316,10 +318,15 @@ fn has_pending_settings(node: &OVNChassisNode) -> bool {
 }
 
 /// Returns a node's contribution to `MaintenanceReady`, if any.
-fn maintenance_state(node: &OVNChassisNode, health: Option<&Assessment>) -> Option<Explanation> {
-    let reason = node.reason().map_or(maintenance::IDLE, Reason::maintenance);
+fn maintenance_state(
+    node: &OVNChassisNode,
+    health: Option<&Assessment>,
+) -> Option<Explanation<MaintenanceReason>> {
+    let reason = node
+        .reason()
+        .map_or(MaintenanceReason::Idle, Reason::maintenance);
     let handover = health.and_then(|health| describe_unready_handover(node, health));
-    if reason == maintenance::IDLE && handover.is_none() {
+    if reason == MaintenanceReason::Idle && handover.is_none() {
         return None;
     }
 

@@ -24,6 +24,7 @@ use crate::k8s::cache::UnreadableObject;
 use crate::k8s::pods;
 use crate::model::conditions::{Explanation, Outcome, chassis, set_condition};
 use crate::model::lists::truncate_text;
+use crate::model::reason::{CentralReason, RolloutReason};
 
 /// Limit for any text that is copied from an agent's report.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -45,7 +46,7 @@ pub struct ChassisFacts<'a> {
     /// Why pods cannot start, by node name.
     pub pod_failures: BTreeMap<String, String>,
     /// Why the central cannot be used.
-    pub central_error: Option<Explanation>,
+    pub central_error: Option<Explanation<CentralReason>>,
     pub client_secret: Option<String>,
     /// See [`OVNChassisStatus::controller_lease`].
     pub lease: Option<String>,
@@ -64,7 +65,7 @@ pub struct ChassisFacts<'a> {
     pub health: BTreeMap<&'a str, &'a Assessment>,
     pub unserved_ports: Option<UnservedPorts>,
     /// The condition `RolloutReady`.
-    pub rollout: Option<Outcome>,
+    pub rollout: Option<Outcome<RolloutReason>>,
 }
 
 /// Why objects cannot be written or created, as messages for the status.

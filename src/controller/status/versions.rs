@@ -3,25 +3,30 @@
 use std::collections::BTreeMap;
 
 use crate::api::OVNChassisNode;
-use crate::model::conditions::versions::{COMPATIBLE, DOWNGRADE, OLDER_THAN_NORTHD, PINNED};
 use crate::model::conditions::{ConditionSpec, chassis, node};
 use crate::model::lists::{format_name_list, truncate_text};
+use crate::model::reason::NodeReason;
 
 /// Limit for a message that is copied from an agent.
 const MAX_MESSAGE_BYTES: usize = 512;
 
 /// Reports the most urgent reason, with the nodes grouped by message. None if no node reports.
 pub fn summarize(nodes: &[&OVNChassisNode]) -> Option<ConditionSpec> {
-    [PINNED, DOWNGRADE, OLDER_THAN_NORTHD, COMPATIBLE]
-        .into_iter()
-        .find_map(|reason| summarize_reason(nodes, reason))
+    [
+        NodeReason::PausedByVersionPin,
+        NodeReason::DowngradePending,
+        NodeReason::OlderThanNorthd,
+        NodeReason::Compatible,
+    ]
+    .into_iter()
+    .find_map(|reason| summarize_reason(nodes, reason))
 }
 
-fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<ConditionSpec> {
+fn summarize_reason(nodes: &[&OVNChassisNode], reason: NodeReason) -> Option<ConditionSpec> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for chassis_node in nodes {
         if let Some(condition) = chassis_node.condition(node::VERSIONS_COMPATIBLE)
-            && condition.reason == reason
+            && reason.matches(condition)
         {
             groups
                 .entry(&condition.message)
@@ -33,7 +38,7 @@ fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<C
         return None;
     }
 
-    let status = reason == COMPATIBLE;
+    let status = reason == NodeReason::Compatible;
     let problems: Vec<_> = groups
         .iter()
         .filter(|_| !status)
@@ -48,7 +53,7 @@ fn summarize_reason(nodes: &[&OVNChassisNode], reason: &'static str) -> Option<C
     Some(ConditionSpec {
         type_: chassis::VERSIONS_COMPATIBLE,
         status,
-        reason,
+        reason: reason.into(),
         message: format_name_list(&problems),
     })
 }

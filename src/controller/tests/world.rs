@@ -14,7 +14,7 @@ use super::database::{Databases, NETWORK};
 use crate::api::{OVNChassis, OVNChassisNode, ProbeState, ProbeStatus};
 use crate::controller::health::tests::{pod, time};
 use crate::k8s::pods::{PodView, Unready};
-use crate::model::conditions::{ConditionSpec, node as types, set_condition, versions};
+use crate::model::conditions::{ConditionSpec, node as types, set_condition};
 use crate::model::ids::SystemId;
 use crate::model::names::{PARK_ANNOTATION, PARK_FORCED};
 
@@ -310,24 +310,24 @@ impl Machine {
 
     fn report(&mut self, second: i64) {
         let failure = |fault, reason| self.has(&[fault]).then_some(reason);
-        let restart = self.restarting_since.map(|_| types::FLOW_RESTORE_WAIT);
+        let restart = self.restarting_since.map(|_| "FlowRestoreWait");
         let tunnels = match self.age_of(Fault::Tunnels, second) {
             Some(TUNNEL_GRACE_SECONDS..) => Some("BFDSessionsDown"),
-            age => age.map(|_| types::BFD_SESSIONS_LOST),
+            age => age.map(|_| "BFDSessionsLost"),
         };
-        let no_flows = failure(Fault::NoFlows, types::FLOW_RESTORE_OVERDUE);
-        let interface = failure(Fault::Interface, types::INTERFACE_ERROR);
+        let no_flows = failure(Fault::NoFlows, "FlowRestoreOverdue");
+        let interface = failure(Fault::Interface, "InterfaceError");
         let reasons = [
             (types::OVS_READY, restart.or(no_flows).or(interface)),
             (
                 types::CONTROLLER_READY,
-                failure(Fault::Hung, types::NOT_RESPONDING),
+                failure(Fault::Hung, "NotResponding"),
             ),
             (types::UPLINKS_READY, failure(Fault::Uplink, "UplinkDown")),
             (types::TUNNELS_READY, tunnels),
             (
                 types::VERSIONS_COMPATIBLE,
-                failure(Fault::Paused, versions::PINNED),
+                failure(Fault::Paused, "PausedByVersionPin"),
             ),
         ];
         let failed_network = failure(Fault::Uplink, NETWORK).map(str::to_owned);
@@ -345,7 +345,7 @@ impl Machine {
         for (type_, reason) in reasons {
             let condition = ConditionSpec {
                 type_,
-                status: reason.is_none_or(|reason| reason == types::BFD_SESSIONS_LOST),
+                status: reason.is_none_or(|reason| reason == "BFDSessionsLost"),
                 reason: reason.unwrap_or("Fine"),
                 message: String::new(),
             };

@@ -569,7 +569,7 @@ fn reverted_node_still_applies_role() {
     assert_eq!(inputs.observe().progress, Progress::Written);
 
     let report = decide(&inputs).report;
-    assert_eq!(report.conditions[0].reason, "Reverted");
+    assert_eq!(report.conditions[0].reason.to_string(), "Reverted");
     assert_eq!(report.status.applied_hash.as_deref(), Some("h1"));
 
     inputs.spec_mut().gateway = true;

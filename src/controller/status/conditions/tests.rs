@@ -89,7 +89,7 @@ fn reports_observed_problems() {
     let errors = WriteErrors::default();
 
     let mut facts = healthy_facts();
-    facts.central_error = Some(("CentralUpgrading", String::new()));
+    facts.central_error = Some((CentralReason::CentralUpgrading, String::new()));
     assert_condition(&facts, &errors, "!CentralReady=CentralUpgrading");
 
     let mut facts = healthy_facts();

@@ -1,9 +1,11 @@
 //! The values of `OVNChassisNode.status.drain.reason` and their effect on `MaintenanceReady`.
 
-use super::conditions::maintenance::{DEFERRED, ERROR, IDLE, JOB_FAILED, RUNNING};
+use super::chassis::MaintenanceReason;
 
 /// The reason why a node is in its current phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr, strum::VariantNames,
+)]
 pub enum Reason {
     /// The node's agent has yet to report.
     WaitingForAgent,
@@ -73,17 +75,23 @@ impl Reason {
     }
 
     /// The corresponding reason of `MaintenanceReady`, which reports the most severe of all nodes.
-    pub fn maintenance(self) -> &'static str {
+    pub fn maintenance(self) -> MaintenanceReason {
         use Reason::*;
         match self {
             WaitingForAgent | DuplicateSystemID | InvalidSystemID | ForeignSystemID
-            | TunnelAddressTaken | SettingsChanged | UpToDate | NorthboundConfirmed => IDLE,
+            | TunnelAddressTaken | SettingsChanged | UpToDate | NorthboundConfirmed => {
+                MaintenanceReason::Idle
+            }
             CertificateNotSigned | WaitingForUplinks | GatewayFailed | HoldDown | MoveBlocked
             | Parked | PortsNotMovable | LastGateway | SuccessorBusy | DepartureHeld
-            | DatabaseNotSynced | PodsTerminating => DEFERRED,
-            MovingTraffic | RollingGateway | GatewayFlag | MovingGateways | DeletingRows => RUNNING,
-            MoveUndone | GatewayRowsRecreated | JobNameTaken | PermissionDenied => ERROR,
-            JobFailed => JOB_FAILED,
+            | DatabaseNotSynced | PodsTerminating => MaintenanceReason::Deferred,
+            MovingTraffic | RollingGateway | GatewayFlag | MovingGateways | DeletingRows => {
+                MaintenanceReason::Running
+            }
+            MoveUndone | GatewayRowsRecreated | JobNameTaken | PermissionDenied => {
+                MaintenanceReason::Error
+            }
+            JobFailed => MaintenanceReason::JobFailed,
         }
     }
 }
