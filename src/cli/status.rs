@@ -272,9 +272,7 @@ fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
 
     let drain = node.drain();
     match node.reason() {
-        Some(Reason::NorthboundConfirmed) => {}
-        // The settings are applied, but a pod may be unable to start.
-        Some(Reason::UpToDate) => problems.extend(drain.message.clone()),
+        Some(Reason::UpToDate | Reason::NorthboundConfirmed) => {}
         reason => {
             // A parked gateway needs no hint: no other gateway can take its remaining ports.
             let is_parked = drain.phase == Some(NodePhase::Parked);
@@ -291,7 +289,7 @@ fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
 /// Suggests a fix for the reasons whose message does not.
 fn hint(reason: Reason) -> Option<&'static str> {
     Some(match reason {
-        Reason::WaitingForAgent | Reason::SettingsChanged => {
+        Reason::SettingsChanged => {
             "if this persists, check the logs of the agent container in the node's ovs pod"
         }
         Reason::MovingTraffic | Reason::RollingGateway | Reason::MovingGateways => {

@@ -81,8 +81,6 @@ pub struct SharedState {
     pub cert_manager_retry_at: Option<Timestamp>,
     /// When the Southbound database became readable.
     pub southbound_since: Option<Timestamp>,
-    /// Why pods cannot start, by node name.
-    pub pod_failures: BTreeMap<String, String>,
     /// Whether a database change may affect what the disruption budget allows.
     pub depends_on_databases: bool,
 }

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, CRD, EVENT, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS_NODE, POD, SERVICE_ACCOUNT,
+    CONFIG_MAP, CRD, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS_NODE, POD, SERVICE_ACCOUNT,
 };
 use test_support::logs::wait_for_count;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
@@ -228,31 +228,6 @@ fn hoarded_pods_take_bounded_memory() {
         .memory_kb("VmHWM")
         .saturating_sub(before);
     assert!(growth < PODS * POD_KB, "grew by {growth} KiB");
-}
-
-#[test]
-fn unreadable_event_hides_no_other() {
-    let node = "events-a";
-    let world = World::ready("events", Topology::default().without_northd(), &[node], &[]);
-    let waiting = json!({"waiting": {"reason": "ContainerCreating"}});
-    let pod = world.add_pod(node, "ovs", "False", waiting);
-    let uid = world.kube.get(POD, &world.namespace, &pod).unwrap()["metadata"]["uid"].clone();
-
-    // The last one is not on the first page of the list.
-    let kubelet = world.control_plane.kubelet(node);
-    let mut events = vec![(LAST_SECOND, "forged"); 10];
-    events.push(("2026-01-01T00:00:00Z", "no such volume"));
-    for (index, (time, message)) in events.into_iter().enumerate() {
-        let event = json!({
-            "metadata": {"name": format!("event-{index:02}")},
-            "involvedObject": {"kind": "Pod", "namespace": world.namespace, "uid": uid},
-            "reason": "FailedMount",
-            "message": message,
-            "lastTimestamp": time,
-        });
-        kubelet.create(EVENT, &world.namespace, event);
-    }
-    world.wait_condition_message("OVSReady", "False", "", &["FailedMount: no such volume"]);
 }
 
 fn remove_enums(schema: &mut Value) {

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use test_support::central::Topology;
-use test_support::kube_api::{self, EVENT, POD};
+use test_support::kube_api::{self, POD};
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 
@@ -20,23 +20,6 @@ fn wait_for_ovs_ready(world: &World, predicate: impl Fn(&str) -> bool) {
         let text = kube_api::format_condition(&world.chassis_object(), "OVSReady");
         if predicate(&text) { Ok(()) } else { Err(text) }
     });
-}
-
-#[track_caller]
-fn wait_for_node_message(world: &World, node: &str, expected: &str) {
-    poll_until(
-        &format!("{node} to report {expected:?}"),
-        DEFAULT_TIMEOUT,
-        || {
-            let chassis_node = world.chassis_node(node).unwrap_or_default();
-            let message = chassis_node["status"]["drain"]["message"].to_string();
-            if message.contains(expected) {
-                Ok(())
-            } else {
-                Err(message)
-            }
-        },
-    );
 }
 
 #[test]
@@ -83,43 +66,21 @@ fn unready_pod_overrides_stale_status() {
 }
 
 #[test]
-fn start_failures_are_reported() {
-    let node = "mount-a";
-    let mut world = World::new("mount", Topology::default().without_northd());
+fn unschedulable_pod_is_reported() {
+    let node = "full-a";
+    let mut world = World::new("full", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.create_node_object(node, true, false);
     world.start_controller(&[], &[]);
 
-    let name = world.add_pod(
-        node,
-        "ovs",
-        "False",
-        json!({"waiting": {"reason": "PodInitializing"}}),
-    );
+    let name = world.add_daemon_pod(node, "ovs");
     let pod = world.kube.get(POD, &world.namespace, &name).unwrap();
-    let metadata = &pod["metadata"];
-    let event = json!({
-        "metadata": {"generateName": "mount."},
-        "involvedObject": {"kind": "Pod", "namespace": world.namespace, "uid": metadata["uid"]},
-        "type": "Warning",
-        "reason": "FailedMount",
-        "message": "read-only file system",
-        "lastTimestamp": metadata["creationTimestamp"],
-    });
-    world.kube.create(EVENT, &world.namespace, event);
-    let cause = "FailedMount: read-only file system";
-    wait_for_node_message(&world, node, cause);
-    world.wait_condition_message("OVSReady", "False", "DaemonSetError", &[node, &name, cause]);
-
-    // The Event outlives the failure.
-    world.set_pod_status(&name, "True", json!({"running": {}}));
-    world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 
     // An unschedulable pod has no nodeName, so only its affinity identifies the node.
     let term =
         json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
     let pending = json!({
-        "metadata": {"name": "pending", "labels": metadata["labels"]},
+        "metadata": {"name": "pending", "labels": pod["metadata"]["labels"]},
         "spec": {
             "containers": [{"name": "main", "image": "none.example/pod"}],
             "affinity": {"nodeAffinity": {
@@ -135,5 +96,6 @@ fn start_failures_are_reported() {
         "pending",
         json!({"conditions": [condition]}),
     );
-    wait_for_node_message(&world, node, "Unschedulable: Too many pods");
+    let fragments = [node, "Unschedulable: Too many pods"];
+    world.wait_condition_message("OVSReady", "False", "DaemonSetError", &fragments);
 }

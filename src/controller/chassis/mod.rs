@@ -18,8 +18,8 @@ use crate::api::{NodePhase, OVNChassis};
 use crate::controller::central::Connection;
 use crate::controller::context::Context;
 use crate::controller::gateway::unserved;
-use crate::controller::rollout::pod_failures::PodFailures;
 use crate::controller::status::ChassisFacts;
+use crate::controller::status::pod_failures;
 use crate::controller::status::{acceptance, output, suspension};
 use crate::k8s::cache::ALL_NAMESPACES;
 use crate::k8s::{ObjectKey, Result, earliest, finalizers_with};
@@ -36,7 +36,6 @@ const MAX_DEBOUNCE_DELAY: Duration = Duration::from_millis(100);
 pub struct State {
     central: Connection,
     output: output::State,
-    pod_failures: PodFailures,
     unserved_ports: unserved::Tracker,
 }
 
@@ -181,7 +180,7 @@ async fn reconcile_nodes(
         )),
         node_list_error: ctx.nodes.access_error(ALL_NAMESPACES),
         unreadable: membership.unreadable_objects(),
-        pod_failures: state.pod_failures.publish(ctx, &key),
+        pod_failures: pod_failures::by_node(&pods),
         health: membership.health(),
         unserved_ports,
         rollout: Some(revisions.condition),
@@ -195,10 +194,6 @@ async fn reconcile_nodes(
 
     let daemon_sets = revisions.daemon_sets;
     let output_delay = output::write(ctx, chassis, &facts, daemon_sets, &mut state.output).await?;
-    let has_new_events = state.pod_failures.fetch_events(ctx, &facts.pods).await;
-    if has_new_events {
-        membership.requeue_within(Duration::ZERO);
-    }
 
     // This comes last, so that a slow response does not delay the status.
     let central_delay = state.central.refresh(ctx, chassis).await;

@@ -86,11 +86,7 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> Explanation 
     }
 
     let message = match observed.phase {
-        Pending | Active => {
-            let settings = explain_settings(observed);
-            let pod_failure = observed.pod_failure.as_deref().unwrap_or_default();
-            return Explanation::new(settings.reason, join(&[pod_failure, &settings.message]));
-        }
+        Pending | Active => return explain_settings(observed),
         MovingTraffic | Parked if reason == Reason::GatewayFailed => {
             return explain_failover(observed, state);
         }
@@ -305,10 +301,12 @@ fn explain_settings(observed: &ObservedNode) -> Explanation {
             "the agent has not applied the settings yet",
         )
     } else {
-        Explanation::new(
-            Reason::WaitingForAgent,
-            "the node's agent has not reported yet",
-        )
+        let namespace = observed.chassis_node.owner().namespace;
+        let message = format!(
+            "the node's agent has not reported yet. If its pod is missing or does not start, see: \
+             kubectl get events -n {namespace} --field-selector type=Warning"
+        );
+        Explanation::new(Reason::WaitingForAgent, message)
     }
 }
 

@@ -40,8 +40,6 @@ pub struct ObservedNode {
     pub jobs: Jobs,
     /// The names of the DaemonSet pods that are still on the node.
     pub pods: Vec<String>,
-    /// Why pods cannot start on the node.
-    pub pod_failure: Option<String>,
     pub now: Timestamp,
     pub phase: NodePhase,
     /// How long the node has been in its phase.
@@ -104,7 +102,6 @@ impl ObservedNode {
             name: NodeName::new(node_name),
             jobs: find_jobs(ctx, &chassis_node),
             pods,
-            pod_failure: shared.pod_failures.get(node_name).cloned(),
             phase: chassis_node.phase(),
             phase_age: state.phase.sync(&chassis_node, now),
             identity: holders::resolve_system_id(ctx, &chassis_node, node.as_deref()),

@@ -5,7 +5,6 @@
 
 pub mod budget;
 pub mod member;
-pub mod pod_failures;
 pub mod pool;
 pub mod settings;
 pub mod stage;

@@ -153,7 +153,7 @@ fn reports_write_errors() {
     assert_condition(&facts, &errors, "!ControllerReady=DaemonSetError");
 
     let errors = WriteErrors {
-        pods: vec![forbidden()],
+        rbac: Some(forbidden()),
         ..WriteErrors::default()
     };
     assert_condition(&facts, &errors, "!MaintenanceReady=MaintenanceError");
