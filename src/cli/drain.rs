@@ -241,23 +241,20 @@ async fn run_step(runner: &Runner, view: &mut NodeView, step: &Step, force: bool
 
 fn format_evacuated(view: &NodeView) -> String {
     let drain = view.drain();
-    let summary = with_result("evacuated", drain.result.as_deref());
     match (drain.phase, drain.message) {
         // The message lists the ports that have no gateway now, and anything left in place.
-        (Some(NodePhase::Evacuated), Some(message)) => format!("{summary}. {message}"),
-        _ => summary,
+        (Some(NodePhase::Evacuated), Some(message)) => format!("evacuated. {message}"),
+        _ => "evacuated".to_owned(),
     }
 }
 
 fn format_drained(view: &NodeView) -> String {
     let spec = &view.chassis.spec;
-    let result = view.departed().and_then(|node| node.result.as_deref());
     let mut bridges = vec!["br-int".to_owned()];
     bridges.extend(spec.bridge_mappings.iter().map(|m| m.bridge.to_string()));
 
     format!(
-        "{}. The host keeps {}/conf.db and the bridges {}",
-        with_result("drained", result),
+        "drained. The host keeps {}/conf.db and the bridges {}",
         spec.database_directory(),
         bridges.join(", ")
     )
@@ -275,22 +272,13 @@ fn explain_no_op(view: &NodeView, gateway_only: bool) -> Result<String> {
              is stale, stop its ovn-controller, then run ovn-sbctl chassis-del {id}",
             view.name
         );
-        let summary = format!("already drained from OVNChassis {owner} at {time}");
-        return Ok(with_result(&summary, departed.result.as_deref()));
+        return Ok(format!("already drained from OVNChassis {owner} at {time}"));
     }
 
     let drain = view.drain();
     if gateway_only && drain.gateway_evacuated {
-        return Ok(with_result("already evacuated", drain.result.as_deref()));
+        return Ok("already evacuated".to_owned());
     }
     let role = if gateway_only { "gateway" } else { "chassis" };
     Ok(format!("skipped: not a {role} of OVNChassis {owner}"))
-}
-
-/// Appends the controller's summary of a drain, if there is one.
-fn with_result(summary: &str, result: Option<&str>) -> String {
-    match result {
-        Some(result) => format!("{summary}: {result}"),
-        None => summary.to_owned(),
-    }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use serde_json::{Value, json};
 
+use kube::ResourceExt;
+
 use super::output::CommandError;
 use super::progress::Goal;
 use super::view::{Labels, NodeView};
@@ -13,7 +15,7 @@ use crate::model::conditions::chassis::VERSIONS_COMPATIBLE;
 use crate::model::lists::{format_count, format_name_list};
 use crate::model::names::{
     ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
-    DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION,
+    DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL,
 };
 use crate::model::reason::NodeReason;
 
@@ -36,9 +38,12 @@ pub fn plan_drain(
     requested: &[String],
     gateway_only: bool,
 ) -> Result<Vec<Step>, CommandError> {
-    let owner = view.owner().to_string();
-    let annotated_owner = view.annotation(OWNER_ANNOTATION);
-    if annotated_owner.is_some_and(|other| *other != owner) {
+    let owner = view.owner().owner_label_value();
+    let labeled_owner = view
+        .node
+        .as_ref()
+        .and_then(|node| node.labels().get(OWNER_LABEL));
+    if labeled_owner.is_some_and(|other| *other != owner) {
         // Another OVNChassis owns the node and may use the same labels.
         return Ok(Vec::new());
     }
@@ -410,8 +415,7 @@ mod tests {
 
     #[test]
     fn ignores_node_of_another_chassis() {
-        let mut view = NodeView::labeled(&["g"]);
-        view.annotate(OWNER_ANNOTATION, "elsewhere/c");
+        let view = NodeView::labeled(&["g", OWNER_LABEL]);
         assert_eq!(plan_drain(&view, &[], false).unwrap(), []);
     }
 

@@ -379,7 +379,7 @@ impl Iteration<'_> {
             NodePhase::Evacuated => self.fetch_pins().await,
             _ => Vec::new(),
         };
-        let transition = report::entering(observed, self.state, next, &pins);
+        let transition = report::entering(observed, next, &pins);
 
         for event in transition.events {
             let chassis = reference(&*observed.chassis);

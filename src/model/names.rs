@@ -11,8 +11,6 @@ use super::ids::NodeName;
 /// Node label that identifies the owning OVNChassis. Both DaemonSets select on it, so a node runs
 /// at most one pod of each.
 pub const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
-/// Node annotation with the human-readable `namespace/name` of the owning OVNChassis.
-pub const OWNER_ANNOTATION: &str = "ovn.openstack.c5c3.io/owner";
 /// Node annotation with the selectors under which the node got its role, as JSON.
 pub const SELECTORS_ANNOTATION: &str = "ovn.openstack.c5c3.io/selectors";
 /// Node annotation that preserves the system-id if every other record of it is lost.
@@ -53,8 +51,6 @@ pub const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
 pub const DRAINED_LABELS_ANNOTATION: &str = "ovn.openstack.c5c3.io/drained-labels";
 /// Job annotation with the full node name. The Job's name contains only its hash.
 pub const NODE_ANNOTATION: &str = "ovn.openstack.c5c3.io/node";
-/// Annotation of a failed Job: the gateway ports that are still on the node or have no gateway.
-pub const PORTS_ANNOTATION: &str = "ovn.openstack.c5c3.io/ports-without-gateway";
 /// Blocks the deletion of an OVNChassis or OVNChassisNode until cleanup has finished.
 pub const FINALIZER: &str = "ovn.openstack.c5c3.io/ovn-chassis";
 /// `spec.managedBy` of our Jobs, which makes the built-in Job controller ignore them.

@@ -74,21 +74,12 @@ fn job_name_collision_is_harmless() {
     assert!(record["gatewayEvacuated"].is_null(), "{record}");
     assert_eq!(world.central.gateway_rows(), [second_id.as_str(); 2]);
 
-    // It is drained although the Job name is taken, and its status reports the collision.
+    // It is drained although the Job name is taken.
     world.label_confirmed(&second, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(&second);
     assert!(world.central.gateway_rows().is_empty());
     let job = world.job("evacuate", &first).unwrap();
     assert_eq!(job_node(&job), first);
-    poll_until("the collision to be reported", DEFAULT_TIMEOUT, || {
-        let record = world.node_status(&second).unwrap_or_default();
-        let message = record["message"].as_str().unwrap_or_default();
-        if message.contains(&format!("node {first} has the same Job names")) {
-            Ok(())
-        } else {
-            Err(record.to_string())
-        }
-    });
 
     for node in [&first, &second] {
         world.label(node, &[(CHASSIS_LABEL, None)]);

@@ -124,7 +124,7 @@ fn drain_and_undrain() {
         &world,
         "drain command-a --gateway-only",
         0,
-        &["node/command-a evacuated: 2 Northbound rows removed"],
+        &["node/command-a evacuated"],
     );
     assert_eq!(
         world.node_status("command-a").unwrap()["gatewayEvacuated"],
@@ -146,11 +146,7 @@ fn drain_and_undrain() {
     assert!(world.node_status("command-a").is_none());
     assert_eq!(world.central.chassis_names(), ["foreign"]);
 
-    let expected = [
-        "node/command-a already drained from",
-        " at 20",
-        "2 Northbound rows removed",
-    ];
+    let expected = ["node/command-a already drained from", " at 20"];
     assert_command(&world, "drain command-a", 0, &expected);
 
     // Both roles are restored, because the drain removed both.
@@ -405,7 +401,7 @@ fn drain_stops_at_last_gateway() {
     wait_lowered(&world, &a);
     bind_port(&world, "lr0-p0", &b);
     let expected = [
-        "node/several-a drained: 1 port moved to several-b",
+        "node/several-a drained",
         "several-b: 1 gateway port that no other",
         "undrain several-a",
     ];

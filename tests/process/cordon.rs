@@ -260,10 +260,6 @@ fn parked_gateway_can_be_drained() {
     world.label("node-a", &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated("node-a");
     assert_eq!(world.central.gateway_rows(), [b]);
-    assert_eq!(
-        world.chassis_node("node-a").unwrap()["status"]["drain"]["result"],
-        "1 port moved to node-b, 1 Northbound row removed"
-    );
 }
 
 #[test]

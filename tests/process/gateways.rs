@@ -273,11 +273,6 @@ fn failed_job_names_stuck_binding() {
 
     let message = kube_api::condition(&job, "Failed").unwrap()["message"].to_string();
     assert!(message.contains("lr0-p0"), "{message}");
-    let annotations = &job["metadata"]["annotations"];
-    assert_eq!(
-        annotations["ovn.openstack.c5c3.io/ports-without-gateway"],
-        "lr0-p0"
-    );
     wait_for_message(&world, node, &["lr0-p0"]);
 }
 

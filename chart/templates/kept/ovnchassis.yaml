@@ -1158,10 +1158,6 @@ spec:
                     name:
                       description: Name of the Node.
                       type: string
-                    result:
-                      description: Human-readable summary of the drain.
-                      maxLength: 256
-                      type: string
                     returned:
                       description: |-
                         Whether the chassis has registered again. The new registration is not deleted, because it

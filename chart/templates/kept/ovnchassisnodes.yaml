@@ -692,12 +692,6 @@ spec:
                     description: Number of gateway ports that are still bound to the node.
                     format: int32
                     type: integer
-                  result:
-                    description: |-
-                      Human-readable summary of the last drain, such as `1 port moved to node-b, 2 Northbound rows
-                      removed`.
-                    maxLength: 4096
-                    type: string
                 type: object
               failedNetworks:
                 description: |-

@@ -174,10 +174,6 @@ pub struct DepartedNode {
     /// confirmation to leave.
     #[serde(default, skip_serializing_if = "is_false")]
     pub in_use: bool,
-    /// Human-readable summary of the drain.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 256))]
-    pub result: Option<String>,
     /// Whether the chassis has registered again. The new registration is not deleted, because it
     /// may belong to another host.
     #[serde(default, skip_serializing_if = "is_false")]

@@ -43,9 +43,6 @@ pub struct DrainReport {
     /// node becomes a gateway again.
     #[serde(default, skip_serializing_if = "is_false")]
     pub gateway_evacuated: bool,
-    /// Human-readable summary of the last drain, such as `1 port moved to node-b, 2 Northbound rows
-    /// removed`.
-    pub result: Option<String>,
     /// Set if the drain failed. It is not retried until its Job is deleted or the node's labels
     /// change.
     pub failure: Option<DrainFailure>,

@@ -13,7 +13,7 @@ use crate::controller::resources::jobs::{failure_log_pod, job};
 use crate::k8s::events::{reference, warning};
 use crate::k8s::jobs::{completed_patch, failed_patch, started_patch};
 use crate::k8s::{KubeError, ObjectKey, Result};
-use crate::model::names::{JobKind, PORTS_ANNOTATION};
+use crate::model::names::JobKind;
 use crate::ops::fail_point;
 
 /// Brings the Jobs of a node in line with its phase. Returns whether anything had to change.
@@ -90,13 +90,8 @@ async fn fail(
     job: &Job,
     failure: &DrainFailure,
 ) -> Result<()> {
-    let ports = observed.chassis_node.drain().ports.join("\n");
-    let annotation = (!ports.is_empty()).then_some(ports);
     // A failed Job must not expire, because its deletion retries the drain.
-    let patch = json!({
-        "metadata": { "annotations": { PORTS_ANNOTATION: annotation } },
-        "spec": { "ttlSecondsAfterFinished": null },
-    });
+    let patch = json!({ "spec": { "ttlSecondsAfterFinished": null } });
     ctx.api.patch(&ctx.jobs, job, patch).await?;
 
     let Some(job) = &ctx.jobs.get(&ObjectKey::from_object(job)) else {

@@ -143,7 +143,7 @@ fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
         &state.placement.port_move.gate.ignored_nodes,
     );
 
-    let moved: usize = placement.moved_ports.values().sum();
+    let moved = placement.moved_ports;
     let total = format_count(moved + placement.progress.remaining.len(), "gateway port");
     let count = match moved {
         0 => String::new(),

@@ -9,8 +9,8 @@ use crate::api::{DrainReport, NodePhase, OVNChassisNode, Role, Selectors};
 use crate::controller::context::Context;
 use crate::k8s::{Result, finalizers_with, merge_patch, unreadable_fields};
 use crate::model::names::{
-    ALLOW_LEAVING_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_ANNOTATION, OWNER_LABEL,
-    SELECTORS_ANNOTATION, SYSTEM_ID_ANNOTATION,
+    ALLOW_LEAVING_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL, SELECTORS_ANNOTATION,
+    SYSTEM_ID_ANNOTATION,
 };
 
 /// Writes `status.drain`.
@@ -80,8 +80,7 @@ pub async fn sync_node_metadata(ctx: &Context, observed: &ObservedNode) -> Resul
         return release_node(ctx, chassis_node).await;
     }
 
-    let owner = chassis_node.owner();
-    let label = owner.owner_label_value();
+    let label = chassis_node.owner().owner_label_value();
     let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
     let id = chassis_node.spec.system_id.as_ref().or(annotated_id);
     let selectors = Selectors::for_node(&observed.chassis, node).to_json();
@@ -104,7 +103,6 @@ pub async fn sync_node_metadata(ctx: &Context, observed: &ObservedNode) -> Resul
         json!({
             "labels": { OWNER_LABEL: label },
             "annotations": {
-                OWNER_ANNOTATION: owner.to_string(),
                 SELECTORS_ANNOTATION: selectors,
                 SYSTEM_ID_ANNOTATION: id,
             },
@@ -130,7 +128,6 @@ pub async fn release_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Resul
     let metadata = json!({
         "labels": { OWNER_LABEL: null },
         "annotations": {
-            OWNER_ANNOTATION: null,
             SELECTORS_ANNOTATION: null,
             ALLOW_LEAVING_ANNOTATION: null,
             FORCE_DRAIN_ANNOTATION: null,

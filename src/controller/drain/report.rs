@@ -6,7 +6,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::runtime::events::Event;
 
-use super::jobs;
 use super::messages::{self, Explanation, format_last_error, format_list, join};
 use super::observation::ObservedNode;
 use super::state::NodeState;
@@ -21,7 +20,6 @@ use crate::k8s::events::{normal, warning};
 use crate::model::conditions::node::APPLIED;
 use crate::model::ids::NodeName;
 use crate::model::lists::{format_count, truncate_text};
-use crate::model::names::PORTS_ANNOTATION;
 use crate::model::reason::Reason;
 use crate::ops::format_error_chain;
 use crate::ovn::northbound::priority::ORIGINAL_PRIORITY_KEY;
@@ -38,11 +36,10 @@ pub struct Transition {
     pub events: Vec<Event>,
 }
 
-/// Truncates a report to the limits of the CRD, and unsets empty texts.
+/// Truncates a report to the limits of the CRD, and unsets an empty message.
 pub fn truncate(mut drain: DrainReport) -> DrainReport {
     drain.ports.truncate(MAX_LISTED_PORTS);
     drain.message = drain.message.and_then(|text| bounded_text(&text));
-    drain.result = drain.result.and_then(|text| bounded_text(&text));
     drain
 }
 
@@ -51,18 +48,11 @@ fn bounded_text(text: &str) -> Option<String> {
 }
 
 /// Builds the transition to the phase `next`. `pins` lists the objects pinned to the chassis.
-pub fn entering(
-    observed: &ObservedNode,
-    state: &NodeState,
-    next: NodePhase,
-    pins: &[String],
-) -> Transition {
+pub fn entering(observed: &ObservedNode, next: NodePhase, pins: &[String]) -> Transition {
     let name = &observed.name;
     let previous = observed.chassis_node.drain();
-    let deleted_rows = state.phase.deleted_rows as usize;
 
     let mut events = Vec::new();
-    let mut results = Vec::from_iter(previous.result.clone());
     let mut drain = DrainReport {
         phase: Some(next),
         last_transition_time: Some(Time(observed.now)),
@@ -83,24 +73,12 @@ pub fn entering(
     }
 
     match next {
-        MovingTraffic | Parked => {
-            drain.ports.clear();
-            results.clear();
-        }
+        MovingTraffic | Parked => drain.ports.clear(),
         Pending | Active | Returning => {
             drain.ports.clear();
-            results.clear();
             if observed.phase == Returning {
                 let note = format!("restored the gateway priority of node {name}");
                 events.push(normal("GatewayPriorityRestored", &note));
-            }
-        }
-        ClearingFlag => {
-            for (successor, ports) in &observed.placement.moved_ports {
-                results.push(format!(
-                    "{} moved to {successor}",
-                    format_count(*ports, "port")
-                ));
             }
         }
         RemovingRows if observed.phase == ClearingFlag && !observed.facts.is_applied => {
@@ -119,12 +97,6 @@ pub fn entering(
             drain.message = Some(join(&[&stranded, &pinned]));
             drain.gateway_ports.clear();
 
-            if deleted_rows > 0 {
-                results.push(format!(
-                    "{} removed",
-                    format_count(deleted_rows, "Northbound row")
-                ));
-            }
             if !pins.is_empty() {
                 let note = format!("draining node {name}: {pinned}");
                 events.push(warning("ChassisPinned", &note));
@@ -133,15 +105,8 @@ pub fn entering(
             events.push(normal("GatewayEvacuated", &note));
         }
         Stopping => events.extend(workloads_warning(observed)),
-        Gone if deleted_rows > 0 => {
-            results.push(format!(
-                "{} deleted",
-                format_count(deleted_rows, "Southbound row")
-            ));
-        }
-        RemovingRows | Deregistering | Gone => {}
+        ClearingFlag | RemovingRows | Deregistering | Gone => {}
     }
-    drain.result = Some(results.join(", "));
 
     if observed.chassis_node.spec.hold.is_some() {
         drain.reason.clone_from(&previous.reason);
@@ -250,11 +215,6 @@ pub fn waiting(
         }
         explanation = held;
     }
-    if let Some(note) = format_job_name_collision(observed)
-        && !explanation.message.contains(&note)
-    {
-        explanation.message = join(&[&explanation.message, &note]);
-    }
 
     drain.phase = Some(observed.phase);
     drain.reason = Some(explanation.reason.as_str().into());
@@ -271,22 +231,6 @@ pub fn waiting(
     };
     drain.last_transition_time.get_or_insert(Time(observed.now));
     drain
-}
-
-/// Returns a note if the node is being drained and its Job names are in use for another node.
-fn format_job_name_collision(observed: &ObservedNode) -> Option<String> {
-    if observed.phase <= Active || observed.chassis_node.keeps_rows() {
-        return None;
-    }
-
-    let other = observed
-        .jobs
-        .values()
-        .filter_map(|job| jobs::node_name(job))
-        .find(|other| *other != observed.name.as_str())?;
-    Some(format!(
-        "drained without Jobs: node {other} has the same Job names"
-    ))
 }
 
 /// Builds the report of a drain that fails in `job`.
@@ -306,10 +250,7 @@ pub fn failing(observed: &ObservedNode, state: &NodeState, job: &Job, reason: &s
             observed.name,
         );
         // The names come last, because an event is truncated after 1,000 characters.
-        let names = format!(
-            "the ports are also listed in the Job's annotation {PORTS_ANNOTATION}: {}",
-            drain.ports.join(", ")
-        );
+        let names = format!("ports: {}", drain.ports.join(", "));
         join(&[&summary, &format_last_error(state), &names])
     } else if let Some(error) = &state.phase.last_error {
         format_error_chain(error)
@@ -385,7 +326,6 @@ mod tests {
     fn report_fits_the_crd() {
         let drain = truncate(DrainReport {
             message: Some("x".repeat(MAX_STATUS_STRING_LENGTH + 1)),
-            result: Some(String::new()),
             ports: vec!["lrp".to_owned(); MAX_LISTED_PORTS + 1],
             ..DrainReport::default()
         });
@@ -393,7 +333,6 @@ mod tests {
         let message = drain.message.unwrap();
         assert!(message.starts_with("xxx"), "{message}");
         assert!(message.len() <= MAX_STATUS_STRING_LENGTH);
-        assert_eq!(drain.result, None);
         assert_eq!(drain.ports.len(), MAX_LISTED_PORTS);
     }
 }

@@ -38,8 +38,6 @@ pub struct PhaseState {
     pub last_error: Option<OvnError>,
     /// See [`super::phase::Facts::is_confirmed`].
     pub is_confirmed: bool,
-    /// The number of database rows deleted in this phase.
-    pub deleted_rows: u64,
 }
 
 impl PhaseState {

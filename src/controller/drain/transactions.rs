@@ -79,7 +79,6 @@ pub async fn run(
             state.phase.is_confirmed = is_evacuation;
             if rows > 0 {
                 tracing::info!(node = %name, %id, rows, "gateway rows removed");
-                state.phase.deleted_rows += rows;
                 state.row_backoff.record_removal(Instant::now());
             }
             return Ok(());
@@ -89,7 +88,6 @@ pub async fn run(
             fail_point("deregistered");
 
             state.phase.is_confirmed = true;
-            state.phase.deleted_rows += rows;
             let note = format!("{rows} Southbound rows of node {name} ({id}) deleted");
             normal("ChassisDeregistered", &note)
         }

@@ -63,8 +63,8 @@ pub struct Placement {
     pub clearance: Clearance,
     /// The chassis whose agents have to be asked to pass a barrier.
     pub unasked: BTreeSet<SystemId>,
-    /// The number of ports that have moved, by the node that hosts them now.
-    pub moved_ports: BTreeMap<String, usize>,
+    /// The number of ports that have moved.
+    pub moved_ports: usize,
     /// Why the move cannot be planned.
     pub error: Option<String>,
     /// When the result may change without an event that triggers a reconcile.
@@ -274,19 +274,15 @@ impl<C: Cloud> Mover<'_, C> {
         None
     }
 
-    fn count_moved_ports(&self, direction: Direction) -> BTreeMap<String, usize> {
-        let mut by_host: BTreeMap<SystemId, usize> = BTreeMap::new();
-        let _ = self.cloud.southbound(|index| {
+    fn count_moved_ports(&self, direction: Direction) -> usize {
+        let count = self.cloud.southbound(|index| {
             let ports = self.port_move.ports().iter();
-            for host in ports.filter_map(|port| index.bound_chassis(port)) {
-                *by_host.entry(host.clone()).or_default() += 1;
-            }
+            let hosts = ports.filter_map(|port| index.bound_chassis(port));
+            hosts
+                .filter(|host| (*host == self.id) == (direction == Direction::Back))
+                .count()
         });
-        by_host.retain(|host, _| (host == self.id) == (direction == Direction::Back));
-        by_host
-            .iter()
-            .map(|(host, ports)| (self.cloud.display_name(host), *ports))
-            .collect()
+        count.unwrap_or_default()
     }
 
     fn plan_departure(&self) -> Result<FailoverPlan, PlanError> {

@@ -24,7 +24,6 @@ use crate::controller::health::{self, Assessment};
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::pods;
 use crate::model::conditions::{Explanation, Outcome, chassis, set_condition};
-use crate::model::lists::truncate_text;
 use crate::model::reason::{CentralReason, RolloutReason};
 
 /// Limit for any text that is copied from an agent's report.
@@ -32,7 +31,6 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 /// How long a node stays in `status.departed`.
 const DEPARTED_RETENTION_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 const MAX_DEPARTED_NODES: usize = 1000;
-const MAX_DEPARTED_RESULT_BYTES: usize = 256;
 
 /// The observations that the status is rendered from.
 #[derive(Default)]
@@ -99,7 +97,6 @@ pub fn departed_nodes(
             continue;
         }
 
-        let result = node.drain().result.as_ref();
         let departed = match stored {
             Some(stored) if stored.system_id == *system_id => stored,
             _ => DepartedNode {
@@ -108,7 +105,6 @@ pub fn departed_nodes(
                 time: Time(now),
                 gateway: node.drain().gateway_evacuated,
                 in_use: guard::has_departed(node, now),
-                result: result.map(|result| truncate_text(result, MAX_DEPARTED_RESULT_BYTES)),
                 returned: false,
             },
         };
