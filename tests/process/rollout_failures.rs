@@ -141,6 +141,12 @@ fn used_network_is_removed_only_by_force() {
     world.wait_condition_message("RolloutReady", "False", "NetworkInUse", &nodes);
     assert_never_had(&world, nodes[0], "other");
 
+    // It would force that revision if the spec returned to it.
+    annotate(&world, FORCE, &rollout(&world)["stableRevision"]);
+    poll_until_true("the annotation to be removed", DEFAULT_TIMEOUT, || {
+        world.chassis_object()["metadata"]["annotations"][FORCE].is_null()
+    });
+
     annotate(&world, FORCE, &rollout(&world)["revision"]);
     for node in nodes {
         wait_for_bridge(&world, node, "br-other");

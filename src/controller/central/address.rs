@@ -28,7 +28,7 @@ pub struct Plan {
 
 /// Returns the address for the desired revision. `known` is `status.rollout.southbound`.
 ///
-/// While the revision `is_forced`, the servers of its own address need no finding.
+/// While the revision `is_forced`, the entries that its own address lists need no finding.
 pub fn plan(
     known: &[SouthboundAddress],
     wanted: &[Entry],
@@ -100,10 +100,15 @@ fn follow(
     let mut candidates = servers(wanted);
     candidates.retain(|server| !is_listed(&known.members, server));
 
-    let is_trusted = is_forced && as_written(wanted).written == known.written;
+    let is_trusted = |server: &str| {
+        let mut listed = wanted
+            .iter()
+            .filter(|entry| is_listed(&known.written, &entry.written));
+        is_forced && listed.any(|entry| entry.resolved.iter().any(|other| other == server))
+    };
     let mut members = servers(wanted);
     members.retain(|server| {
-        is_trusted || !candidates.contains(server) || findings(server) == Some(true)
+        !candidates.contains(server) || findings(server) == Some(true) || is_trusted(server)
     });
 
     let mut address = known.clone();
@@ -174,6 +179,15 @@ mod tests {
             members: "b".into(),
         };
         let plan = plan(&[known], &entries("a"), &|_| Some(false), is_forced);
+        assert_eq!(plan.address.members, expected);
+    }
+
+    #[rstest]
+    #[case::remaining_name("one=x", "x")]
+    #[case::added_member("one=x unasked", "x")]
+    fn force_trusts_only_listed_entries(#[case] wanted: &str, #[case] expected: &str) {
+        let known = as_written(&entries("one=a two=b"));
+        let plan = plan(&[known], &entries(wanted), &|_| None, true);
         assert_eq!(plan.address.members, expected);
     }
 

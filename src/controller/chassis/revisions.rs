@@ -187,10 +187,9 @@ impl Revisions {
     /// Stores the status and removes used annotations. Returns whether the OVNChassis changed.
     pub async fn store(&self, ctx: &Context, chassis: &OVNChassis) -> Result<bool> {
         let stored = &chassis.status_or_default().rollout;
-        // An override must not apply again if the spec returns to its revision.
+        // An override must not apply if the spec later returns to its revision.
         let forced = chassis.annotations().get(FORCE_REVISION_ANNOTATION);
-        let was_forced = stored.as_ref().is_some_and(|old| has_revision(old, forced));
-        if was_forced && !has_revision(&self.status, forced) {
+        if forced.is_some_and(|name| !has_revision(&self.status, name)) {
             return remove_annotation(ctx, chassis, FORCE_REVISION_ANNOTATION).await;
         }
 
@@ -220,8 +219,8 @@ impl Revisions {
 }
 
 /// Whether `name` is the desired revision of the settings or of the pod templates.
-fn has_revision(status: &RolloutStatus, name: Option<&String>) -> bool {
-    name.is_some() && [Some(&status.revision), status.pods.revision.as_ref()].contains(&name)
+fn has_revision(status: &RolloutStatus, name: &String) -> bool {
+    status.revision == *name || status.pods.revision.as_ref() == Some(name)
 }
 
 async fn remove_annotation(ctx: &Context, chassis: &OVNChassis, key: &str) -> Result<bool> {
