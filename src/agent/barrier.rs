@@ -1,6 +1,6 @@
 //! Tells the controller when `ovn-controller` is idle and the results of the gateway probes are
 //! current, so that gateway ports can move. The controller asks by incrementing
-//! `status.drain.barrier`.
+//! `status.lifecycle.barrier`.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub async fn pass_barriers(
 ) -> Infallible {
     loop {
         changed.mark_unchanged();
-        let barrier = cache.get(key).and_then(|node| node.drain().barrier);
+        let barrier = cache.get(key).and_then(|node| node.lifecycle().barrier);
         if barrier == *publish.borrow() {
             // The sender outlives this loop, so `changed` cannot fail.
             let _ = changed.changed().await;

@@ -54,7 +54,7 @@ pub fn plan_status(
         ..report.status.clone()
     });
     let current_without_drain = OVNChassisNodeStatus {
-        drain: None,
+        lifecycle: None,
         ..current
     };
     (current_without_drain != status).then_some(status)
@@ -117,7 +117,7 @@ pub async fn sync_status(
         let chassis_node = cache.get(&key);
         let needs_heartbeats = chassis_node
             .as_ref()
-            .is_some_and(|node| node.drain().placement.has_gateway_rows);
+            .is_some_and(|node| node.lifecycle().placement.has_gateway_rows);
         let is_due = needs_heartbeats && Instant::now() >= heartbeat_at;
 
         let mut retry_at = (needs_heartbeats && !is_due).then_some(heartbeat_at);
@@ -216,7 +216,7 @@ fn truncate_strings(value: &mut Value, max_bytes: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::DrainReport;
+    use crate::api::Lifecycle;
     use k8s_openapi::jiff::Timestamp;
 
     fn at(second: i64) -> Time {
@@ -269,14 +269,14 @@ mod tests {
         );
         // The controller's part is neither compared nor written.
         let drained = OVNChassisNodeStatus {
-            drain: Some(DrainReport::default()),
+            lifecycle: Some(Lifecycle::default()),
             ..first
         };
         assert_eq!(plan(report(true, "m"), "a", Some(&drained), 20), None);
         assert_eq!(
             plan(report(false, "m"), "a", Some(&drained), 20)
                 .unwrap()
-                .drain,
+                .lifecycle,
             None
         );
     }

@@ -15,7 +15,7 @@ pub use chassis::status::*;
 pub use chassis::*;
 pub use external::central::*;
 pub use external::certificate_request::*;
-pub use node::drain::*;
+pub use node::lifecycle::*;
 pub use node::placement::*;
 pub use node::probe::*;
 pub use node::uplinks::InvalidUplinks;
@@ -177,7 +177,7 @@ mod tests {
         status["properties"]
             .as_object_mut()
             .unwrap()
-            .remove("drain");
+            .remove("lifecycle");
 
         let bytes = max_bytes(&status);
         assert!(bytes < ETCD_LIMIT * 3 / 4, "{bytes} bytes");

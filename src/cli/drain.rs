@@ -79,14 +79,14 @@ impl GatewayDrains {
         if Instant::now() < self.reported_at {
             return true;
         }
-        let ports = view.drain().gateway_ports;
+        let ports = view.lifecycle().gateway_ports;
         self.running.iter().any(|(other, other_ports)| {
             fails_over_to(&ports, other) || fails_over_to(other_ports, &view.name)
         })
     }
 
     fn start(&mut self, view: &NodeView) {
-        let ports = view.drain().gateway_ports;
+        let ports = view.lifecycle().gateway_ports;
         self.running.insert(view.name.clone(), ports);
     }
 
@@ -240,8 +240,8 @@ async fn run_step(runner: &Runner, view: &mut NodeView, step: &Step, force: bool
 }
 
 fn format_evacuated(view: &NodeView) -> String {
-    let drain = view.drain();
-    match (drain.phase, drain.message) {
+    let lifecycle = view.lifecycle();
+    match (lifecycle.phase, lifecycle.message) {
         // The message lists the ports that have no gateway now, and anything left in place.
         (Some(NodePhase::Evacuated), Some(message)) => format!("evacuated. {message}"),
         _ => "evacuated".to_owned(),
@@ -275,8 +275,8 @@ fn explain_no_op(view: &NodeView, gateway_only: bool) -> Result<String> {
         return Ok(format!("already drained from OVNChassis {owner} at {time}"));
     }
 
-    let drain = view.drain();
-    if gateway_only && drain.gateway_evacuated {
+    let lifecycle = view.lifecycle();
+    if gateway_only && lifecycle.gateway_evacuated {
         return Ok("already evacuated".to_owned());
     }
     let role = if gateway_only { "gateway" } else { "chassis" };

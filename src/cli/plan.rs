@@ -156,12 +156,12 @@ pub fn fails_over_to(ports: &[GatewayPorts], node: &str) -> bool {
 pub fn describe_moves(view: &NodeView, all: &[NodeView]) -> Vec<String> {
     let mut lines = Vec::new();
     for earlier in all.iter().take_while(|other| other.name != view.name) {
-        if fails_over_to(&earlier.drain().gateway_ports, &view.name) {
+        if fails_over_to(&earlier.lifecycle().gateway_ports, &view.name) {
             lines.push(format!("the ports it takes over from {}", earlier.name));
         }
     }
 
-    for group in &view.drain().gateway_ports {
+    for group in &view.lifecycle().gateway_ports {
         let Some(successor) = &group.next else {
             continue;
         };
@@ -178,7 +178,7 @@ pub fn describe_moves(view: &NodeView, all: &[NodeView]) -> Vec<String> {
 /// Describes what loses its network connectivity when the node is drained.
 pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> {
     let mut lines = Vec::new();
-    for group in &view.drain().gateway_ports {
+    for group in &view.lifecycle().gateway_ports {
         if group.next.is_none() {
             let ports = format_port_count(group);
             let names = format_name_list(&group.ports);
@@ -190,7 +190,7 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
         }
     }
 
-    let groups = view.drain().gateway_ports;
+    let groups = view.lifecycle().gateway_ports;
     let moving = groups.iter().filter(|group| group.next.is_some());
     let moving: usize = moving
         .map(|group| group.count.unsigned_abs() as usize)
@@ -429,7 +429,7 @@ mod tests {
         let mut view = gateway().with_status(json!({
             "conditions": conditions(&[]),
             "workloads": 3,
-            "drain": {"phase": "Active", "gatewayPorts": ports},
+            "lifecycle": {"phase": "Active", "gatewayPorts": ports},
         }));
 
         assert_eq!(describe_moves(&view, &[]), ["1 gateway port to b"]);

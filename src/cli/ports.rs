@@ -30,7 +30,7 @@ pub async fn run(args: PortsArgs) -> anyhow::Result<()> {
     let mut faults = BTreeSet::new();
     for node in cluster.list_chassis_nodes(&chassis, &[]).await? {
         let active = &node.spec.node_name;
-        for group in &node.drain().gateway_ports {
+        for group in &node.lifecycle().gateway_ports {
             let successor = group.next.as_deref().unwrap_or(NONE);
             unlisted += (group.count.unsigned_abs() as usize).saturating_sub(group.ports.len());
             for port in &group.ports {

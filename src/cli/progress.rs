@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 
 use super::output::CommandError;
 use super::view::NodeView;
-use crate::api::{DrainFailure, DrainReport, NodePhase, OVNChassisNode, ParkingCause, Role};
+use crate::api::{DrainFailure, Lifecycle, NodePhase, OVNChassisNode, ParkingCause, Role};
 use crate::model::conditions::node::UPLINKS_READY;
 use crate::model::lists::format_count;
 use crate::model::reason::Reason;
@@ -46,12 +46,12 @@ pub enum Progress {
 /// is because something would be disconnected.
 pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Result<Progress> {
     let name = &view.name;
-    let drain = view.drain();
+    let lifecycle = view.lifecycle();
     let reason = view.chassis_node.as_ref().and_then(OVNChassisNode::reason);
-    let description = format_drain(&drain);
+    let description = format_drain(&lifecycle);
     let rejection = CommandError::Rejected(format!("node/{name}: {description}"));
 
-    if is_reached(goal, view, &drain) {
+    if is_reached(goal, view, &lifecycle) {
         if goal == Goal::Parked && reason != Some(Reason::Parked) {
             return Err(rejection.into());
         }
@@ -60,13 +60,14 @@ pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Re
     ensure_reachable(goal, view, initial)?;
 
     let is_blocked = reason == Some(Reason::MoveBlocked);
-    if goal == Goal::Parked && is_blocked && drain.phase != Some(NodePhase::Returning) && !force {
+    if goal == Goal::Parked && is_blocked && lifecycle.phase != Some(NodePhase::Returning) && !force
+    {
         let hint = "They move by themselves once that is fixed. To move them now, use --force";
         return Err(CommandError::Rejected(format!("node/{name}: {description}. {hint}")).into());
     }
 
     // Without any ports, it is not yet known whether this is the last gateway of one.
-    if reason == Some(Reason::LastGateway) && drain.ports.is_empty() {
+    if reason == Some(Reason::LastGateway) && lifecycle.ports.is_empty() {
         return Ok(Progress::Pending(description));
     }
     if reason == Some(Reason::LastGateway) && goal.is_drain() && !force {
@@ -86,8 +87,8 @@ pub fn check(goal: Goal, view: &NodeView, initial: &NodeView, force: bool) -> Re
 /// Returns a Job failure that the controller will not retry: a new one, or an earlier one for the
 /// node's current role.
 fn blocking_failure(view: &NodeView, initial: &NodeView) -> Option<DrainFailure> {
-    let failure = view.drain().failure?;
-    let is_new = initial.drain().failure.as_ref() != Some(&failure);
+    let failure = view.lifecycle().failure?;
+    let is_new = initial.lifecycle().failure.as_ref() != Some(&failure);
     (is_new || failure.role == view.role()).then_some(failure)
 }
 
@@ -122,11 +123,11 @@ fn ensure_reachable(goal: Goal, view: &NodeView, initial: &NodeView) -> Result<(
              deletion (spec.drain.onCordon). To end a cordon, run: kubectl uncordon {name}"
         ),
         Goal::Unparked | Goal::Ready(Role::Gateway) if has_failed_return(view) => {
-            bail!("node/{name}: {}", format_drain(&view.drain()))
+            bail!("node/{name}: {}", format_drain(&view.lifecycle()))
         }
         Goal::Unparked if cannot_return(view) => bail!(
             "node/{name}: {}. Its traffic returns without another unpark",
-            format_drain(&view.drain())
+            format_drain(&view.lifecycle())
         ),
         _ => Ok(()),
     }
@@ -134,7 +135,7 @@ fn ensure_reachable(goal: Goal, view: &NodeView, initial: &NodeView) -> Result<(
 
 fn has_failed_return(view: &NodeView) -> bool {
     let chassis_node = view.chassis_node.as_ref();
-    let is_reported = view.drain().message.is_some();
+    let is_reported = view.lifecycle().message.is_some();
     chassis_node.is_some_and(|node| {
         node.failed_return().is_some() && node.reason() == Some(Reason::MoveUndone) && is_reported
     })
@@ -155,12 +156,12 @@ fn cannot_return(view: &NodeView) -> bool {
     }
 }
 
-fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
+fn is_reached(goal: Goal, view: &NodeView, lifecycle: &Lifecycle) -> bool {
     let Some(chassis_node) = &view.chassis_node else {
         return goal.is_drain() && !view.is_member() && !view.is_orphaned();
     };
     let spec = &chassis_node.spec;
-    let phase = drain.phase.unwrap_or_default();
+    let phase = lifecycle.phase.unwrap_or_default();
     let cause = chassis_node.parking_cause();
 
     match goal {
@@ -169,7 +170,7 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
                 return false;
             };
             // The OVNChassisNode holds the result, and its update may arrive after the record's.
-            let is_evacuated = record.gateway_evacuated && drain.gateway_evacuated;
+            let is_evacuated = record.gateway_evacuated && lifecycle.gateway_evacuated;
             let was_never_gateway = phase <= NodePhase::Active;
             let is_gateway = record.gateway || spec.gateway || spec.role == Role::Gateway;
             !is_gateway && (is_evacuated || was_never_gateway)
@@ -194,27 +195,27 @@ fn is_reached(goal: Goal, view: &NodeView, drain: &DrainReport) -> bool {
         Goal::Parked => {
             // The controller reports the remaining ports shortly after the phase.
             let is_final = match chassis_node.reason() {
-                Some(Reason::Parked) => drain.ports.is_empty(),
-                Some(Reason::MoveUndone) => !drain.ports.is_empty(),
+                Some(Reason::Parked) => lifecycle.ports.is_empty(),
+                Some(Reason::MoveUndone) => !lifecycle.ports.is_empty(),
                 reason => reason == Some(Reason::PortsNotMovable),
             };
             let is_requested = cause == Some(ParkingCause::Request);
-            phase == NodePhase::Parked && drain.message.is_some() && is_final && is_requested
+            phase == NodePhase::Parked && lifecycle.message.is_some() && is_final && is_requested
         }
         Goal::Unparked => phase == NodePhase::Active && cause.is_none(),
     }
 }
 
 /// Formats a node's phase, remaining gateway ports and message as one line.
-pub fn format_drain(drain: &DrainReport) -> String {
-    let mut line = drain.phase.unwrap_or_default().to_string();
-    if let Some(bindings) = drain.remaining_bindings
+pub fn format_drain(lifecycle: &Lifecycle) -> String {
+    let mut line = lifecycle.phase.unwrap_or_default().to_string();
+    if let Some(bindings) = lifecycle.remaining_bindings
         && bindings > 0
     {
         let ports = format_count(bindings.unsigned_abs() as usize, "gateway port");
         line.push_str(&format!(", {ports} left"));
     }
-    match drain.message.as_deref() {
+    match lifecycle.message.as_deref() {
         None | Some("") => line,
         Some(message) => format!("{line}: {message}"),
     }
@@ -232,7 +233,7 @@ mod tests {
             json!({"job": "j", "uid": "u", "reason": "r", "message": "m", "role": "Chassis"});
         NodeView::labeled(labels)
             .with_record(json!({"name": "a"}))
-            .with_status(json!({"drain": {"phase": "Stopping", "failure": failure}}))
+            .with_status(json!({"lifecycle": {"phase": "Stopping", "failure": failure}}))
     }
 
     #[track_caller]
@@ -281,7 +282,7 @@ mod tests {
         let view = NodeView::labeled(&["n"]).with_status(json!({
             "appliedHash": "",
             "conditions": conditions,
-            "drain": {"phase": "Evacuated"},
+            "lifecycle": {"phase": "Evacuated"},
         }));
 
         let progress = check(Goal::Ready(Role::Chassis), &view, &view, false).unwrap();

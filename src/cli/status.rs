@@ -94,7 +94,7 @@ impl Row {
         let health = assess_node(node, pods);
         let status = node.status.clone().unwrap_or_default();
         let versions = status.versions.unwrap_or_default();
-        let drain = node.drain();
+        let lifecycle = node.lifecycle();
         let mut problems = Vec::from_iter(health.absence.clone());
         problems.extend(describe_problems(node));
 
@@ -102,13 +102,17 @@ impl Row {
             node: node.spec.node_name.clone(),
             chassis: node.owner().to_string(),
             role: node.spec.role,
-            phase: drain.phase.unwrap_or_default(),
+            phase: lifecycle.phase.unwrap_or_default(),
             ready: health::is_ready(node, &health),
             system_id: node.spec.system_id.clone(),
             tunnel_address: status.observed.and_then(|observed| observed.encap_ip),
             ovs_version: versions.ovs,
             ovn_version: versions.ovn,
-            gateway_ports: drain.gateway_ports.iter().map(|group| group.count).sum(),
+            gateway_ports: lifecycle
+                .gateway_ports
+                .iter()
+                .map(|group| group.count)
+                .sum(),
             workloads: status.workloads,
             problems,
         }
@@ -270,13 +274,13 @@ fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
         .map(|condition| format!("{}: {}", condition.reason, condition.message))
         .collect();
 
-    let drain = node.drain();
+    let lifecycle = node.lifecycle();
     match node.reason() {
         Some(Reason::UpToDate | Reason::NorthboundConfirmed) => {}
         reason => {
             // A parked gateway needs no hint: no other gateway can take its remaining ports.
-            let is_parked = drain.phase == Some(NodePhase::Parked);
-            let description = format_drain(drain);
+            let is_parked = lifecycle.phase == Some(NodePhase::Parked);
+            let description = format_drain(lifecycle);
             problems.push(match reason.and_then(hint) {
                 Some(hint) if !is_parked => format!("{description}; {hint}"),
                 _ => description,
@@ -396,7 +400,7 @@ mod tests {
                 condition("OVSReady", "True"),
                 condition("ControllerReady", controller_ready),
             ],
-            "drain": {"phase": "Active", "reason": reason.as_str()},
+            "lifecycle": {"phase": "Active", "reason": reason.as_str()},
         }));
         view.chassis_node.unwrap()
     }

@@ -7,7 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use crate::api::{
-    DeletionPolicy, DepartedNode, DrainReport, NodeRecord, OVNChassis, OVNChassisNode, Role,
+    DeletionPolicy, DepartedNode, Lifecycle, NodeRecord, OVNChassis, OVNChassisNode, Role,
     Selectors,
 };
 use crate::controller::health::{Assessment, Evidence, assess};
@@ -73,11 +73,11 @@ impl NodeView {
         status.departed.iter().find(|node| node.name == self.name)
     }
 
-    /// `status.drain` of the OVNChassisNode, or the default if there is none.
-    pub fn drain(&self) -> DrainReport {
+    /// `status.lifecycle` of the OVNChassisNode, or the default if there is none.
+    pub fn lifecycle(&self) -> Lifecycle {
         let chassis_node = self.chassis_node.as_ref();
         chassis_node
-            .map(|node| node.drain().clone())
+            .map(|node| node.lifecycle().clone())
             .unwrap_or_default()
     }
 

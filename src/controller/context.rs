@@ -63,7 +63,7 @@ pub struct Context {
 pub struct Counters {
     pub phases: Family<[(&'static str, String); 1], Histogram>,
     pub drains: Histogram,
-    pub handovers: Counter,
+    pub node_updates: Counter,
     pub port_moves: Family<[(&'static str, &'static str); 1], Counter>,
 }
 

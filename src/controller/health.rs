@@ -162,7 +162,7 @@ impl Assessment {
         self.faults.iter().find(|fault| fault.type_ == type_)
     }
 
-    /// Names the failures as in `spec.handover.priorFailures`.
+    /// Names the failures as in `spec.rolloutSlot.priorFailures`.
     pub fn list_failures(&self) -> Vec<String> {
         let types = self.faults.iter().map(|fault| fault.type_.to_owned());
         let networks = self.failed_networks.iter();
@@ -182,7 +182,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
     let silence = evidence.find_silence();
     let unready_pod = pods::unreachable_agent(evidence.pods, evidence.now);
     // Heartbeats prove that the report is current, even if it is why the pod is not ready.
-    let has_heartbeats = node.drain().placement.has_gateway_rows && has_run;
+    let has_heartbeats = node.lifecycle().placement.has_gateway_rows && has_run;
     let doubt = silence.or(unready_pod.as_deref().filter(|_| !has_heartbeats));
     let doubt = doubt.or((!has_run).then_some("ovs-vswitchd has not run yet"));
     let absence = silence.map(str::to_owned).or(unready_pod.clone());
@@ -225,7 +225,7 @@ impl<'a> Evidence<'a> {
         if self.is_node_deleted {
             return Some("the Node is deleted");
         }
-        let missed = self.chassis_node.drain().placement.missed_heartbeat;
+        let missed = self.chassis_node.lifecycle().placement.missed_heartbeat;
         (missed == Some(self.chassis_node.heartbeat())).then_some(SILENT)
     }
 
@@ -359,7 +359,7 @@ impl<'a> Evidence<'a> {
     /// Whether the node has recently got a grant or settings, and has not reported the result.
     fn is_in_handover(&self) -> bool {
         let node = self.chassis_node;
-        let Some(slot) = &node.spec.handover else {
+        let Some(slot) = &node.spec.rollout_slot else {
             return false;
         };
         let changed_at = slot.last_change_time.as_ref();
@@ -414,7 +414,7 @@ pub fn is_ready(node: &OVNChassisNode, health: &Assessment) -> bool {
 
 /// Returns a hash that changes whenever the node's report does, and with each new or silent agent.
 pub fn hash(node: &OVNChassisNode) -> String {
-    let missed_heartbeat = node.drain().placement.missed_heartbeat;
+    let missed_heartbeat = node.lifecycle().placement.missed_heartbeat;
     let mut text = format!("{:?} {missed_heartbeat:?}", node.reported_by());
     for type_ in HEALTH.into_iter().chain([VERSIONS_COMPATIBLE]) {
         if let Some(condition) = node.condition(type_) {

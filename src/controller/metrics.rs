@@ -48,7 +48,7 @@ pub struct ControllerMetrics {
     ports_without_standby: Gauges,
     unserved_ports: Gauges,
     silent_gateways: Gauges,
-    handovers_in_progress: Gauge,
+    rollout_slots: Gauge,
     recreated_registrations: Gauge,
     database_connected: Gauges,
     certificate_expiry: Gauges,
@@ -72,9 +72,9 @@ impl ControllerMetrics {
                 "Time from the start of a drain until the node no longer acted as a gateway",
                 duration_histogram(),
             ),
-            handovers: metrics.add(
-                "controller_handovers",
-                "Node handovers completed during rollouts",
+            node_updates: metrics.add(
+                "controller_node_updates",
+                "Rollout slots that nodes have released",
                 Counter::default(),
             ),
             port_moves: metrics.add(
@@ -137,8 +137,8 @@ impl ControllerMetrics {
                 "1 while the agent of a node with gateway rows sends no heartbeats",
                 Gauges::default(),
             ),
-            handovers_in_progress: metrics.add(
-                "controller_handovers_in_progress",
+            rollout_slots: metrics.add(
+                "controller_rollout_slots",
                 "Nodes that hold a rollout slot",
                 Gauge::default(),
             ),
@@ -191,7 +191,7 @@ impl ControllerMetrics {
         self.certificate_held.clear();
         self.unreadable_objects.clear();
         self.recreated_registrations.set(0);
-        self.handovers_in_progress.set(0);
+        self.rollout_slots.set(0);
 
         self.is_leader.set(ctx.api.claim.is_held().into());
 
@@ -259,11 +259,11 @@ impl ControllerMetrics {
         let failed_drains = with_labels(&self.failed_drains, &[namespace, name]);
         let without_standby = with_labels(&self.ports_without_standby, &[namespace, name]);
         for node in ctx.chassis_nodes_of(&key) {
-            let groups = node.drain().gateway_ports.iter();
+            let groups = node.lifecycle().gateway_ports.iter();
             for group in groups.filter(|group| group.next.is_none()) {
                 without_standby.inc_by(group.count.into());
             }
-            failed_drains.inc_by(node.drain().failure.is_some().into());
+            failed_drains.inc_by(node.lifecycle().failure.is_some().into());
             self.record_node(&key.namespace, &node);
         }
     }
@@ -271,11 +271,11 @@ impl ControllerMetrics {
     fn record_node(&self, namespace: &str, node: &OVNChassisNode) {
         let phase = node.phase().to_string();
         let reason = node.reason().map_or("", Reason::as_str);
-        let drain = node.drain();
+        let drain = node.lifecycle();
 
         with_labels(&self.nodes, &[("phase", &phase), ("reason", reason)]).inc();
-        self.handovers_in_progress
-            .inc_by(node.spec.handover.is_some().into());
+        self.rollout_slots
+            .inc_by(node.spec.rollout_slot.is_some().into());
 
         if let Some(time) = &drain.last_transition_time {
             let since = time.0.as_second();

@@ -5,7 +5,7 @@
 //! Node labels ─► chassis reconciler ─► OVNChassisNode.spec ─► node reconciler ─► OVN databases,
 //!                (budget, rollout)     (role, hold, handover) (facts, phase)     agent settings
 //!                        ▲                                           │
-//!                        └──────────── status.drain.phase ◄──────────┘
+//!                        └──────────── status.lifecycle.phase ◄──────────┘
 //! ```
 //!
 //! This module starts the two reconcilers. `watches` fills their caches, and `triggers` decides

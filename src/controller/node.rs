@@ -12,9 +12,9 @@ use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use tokio::sync::MutexGuard;
 
-use crate::api::{DrainReport, NodePhase, OVNChassis, OVNChassisNode};
+use crate::api::{Lifecycle, NodePhase, OVNChassis, OVNChassisNode};
 use crate::controller::context::Context;
-use crate::controller::drain::objects::{delete_chassis_node, patch_drain_status};
+use crate::controller::drain::objects::{delete_chassis_node, patch_lifecycle};
 use crate::controller::drain::observation::ObservedNode;
 use crate::controller::drain::phase::Next;
 use crate::controller::drain::state::NodeState;
@@ -41,7 +41,7 @@ const NEW_LEADER_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// How long a transient phase must last before its message is written. Most end sooner, which saves
 /// the write.
 const STATUS_MESSAGE_DELAY: Duration = Duration::from_secs(1);
-/// How often `status.drain.gatewayPorts` is recomputed if nothing triggers a reconcile.
+/// How often `status.lifecycle.gatewayPorts` is recomputed if nothing triggers a reconcile.
 const PORTS_REFRESH_INTERVAL: PolicyTimer =
     PolicyTimer::new("PORTS_REFRESH_INTERVAL", Duration::from_secs(30));
 /// How often it is recomputed at most.
@@ -194,7 +194,8 @@ impl Iteration<'_> {
         let is_failing_over = phase == NodePhase::MovingTraffic
             && self.observed.placement.has_outage
             && self.observed.facts.has_priority_changes;
-        let is_stopped = self.observed.chassis_node.drain().failure.is_some() && !is_failing_over;
+        let is_stopped =
+            self.observed.chassis_node.lifecycle().failure.is_some() && !is_failing_over;
         let next = match is_stopped {
             true => Next::Wait("the failed Job to be deleted"),
             false => phase::next(phase, &self.observed.facts),
@@ -280,7 +281,7 @@ impl Iteration<'_> {
     /// Clears a drain failure once its Job is deleted or the role has changed.
     async fn clear_failure(&mut self) -> Result<bool> {
         let chassis_node = &self.observed.chassis_node;
-        let Some(failure) = &chassis_node.drain().failure else {
+        let Some(failure) = &chassis_node.lifecycle().failure else {
             return Ok(false);
         };
         let job_exists = self
@@ -292,12 +293,12 @@ impl Iteration<'_> {
             return Ok(false);
         }
 
-        let drain = DrainReport {
+        let lifecycle = Lifecycle {
             failure: None,
             last_transition_time: Some(Time(self.observed.now)),
-            ..chassis_node.drain().clone()
+            ..chassis_node.lifecycle().clone()
         };
-        patch_drain_status(self.ctx, chassis_node, drain).await?;
+        patch_lifecycle(self.ctx, chassis_node, lifecycle).await?;
 
         self.state.phase.timeout_restarted_at = Some(Instant::now());
         self.state.phase.last_error = None;
@@ -310,22 +311,22 @@ impl Iteration<'_> {
         let next = phase::next(observed.phase, &observed.facts);
         observed.placement.has_outage
             && next == Next::Enter(NodePhase::MovingTraffic)
-            && observed.chassis_node.drain().failure.is_none()
+            && observed.chassis_node.lifecycle().failure.is_none()
     }
 
     /// Stores the placement, so that it survives this leader and the other nodes can see it.
     async fn sync_placement(&self) -> Result<bool> {
         let Self { ctx, observed, .. } = self;
-        let stored = observed.chassis_node.drain();
+        let stored = observed.chassis_node.lifecycle();
         if observed.placement.status == stored.placement {
             return Ok(false);
         }
 
-        let drain = DrainReport {
+        let lifecycle = Lifecycle {
             placement: observed.placement.status.clone(),
             ..stored.clone()
         };
-        patch_drain_status(ctx, &observed.chassis_node, drain).await?;
+        patch_lifecycle(ctx, &observed.chassis_node, lifecycle).await?;
         self.publish_placement_events();
         Ok(true)
     }
@@ -343,12 +344,12 @@ impl Iteration<'_> {
             let Some(node) = self.ctx.chassis_nodes_with_id(id).into_iter().next() else {
                 continue;
             };
-            let number = node.drain().barrier.unwrap_or(0).saturating_add(1);
-            let drain = DrainReport {
+            let number = node.lifecycle().barrier.unwrap_or(0).saturating_add(1);
+            let lifecycle = Lifecycle {
                 barrier: Some(number),
-                ..node.drain().clone()
+                ..node.lifecycle().clone()
             };
-            patch_drain_status(self.ctx, &node, drain).await?;
+            patch_lifecycle(self.ctx, &node, lifecycle).await?;
 
             let barrier = &mut self.state.placement.port_move.gate.barrier;
             barrier.record_request(id.clone(), number, Instant::now());
@@ -390,7 +391,7 @@ impl Iteration<'_> {
                 self.ctx.events.publish_later(chassis, event);
             }
         }
-        patch_drain_status(self.ctx, &observed.chassis_node, transition.drain).await?;
+        patch_lifecycle(self.ctx, &observed.chassis_node, transition.lifecycle).await?;
         self.publish_placement_events();
         fail_point("phase-stored");
 
@@ -452,8 +453,8 @@ impl Iteration<'_> {
             };
             if let Some(reason) = failure_reason {
                 // The next iteration fails the Job.
-                let drain = report::failing(&self.observed, self.state, job, reason);
-                patch_drain_status(self.ctx, &self.observed.chassis_node, drain).await?;
+                let lifecycle = report::failing(&self.observed, self.state, job, reason);
+                patch_lifecycle(self.ctx, &self.observed.chassis_node, lifecycle).await?;
                 return Ok(Outcome::Changed);
             }
             self.observed.requeue(time_left);
@@ -483,22 +484,22 @@ impl Iteration<'_> {
         self.ctx.settings.job_deadline().saturating_sub(elapsed)
     }
 
-    /// Writes what the node is waiting for to `status.drain`. `rejection` is the error of a request
+    /// Writes what the node is waiting for to `status.lifecycle`. `rejection` is the error of a request
     /// that the API server rejected.
     async fn update_status(&mut self, rejection: Option<&KubeError>) -> Result<()> {
-        let mut drain = report::waiting(&self.observed, self.state, rejection);
+        let mut lifecycle = report::waiting(&self.observed, self.state, rejection);
         let chassis_node = &self.observed.chassis_node;
         if chassis_node.is_candidate() || chassis_node.has_gateway_flag() {
-            self.refresh_gateway_ports(&mut drain);
+            self.refresh_gateway_ports(&mut lifecycle);
         } else {
-            drain.gateway_ports.clear();
+            lifecycle.gateway_ports.clear();
         }
-        patch_drain_status(self.ctx, &self.observed.chassis_node, drain).await
+        patch_lifecycle(self.ctx, &self.observed.chassis_node, lifecycle).await
     }
 
     /// Recomputes `gatewayPorts` at a limited rate. It is also recomputed periodically, because no
     /// event signals that the restart of a successor has taken too long.
-    fn refresh_gateway_ports(&mut self, drain: &mut DrainReport) {
+    fn refresh_gateway_ports(&mut self, lifecycle: &mut Lifecycle) {
         let observed = &mut self.observed;
         if let Some(refreshed_at) = self.state.ports_refreshed_at
             && !observed.is_due_or_requeue(refreshed_at.elapsed(), MIN_PORTS_INTERVAL)
@@ -514,7 +515,7 @@ impl Iteration<'_> {
             if ports.is_provisional {
                 observed.requeue(MIN_PORTS_INTERVAL);
             }
-            drain.gateway_ports = ports.by_successor;
+            lifecycle.gateway_ports = ports.by_successor;
             self.state.ports_refreshed_at = Some(Instant::now());
             observed.requeue(PORTS_REFRESH_INTERVAL.get());
         } else {

@@ -193,11 +193,11 @@ fn is_heartbeat(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
 /// Whether two versions of a node agree in all fields that decide whether it can take over ports.
 fn is_equivalent_successor(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
     health::has_same_report(old, new)
-        && old.drain().placement == new.drain().placement
+        && old.lifecycle().placement == new.lifecycle().placement
         && old.passed_barrier() == new.passed_barrier()
         && old.phase() == new.phase()
         && old.spec.role == new.spec.role
-        && old.spec.handover.is_some() == new.spec.handover.is_some()
+        && old.spec.rollout_slot.is_some() == new.spec.rollout_slot.is_some()
 }
 
 /// Enqueues the nodes that share a gateway port with `node`. A compute node has none.

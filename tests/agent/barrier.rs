@@ -9,7 +9,7 @@ use test_support::poll_until_true;
 use test_support::world::DEFAULT_TIMEOUT;
 
 fn request_barrier(fixture: &Fixture, number: i64) {
-    let status = json!({"drain": {"barrier": number}});
+    let status = json!({"lifecycle": {"barrier": number}});
     fixture.world.merge_node_status(NODE, status);
 }
 

@@ -105,7 +105,7 @@ fn writes_only_managed_keys() {
     });
 
     // Neither a grant nor a restart of the agent causes a write.
-    fixture.patch_spec(json!({"handover": {"grants": ["0b1c"]}}));
+    fixture.patch_spec(json!({"rolloutSlot": {"grants": ["0b1c"]}}));
     fixture.wait_applied();
     let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
     agent.kill();

@@ -226,18 +226,18 @@ fn agent_writes_only_own_status() {
     assert_eq!(written["status"]["observed"]["systemID"], "id-a");
 
     // The agent's next report preserves the controller's fields.
-    let drain = json!({"drain": {"phase": "MovingTraffic", "remainingBindings": 3}});
+    let drain = json!({"lifecycle": {"phase": "MovingTraffic", "remainingBindings": 3}});
     patch_status(fixture.admin(), namespace, node, &drain).unwrap();
     apply_status(&agent, namespace, node, &report).unwrap();
     let before = fixture.fetch_chassis_nodes();
-    assert_eq!(before[0]["status"]["drain"]["phase"], "MovingTraffic");
+    assert_eq!(before[0]["status"]["lifecycle"]["phase"], "MovingTraffic");
 
     assert_policy_restricts_agent(&fixture, &agent);
     assert_rbac_restricts_agent(&fixture, &agent);
     assert_eq!(fixture.fetch_chassis_nodes(), before);
 }
 
-/// The policy protects the status of other nodes, and `status.drain` of the agent's own node.
+/// The policy protects the status of other nodes, and `status.lifecycle` of the agent's own node.
 fn assert_policy_restricts_agent(fixture: &Fixture, agent: &KubeApi) {
     let namespace = &fixture.namespace;
     let node = &fixture.node;
@@ -258,10 +258,10 @@ fn assert_policy_restricts_agent(fixture: &Fixture, agent: &KubeApi) {
         json!({"remainingBindings": 0}),
         Value::Null,
     ] {
-        let status = json!({"drain": drain});
+        let status = json!({"lifecycle": drain});
         assert_denied(patch_status(agent, namespace, node, &status), expected);
     }
-    let status = json!({"drain": {"phase": "Evacuated"}});
+    let status = json!({"lifecycle": {"phase": "Evacuated"}});
     assert_denied(apply_status(agent, namespace, node, &status), expected);
 }
 
@@ -365,7 +365,7 @@ fn controller_has_least_privilege() {
     );
     let controller = KubeApi::from_kubeconfig(&kubeconfig);
 
-    let drain = json!({"drain": {"phase": "MovingTraffic"}});
+    let drain = json!({"lifecycle": {"phase": "MovingTraffic"}});
     patch_status(&controller, namespace, node, &drain).unwrap();
     let spec = json!({"spec": {"gateway": true}});
     controller

@@ -68,7 +68,7 @@ pub fn wait_for_phase(world: &World, node: &str, phase: &str) {
 pub fn wait_for_ports(world: &World, node: &str, expected: Value) {
     poll_until(&format!("the ports of {node}"), DEFAULT_TIMEOUT, || {
         let chassis_node = world.chassis_node(node).unwrap_or_default();
-        let ports = &chassis_node["status"]["drain"]["gatewayPorts"];
+        let ports = &chassis_node["status"]["lifecycle"]["gatewayPorts"];
         if *ports == expected {
             Ok(())
         } else {
@@ -220,7 +220,7 @@ fn unpark_respects_rollout_order() {
     let versions = world.recorder.object_history(OVN_CHASSIS_NODE, "unpark-a");
     assert!(!versions.is_empty());
     for version in versions {
-        assert_eq!(version.object["spec"]["handover"], Value::Null);
+        assert_eq!(version.object["spec"]["rolloutSlot"], Value::Null);
     }
 }
 
@@ -330,7 +330,7 @@ fn failed_successor_is_unlisted() {
     fail_pod(&world, &pod);
     poll_until("the port to lose its successor", DEFAULT_TIMEOUT, || {
         let status = world.chassis_node("fails-a").unwrap()["status"].take();
-        let ports = &status["drain"]["gatewayPorts"][0];
+        let ports = &status["lifecycle"]["gatewayPorts"][0];
         let names_cause = ports["message"].to_string().contains(&pod);
         (ports["next"].is_null() && names_cause)
             .then_some(())

@@ -262,7 +262,7 @@ fn report_probe(world: &World, node: &str, state: &str) {
 fn wait_for_barrier(world: &World, node: &str) -> i64 {
     poll_until("a barrier", DEFAULT_TIMEOUT, || {
         let status = world.chassis_node(node).unwrap()["status"].take();
-        status["drain"]["barrier"].as_i64().ok_or(status)
+        status["lifecycle"]["barrier"].as_i64().ok_or(status)
     })
 }
 

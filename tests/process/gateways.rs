@@ -48,8 +48,9 @@ pub fn wait_for_message(world: &World, node: &str, fragments: &[&str]) -> String
                 .map(str::to_owned)
                 .collect();
             messages.push(world.node_status(node).unwrap_or_default()["message"].to_string());
-            messages
-                .push(world.chassis_node(node).unwrap_or_default()["status"]["drain"].to_string());
+            messages.push(
+                world.chassis_node(node).unwrap_or_default()["status"]["lifecycle"].to_string(),
+            );
 
             messages
                 .iter()
@@ -309,7 +310,7 @@ fn gateway_without_physnet_does_not_count() {
         "{message}"
     );
     poll_until("the drain status to list the port", DEFAULT_TIMEOUT, || {
-        let drain = world.chassis_node(node).unwrap_or_default()["status"]["drain"].take();
+        let drain = world.chassis_node(node).unwrap_or_default()["status"]["lifecycle"].take();
         if drain["reason"] == "NorthboundConfirmed" && drain["ports"] == json!(["lr0-p0"]) {
             Ok(())
         } else {

@@ -17,7 +17,7 @@ const MAX_MONITOR_LAG: Duration = Duration::from_millis(500);
 
 /// Returns whether an OVNChassisNode is losing its gateway role or has lost it.
 fn is_draining(chassis_node: &Value) -> bool {
-    let phase = &chassis_node["status"]["drain"]["phase"];
+    let phase = &chassis_node["status"]["lifecycle"]["phase"];
     chassis_node["spec"]["role"] != "Gateway" && DRAIN_PHASES.iter().any(|name| phase == name)
 }
 

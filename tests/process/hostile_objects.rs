@@ -269,7 +269,7 @@ fn values_of_a_later_release_stop_nothing_else() {
         let kube = &world.kube;
         kube.try_merge(OVN_CHASSIS_NODE, &namespace, node, "", &spec)
     });
-    let status = json!({"drain": {"phase": "Later"}});
+    let status = json!({"lifecycle": {"phase": "Later"}});
     world
         .kube
         .merge_status(OVN_CHASSIS_NODE, &namespace, node, status);
@@ -282,7 +282,7 @@ fn values_of_a_later_release_stop_nothing_else() {
     // After a rollback, the controller takes its fields back.
     world.controllers[0].respawn();
     poll_until_true("the node to be active", DEFAULT_TIMEOUT, || {
-        world.chassis_node(node).unwrap()["status"]["drain"]["phase"] == "Active"
+        world.chassis_node(node).unwrap()["status"]["lifecycle"]["phase"] == "Active"
     });
     world.wait_gateway(node);
     assert_eq!(world.chassis_node(node).unwrap()["metadata"]["uid"], uid);

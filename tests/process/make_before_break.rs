@@ -257,7 +257,7 @@ fn traffic_moves_before_flag_and_rows() {
     assert!(
         versions
             .iter()
-            .any(|version| version.object["status"]["drain"]["phase"] == "ClearingFlag")
+            .any(|version| version.object["status"]["lifecycle"]["phase"] == "ClearingFlag")
     );
     assert!(!has_gateway_flag(&world, node));
     assert_eq!(world.central.gateway_rows(), ["other"; 3]);

@@ -57,7 +57,7 @@ fn seed_external_chassis(world: &World) {
 #[track_caller]
 fn wait_for_rejection(world: &World, node: &str) {
     let message = poll_until("the system-id to be rejected", DEFAULT_TIMEOUT, || {
-        let drain = world.chassis_node(node).unwrap_or_default()["status"]["drain"].clone();
+        let drain = world.chassis_node(node).unwrap_or_default()["status"]["lifecycle"].clone();
         if drain["reason"] == "ForeignSystemID" {
             Ok(drain["message"].to_string())
         } else {

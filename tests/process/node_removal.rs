@@ -161,7 +161,7 @@ fn gateway_label_removed_first() {
         "the agent to clear the gateway flag",
         DEFAULT_TIMEOUT,
         || {
-            let phase = world.chassis_node(node).unwrap()["status"]["drain"]["phase"].clone();
+            let phase = world.chassis_node(node).unwrap()["status"]["lifecycle"]["phase"].clone();
             if phase == "RemovingRows" || phase == "Evacuated" {
                 Ok(())
             } else {

@@ -50,7 +50,7 @@ pub fn gateways<const N: usize>(
     // The checks of `drain` read this list, which is updated at a limited rate.
     poll_until_true("the list of ports", DEFAULT_TIMEOUT, || {
         let status = world.chassis_node(nodes[0]).unwrap()["status"].take();
-        status["drain"]["gatewayPorts"][0]["count"] == PORTS.len()
+        status["lifecycle"]["gatewayPorts"][0]["count"] == PORTS.len()
     });
     (world, ids)
 }
@@ -169,7 +169,7 @@ fn unclaimed_return_is_undone() {
     assert_exit(unpark, 1, &["back-a: did not claim", "stays parked"]);
     wait_for_reason(&world, "back-a", "Parked", "MoveUndone");
     assert_eq!(priorities(&world, &a), [0; 4]);
-    let drain = world.chassis_node("back-a").unwrap()["status"]["drain"].take();
+    let drain = world.chassis_node("back-a").unwrap()["status"]["lifecycle"].take();
     assert_eq!(drain["failedSuccessors"].as_array().unwrap().len(), 1);
     assert_command(&world, "unpark back-b", 0, &[]);
 
@@ -212,7 +212,7 @@ fn failed_drain_does_not_prevent_a_failover_by_probe() {
     let (world, _) = gateways(["stuck-a", "stuck-b"], &flags, &[]);
     let barrier = || {
         let status = world.chassis_node("stuck-b").unwrap()["status"].take();
-        status["drain"]["barrier"].as_i64()
+        status["lifecycle"]["barrier"].as_i64()
     };
 
     world.label("stuck-a", &[(GATEWAY_LABEL, None)]);
@@ -229,7 +229,7 @@ fn failed_drain_does_not_prevent_a_failover_by_probe() {
     world.merge_node_status("stuck-b", json!({"passedBarrier": barrier()}));
     poll_until_true("the failure of the probe", DEFAULT_TIMEOUT, || {
         let status = world.chassis_node("stuck-a").unwrap()["status"].take();
-        status["drain"]["probeFailures"][0]["network"] == "physnet1"
+        status["lifecycle"]["probeFailures"][0]["network"] == "physnet1"
     });
 }
 

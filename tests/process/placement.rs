@@ -192,7 +192,7 @@ fn host_without_the_gateway_label_can_be_parked() {
     world.seed_gateway_ports("ext", 1, &[(&b, 7), (&a, 2)]);
     bind_port(&world, "ext-p0", &b);
     poll_until_true("the rows to be seen", DEFAULT_TIMEOUT, || {
-        status_of(&world, "host-b")["drain"]["hasGatewayRows"] == true
+        status_of(&world, "host-b")["lifecycle"]["hasGatewayRows"] == true
     });
 
     let park = spawn_in_namespace(&world, "park host-b");

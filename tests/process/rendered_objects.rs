@@ -5,7 +5,7 @@ use k8s_openapi::api::batch::v1::Job;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use ovn_chassis::api::{Handover, OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
+use ovn_chassis::api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, RolloutSlot};
 use ovn_chassis::controller::resources::{
     ControllerImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
 };
@@ -64,9 +64,9 @@ fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode 
         ..chassis_node.spec
     };
     chassis_node.spec = node::with_settings(chassis, spec);
-    chassis_node.spec.handover = Some(Handover {
+    chassis_node.spec.rollout_slot = Some(RolloutSlot {
         grants: vec!["0c1d".to_owned()],
-        ..Handover::default()
+        ..RolloutSlot::default()
     });
     chassis_node
 }

@@ -63,7 +63,7 @@ fn start_with(test: &str, topology: Topology, nodes: &[&str], gateways: &[&str])
                 return false;
             };
             report(&world, node, "Verified");
-            chassis_node["status"]["drain"]["reason"] == "UpToDate"
+            chassis_node["status"]["lifecycle"]["reason"] == "UpToDate"
         });
         poll_until_true("its entry in the status", DEFAULT_TIMEOUT, || {
             world.node_status(node).unwrap_or_default()["systemID"].is_string()
@@ -172,7 +172,7 @@ fn gateway_is_parked_for_settings() {
     bind_port(&world, "lr0-p0", &id);
     poll_until_true("the successor", DEFAULT_TIMEOUT, || {
         let chassis_node = world.chassis_node(gateway).unwrap();
-        chassis_node["status"]["drain"]["gatewayPorts"][0]["next"] == "other"
+        chassis_node["status"]["lifecycle"]["gatewayPorts"][0]["next"] == "other"
     });
 
     patch_chassis(&world, json!({"spec": mapping("ext", "br-new")}));
@@ -272,7 +272,7 @@ fn southbound_members_change_at_once() {
         assert!(
             versions
                 .iter()
-                .all(|v| v.object["spec"]["handover"].is_null())
+                .all(|v| v.object["spec"]["rolloutSlot"].is_null())
         );
     }
 

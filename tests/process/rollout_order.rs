@@ -43,7 +43,7 @@ fn pod_metadata(world: &World, pod: &str, field: &str) -> String {
 }
 
 fn grants(chassis_node: &Value) -> &Value {
-    &chassis_node["spec"]["handover"]["grants"]
+    &chassis_node["spec"]["rolloutSlot"]["grants"]
 }
 
 #[track_caller]
@@ -315,7 +315,7 @@ fn mutual_drains_do_not_deadlock() {
         world
             .kube
             .merge(OVN_CHASSIS_NODE, &world.namespace, node, patch);
-        let status = json!({"drain": {"phase": "MovingTraffic"}});
+        let status = json!({"lifecycle": {"phase": "MovingTraffic"}});
         world.merge_node_status(node, status);
     }
     world.start_controller(&[], &[]);

@@ -266,7 +266,7 @@ fn measure_registration(world: &World, nodes: usize) -> Duration {
         let objects = world.kube.list(OVN_CHASSIS_NODE, &world.namespace, "");
         let active = objects
             .iter()
-            .filter(|chassis_node| chassis_node["status"]["drain"]["phase"] == "Active");
+            .filter(|chassis_node| chassis_node["status"]["lifecycle"]["phase"] == "Active");
         active.count() == nodes
     });
     started.elapsed()

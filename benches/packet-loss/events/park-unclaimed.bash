@@ -19,7 +19,7 @@ park_unclaimed() {
   trap 'control_standby debug/resume' EXIT
   control_standby debug/pause
   park node-a
-  k wait ocn/node-a --for=jsonpath='{.status.drain.reason}'=MoveUndone
+  k wait ocn/node-a --for=jsonpath='{.status.lifecycle.reason}'=MoveUndone
   wait_for_traffic
   unpark node-a
 }

@@ -49,7 +49,7 @@ deregister() {
 }
 
 # wait_for_phase NODE PHASE
-wait_for_phase() { k wait "ocn/$1" --for=jsonpath='{.status.drain.phase}'="$2" --timeout=900s; }
+wait_for_phase() { k wait "ocn/$1" --for=jsonpath='{.status.lifecycle.phase}'="$2" --timeout=900s; }
 
 park() {
   kubectl annotate node "$1" ovn.openstack.c5c3.io/park=true

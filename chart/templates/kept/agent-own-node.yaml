@@ -1,5 +1,5 @@
 # Allows an agent to write only the status of its own node's OVNChassisNode, in its own namespace
-# and OVNChassis, excluding status.drain. The node is identified by the token: the API server adds
+# and OVNChassis, excluding status.lifecycle. The node is identified by the token: the API server adds
 # the node of the token's pod to the user info (`authentication.kubernetes.io/node-name`). A
 # compromised node can therefore write only its own object.
 #
@@ -49,8 +49,8 @@ spec:
       variables.nodeOfToken == ''
       ? 'the token of ' + request.userInfo.username + ' is bound to no node: agents use the token of their own pod'
       : 'the agent of node ' + variables.nodeOfToken + ' may not write the status of OVNChassisNode ' + request.name
-  - expression: object.?status.?drain == oldObject.?status.?drain
-    message: status.drain is the controller's; an agent may not change it
+  - expression: object.?status.?lifecycle == oldObject.?status.?lifecycle
+    message: status.lifecycle is the controller's; an agent may not change it
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -21,13 +21,13 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
-    - jsonPath: .status.drain.phase
+    - jsonPath: .status.lifecycle.phase
       name: Phase
       type: string
     - jsonPath: .spec.role
       name: Role
       type: string
-    - jsonPath: .status.drain.remainingBindings
+    - jsonPath: .status.lifecycle.remainingBindings
       name: Bindings
       type: integer
     - jsonPath: .status.conditions[?(@.type=="Applied")].status
@@ -51,11 +51,11 @@ spec:
     - jsonPath: .status.workloads
       name: Workloads
       type: integer
-    - jsonPath: .status.drain.reason
+    - jsonPath: .status.lifecycle.reason
       name: Reason
       priority: 1
       type: string
-    - jsonPath: .status.drain.message
+    - jsonPath: .status.lifecycle.message
       name: Message
       priority: 1
       type: string
@@ -73,7 +73,7 @@ spec:
             description: |-
               The desired state of one chassis node.
 
-              The controller writes `spec` and `status.drain`, and the node's agent writes the rest of
+              The controller writes `spec` and `status.lifecycle`, and the node's agent writes the rest of
               `status`. No other client should modify this object.
             properties:
               availabilityZones:
@@ -231,37 +231,6 @@ spec:
               generateChassisMACs:
                 description: Whether to derive `ovn-chassis-mac-mappings` from the system-id.
                 type: boolean
-              handover:
-                description: Set while the node has a rollout slot.
-                properties:
-                  grants:
-                    description: UIDs of the pods that may become ready and take over.
-                    items:
-                      type: string
-                    maxItems: 8
-                    type: array
-                  lastChangeTime:
-                    description: When the node last got a grant or new settings.
-                    format: date-time
-                    type: string
-                  park:
-                    description: Whether the node's gateway ports must move away before it is updated.
-                    type: boolean
-                  podRevision:
-                    description: Name of the pod revision for which the node last got a grant.
-                    type: string
-                  priorFailures:
-                    description: |-
-                      The failures that the node had before the handover, such as `TunnelsReady` or
-                      `UplinksReady/physnet1`. Any other failure stops the rollout.
-                    items:
-                      type: string
-                    maxItems: 68
-                    type: array
-                  revision:
-                    description: Name of the settings revision that the slot is for. Unset if it is for pods.
-                    type: string
-                type: object
               hold:
                 description: Set while the node keeps a role that its labels no longer select.
                 properties:
@@ -360,6 +329,37 @@ spec:
                 - Gateway
                 - None
                 type: string
+              rolloutSlot:
+                description: Set while the node has a rollout slot.
+                properties:
+                  grants:
+                    description: UIDs of the pods that may become ready and take over.
+                    items:
+                      type: string
+                    maxItems: 8
+                    type: array
+                  lastChangeTime:
+                    description: When the node last got a grant or new settings.
+                    format: date-time
+                    type: string
+                  park:
+                    description: Whether the node's gateway ports must move away before it is updated.
+                    type: boolean
+                  podRevision:
+                    description: Name of the pod revision for which the node last got a grant.
+                    type: string
+                  priorFailures:
+                    description: |-
+                      The failures that the node had before it got the slot, such as `TunnelsReady` or
+                      `UplinksReady/physnet1`. Any other failure stops the rollout.
+                    items:
+                      type: string
+                    maxItems: 68
+                    type: array
+                  revision:
+                    description: Name of the settings revision that the slot is for. Unset if it is for pods.
+                    type: string
+                type: object
               skipVerification:
                 description: Whether to apply this revision without verifying it, and never to revert it.
                 type: boolean
@@ -448,7 +448,29 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              drain:
+              failedNetworks:
+                description: |-
+                  The physical networks that the node needs but cannot reach, because their uplinks are down
+                  or missing. See the condition `UplinksReady`.
+                items:
+                  maxLength: 256
+                  type: string
+                maxItems: 64
+                type: array
+              heartbeat:
+                description: Incremented every ten seconds while `lifecycle.hasGatewayRows` is set.
+                format: int64
+                type: integer
+              internalPorts:
+                description: |-
+                  The first 64 such interfaces of type `internal`. They belong to services on the host, like
+                  Octavia's `o-hm0`.
+                items:
+                  maxLength: 256
+                  type: string
+                maxItems: 64
+                type: array
+              lifecycle:
                 description: The node's lifecycle phase and drain progress. Written by the controller.
                 properties:
                   barrier:
@@ -693,28 +715,6 @@ spec:
                     format: int32
                     type: integer
                 type: object
-              failedNetworks:
-                description: |-
-                  The physical networks that the node needs but cannot reach, because their uplinks are down
-                  or missing. See the condition `UplinksReady`.
-                items:
-                  maxLength: 256
-                  type: string
-                maxItems: 64
-                type: array
-              heartbeat:
-                description: Incremented every ten seconds while `drain.hasGatewayRows` is set.
-                format: int64
-                type: integer
-              internalPorts:
-                description: |-
-                  The first 64 such interfaces of type `internal`. They belong to services on the host, like
-                  Octavia's `o-hm0`.
-                items:
-                  maxLength: 256
-                  type: string
-                maxItems: 64
-                type: array
               observed:
                 description: The settings in the node's local Open vSwitch database.
                 properties:
@@ -756,8 +756,8 @@ spec:
                 type: integer
               passedBarrier:
                 description: >-
-                  The latest `drain.barrier` after which ovn-controller was idle, and `probes`
-                  was current.
+                  The latest `lifecycle.barrier` after which ovn-controller was idle, and
+                  `probes` was current.
                 format: int64
                 type: integer
               probes:

@@ -425,7 +425,7 @@ fn gateway_reports_lost_sessions_at_once(
         .chassis_node
         .status
         .get_or_insert_default();
-    let drain = status.drain.get_or_insert_default();
+    let drain = status.lifecycle.get_or_insert_default();
     drain.placement.has_gateway_rows = has_rows;
 
     node.set_sessions(&[(previous, 2)]);

@@ -62,7 +62,7 @@ impl Tunnels {
             };
             return None;
         }
-        self.is_gateway = chassis_node.drain().placement.has_gateway_rows;
+        self.is_gateway = chassis_node.lifecycle().placement.has_gateway_rows;
 
         let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
         if total - unknown < MIN_SESSIONS {

@@ -367,7 +367,7 @@ impl Reconciler<'_> {
     fn write_grants(&self, chassis_node: &OVNChassisNode) -> Result<(), LockError> {
         let grants: Vec<&String> = chassis_node
             .spec
-            .handover
+            .rollout_slot
             .iter()
             .flat_map(|handover| &handover.grants)
             .collect();

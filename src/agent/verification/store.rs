@@ -90,7 +90,7 @@ impl VerifierStore {
         self.contents.verifier.clone_from(verifier);
         self.contents.spec = verifier.is_in_trial().then(|| OVNChassisNodeSpec {
             hold: None,
-            handover: None,
+            rollout_slot: None,
             certificate: None,
             ..chassis_node.spec.clone()
         });

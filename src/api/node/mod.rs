@@ -1,6 +1,6 @@
 //! The `OVNChassisNode` resource, the only channel between the controller and a node's agent.
 
-pub mod drain;
+pub mod lifecycle;
 pub mod placement;
 pub mod probe;
 pub mod uplinks;
@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-use self::drain::DrainReport;
+use self::lifecycle::Lifecycle;
 use self::placement::ParkingCause;
 use self::probe::{ProbeFailure, ProbeState, ProbeStatus};
 use super::chassis::DatapathType;
@@ -26,7 +26,7 @@ use crate::model::reason::Reason;
 
 /// The desired state of one chassis node.
 ///
-/// The controller writes `spec` and `status.drain`, and the node's agent writes the rest of
+/// The controller writes `spec` and `status.lifecycle`, and the node's agent writes the rest of
 /// `status`. No other client should modify this object.
 #[skip_serializing_none]
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -44,12 +44,12 @@ use crate::model::reason::Reason;
     derive = "Default",
     validation = Rule::new("self.metadata.name == self.spec.nodeName")
         .message("metadata.name must equal spec.nodeName"),
-    printcolumn(name = "Phase", type_ = "string", json_path = ".status.drain.phase"),
+    printcolumn(name = "Phase", type_ = "string", json_path = ".status.lifecycle.phase"),
     printcolumn(name = "Role", type_ = "string", json_path = ".spec.role"),
     printcolumn(
         name = "Bindings",
         type_ = "integer",
-        json_path = ".status.drain.remainingBindings"
+        json_path = ".status.lifecycle.remainingBindings"
     ),
     printcolumn(
         name = "Applied",
@@ -85,13 +85,13 @@ use crate::model::reason::Reason;
     printcolumn(
         name = "Reason",
         type_ = "string",
-        json_path = ".status.drain.reason",
+        json_path = ".status.lifecycle.reason",
         priority = "1"
     ),
     printcolumn(
         name = "Message",
         type_ = "string",
-        json_path = ".status.drain.message",
+        json_path = ".status.lifecycle.message",
         priority = "1"
     ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
@@ -146,7 +146,7 @@ pub struct OVNChassisNodeSpec {
     /// OVN version of northd, such as `25.03.1`, for the condition `VersionsCompatible`.
     pub northd_version: Option<String>,
     /// Set while the node has a rollout slot.
-    pub handover: Option<Handover>,
+    pub rollout_slot: Option<RolloutSlot>,
     /// When the node's last rollout slot ended, if it was healthy then. A later failure counts
     /// against the revision.
     pub proof_time: Option<Time>,
@@ -195,29 +195,29 @@ impl OVNChassisNode {
         self.finalizers().iter().any(|name| name == FINALIZER)
     }
 
-    /// `status.drain`. It is empty until the controller has written it.
-    pub fn drain(&self) -> &DrainReport {
-        static EMPTY: LazyLock<DrainReport> = LazyLock::new(DrainReport::default);
+    /// `status.lifecycle`. It is empty until the controller has written it.
+    pub fn lifecycle(&self) -> &Lifecycle {
+        static EMPTY: LazyLock<Lifecycle> = LazyLock::new(Lifecycle::default);
         self.status
             .as_ref()
-            .and_then(|status| status.drain.as_ref())
+            .and_then(|status| status.lifecycle.as_ref())
             .unwrap_or(&EMPTY)
     }
 
     /// The current phase, or `Pending` if the controller has not written one.
     pub fn phase(&self) -> NodePhase {
-        self.drain().phase.unwrap_or_default()
+        self.lifecycle().phase.unwrap_or_default()
     }
 
     /// The reason for the current phase. `None` if it is unset or unknown to this version.
     pub fn reason(&self) -> Option<Reason> {
-        self.drain().reason.as_ref()?.parse().ok()
+        self.lifecycle().reason.as_ref()?.parse().ok()
     }
 
     /// Whether the node may host gateway ports: it is a gateway, or it has gateway rows without that
     /// role, as the host of an external port may.
     pub fn is_candidate(&self) -> bool {
-        let has_rows = self.drain().placement.has_gateway_rows;
+        let has_rows = self.lifecycle().placement.has_gateway_rows;
         self.spec.gateway || (has_rows && self.phase() < NodePhase::ClearingFlag)
     }
 
@@ -237,13 +237,13 @@ impl OVNChassisNode {
 
     /// Why the node is parked, if it is.
     pub fn parking_cause(&self) -> Option<ParkingCause> {
-        Some(self.drain().placement.parking.as_ref()?.cause)
+        Some(self.lifecycle().placement.parking.as_ref()?.cause)
     }
 
     /// Why the node's ports did not return to it, if it stays parked for that reason.
     pub fn failed_return(&self) -> Option<&String> {
         let id = self.spec.system_id.as_ref()?;
-        let mut failures = self.drain().placement.failed_successors.iter();
+        let mut failures = self.lifecycle().placement.failed_successors.iter();
         Some(&failures.find(|failure| failure.system_id == *id)?.message)
     }
 
@@ -295,10 +295,10 @@ impl OVNChassisNode {
         self.probes().iter().find(|probe| probe.network == network)
     }
 
-    /// The entry of `status.drain.probeFailures` for a physical network, unless it is outdated.
+    /// The entry of `status.lifecycle.probeFailures` for a physical network, unless it is outdated.
     pub fn probe_failure(&self, network: &str) -> Option<&ProbeFailure> {
         let is_answered = self.probe(network)?.state == ProbeState::Answered;
-        let mut failures = self.drain().placement.probe_failures.iter();
+        let mut failures = self.lifecycle().placement.probe_failures.iter();
         failures.find(|failure| failure.network == network && !is_answered)
     }
 
@@ -380,7 +380,7 @@ pub struct NodeCertificate {
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Handover {
+pub struct RolloutSlot {
     /// Name of the settings revision that the slot is for. Unset if it is for pods.
     pub revision: Option<String>,
     /// Name of the pod revision for which the node last got a grant.
@@ -394,7 +394,7 @@ pub struct Handover {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub grants: Vec<String>,
-    /// The failures that the node had before the handover, such as `TunnelsReady` or
+    /// The failures that the node had before it got the slot, such as `TunnelsReady` or
     /// `UplinksReady/physnet1`. Any other failure stops the rollout.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 68))]
@@ -447,15 +447,15 @@ pub struct OVNChassisNodeStatus {
     /// Octavia's `o-hm0`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub internal_ports: Vec<String>,
-    /// The latest `drain.barrier` after which ovn-controller was idle, and `probes` was current.
+    /// The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was current.
     pub passed_barrier: Option<i64>,
-    /// Incremented every ten seconds while `drain.hasGatewayRows` is set.
+    /// Incremented every ten seconds while `lifecycle.hasGatewayRows` is set.
     pub heartbeat: Option<i64>,
     /// UID of the pod whose agent reported this status. If another pod has taken over since, the
     /// status is stale.
     pub reported_by: Option<String>,
     /// The node's lifecycle phase and drain progress. Written by the controller.
-    pub drain: Option<DrainReport>,
+    pub lifecycle: Option<Lifecycle>,
 }
 
 impl OVNChassisNodeStatus {

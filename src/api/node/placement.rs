@@ -9,7 +9,7 @@ use serde_with::skip_serializing_none;
 use super::probe::ProbeFailure;
 use crate::api::serialization::is_false;
 
-/// The fields of `status.drain` that decide where the node's gateway ports go.
+/// The fields of `status.lifecycle` that decide where the node's gateway ports go.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -65,7 +65,7 @@ pub enum ParkingCause {
     Cordon,
     /// The node has stopped forwarding, and does not work yet.
     Failure,
-    /// `spec.handover.park` is set.
+    /// `spec.rolloutSlot.park` is set.
     Rollout,
     /// The node did not claim its ports when they returned.
     FailedReturn,

@@ -176,7 +176,7 @@ impl<'a> Membership<'a> {
             if is_not_ready && southbound_since.is_some() && !rolling.granted.is_empty() {
                 self.requeue_within(NOT_READY_POLL_INTERVAL);
             }
-            if let Some(parking) = &chassis_node.drain().placement.parking
+            if let Some(parking) = &chassis_node.lifecycle().placement.parking
                 && let Some(until) = &parking.until
                 && let Ok(time_left) = until.0.duration_since(now).try_into()
             {

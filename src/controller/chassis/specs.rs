@@ -32,8 +32,8 @@ use crate::ops::fail_point;
 const MAX_WRITES_PER_RECONCILE: usize = 200;
 const MAX_CONCURRENT_WRITES: usize = 16;
 
-/// Writes `role`, `hold`, `handover` and the shared settings of each member, and creates the
-/// missing OVNChassisNodes.
+/// Writes each member's role, the results of the guard and the rollout, and its shared settings.
+/// Creates the missing OVNChassisNodes.
 ///
 /// # Errors
 ///
@@ -153,7 +153,7 @@ fn desired_spec(
     let hold = decision.hold.as_ref().map(explain_hold);
     let hold = hold.or_else(|| explain_verdict(verdict, chassis_node, member.selected_role()));
     let in_mass_departure = verdict.cause == Some(Cause::MassDeparture);
-    let handover = member.desired_slot(decision, inputs, call::now());
+    let rollout_slot = member.desired_slot(decision, inputs, call::now());
 
     let settings = target.map_or(&current.settings, |target| revisions.settings(target));
     let members = revisions.status.members(settings);
@@ -165,7 +165,7 @@ fn desired_spec(
     let is_unchanged = current.role == decision.role
         && current.hold == hold
         && current.in_mass_departure == in_mass_departure
-        && current.handover == handover
+        && current.rollout_slot == rollout_slot
         && current.machine == machine
         && current.ovn_remote_members.as_ref() == members;
     if is_unchanged && target.is_none() {
@@ -176,8 +176,8 @@ fn desired_spec(
         role: decision.role,
         hold,
         in_mass_departure,
-        proof_time: member.proof_time(handover.as_ref(), call::now()),
-        handover,
+        proof_time: member.proof_time(rollout_slot.as_ref(), call::now()),
+        rollout_slot,
         machine,
         ovn_remote_members: members.cloned(),
         ..current.clone()
@@ -195,11 +195,11 @@ fn desired_spec(
 }
 
 async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Result<()> {
-    let completes_handover = patch.get("handover").is_some_and(Value::is_null);
+    let releases_slot = patch.get("rolloutSlot").is_some_and(Value::is_null);
     match ctx.patch_spec(node, patch).await {
         Ok(()) => {
-            if completes_handover {
-                ctx.counters.handovers.inc();
+            if releases_slot {
+                ctx.counters.node_updates.inc();
             }
             Ok(())
         }

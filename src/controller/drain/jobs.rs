@@ -122,7 +122,7 @@ fn plan_job(
         return None;
     }
 
-    let failure = chassis_node.drain().failure.as_ref();
+    let failure = chassis_node.lifecycle().failure.as_ref();
     let failure = failure.filter(|failure| job.metadata.uid.as_ref() == Some(&failure.uid));
 
     match (phase(job), desired) {
@@ -184,7 +184,7 @@ mod tests {
         let manifest = json!({
             "metadata": {"name": "node-a"},
             "spec": {"chassisName": "c", "nodeName": "node-a", "role": role, "configHash": "hash"},
-            "status": {"appliedHash": "hash", "drain": {"phase": phase}},
+            "status": {"appliedHash": "hash", "lifecycle": {"phase": phase}},
         });
         serde_json::from_value(manifest).unwrap()
     }

@@ -1,4 +1,4 @@
-//! Explains why a node is in its phase, for `status.drain`. Pure.
+//! Explains why a node is in its phase, for `status.lifecycle`. Pure.
 
 use super::observation::ObservedNode;
 use super::phase::GatewayRows;
@@ -18,7 +18,7 @@ use crate::ops::format_error_chain;
 /// Splits the message of `Evacuated`. The part before it is written once, when the phase begins.
 const SINCE_DRAIN: &str = "since the drain: ";
 
-/// The values of `reason`, `message` and `ports` in `status.drain`.
+/// The values of `reason`, `message` and `ports` in `status.lifecycle`.
 pub struct Explanation {
     pub reason: Reason,
     pub message: String,
@@ -314,7 +314,7 @@ fn explain_settings(observed: &ObservedNode) -> Explanation {
 fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> Explanation {
     let stored = observed
         .chassis_node
-        .drain()
+        .lifecycle()
         .message
         .as_deref()
         .unwrap_or_default();

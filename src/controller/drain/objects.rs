@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::observation::ObservedNode;
 use super::report;
-use crate::api::{DrainReport, NodePhase, OVNChassisNode, Role, Selectors};
+use crate::api::{Lifecycle, NodePhase, OVNChassisNode, Role, Selectors};
 use crate::controller::context::Context;
 use crate::k8s::{Result, finalizers_with, merge_patch, unreadable_fields};
 use crate::model::names::{
@@ -13,20 +13,21 @@ use crate::model::names::{
     SYSTEM_ID_ANNOTATION,
 };
 
-/// Writes `status.drain`.
+/// Writes `status.lifecycle`.
 ///
 /// # Errors
 ///
 /// Fails with a conflict if the object has changed since `chassis_node` was read.
-pub async fn patch_drain_status(
+pub async fn patch_lifecycle(
     ctx: &Context,
     chassis_node: &OVNChassisNode,
-    drain: DrainReport,
+    lifecycle: Lifecycle,
 ) -> Result<()> {
-    let Some(drain) = merge_patch(chassis_node.drain(), &report::truncate(drain)) else {
+    let Some(lifecycle) = merge_patch(chassis_node.lifecycle(), &report::truncate(lifecycle))
+    else {
         return Ok(());
     };
-    let patch = json!({ "status": { "drain": drain } });
+    let patch = json!({ "status": { "lifecycle": lifecycle } });
     ctx.patch_chassis_node(chassis_node, patch).await
 }
 
@@ -58,7 +59,7 @@ pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode
                 json!({ "spec": { "role": Role::Gateway } })
             }
             Some(("spec", name)) => json!({ "spec": { name: json!(chassis_node.spec).get(name) } }),
-            Some(("status", "drain")) => json!({ "status": { "drain": null } }),
+            Some(("status", "lifecycle")) => json!({ "status": { "lifecycle": null } }),
             _ => continue,
         };
         ctx.api

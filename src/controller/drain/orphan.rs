@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use kube::runtime::controller::Action;
 
-use super::objects::{self, delete_chassis_node, patch_drain_status, release_node};
+use super::objects::{self, delete_chassis_node, patch_lifecycle, release_node};
 use super::observation::find_jobs;
 use super::state::NodeState;
 use super::transactions::{self, TRANSACTION_RETRY_DELAY};
@@ -36,14 +36,14 @@ pub async fn clean_up(
     ctx.api.claim.check("restore a gateway priority")?;
 
     // The daemons keep running, so the ports would fail back to a gateway that cannot serve them.
-    let hold_down = chassis_node.drain().placement.hold_down.as_ref();
+    let hold_down = chassis_node.lifecycle().placement.hold_down.as_ref();
     let must_stay_parked = !chassis_node.has_owner() && hold_down.is_some_and(HoldDown::is_failing);
     if must_stay_parked {
         warn_not_restored(ctx, chassis_node, "it has stopped forwarding").await;
     } else if let Err(error) = transactions::restore_orphan_priority(ctx, chassis_node).await {
         let may_connect = ctx.databases(&owner).is_some() || ctx.chassis.get(&owner).is_some();
         if may_connect && orphaned_at.elapsed() < ctx.settings.job_deadline() {
-            patch_drain_status(ctx, chassis_node, report::restoring(chassis_node)).await?;
+            patch_lifecycle(ctx, chassis_node, report::restoring(chassis_node)).await?;
             return Ok(Action::requeue(TRANSACTION_RETRY_DELAY));
         }
         warn_not_restored(ctx, chassis_node, &format_error_chain(&error)).await;

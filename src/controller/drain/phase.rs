@@ -1,6 +1,6 @@
 //! The state machine of one node: its phases and the transitions between them. Pure.
 //!
-//! The phase is stored in `OVNChassisNode.status.drain.phase`. It is the only record of a node's
+//! The phase is stored in `OVNChassisNode.status.lifecycle.phase`. It is the only record of a node's
 //! progress, so a new leader resumes from it. [`next`] is a pure function of the stored phase and
 //! the observed [`Facts`]. All [`Work`] is idempotent.
 //!
@@ -17,7 +17,7 @@
 //! `Deregistering`, it goes to `Pending`.
 //!
 //! Decisions that involve several nodes are made earlier, when the chassis reconciler writes
-//! `spec.role` and `spec.handover`: whether the last gateway may be drained, which nodes may
+//! `spec.role` and `spec.rolloutSlot`: whether the last gateway may be drained, which nodes may
 //! leave, and which node gets the next rollout slot.
 
 use crate::api::{NodePhase as Phase, Role};

@@ -38,7 +38,7 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
         phase.is_evacuating() && (node.spec.gateway || phase != NodePhase::MovingTraffic);
     let is_gateway = (node.spec.gateway && node.has_gateway_flag()) || is_evacuating;
     let was_gateway = stored.is_some_and(|record| record.gateway);
-    let gateway_evacuated = node.drain().gateway_evacuated;
+    let gateway_evacuated = node.lifecycle().gateway_evacuated;
     let status = node.status.as_ref();
     let applied_hash = status.and_then(|status| status.applied_hash.as_ref());
 

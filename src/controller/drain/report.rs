@@ -1,4 +1,4 @@
-//! Builds `status.drain` and the events of a node: why it is in its phase, and what the user has to
+//! Builds `status.lifecycle` and the events of a node: why it is in its phase, and what the user has to
 //! do. Pure.
 
 use k8s_openapi::api::batch::v1::Job;
@@ -11,8 +11,8 @@ use super::observation::ObservedNode;
 use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
 use crate::api::{
-    DrainFailure, DrainReport, HoldDown, MAX_LISTED_PORTS, MAX_STATUS_STRING_LENGTH,
-    OVNChassisNode, PlacementStatus,
+    DrainFailure, HoldDown, Lifecycle, MAX_LISTED_PORTS, MAX_STATUS_STRING_LENGTH, OVNChassisNode,
+    PlacementStatus,
 };
 use crate::controller::gateway::successors::FailoverPlan;
 use crate::k8s::KubeError;
@@ -32,15 +32,15 @@ pub const PORTS_WITHOUT_GATEWAY: &str = "PortsWithoutGateway";
 
 /// What to store and publish when a node enters a phase.
 pub struct Transition {
-    pub drain: DrainReport,
+    pub lifecycle: Lifecycle,
     pub events: Vec<Event>,
 }
 
 /// Truncates a report to the limits of the CRD, and unsets an empty message.
-pub fn truncate(mut drain: DrainReport) -> DrainReport {
-    drain.ports.truncate(MAX_LISTED_PORTS);
-    drain.message = drain.message.and_then(|text| bounded_text(&text));
-    drain
+pub fn truncate(mut lifecycle: Lifecycle) -> Lifecycle {
+    lifecycle.ports.truncate(MAX_LISTED_PORTS);
+    lifecycle.message = lifecycle.message.and_then(|text| bounded_text(&text));
+    lifecycle
 }
 
 fn bounded_text(text: &str) -> Option<String> {
@@ -50,10 +50,10 @@ fn bounded_text(text: &str) -> Option<String> {
 /// Builds the transition to the phase `next`. `pins` lists the objects pinned to the chassis.
 pub fn entering(observed: &ObservedNode, next: NodePhase, pins: &[String]) -> Transition {
     let name = &observed.name;
-    let previous = observed.chassis_node.drain();
+    let previous = observed.chassis_node.lifecycle();
 
     let mut events = Vec::new();
-    let mut drain = DrainReport {
+    let mut lifecycle = Lifecycle {
         phase: Some(next),
         last_transition_time: Some(Time(observed.now)),
         reason: Some(messages::default_reason(next, observed).as_str().to_owned()),
@@ -67,15 +67,15 @@ pub fn entering(observed: &ObservedNode, next: NodePhase, pins: &[String]) -> Tr
     if let Some(plan) = stranding_plan(observed, next) {
         let note = format!("draining node {name}: {}", plan.format_stranded());
         events.push(warning(PORTS_WITHOUT_GATEWAY, &note));
-        drain.ports.extend(plan.stranded_names());
-        drain.ports.sort();
-        drain.ports.dedup();
+        lifecycle.ports.extend(plan.stranded_names());
+        lifecycle.ports.sort();
+        lifecycle.ports.dedup();
     }
 
     match next {
-        MovingTraffic | Parked => drain.ports.clear(),
+        MovingTraffic | Parked => lifecycle.ports.clear(),
         Pending | Active | Returning => {
-            drain.ports.clear();
+            lifecycle.ports.clear();
             if observed.phase == Returning {
                 let note = format!("restored the gateway priority of node {name}");
                 events.push(normal("GatewayPriorityRestored", &note));
@@ -89,13 +89,13 @@ pub fn entering(observed: &ObservedNode, next: NodePhase, pins: &[String]) -> Tr
             events.push(warning("AgentUnresponsive", &note));
         }
         Evacuated => {
-            let stranded = format_count(drain.ports.len(), "port");
+            let stranded = format_count(lifecycle.ports.len(), "port");
             let stranded = format!("{stranded} without a working gateway now");
-            let stranded = format_list(&stranded, &drain.ports);
+            let stranded = format_list(&stranded, &lifecycle.ports);
             let pinned = format_count(pins.len(), "object");
             let pinned = format_list(&format!("{pinned} pinned to it and left unchanged"), pins);
-            drain.message = Some(join(&[&stranded, &pinned]));
-            drain.gateway_ports.clear();
+            lifecycle.message = Some(join(&[&stranded, &pinned]));
+            lifecycle.gateway_ports.clear();
 
             if !pins.is_empty() {
                 let note = format!("draining node {name}: {pinned}");
@@ -109,17 +109,17 @@ pub fn entering(observed: &ObservedNode, next: NodePhase, pins: &[String]) -> Tr
     }
 
     if observed.chassis_node.spec.hold.is_some() {
-        drain.reason.clone_from(&previous.reason);
-        drain.message.clone_from(&previous.message);
-        drain.ports.clone_from(&previous.ports);
+        lifecycle.reason.clone_from(&previous.reason);
+        lifecycle.message.clone_from(&previous.message);
+        lifecycle.ports.clone_from(&previous.ports);
     }
-    Transition { drain, events }
+    Transition { lifecycle, events }
 }
 
 /// Builds the events about the difference between the stored placement and the new one.
 pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
     let name = &observed.name;
-    let old = &observed.chassis_node.drain().placement;
+    let old = &observed.chassis_node.lifecycle().placement;
     let new = &observed.placement.status;
     let is_failing = |status: &PlacementStatus| status.hold_down.iter().any(HoldDown::is_failing);
     let mut events = Vec::new();
@@ -183,9 +183,9 @@ pub fn waiting(
     observed: &ObservedNode,
     state: &NodeState,
     rejection: Option<&KubeError>,
-) -> DrainReport {
-    let mut drain = observed.chassis_node.drain().clone();
-    let mut explanation = match (rejection, &drain.failure) {
+) -> Lifecycle {
+    let mut lifecycle = observed.chassis_node.lifecycle().clone();
+    let mut explanation = match (rejection, &lifecycle.failure) {
         (Some(error @ KubeError::AlreadyExists { .. }), _) => Explanation::new(
             Reason::JobNameTaken,
             format!(
@@ -216,33 +216,35 @@ pub fn waiting(
         explanation = held;
     }
 
-    drain.phase = Some(observed.phase);
-    drain.reason = Some(explanation.reason.as_str().into());
-    drain.message = Some(explanation.message);
+    lifecycle.phase = Some(observed.phase);
+    lifecycle.reason = Some(explanation.reason.as_str().into());
+    lifecycle.message = Some(explanation.message);
     if let Some(ports) = explanation.ports {
-        drain.ports = ports;
+        lifecycle.ports = ports;
     }
-    drain.remaining_bindings = match observed.bindings {
+    lifecycle.remaining_bindings = match observed.bindings {
         _ if observed.phase == Returning => None,
         Some(bindings) if (MovingTraffic..=Evacuated).contains(&observed.phase) => {
             Some(i32::try_from(bindings).unwrap_or(i32::MAX))
         }
         _ => None,
     };
-    drain.last_transition_time.get_or_insert(Time(observed.now));
-    drain
+    lifecycle
+        .last_transition_time
+        .get_or_insert(Time(observed.now));
+    lifecycle
 }
 
 /// Builds the report of a drain that fails in `job`.
-pub fn failing(observed: &ObservedNode, state: &NodeState, job: &Job, reason: &str) -> DrainReport {
-    let mut drain = observed.chassis_node.drain().clone();
+pub fn failing(observed: &ObservedNode, state: &NodeState, job: &Job, reason: &str) -> Lifecycle {
+    let mut lifecycle = observed.chassis_node.lifecycle().clone();
 
     let cause = if observed.phase == ClearingFlag {
         format_agent_timeout(observed)
     } else if let Some(plan) = &observed.placement.departure
         && !plan.bound.is_empty()
     {
-        drain.ports = plan.bound.iter().take(MAX_LISTED_PORTS).cloned().collect();
+        lifecycle.ports = plan.bound.iter().take(MAX_LISTED_PORTS).cloned().collect();
         let summary = format!(
             "the Southbound database still shows {} on node {} although other chassis could take \
              over; check that they are running and reachable over their tunnels",
@@ -250,7 +252,7 @@ pub fn failing(observed: &ObservedNode, state: &NodeState, job: &Job, reason: &s
             observed.name,
         );
         // The names come last, because an event is truncated after 1,000 characters.
-        let names = format!("ports: {}", drain.ports.join(", "));
+        let names = format!("ports: {}", lifecycle.ports.join(", "));
         join(&[&summary, &format_last_error(state), &names])
     } else if let Some(error) = &state.phase.last_error {
         format_error_chain(error)
@@ -260,14 +262,14 @@ pub fn failing(observed: &ObservedNode, state: &NodeState, job: &Job, reason: &s
         "timed out".to_owned()
     };
 
-    drain.failure = Some(DrainFailure {
+    lifecycle.failure = Some(DrainFailure {
         job: job.name_any(),
         uid: job.uid().unwrap_or_default(),
         reason: reason.into(),
         message: truncate_text(&cause, MAX_STATUS_STRING_LENGTH),
         role: observed.facts.role,
     });
-    drain
+    lifecycle
 }
 
 fn format_agent_timeout(observed: &ObservedNode) -> String {
@@ -298,12 +300,12 @@ pub fn format_job_failure(failure: &DrainFailure, node: &NodeName) -> String {
 }
 
 /// Builds the report of a gateway whose OVNChassis is deleted while its priority is lowered.
-pub fn restoring(chassis_node: &OVNChassisNode) -> DrainReport {
+pub fn restoring(chassis_node: &OVNChassisNode) -> Lifecycle {
     let message = "deletion is waiting for the Northbound database to restore the gateway priority";
-    DrainReport {
+    Lifecycle {
         reason: Some(Reason::DatabaseNotSynced.as_str().into()),
         message: Some(message.into()),
-        ..chassis_node.drain().clone()
+        ..chassis_node.lifecycle().clone()
     }
 }
 
@@ -324,15 +326,15 @@ mod tests {
 
     #[test]
     fn report_fits_the_crd() {
-        let drain = truncate(DrainReport {
+        let lifecycle = truncate(Lifecycle {
             message: Some("x".repeat(MAX_STATUS_STRING_LENGTH + 1)),
             ports: vec!["lrp".to_owned(); MAX_LISTED_PORTS + 1],
-            ..DrainReport::default()
+            ..Lifecycle::default()
         });
 
-        let message = drain.message.unwrap();
+        let message = lifecycle.message.unwrap();
         assert!(message.starts_with("xxx"), "{message}");
         assert!(message.len() <= MAX_STATUS_STRING_LENGTH);
-        assert_eq!(drain.ports.len(), MAX_LISTED_PORTS);
+        assert_eq!(lifecycle.ports.len(), MAX_LISTED_PORTS);
     }
 }

@@ -17,7 +17,7 @@ pub struct NodeState {
     pub row_backoff: RowBackoff,
     /// When the current drain started.
     pub drain_started_at: Option<Instant>,
-    /// When `status.drain.gatewayPorts` was last computed.
+    /// When `status.lifecycle.gatewayPorts` was last computed.
     pub ports_refreshed_at: Option<Instant>,
     /// When the node was first found to be orphaned.
     pub orphaned_at: Option<Instant>,
@@ -50,7 +50,7 @@ impl PhaseState {
         }
 
         // A transition time in the future counts as now.
-        let transition_time = chassis_node.drain().last_transition_time.as_ref();
+        let transition_time = chassis_node.lifecycle().last_transition_time.as_ref();
         let transition_time = transition_time.map_or(now, |time| time.0);
         let age = now
             .duration_since(transition_time)

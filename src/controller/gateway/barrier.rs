@@ -4,7 +4,7 @@
 //! The release and the claim of a port race, and the ovn-controller that loses recomputes all of its
 //! flows. A batch that arrived meanwhile would be down for that long, and would provoke the next
 //! recompute. No database shows that work, so the agents are asked: the controller increments
-//! `status.drain.barrier`, and the agent copies it to `status.passedBarrier` once its
+//! `status.lifecycle.barrier`, and the agent copies it to `status.passedBarrier` once its
 //! ovn-controller responds promptly.
 //!
 //! `NB_Global.nb_cfg` is no alternative, because every chassis in the cloud answers each increment.
@@ -78,7 +78,7 @@ impl Barrier {
         }
     }
 
-    /// Records that `status.drain.barrier` of a node was set to `number`.
+    /// Records that `status.lifecycle.barrier` of a node was set to `number`.
     pub fn record_request(&mut self, id: SystemId, number: i64, now: Instant) {
         let request = Request {
             number,

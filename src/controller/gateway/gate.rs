@@ -2,7 +2,7 @@
 //!
 //! Every node has to follow a move: the old gateway must release the ports, and all others must
 //! send to the new one. So a batch waits for restarts, and no rollout starts one while
-//! `status.drain.portMove` is `Running` on any node. That is stored before the first batch.
+//! `status.lifecycle.portMove` is `Running` on any node. That is stored before the first batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
@@ -35,7 +35,7 @@ impl Survey {
     pub fn new<'a>(nodes: impl IntoIterator<Item = &'a AssessedNode>) -> Self {
         let mut survey = Self::default();
         for node in nodes {
-            let state = node.chassis_node.drain().placement.port_move;
+            let state = node.chassis_node.lifecycle().placement.port_move;
             survey.is_moving |= state == Some(MoveState::Running);
 
             let names = match &node.health {

@@ -59,7 +59,7 @@ pub fn find_outage(node: &AssessedNode, find_displaced: impl FnOnce() -> Hosts) 
 /// Returns who has asked for the node to be parked, if anybody has.
 pub fn find_request(node: &AssessedNode) -> Option<ParkingCause> {
     let has_annotation = |node: &_| is_annotated(node, PARK_ANNOTATION);
-    let slot = node.chassis_node.spec.handover.as_ref();
+    let slot = node.chassis_node.spec.rollout_slot.as_ref();
 
     if node.node.as_deref().is_some_and(has_annotation) {
         Some(ParkingCause::Request)
@@ -88,7 +88,7 @@ pub struct Findings {
     pub has_failed_return: bool,
 }
 
-/// Returns the new values of `status.drain.parking` and `status.drain.holdDown`.
+/// Returns the new values of `status.lifecycle.parking` and `status.lifecycle.holdDown`.
 pub fn decide(
     node: &AssessedNode,
     findings: Findings,
@@ -97,7 +97,7 @@ pub fn decide(
     if !node.chassis_node.can_be_parked() {
         return (None, None);
     }
-    let stored = &node.chassis_node.drain().placement;
+    let stored = &node.chassis_node.lifecycle().placement;
     let is_fit = is_fit(node) && !findings.has_outage;
 
     let was_failing = stored.hold_down.as_ref().is_some_and(HoldDown::is_failing);

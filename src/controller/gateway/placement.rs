@@ -112,7 +112,7 @@ pub fn decide(
     };
     let (parking, hold_down) = parking::decide(node, findings, now.wall);
 
-    let stored = &node.chassis_node.drain().placement;
+    let stored = &node.chassis_node.lifecycle().placement;
     let has_rows = cloud.northbound(|index| index.count(id) > 0);
     let mut placement = Placement {
         status: PlacementStatus {
@@ -174,7 +174,7 @@ fn check_heartbeat(
     let (_, seen_at) = *state.heartbeat.get_or_insert((heartbeat, now));
     let time_left = time_until(seen_at + HEARTBEAT_TIMEOUT.get(), now);
 
-    let stored = node.chassis_node.drain().placement.missed_heartbeat;
+    let stored = node.chassis_node.lifecycle().placement.missed_heartbeat;
     let is_missed = time_left.is_none() || stored == Some(heartbeat);
     placement.status.missed_heartbeat = is_missed.then_some(heartbeat);
     placement.requeue(time_left);
@@ -309,7 +309,7 @@ impl<C: Cloud> Mover<'_, C> {
     /// Decides whether the batch that is due, if any, may start.
     fn check_batch(&mut self, placement: &mut Placement) {
         let chassis_node = &self.node.chassis_node;
-        let has_failed = chassis_node.drain().failure.is_some();
+        let has_failed = chassis_node.lifecycle().failure.is_some();
         // The ports of a node that is about to be unparked would only have to come back.
         let is_ending = placement
             .cause()
@@ -324,7 +324,7 @@ impl<C: Cloud> Mover<'_, C> {
 
         let Some(batch) = progress.transaction.as_ref().filter(|t| t.is_batch()) else {
             // The end of a move is stored only after its last change, such as an undo.
-            let was_moving = chassis_node.drain().placement.port_move.is_some();
+            let was_moving = chassis_node.lifecycle().placement.port_move.is_some();
             let is_finishing = was_moving && progress.transaction.is_some();
             let is_running = (progress.is_in_transit || is_finishing) && !has_failed;
             placement.status.port_move = is_running.then_some(MoveState::Running);

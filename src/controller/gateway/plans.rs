@@ -26,9 +26,9 @@ use crate::model::names::PARK_ANNOTATION;
 use crate::ovn::indexed::NotSynced;
 use crate::ovn::northbound::GatewayView;
 
-/// The maximum number of port names in `status.drain.gatewayPorts`, across all entries.
+/// The maximum number of port names in `status.lifecycle.gatewayPorts`, across all entries.
 const MAX_PORT_NAMES: usize = 1000;
-/// The maximum number of entries in `status.drain.gatewayPorts`.
+/// The maximum number of entries in `status.lifecycle.gatewayPorts`.
 const MAX_SUCCESSORS: usize = 64;
 
 /// Why the failover of a chassis' gateway ports cannot be planned yet.
@@ -47,7 +47,7 @@ pub struct Source<'a, C> {
     now: Timestamp,
     /// See [`parking::find_outage`].
     pub outage: Option<Outage>,
-    /// The entries of `status.drain.failedSuccessors` that still apply.
+    /// The entries of `status.lifecycle.failedSuccessors` that still apply.
     pub failures: Vec<FailedSuccessor>,
     /// The failed probes of the networks whose uplink is up.
     probe_failures: Vec<ProbeFailure>,
@@ -64,7 +64,7 @@ impl<'a, C: Cloud> Source<'a, C> {
     /// `id` is the system-id of `node`.
     pub fn new(cloud: &'a C, node: &AssessedNode, id: &'a SystemId, now: Timestamp) -> Self {
         let chassis_node = &node.chassis_node;
-        let stored = &chassis_node.drain().placement;
+        let stored = &chassis_node.lifecycle().placement;
         let is_moving = stored.port_move.is_some() || !stored.failed_successors.is_empty();
         let is_at_rest = chassis_node.phase() == NodePhase::Parked && !is_moving;
         let is_failing = stored.hold_down.as_ref().is_some_and(HoldDown::is_failing);
@@ -203,7 +203,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             peer.failed_networks = node.health.failed_networks.clone();
 
             // Nor may they send a port back and forth between their failed successors.
-            let placement = &node.chassis_node.drain().placement;
+            let placement = &node.chassis_node.lifecycle().placement;
             if placement.parking.is_some() || placement.port_move.is_some() {
                 failures.extend_from_slice(&placement.failed_successors);
             }
@@ -300,11 +300,11 @@ fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availa
     }
 
     let spec = &node.chassis_node.spec;
-    let placement = &node.chassis_node.drain().placement;
+    let placement = &node.chassis_node.lifecycle().placement;
     let is_losing_role = spec.gateway && spec.role < Role::Gateway;
     // A slot can be kept for days, as after an inconclusive revision, so ports do not wait for one
     // that is overdue.
-    let is_updating = spec.handover.as_ref().map(|slot| {
+    let is_updating = spec.rollout_slot.as_ref().map(|slot| {
         let age = |time| reported_age(time, now).unsigned_abs();
         let changed_at = slot.last_change_time.as_ref();
         changed_at.is_none_or(|time| age(time.0) < RESTART_GRACE_PERIOD.get())

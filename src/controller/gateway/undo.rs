@@ -13,7 +13,7 @@ use crate::controller::health;
 use crate::model::ids::SystemId;
 use crate::model::lists::{MAX_QUOTE_BYTES, format_count, format_name_list, truncate_text};
 
-/// The `maxItems` of `status.drain.failedSuccessors`.
+/// The `maxItems` of `status.lifecycle.failedSuccessors`.
 const MAX_FAILURES: usize = 64;
 
 /// Returns the stored failures that still apply.
@@ -22,7 +22,7 @@ pub fn current_failures(cloud: &impl Cloud, node: &AssessedNode) -> Vec<FailedSu
         return Vec::new();
     }
 
-    let stored = &node.chassis_node.drain().placement.failed_successors;
+    let stored = &node.chassis_node.lifecycle().placement.failed_successors;
     let mut failures = stored.clone();
     failures.retain(|failure| {
         let id = SystemId::new(&failure.system_id);

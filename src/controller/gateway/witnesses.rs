@@ -13,14 +13,14 @@ use crate::model::ids::SystemId;
 /// The `maxItems` of `witnesses`.
 const MAX_WITNESSES: usize = 1024;
 
-/// By physical network and gateway: the gateway's `drain.barrier` when the failure was first seen.
+/// By physical network and gateway: the gateway's `lifecycle.barrier` when the failure was first seen.
 /// Any later barrier was requested after the failure began.
 pub type Inquiries = BTreeMap<(String, SystemId), i64>;
 
 /// The result of [`find_witnesses`].
 #[derive(Debug, Default)]
 pub struct Testimony {
-    /// The new value of `status.drain.probeFailures`.
+    /// The new value of `status.lifecycle.probeFailures`.
     pub failures: Vec<ProbeFailure>,
     /// The gateways that have to be asked to pass a barrier.
     pub unasked: BTreeSet<SystemId>,
@@ -74,7 +74,7 @@ impl Testimony {
         previous: &Inquiries,
     ) -> bool {
         let key = (network.to_owned(), id.clone());
-        let requested = gateway.drain().barrier.unwrap_or(0);
+        let requested = gateway.lifecycle().barrier.unwrap_or(0);
         let before = previous.get(&key).copied().unwrap_or(requested);
         self.inquiries.insert(key, before);
 

@@ -3,7 +3,7 @@ use rstest::rstest;
 use serde_json::json;
 
 use super::*;
-use crate::api::Handover;
+use crate::api::RolloutSlot;
 use crate::k8s::pods::Unready;
 use crate::model::names::COMPONENT_OVS;
 
@@ -43,7 +43,7 @@ pub fn node(changes: &[&str], failed: &[&str]) -> OVNChassisNode {
             "conditions": Vec::from_iter(conditions.values()),
             "failedNetworks": failed,
             "heartbeat": 7,
-            "drain": {"hasGatewayRows": true},
+            "lifecycle": {"hasGatewayRows": true},
         },
     }))
     .unwrap()
@@ -163,7 +163,12 @@ fn reconnect_does_not_excuse_a_hung_daemon() {
 fn report_counts_until_a_heartbeat_is_missed() {
     let mut node = node(&["TunnelsReady False BFDSessionsDown"], &[]);
     let status = node.status.as_mut().unwrap();
-    status.drain.as_mut().unwrap().placement.missed_heartbeat = Some(7);
+    status
+        .lifecycle
+        .as_mut()
+        .unwrap()
+        .placement
+        .missed_heartbeat = Some(7);
     assert_eq!(summarize(evidence(&node, 0)), "unknown unknown");
 
     node.status.as_mut().unwrap().heartbeat = Some(8);
@@ -175,8 +180,8 @@ fn report_counts_until_a_heartbeat_is_missed() {
 #[case::compute_node(false, "unknown unknown")]
 fn pod_readiness_stands_in_for_heartbeats(#[case] has_rows: bool, #[case] expected: &str) {
     let mut node = node(&["OVSReady False FlowRestoreOverdue"], &[]);
-    let drain = node.status.as_mut().unwrap().drain.as_mut().unwrap();
-    drain.placement.has_gateway_rows = has_rows;
+    let lifecycle = node.status.as_mut().unwrap().lifecycle.as_mut().unwrap();
+    lifecycle.placement.has_gateway_rows = has_rows;
     let evidence = Evidence {
         pods: &[pod("p", false, -100)],
         ..evidence(&node, 30)
@@ -205,10 +210,10 @@ fn only_a_report_makes_a_node_new() {
 #[case::grant_unused(&["new"], 90, "yes yes")]
 fn handover_begins_with_the_grant(#[case] grants: &[&str], #[case] now: i64, #[case] result: &str) {
     let mut node = node(&[], &[]);
-    node.spec.handover = Some(Handover {
+    node.spec.rollout_slot = Some(RolloutSlot {
         grants: grants.iter().map(ToString::to_string).collect(),
         last_change_time: grants.first().map(|_| Time(time(0))),
-        ..Handover::default()
+        ..RolloutSlot::default()
     });
     let evidence = Evidence {
         pods: &[pod("old", true, 0), pod("new", false, 1)],
@@ -222,7 +227,7 @@ fn handover_begins_with_the_grant(#[case] grants: &[&str], #[case] now: i64, #[c
 #[case(90, "unknown unknown")]
 fn slow_pod_is_a_restart(#[case] now: i64, #[case] expected: &str) {
     let mut node = node(&[], &[]);
-    node.status.as_mut().unwrap().drain = None;
+    node.status.as_mut().unwrap().lifecycle = None;
     let evidence = Evidence {
         pods: &[pod("p", false, 0)],
         ..evidence(&node, now)

@@ -65,7 +65,7 @@ pub enum IdentityError {
 }
 
 impl IdentityError {
-    /// Returns the value for `status.drain.reason`.
+    /// Returns the value for `status.lifecycle.reason`.
     pub fn reason(&self) -> Reason {
         match self {
             Self::AgentNotReported => Reason::WaitingForAgent,

@@ -79,7 +79,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
             .node_ip
             .clone()
             .filter(|_| spec.settings.encap_cidrs.is_empty()),
-        handover: None,
+        rollout_slot: None,
         proof_time: None,
         northd_version: None,
         certificate: None,
@@ -119,7 +119,7 @@ pub fn chassis_node(
 mod tests {
     use super::super::tests::chassis;
     use super::*;
-    use crate::api::Handover;
+    use crate::api::RolloutSlot;
     use serde_json::json;
 
     fn hash(spec: serde_json::Value, before: &OVNChassisNodeSpec) -> String {
@@ -135,9 +135,9 @@ mod tests {
     fn hash_ignores_other_fields() {
         let new = OVNChassisNodeSpec::default();
         let base = hash(json!({}), &new);
-        let handover = Some(Handover {
+        let rollout_slot = Some(RolloutSlot {
             grants: vec!["uid".to_owned()],
-            ..Handover::default()
+            ..RolloutSlot::default()
         });
         for same in [
             OVNChassisNodeSpec {
@@ -147,7 +147,7 @@ mod tests {
                 ..Default::default()
             },
             OVNChassisNodeSpec {
-                handover,
+                rollout_slot,
                 machine: Some("m".to_owned()),
                 ..Default::default()
             },

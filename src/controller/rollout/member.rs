@@ -6,7 +6,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::budget::{self, Decision, Neighbor};
 use super::stage::{Change, Fitness, RollingNode, RolloutInputs};
 use super::{pool, settings};
-use crate::api::{Handover, MoveState, NodePhase, ParkingCause, Role};
+use crate::api::{MoveState, NodePhase, ParkingCause, Role, RolloutSlot};
 use crate::controller::gateway::cloud::AssessedNode;
 use crate::controller::gateway::gate::Survey;
 use crate::controller::gateway::parking;
@@ -34,7 +34,7 @@ pub fn rolling_node(
     let chassis_node = &node.chassis_node;
     let health = &node.health;
     let phase = chassis_node.phase();
-    let slot = chassis_node.spec.handover.as_ref();
+    let slot = chassis_node.spec.rollout_slot.as_ref();
     let changed_at = slot.and_then(|slot| slot.last_change_time.as_ref());
 
     let failures = health.list_failures();
@@ -67,7 +67,7 @@ pub fn rolling_node(
         granted: slot.map(|slot| slot.grants.clone()).unwrap_or_default(),
         granted_revision: slot.and_then(|slot| slot.pod_revision.clone()),
         restarts_in_place: is_gateway && !has_moved && survey.find_obstacle(node).is_some(),
-        is_blocked: chassis_node.drain().placement.port_move == Some(MoveState::Blocked),
+        is_blocked: chassis_node.lifecycle().placement.port_move == Some(MoveState::Blocked),
         // A node that does not follow anyway loses nothing by a handover, which may be the cure.
         awaits_move: survey.is_moving && health.follows.is_yes(),
         is_down: health.absence.is_some(),
@@ -85,14 +85,14 @@ pub fn neighbor(node: &AssessedNode) -> Option<Neighbor> {
     node.chassis_node.is_candidate().then(|| Neighbor {
         id: SystemId::new(id),
         is_healthy: node.health.is_healthy(),
-        has_slot: spec.handover.is_some(),
+        has_slot: spec.rollout_slot.is_some(),
     })
 }
 
 /// Whether the hold-down time is over, or is not going to start. In that case the node stays parked
 /// without its slot.
 fn has_rested(node: &AssessedNode, now: Timestamp) -> bool {
-    let parking = node.chassis_node.drain().placement.parking.as_ref();
+    let parking = node.chassis_node.lifecycle().placement.parking.as_ref();
     let will_rest =
         node.chassis_node.can_be_parked() && (parking::is_fit(node) || node.health.is_restarting);
     !will_rest || parking.is_some_and(|parking| parking.has_rested(now))
@@ -111,7 +111,7 @@ impl Member {
             chassis_node, node, ..
         } = &self.assessed;
         let spec = &chassis_node.spec;
-        let placement = &chassis_node.drain().placement;
+        let placement = &chassis_node.lifecycle().placement;
         let rolling = &self.rolling;
         let node = node.as_deref();
 
@@ -164,7 +164,7 @@ impl Member {
     }
 
     /// Returns `spec.proofTime`, given the node's next slot.
-    pub fn proof_time(&self, slot: Option<&Handover>, now: Timestamp) -> Option<Time> {
+    pub fn proof_time(&self, slot: Option<&RolloutSlot>, now: Timestamp) -> Option<Time> {
         let spec = &self.assessed.chassis_node.spec;
         let is_kept =
             slot.is_some_and(|slot| slot.revision.is_some() == self.rolling.has_settings_slot);
@@ -174,7 +174,7 @@ impl Member {
         self.rolling.is_healthy().then_some(Time(now))
     }
 
-    /// Returns `spec.handover`.
+    /// Returns `spec.rolloutSlot`.
     ///
     /// A gateway's slot starts without grants or new settings, because its traffic must move first.
     pub fn desired_slot(
@@ -182,18 +182,18 @@ impl Member {
         decision: &Decision,
         inputs: &RolloutInputs<'_>,
         now: Timestamp,
-    ) -> Option<Handover> {
+    ) -> Option<RolloutSlot> {
         let change = decision.slot?;
         let rolling = &self.rolling;
         let is_kept = match change {
             Change::Pods => !rolling.has_settings_slot,
             Change::Settings => rolling.settings_stage(rolling.update).holds_slot(),
         };
-        let kept = self.assessed.chassis_node.spec.handover.clone();
-        let mut slot = kept.filter(|_| is_kept).unwrap_or_else(|| Handover {
+        let kept = self.assessed.chassis_node.spec.rollout_slot.clone();
+        let mut slot = kept.filter(|_| is_kept).unwrap_or_else(|| RolloutSlot {
             revision: (change == Change::Settings).then(|| inputs.settings_revision.to_owned()),
             prior_failures: self.assessed.health.list_failures(),
-            ..Handover::default()
+            ..RolloutSlot::default()
         });
 
         slot.park = decision.must_park;

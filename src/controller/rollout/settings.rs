@@ -335,7 +335,7 @@ impl<'a> Rollout<'a> {
             return Update::None;
         }
 
-        let slot = node.chassis_node.spec.handover.as_ref();
+        let slot = node.chassis_node.spec.rollout_slot.as_ref();
         let has_slot = slot.is_some_and(|slot| slot.revision.as_deref() == Some(self.name));
         // Without a connection, the node would pass almost any revision.
         let is_cut_off = rolling.is_in_outage && rolling.controller != DaemonState::Ready;

@@ -1,12 +1,12 @@
 //! Decides how far a node is in a rollout, and which of its new pods may take over. Pure.
 //!
-//! A node gets new pods or new settings while it holds a *rollout slot* (`spec.handover`), which
+//! A node gets new pods or new settings while it holds a *rollout slot* (`spec.rolloutSlot`), which
 //! [`super::budget`] assigns. A slot is for one of the two, so that a failure has one cause. It ends
 //! with a result, or expires after [`SLOT_TIMEOUT`].
 //!
 //! A *standby* is a new pod that runs beside the old one. Kubernetes deletes the old pod as soon
 //! as the standby is Ready, so a standby only becomes Ready with a *grant*: its UID in
-//! `spec.handover.grants`. On each node, the DaemonSets hand over one at a time, `ovs` first.
+//! `spec.rolloutSlot.grants`. On each node, the DaemonSets hand over one at a time, `ovs` first.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 /// How long an update may go without a result. This exceeds the sum of the agent's timeouts for one
 /// verification, and is the default progress deadline of a Deployment.
 pub const SLOT_TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
-/// Limit for the length of `spec.handover.grants`.
+/// Limit for the length of `spec.rolloutSlot.grants`.
 const MAX_GRANTS: usize = 8;
 
 /// What a rollout slot is for.
@@ -70,7 +70,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// Whether `spec.handover` is set for this change.
+    /// Whether `spec.rolloutSlot` is set for this change.
     pub fn holds_slot(self) -> bool {
         matches!(self, Self::Updating | Self::Overdue | Self::Failed)
     }
@@ -157,9 +157,9 @@ pub struct RollingNode {
     pub is_in_outage: bool,
     /// The UID of the pod whose agent reported the health. `None` for an agent outside a pod.
     pub reported_by: Option<String>,
-    /// The current `spec.handover.grants`.
+    /// The current `spec.rolloutSlot.grants`.
     pub granted: Vec<String>,
-    /// The current `spec.handover.podRevision`.
+    /// The current `spec.rolloutSlot.podRevision`.
     pub granted_revision: Option<String>,
     /// See [`super::budget::Applicant::restarts_in_place`].
     pub restarts_in_place: bool,

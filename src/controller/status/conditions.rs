@@ -136,7 +136,7 @@ impl ChassisFacts<'_> {
             Reason::TunnelAddressTaken,
         ] {
             if let Some(node) = self.nodes.iter().find(|node| node.reason() == Some(reason)) {
-                let message = node.drain().message.clone().unwrap_or_default();
+                let message = node.lifecycle().message.clone().unwrap_or_default();
                 return Err((reason.as_str(), message));
             }
         }
@@ -334,7 +334,7 @@ fn maintenance_state(
     }
 
     let name = &node.spec.node_name;
-    let drain_message = node.drain().message.clone();
+    let drain_message = node.lifecycle().message.clone();
     let details: Vec<_> = drain_message.into_iter().chain(handover).collect();
     if details.is_empty() {
         return Some((reason, name.clone()));
@@ -343,7 +343,7 @@ fn maintenance_state(
 }
 
 fn describe_unready_handover(node: &OVNChassisNode, health: &Assessment) -> Option<String> {
-    let slot = node.spec.handover.as_ref();
+    let slot = node.spec.rollout_slot.as_ref();
     slot.filter(|slot| slot.revision.is_none())?;
     let message = &health.faults.first()?.message;
     Some(format!("the new pods are not ready yet: {message}"))

@@ -103,7 +103,7 @@ pub fn departed_nodes(
                 name: name.clone(),
                 system_id: system_id.clone(),
                 time: Time(now),
-                gateway: node.drain().gateway_evacuated,
+                gateway: node.lifecycle().gateway_evacuated,
                 in_use: guard::has_departed(node, now),
                 returned: false,
             },

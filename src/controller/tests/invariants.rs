@@ -193,7 +193,7 @@ fn check_move(world: &World, port: usize, ends: [usize; 2], is_batch: bool) -> R
     let is_known = |machine: &Machine| {
         // Only a batch waits for both agents, and so notices at once if one has fallen silent.
         let is_stale = !is_batch && machine.silent_at >= world.second - REPORT_SECONDS;
-        let placement = &machine.chassis_node.drain().placement;
+        let placement = &machine.chassis_node.lifecycle().placement;
         let is_marked = placement.missed_heartbeat.is_some();
         // Only another gateway's answers reveal this fault.
         let is_hidden = machine.has(&[Fault::Switch]) && placement.probe_failures.is_empty();
@@ -267,16 +267,16 @@ pub fn check_converged(world: &World) -> Result<(), String> {
             true => NodePhase::Evacuated,
             false => NodePhase::Active,
         };
-        let placement = &node.drain().placement;
+        let placement = &node.lifecycle().placement;
         let is_idle = placement.parking.is_none()
             && placement.port_move.is_none()
             && placement.failed_successors.is_empty();
-        let is_updated = machine.pods.len() == 1 && node.spec.handover.is_none();
+        let is_updated = machine.pods.len() == 1 && node.spec.rollout_slot.is_none();
         if node.phase() != phase || !is_idle || !is_updated || !is_working(machine) {
             let state = (
                 node.phase(),
                 placement,
-                &node.spec.handover,
+                &node.spec.rollout_slot,
                 machine.pods.len(),
             );
             return Err(format!("node {index} has not converged: {state:?}"));

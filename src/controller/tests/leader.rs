@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::database::NETWORK;
 use super::invariants::Monitor;
 use super::world::{GATEWAYS, NODES, World, system_id};
-use crate::api::{DrainReport, NodePhase};
+use crate::api::{Lifecycle, NodePhase};
 use crate::controller::drain::phase::{self, Facts, GatewayRows, Next, Work};
 use crate::controller::gateway::cloud::{AssessedNode, Cloud};
 use crate::controller::gateway::gate::Survey;
@@ -179,7 +179,7 @@ impl Leader {
         for (index, (member, decision)) in members.iter().zip(decisions).enumerate() {
             let slot = member.desired_slot(&decision, &inputs, now);
             let old = &member.assessed.chassis_node.spec;
-            if (old.role, &old.handover) == (decision.role, &slot) {
+            if (old.role, &old.rollout_slot) == (decision.role, &slot) {
                 continue;
             }
             let summary = slot.as_ref().map(|slot| (slot.park, &slot.grants));
@@ -193,7 +193,7 @@ impl Leader {
             let machine = &mut world.machines[index];
             let was_granted = machine.is_granted();
             let spec = &mut Arc::make_mut(&mut machine.chassis_node).spec;
-            (spec.role, spec.handover) = (decision.role, slot);
+            (spec.role, spec.rollout_slot) = (decision.role, slot);
             world.has_changed = true;
             if !was_granted && world.machines[index].is_granted() {
                 monitor.check_grant(world, index)?;
@@ -251,7 +251,7 @@ impl Leader {
             world.has_changed = true;
             return Ok(());
         }
-        if placement.status != chassis_node.drain().placement {
+        if placement.status != chassis_node.lifecycle().placement {
             let status = &placement.status;
             let failures = Vec::from_iter(status.failed_successors.iter().map(|f| &f.system_id));
             let summary = (
@@ -262,7 +262,7 @@ impl Leader {
                 &status.probe_failures,
             );
             world.log(format_args!("node {index}: {summary:?}"));
-            drain(world, index).placement = placement.status;
+            lifecycle(world, index).placement = placement.status;
             return Ok(());
         }
 
@@ -270,7 +270,7 @@ impl Leader {
         match phase::next(phase, &facts) {
             Next::Enter(next) => {
                 world.log(format_args!("node {index}: {next}"));
-                drain(world, index).phase = Some(next);
+                lifecycle(world, index).phase = Some(next);
                 state.is_confirmed = false;
             }
             Next::Do(Work::ChangePriorities) => {
@@ -285,7 +285,7 @@ impl Leader {
             }
             Next::Wait(_) => {
                 for id in &placement.unasked {
-                    let barrier = drain(world, index_of(id)).barrier.get_or_insert(0);
+                    let barrier = lifecycle(world, index_of(id)).barrier.get_or_insert(0);
                     *barrier += 1;
                     let gate = &mut port_move.gate;
                     gate.barrier
@@ -297,8 +297,11 @@ impl Leader {
     }
 }
 
-/// Returns `status.drain` of a node for a write.
-fn drain(world: &mut World, index: usize) -> &mut DrainReport {
+/// Returns `status.lifecycle` of a node for a write.
+fn lifecycle(world: &mut World, index: usize) -> &mut Lifecycle {
     world.has_changed = true;
-    world.machines[index].status().drain.get_or_insert_default()
+    world.machines[index]
+        .status()
+        .lifecycle
+        .get_or_insert_default()
 }

@@ -108,7 +108,7 @@ impl Machine {
         .unwrap();
         chassis_node.spec.settings = settings_named("initial");
         let status = chassis_node.status.as_mut().unwrap();
-        status.drain = serde_json::from_value(json!({"phase": NodePhase::Active})).unwrap();
+        status.lifecycle = serde_json::from_value(json!({"phase": NodePhase::Active})).unwrap();
         Self {
             chassis_node,
             pods: vec![pod_named("initial", true, 0)],
@@ -223,7 +223,7 @@ impl Cloud {
         let slot = machine
             .chassis_node
             .spec
-            .handover
+            .rollout_slot
             .clone()
             .unwrap_or_default();
         if let Some(standby) = machine.pods.get(1)
@@ -344,7 +344,7 @@ impl Cloud {
             }
             let spec = &mut self.machines[index].chassis_node.spec;
             spec.proof_time = member.proof_time(slot.as_ref(), time(self.second));
-            spec.handover = slot;
+            spec.rollout_slot = slot;
         }
 
         let stable = &status.stable_settings.cms_options[0];
@@ -367,7 +367,11 @@ impl Cloud {
                 ));
             }
         }
-        let is_new_slot = self.machines[index].chassis_node.spec.handover.is_none();
+        let is_new_slot = self.machines[index]
+            .chassis_node
+            .spec
+            .rollout_slot
+            .is_none();
         if is_new_slot && self.count_recent_slots() >= MAX_UNAVAILABLE {
             return Err(format!("node {index} exceeds maxUnavailable"));
         }
@@ -391,7 +395,7 @@ impl Cloud {
     fn count_recent_slots(&self) -> usize {
         let working = (0..NODES).filter(|index| self.works(*index));
         working
-            .filter_map(|index| self.machines[index].chassis_node.spec.handover.as_ref())
+            .filter_map(|index| self.machines[index].chassis_node.spec.rollout_slot.as_ref())
             .filter(|slot| {
                 let duration = match slot.revision {
                     Some(_) => VERIFICATION_SECONDS,
@@ -419,7 +423,7 @@ impl Cloud {
             && up.all(|index| {
                 let machine = &self.machines[index];
                 let is_updated = machine.has_settings(&self.settings) && machine.pods.len() == 1;
-                is_updated && machine.chassis_node.spec.handover.is_none()
+                is_updated && machine.chassis_node.spec.rollout_slot.is_none()
             })
     }
 
@@ -446,7 +450,7 @@ impl Cloud {
             (
                 &spec.settings.cms_options,
                 machine.pods.len(),
-                &spec.handover,
+                &spec.rollout_slot,
             )
         });
         Err(format!(

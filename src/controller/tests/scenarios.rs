@@ -195,7 +195,7 @@ fn late_claim_is_forgotten_after_the_recovery() {
     // No report shows this recovery.
     simulation.world.machines[1].faults.clear();
     simulation.wait(120);
-    let drain = simulation.world.machines[0].chassis_node.drain();
+    let drain = simulation.world.machines[0].chassis_node.lifecycle();
     assert_eq!(drain.phase, Some(NodePhase::Active));
     assert_eq!(drain.placement.failed_successors, []);
 }

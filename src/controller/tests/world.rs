@@ -131,7 +131,7 @@ impl Machine {
                 "gateway": is_gateway,
                 "bridgeMappings": [{"physicalNetwork": NETWORK, "bridge": "br-ex"}],
             },
-            "status": {"drain": {"phase": "Active"}},
+            "status": {"lifecycle": {"phase": "Active"}},
         });
         let labels = json!({"chassis": "true", "gateway": is_gateway.to_string()});
         let node = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
@@ -184,7 +184,7 @@ impl Machine {
 
     /// Whether its standby may take over.
     pub fn is_granted(&self) -> bool {
-        let mut slot = self.chassis_node.spec.handover.iter();
+        let mut slot = self.chassis_node.spec.rollout_slot.iter();
         let standby = self.pods.get(1);
         standby.is_some_and(|pod| slot.any(|slot| slot.grants.contains(&pod.uid)))
     }
@@ -277,7 +277,7 @@ impl Machine {
     /// Lets the agent write what is due. Returns whether that is more than a heartbeat.
     fn run_agent(&mut self, second: i64) -> bool {
         let node = &self.chassis_node;
-        let barrier = node.drain().barrier.unwrap_or(0);
+        let barrier = node.lifecycle().barrier.unwrap_or(0);
         let is_idle = !self.has(&[Fault::Hung]) && self.restarting_since.is_none();
         let is_current = self.answers.0 || self.probe != Some(ProbeState::Answered);
         let passes_barrier = barrier != node.passed_barrier() && is_idle && is_current;
@@ -288,7 +288,7 @@ impl Machine {
             return false;
         }
 
-        if node.drain().placement.has_gateway_rows && second >= self.heartbeat_at {
+        if node.lifecycle().placement.has_gateway_rows && second >= self.heartbeat_at {
             self.heartbeat_at = second + HEARTBEAT_SECONDS;
             let heartbeat = node.heartbeat() + 1;
             self.status().heartbeat = Some(heartbeat);

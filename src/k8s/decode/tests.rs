@@ -23,7 +23,7 @@ fn chassis_node() -> Value {
     json!({
         "metadata": {"name": "a", "namespace": "ns", "finalizers": ["f"]},
         "spec": {"chassisName": "c", "nodeName": "a", "role": "Gateway", "encapType": "vxlan"},
-        "status": {"workloads": 1, "conditions": [], "drain": {"phase": "Parked"}},
+        "status": {"workloads": 1, "conditions": [], "lifecycle": {"phase": "Parked"}},
     })
 }
 

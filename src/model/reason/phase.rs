@@ -1,4 +1,4 @@
-//! The values of `OVNChassisNode.status.drain.reason` and their effect on `MaintenanceReady`.
+//! The values of `OVNChassisNode.status.lifecycle.reason` and their effect on `MaintenanceReady`.
 
 use super::chassis::MaintenanceReason;
 

@@ -56,9 +56,9 @@ impl NodeState {
         self.is_healthy()
             && self.has_gateway_flag
             && spec["role"] == "Gateway"
-            && self.chassis_node["status"]["drain"]["parking"].is_null()
-            && spec["handover"].is_null()
-            && self.chassis_node["status"]["drain"]["phase"] == "Active"
+            && self.chassis_node["status"]["lifecycle"]["parking"].is_null()
+            && spec["rolloutSlot"].is_null()
+            && self.chassis_node["status"]["lifecycle"]["phase"] == "Active"
     }
 
     /// Whether it cannot forward packets, and reports a failed network.

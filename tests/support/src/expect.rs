@@ -29,7 +29,7 @@ impl World {
         let mut status = find_node_status(&self.chassis_object(), node)?.clone();
         let chassis_node = self.chassis_node(node).unwrap_or_default();
         for field in ["phase", "reason", "message", "remainingBindings"] {
-            status[field] = chassis_node["status"]["drain"][field].clone();
+            status[field] = chassis_node["status"]["lifecycle"][field].clone();
         }
         Some(status)
     }
@@ -52,7 +52,7 @@ impl World {
     /// Returns `true` if a standby pod on the node has been granted the handover.
     pub fn is_granted(&self, node: &str) -> bool {
         self.chassis_node(node)
-            .is_some_and(|chassis_node| chassis_node["spec"]["handover"]["grants"].is_array())
+            .is_some_and(|chassis_node| chassis_node["spec"]["rolloutSlot"]["grants"].is_array())
     }
 
     /// Returns the value of the Node's ownership label, which both DaemonSets select on.

@@ -24,8 +24,8 @@ struct Gateway {
 impl Gateway {
     fn assess(&self, conditions: &[&str]) -> AssessedNode {
         let mut chassis_node = node(conditions, &[]);
-        let drain = chassis_node.status.as_mut().unwrap().drain.as_mut();
-        drain.unwrap().placement = self.stored.clone();
+        let lifecycle = chassis_node.status.as_mut().unwrap().lifecycle.as_mut();
+        lifecycle.unwrap().placement = self.stored.clone();
         let annotations = json!({PARK_ANNOTATION: self.is_requested.to_string()});
         let node = from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
         AssessedNode {

@@ -21,7 +21,7 @@ fn chassis_node(reason: Reason) -> OVNChassisNode {
         "spec": {"chassisName": "c", "nodeName": "a"},
         "status": {
             "conditions": conditions,
-            "drain": {"phase": "Active", "reason": reason.as_str()},
+            "lifecycle": {"phase": "Active", "reason": reason.as_str()},
         },
     }))
     .unwrap()
@@ -97,8 +97,8 @@ fn reports_observed_problems() {
     assert_condition(&facts, &errors, "!NodesReady=NodeListError");
 
     let mut silent = chassis_node(Reason::UpToDate);
-    let drain = silent.status.as_mut().unwrap().drain.as_mut().unwrap();
-    drain.placement.missed_heartbeat = Some(0);
+    let lifecycle = silent.status.as_mut().unwrap().lifecycle.as_mut().unwrap();
+    lifecycle.placement.missed_heartbeat = Some(0);
     let facts = facts_with(silent);
     assert_condition(&facts, &errors, "!OVSReady=DaemonSetProgressing");
 
@@ -171,7 +171,7 @@ fn reports_maintenance(#[case] reason: Reason, #[case] expected: &str) {
 #[test]
 fn rollout_names_unready_node() {
     let mut node = chassis_node(Reason::UpToDate);
-    node.spec.handover = Some(Default::default());
+    node.spec.rollout_slot = Some(Default::default());
     let controller = &mut node.status.as_mut().unwrap().conditions[1];
     controller.status = "False".into();
     controller.message = "not connected".into();

@@ -1,4 +1,4 @@
-//! `status.drain` of an `OVNChassisNode`, which the controller writes.
+//! `status.lifecycle` of an `OVNChassisNode`, which the controller writes.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
@@ -9,14 +9,14 @@ use super::placement::PlacementStatus;
 use crate::api::chassis::status::{NodePhase, Role};
 use crate::api::serialization::is_false;
 
-/// The most entries that `status.drain.ports` and `spec.hold.ports` have.
+/// The most entries that `status.lifecycle.ports` and `spec.hold.ports` have.
 pub const MAX_LISTED_PORTS: usize = 64;
 
 /// The lifecycle phase and drain progress of a node.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct DrainReport {
+pub struct Lifecycle {
     /// The current phase.
     pub phase: Option<NodePhase>,
     /// Machine-readable, CamelCase reason for the phase.
