@@ -44,8 +44,8 @@ impl Progress {
     }
 
     /// Whether no other gateway may be updated at the same time.
-    fn is_exclusive(&self, change: Change) -> bool {
-        self.must_park_first || (change == Change::Settings && self.is_gateway)
+    fn is_exclusive(&self) -> bool {
+        self.is_gateway || self.must_park_first
     }
 }
 
@@ -118,7 +118,7 @@ impl Pool {
         let settings = results(Change::Settings);
         let gateway_has_slot = nodes.iter().any(|node| {
             let mut changes = Change::ALL.into_iter();
-            changes.any(|change| node.stage(change) == Stage::Updating && node.is_exclusive(change))
+            changes.any(|change| node.stage(change) == Stage::Updating && node.is_exclusive())
         });
 
         Self {
@@ -146,7 +146,7 @@ impl Pool {
 
     pub fn has_slot_for(&self, node: &Progress, change: Change) -> bool {
         let results = self.results(change);
-        let yields_to_gateway = node.is_exclusive(change) && self.gateway_has_slot;
+        let yields_to_gateway = node.is_exclusive() && self.gateway_has_slot;
         self.free > 0
             && results.has_room()
             && !results.hold_back(node.fitness)
@@ -159,7 +159,7 @@ impl Pool {
             Change::Settings => self.settings.updating += 1,
         }
         self.free = self.free.saturating_sub(1);
-        self.gateway_has_slot |= node.is_exclusive(change);
+        self.gateway_has_slot |= node.is_exclusive();
     }
 
     /// Whether the results so far keep this change from all nodes that wait for it, or from the

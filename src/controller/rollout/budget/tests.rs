@@ -270,6 +270,13 @@ fn in_stages<'a>(stages: impl IntoIterator<Item = &'a (Stage, Fitness)>) -> Vec<
 }
 
 #[test]
+fn gateways_take_turns_without_parking() {
+    let mut gateway = with_pods(node(Role::Gateway), Waiting);
+    gateway.rollout.must_park_first = false;
+    assert_eq!(wave_sizes(vec![gateway; 4]), [1, 1, 1, 1]);
+}
+
+#[test]
 fn restarting_node_goes_last() {
     let nodes = in_stages(&[(Waiting, Unsettled), (Waiting, Healthy)]);
     let expected = [None, Some(Change::Pods)];
