@@ -33,7 +33,7 @@ roll_out_and_revert() {
   if [ -n "$nodes" ]; then
     rename_flows "${nodes%%$'\n'*}"
   fi
-  set_daemon_image "$LAB_IMAGE"
+  restore_daemon_image
   wait_for_recovery
 }
 

@@ -2,7 +2,7 @@
 
 roll_out_and_revert() {
   roll_out_broken_image "${BAD_IMAGE_S:-45}" localhost/no-such-image:lab
-  set_daemon_image "$LAB_IMAGE"
+  restore_daemon_image
   wait_for_recovery
 }
 

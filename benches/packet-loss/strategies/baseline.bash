@@ -82,6 +82,8 @@ set_daemon_image() {
   k set image ds/baseline-ovn-controller "ovn-controller=$1"
 }
 
+restore_daemon_image() { set_daemon_image "$LAB_IMAGE"; }
+
 # Prints the pods that are not running or not ready.
 describe_rollout() {
   get_pods --no-headers |

@@ -77,6 +77,9 @@ set_daemon_image() {
   patch_chassis "{\"image\": {\"repository\": \"${1%:*}\", \"tag\": \"${1##*:}\"}}"
 }
 
+# Naming the previous image instead would be a new revision, whose rollout overlaps the next event.
+restore_daemon_image() { patch_chassis '{"image": null}'; }
+
 # Without spec.image, the nodes run the controller's image.
 set_controller_image() {
   patch_chassis '{"image": null}'
