@@ -48,7 +48,8 @@ pub async fn pass_barriers(
 }
 
 /// `ovn-controller` serves its control socket only between two iterations of its main loop. One
-/// that is not running or not connected would miss the move, which the last report may not show yet.
+/// that is not running or not connected would miss the move, which the last report may not show
+/// yet.
 async fn wait_until_idle(dirs: &RunDirs) {
     let mut idle_since = Instant::now();
     loop {

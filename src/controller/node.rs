@@ -484,8 +484,8 @@ impl Iteration<'_> {
         self.ctx.settings.job_deadline().saturating_sub(elapsed)
     }
 
-    /// Writes what the node is waiting for to `status.lifecycle`. `rejection` is the error of a request
-    /// that the API server rejected.
+    /// Writes what the node is waiting for to `status.lifecycle`. `rejection` is the error of a
+    /// request that the API server rejected.
     async fn update_status(&mut self, rejection: Option<&KubeError>) -> Result<()> {
         let mut lifecycle = report::waiting(&self.observed, self.state, rejection);
         let chassis_node = &self.observed.chassis_node;

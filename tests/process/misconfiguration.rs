@@ -1,12 +1,11 @@
 //! A single configuration mistake does not take the network down, and the status reports it.
 use std::time::Duration;
 
-use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
 use test_support::kube_api::{
-    CONFIG_MAP, DAEMON_SET, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
+    CONFIG_MAP, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
 };
 use test_support::proxy::ProxyMode;
 use test_support::world::{

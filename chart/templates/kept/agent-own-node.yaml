@@ -1,6 +1,6 @@
 # Allows an agent to write only the status of its own node's OVNChassisNode, in its own namespace
-# and OVNChassis, excluding status.lifecycle. The node is identified by the token: the API server adds
-# the node of the token's pod to the user info (`authentication.kubernetes.io/node-name`). A
+# and OVNChassis, excluding status.lifecycle. The node is identified by the token: the API server
+# adds the node of the token's pod to the user info (`authentication.kubernetes.io/node-name`). A
 # compromised node can therefore write only its own object.
 #
 # The policy applies to every user who can write but not create OVNChassisNodes. This distinguishes

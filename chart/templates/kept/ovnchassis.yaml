@@ -1137,8 +1137,8 @@ spec:
                 x-kubernetes-list-type: map
               controllerLease:
                 description: |-
-                  The Lease of the controller that writes this status, as `NAMESPACE/NAME`. The status is stale
-                  while that Lease is not being renewed.
+                  The Lease of the controller that writes this status, as `NAMESPACE/NAME`. The status is
+                  stale while that Lease is not being renewed.
                 type: string
               departed:
                 description: >-

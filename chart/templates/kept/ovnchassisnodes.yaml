@@ -484,9 +484,9 @@ spec:
                       The chassis that did not claim the ports of the current move, and are passed
                       over.
                     items:
-                      description: >-
-                        A chassis that did not claim gateway ports. It is tried again once `request` or
-                        `health` changes.
+                      description: |-
+                        A chassis that did not claim gateway ports. It is tried again once `request` or `health`
+                        changes.
                       properties:
                         health:
                           description: Hash of the health that the chassis reported at that time.
@@ -755,9 +755,9 @@ spec:
                 format: int64
                 type: integer
               passedBarrier:
-                description: >-
-                  The latest `lifecycle.barrier` after which ovn-controller was idle, and
-                  `probes` was current.
+                description: |-
+                  The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was
+                  current.
                 format: int64
                 type: integer
               probes:

@@ -136,8 +136,8 @@ impl Verifier {
         }
     }
 
-    /// Replaces the settings in `spec` with those that must be in effect, and the Southbound servers
-    /// with those of their address.
+    /// Replaces the settings in `spec` with those that must be in effect, and the Southbound
+    /// servers with those of their address.
     pub fn select(&self, spec: &mut OVNChassisNodeSpec) {
         let Some(settings) = self.settings() else {
             return;

@@ -26,8 +26,8 @@ pub struct OVNChassisStatus {
     pub conditions: Vec<Condition>,
     /// The generation of the spec that this status reflects.
     pub observed_generation: Option<i64>,
-    /// The Lease of the controller that writes this status, as `NAMESPACE/NAME`. The status is stale
-    /// while that Lease is not being renewed.
+    /// The Lease of the controller that writes this status, as `NAMESPACE/NAME`. The status is
+    /// stale while that Lease is not being renewed.
     pub controller_lease: Option<String>,
     /// The image that all ready pods run.
     pub installed_image: Option<String>,

@@ -214,8 +214,8 @@ impl OVNChassisNode {
         self.lifecycle().reason.as_ref()?.parse().ok()
     }
 
-    /// Whether the node may host gateway ports: it is a gateway, or it has gateway rows without that
-    /// role, as the host of an external port may.
+    /// Whether the node may host gateway ports: it is a gateway, or it has gateway rows without
+    /// that role, as the host of an external port may.
     pub fn is_candidate(&self) -> bool {
         let has_rows = self.lifecycle().placement.has_gateway_rows;
         self.spec.gateway || (has_rows && self.phase() < NodePhase::ClearingFlag)
@@ -447,7 +447,8 @@ pub struct OVNChassisNodeStatus {
     /// Octavia's `o-hm0`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub internal_ports: Vec<String>,
-    /// The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was current.
+    /// The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was
+    /// current.
     pub passed_barrier: Option<i64>,
     /// Incremented every ten seconds while `lifecycle.hasGatewayRows` is set.
     pub heartbeat: Option<i64>,

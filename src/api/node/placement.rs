@@ -98,7 +98,8 @@ pub enum MoveState {
     Blocked,
 }
 
-/// A chassis that did not claim gateway ports. It is tried again once `request` or `health` changes.
+/// A chassis that did not claim gateway ports. It is tried again once `request` or `health`
+/// changes.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

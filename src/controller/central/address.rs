@@ -1,4 +1,5 @@
-//! Decides whether a Southbound address is a new one, or the same database with other members. Pure.
+//! Decides whether a Southbound address is a new one, or the same database with other members.
+//! Pure.
 //!
 //! A revision holds the address as it was written. Its *members*, the IP addresses that the nodes
 //! connect to, are not part of the revision, so they change on all nodes at once. A member is added

@@ -356,9 +356,9 @@ pub struct Connection {
 impl Connection {
     /// Connects to the databases and publishes the result to the node reconciler.
     ///
-    /// The controller connects whenever it knows the addresses, because a failover must not wait for
-    /// the OVNCentral to be ready. Returns the central if the nodes may use it too, and any problem
-    /// to report. Both can be set.
+    /// The controller connects whenever it knows the addresses, because a failover must not wait
+    /// for the OVNCentral to be ready. Returns the central if the nodes may use it too, and any
+    /// problem to report. Both can be set.
     pub async fn connect(
         &mut self,
         ctx: &Context,

@@ -1,8 +1,8 @@
 //! The state machine of one node: its phases and the transitions between them. Pure.
 //!
-//! The phase is stored in `OVNChassisNode.status.lifecycle.phase`. It is the only record of a node's
-//! progress, so a new leader resumes from it. [`next`] is a pure function of the stored phase and
-//! the observed [`Facts`]. All [`Work`] is idempotent.
+//! The phase is stored in `OVNChassisNode.status.lifecycle.phase`. It is the only record of a
+//! node's progress, so a new leader resumes from it. [`next`] is a pure function of the stored
+//! phase and the observed [`Facts`]. All [`Work`] is idempotent.
 //!
 //! ```text
 //! Pending ──► Active ──► MovingTraffic ──► ClearingFlag ──► RemovingRows ──► Evacuated

@@ -1,5 +1,5 @@
-//! Builds `status.lifecycle` and the events of a node: why it is in its phase, and what the user has to
-//! do. Pure.
+//! Builds `status.lifecycle` and the events of a node: why it is in its phase, and what the user
+//! has to do. Pure.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

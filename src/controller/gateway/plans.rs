@@ -102,7 +102,8 @@ impl<'a, C: Cloud> Source<'a, C> {
         self.plan(&BTreeSet::new(), false)
     }
 
-    /// Plans the move of the ports. `moving` has those that were on the chassis earlier in the move.
+    /// Plans the move of the ports. `moving` has those that were on the chassis earlier in the
+    /// move.
     ///
     /// # Errors
     ///

@@ -2,7 +2,8 @@
 //!
 //! It is if another gateway, a *witness*, was answered after the failure began. A report of answers
 //! does not show that, because it may be about to change, as when the router itself has failed. So
-//! each gateway is asked to pass a barrier (see [`super::barrier`]), for which it needs new answers.
+//! each gateway is asked to pass a barrier (see [`super::barrier`]), for which it needs new
+//! answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +14,8 @@ use crate::model::ids::SystemId;
 /// The `maxItems` of `witnesses`.
 const MAX_WITNESSES: usize = 1024;
 
-/// By physical network and gateway: the gateway's `lifecycle.barrier` when the failure was first seen.
-/// Any later barrier was requested after the failure began.
+/// By physical network and gateway: the gateway's `lifecycle.barrier` when the failure was first
+/// seen. Any later barrier was requested after the failure began.
 pub type Inquiries = BTreeMap<(String, SystemId), i64>;
 
 /// The result of [`find_witnesses`].

@@ -2,7 +2,8 @@
 //! failed or has become the last good one. Pure.
 //!
 //! New and down nodes get the last good revision, and so does a node on which its own does not
-//! work. Every other node needs a rollout slot (see [`super::pool`]), unless the revision is forced.
+//! work. Every other node needs a rollout slot (see [`super::pool`]), unless the revision is
+//! forced.
 //!
 //! This runs for every node on every reconcile, so it compares settings rather than hashing them.
 

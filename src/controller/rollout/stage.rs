@@ -1,8 +1,8 @@
 //! Decides how far a node is in a rollout, and which of its new pods may take over. Pure.
 //!
 //! A node gets new pods or new settings while it holds a *rollout slot* (`spec.rolloutSlot`), which
-//! [`super::budget`] assigns. A slot is for one of the two, so that a failure has one cause. It ends
-//! with a result, or expires after [`SLOT_TIMEOUT`].
+//! [`super::budget`] assigns. A slot is for one of the two, so that a failure has one cause. It
+//! ends with a result, or expires after [`SLOT_TIMEOUT`].
 //!
 //! A *standby* is a new pod that runs beside the old one. Kubernetes deletes the old pod as soon
 //! as the standby is Ready, so a standby only becomes Ready with a *grant*: its UID in

@@ -1,4 +1,5 @@
-//! Everything outside the controller: the machines, their agents and pods, the API objects, and OVN.
+//! Everything outside the controller: the machines, their agents and pods, the API objects, and
+//! OVN.
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -416,7 +417,8 @@ impl World {
         self.databases.ports[port].choose(|node| self.machines[node].is_alive())
     }
 
-    /// The chosen gateway claims a port if it can. Otherwise the previous one releases it if it can.
+    /// The chosen gateway claims a port if it can. Otherwise the previous one releases it if it
+    /// can.
     fn run_ovn(&mut self) {
         for port in 0..self.databases.ports.len() {
             let host = self.databases.ports[port].host;
