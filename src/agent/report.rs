@@ -164,9 +164,11 @@ fn with_heartbeat(mut report: Report, chassis_node: &OVNChassisNode, is_due: boo
     report
 }
 
-/// Whether the report is for an older generation. The reconcile loop is about to replace it.
+/// Whether the report is for an older generation, or for a deleted object of the same name. The
+/// reconcile loop is about to replace it.
 fn is_stale(report: &Report, chassis_node: &OVNChassisNode) -> bool {
-    report.generation < chassis_node.metadata.generation.unwrap_or_default()
+    let metadata = &chassis_node.metadata;
+    report.uid != metadata.uid || report.generation < metadata.generation.unwrap_or_default()
 }
 
 async fn write_status(
@@ -218,6 +220,7 @@ mod tests {
     use super::*;
     use crate::api::Lifecycle;
     use k8s_openapi::jiff::Timestamp;
+    use rstest::rstest;
 
     fn at(second: i64) -> Time {
         Time(Timestamp::from_second(second).unwrap())
@@ -237,6 +240,7 @@ mod tests {
                 ..Default::default()
             },
             conditions,
+            uid: Some("first".into()),
             generation: 3,
             datapath: Default::default(),
         }
@@ -279,6 +283,21 @@ mod tests {
                 .lifecycle,
             None
         );
+    }
+
+    #[rstest]
+    #[case::current("first", 3, false)]
+    #[case::edited("first", 4, true)]
+    #[case::recreated("second", 1, true)]
+    fn report_is_for_one_object(
+        #[case] uid: &str,
+        #[case] generation: i64,
+        #[case] expected: bool,
+    ) {
+        let mut chassis_node = OVNChassisNode::default();
+        chassis_node.metadata.uid = Some(uid.into());
+        chassis_node.metadata.generation = Some(generation);
+        assert_eq!(is_stale(&report(true, "m"), &chassis_node), expected);
     }
 
     #[test]

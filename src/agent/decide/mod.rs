@@ -21,6 +21,8 @@ pub struct Report {
     /// All fields except the conditions.
     pub status: OVNChassisNodeStatus,
     pub conditions: Vec<ConditionSpec<NodeReason>>,
+    /// The UID of the OVNChassisNode that the report is about.
+    pub uid: Option<String>,
     /// The `observedGeneration` of the conditions.
     pub generation: i64,
     /// Not part of the status.
@@ -32,6 +34,7 @@ impl Report {
     pub fn has_same_status(&self, other: &Self) -> bool {
         self.status == other.status
             && self.conditions == other.conditions
+            && self.uid == other.uid
             && self.generation == other.generation
     }
 }
@@ -120,6 +123,7 @@ pub fn decide(inputs: &Inputs) -> Decision {
         report: Report {
             status,
             conditions,
+            uid: snapshot.chassis_node.metadata.uid.clone(),
             generation,
             datapath: health.datapath,
         },
