@@ -19,14 +19,14 @@ use crate::ops::format_error_chain;
 const SINCE_DRAIN: &str = "since the drain: ";
 
 /// The values of `reason`, `message` and `ports` in `status.lifecycle`.
-pub struct Explanation {
+pub struct PhaseExplanation {
     pub reason: Reason,
     pub message: String,
     /// The ports that the message is about. `None` keeps the stored list.
     pub ports: Option<Vec<String>>,
 }
 
-impl Explanation {
+impl PhaseExplanation {
     /// Creates an explanation that is not about specific ports.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {
@@ -42,7 +42,7 @@ impl Explanation {
     }
 }
 
-impl From<&RoleHold> for Explanation {
+impl From<&RoleHold> for PhaseExplanation {
     fn from(hold: &RoleHold) -> Self {
         Self::new(hold.reason.into(), &hold.message).with_ports(hold.ports.clone())
     }
@@ -70,7 +70,7 @@ pub fn default_reason(phase: NodePhase, observed: &ObservedNode) -> Reason {
 }
 
 /// Explains what the node is waiting for in its current phase.
-pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> Explanation {
+pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
     let reason = default_reason(observed.phase, observed);
     let last_error = format_last_error(state);
     let database_error = observed.database_error.as_deref().unwrap_or_default();
@@ -82,7 +82,7 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> Explanation 
     if let Clearance::Blocked(obstacle) = &observed.placement.clearance {
         let message = format!("the gateway ports do not move for now, because {obstacle}");
         let ports = observed.placement.progress.remaining.clone();
-        return Explanation::new(Reason::MoveBlocked, message).with_ports(ports);
+        return PhaseExplanation::new(Reason::MoveBlocked, message).with_ports(ports);
     }
 
     let message = match observed.phase {
@@ -126,7 +126,7 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> Explanation 
         Stopping => format_list("waiting for the node's pods to terminate", &observed.pods),
         RemovingRows | Deregistering | Gone => join(&[database_error, &last_error]),
     };
-    Explanation::new(reason, message)
+    PhaseExplanation::new(reason, message)
 }
 
 /// Formats how many ports have moved, and what the next batch waits for.
@@ -172,7 +172,7 @@ fn explain_move(
     state: &NodeState,
     reason: Reason,
     plan: &FailoverPlan,
-) -> Explanation {
+) -> PhaseExplanation {
     let last_error = &format_last_error(state);
     let subject = match reason {
         Reason::Parked => "parking is waiting",
@@ -193,12 +193,12 @@ fn explain_move(
     );
 
     let moved = format_moved(observed, state);
-    Explanation::new(reason, join(&[&moved, &progress, &last_resort, last_error]))
+    PhaseExplanation::new(reason, join(&[&moved, &progress, &last_resort, last_error]))
         .with_ports(plan.bound.clone())
 }
 
 /// Explains the failure for which a gateway is parked, and which ports are still on it.
-fn explain_failover(observed: &ObservedNode, state: &NodeState) -> Explanation {
+fn explain_failover(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
     let cause = observed.health.problem().unwrap_or_default();
     let summary = format!("its ports return once it has recovered: {cause}");
 
@@ -217,7 +217,7 @@ fn explain_failover(observed: &ObservedNode, state: &NodeState) -> Explanation {
     }
 
     let message = join(&[&summary, &details.join("; "), &format_last_error(state)]);
-    Explanation::new(Reason::GatewayFailed, message).with_ports(ports)
+    PhaseExplanation::new(Reason::GatewayFailed, message).with_ports(ports)
 }
 
 /// Formats the ports that stay on a parked gateway, and the unhealthy gateways that cause this.
@@ -232,7 +232,7 @@ fn format_unmovable(plan: &FailoverPlan) -> String {
     join(&[&ports, &format_list("unhealthy gateways", &faults)])
 }
 
-fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> Explanation {
+fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
     let database_error = observed.database_error.as_deref().unwrap_or_default();
     let plan = match &observed.placement.departure {
         // It has taken ports as a last resort, or a successor has appeared for those that it kept.
@@ -244,7 +244,7 @@ fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> Explana
         None => {
             let message =
                 format!("cannot determine which gateway ports are still here: {database_error}");
-            return Explanation::new(Reason::DatabaseNotSynced, message);
+            return PhaseExplanation::new(Reason::DatabaseNotSynced, message);
         }
     };
 
@@ -254,20 +254,20 @@ fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> Explana
             Some(ParkingCause::Cordon) => "its gateway traffic returns after it is uncordoned",
             _ => "its gateway traffic returns after it is unparked",
         };
-        return Explanation::new(Reason::Parked, message).with_ports(stranded);
+        return PhaseExplanation::new(Reason::Parked, message).with_ports(stranded);
     }
 
     let message = format!("it keeps {}", format_unmovable(plan));
     if observed.placement.status.failed_successors.is_empty() {
-        return Explanation::new(Reason::PortsNotMovable, message).with_ports(stranded);
+        return PhaseExplanation::new(Reason::PortsNotMovable, message).with_ports(stranded);
     }
     let retry = "the move was undone, and is retried when their health changes, or when this node \
         is unparked and parked again";
-    Explanation::new(Reason::MoveUndone, join(&[&message, retry])).with_ports(stranded)
+    PhaseExplanation::new(Reason::MoveUndone, join(&[&message, retry])).with_ports(stranded)
 }
 
 /// Explains what keeps the node's settings from taking effect, if anything does.
-fn explain_settings(observed: &ObservedNode) -> Explanation {
+fn explain_settings(observed: &ObservedNode) -> PhaseExplanation {
     if let Some(AddressConflict { address, holder }) = &observed.address_conflict {
         let message = format!(
             "node {} has the tunnel address {address}, with which chassis {holder} is already \
@@ -276,10 +276,10 @@ fn explain_settings(observed: &ObservedNode) -> Explanation {
              ovn-sbctl chassis-del {holder}",
             observed.name
         );
-        return Explanation::new(Reason::TunnelAddressTaken, message);
+        return PhaseExplanation::new(Reason::TunnelAddressTaken, message);
     }
     if let Err(error) = &observed.identity {
-        return Explanation::new(error.reason(), error.to_string());
+        return PhaseExplanation::new(error.reason(), error.to_string());
     }
 
     if observed.facts.is_applied {
@@ -287,16 +287,16 @@ fn explain_settings(observed: &ObservedNode) -> Explanation {
         let uplinks = health::awaited_uplinks(node, &node.spec, true);
         let uplinks = uplinks.filter(|_| observed.facts.role == Role::Gateway);
         match (&observed.certificate_error, uplinks) {
-            (Some(error), _) => Explanation::new(Reason::CertificateNotSigned, error),
+            (Some(error), _) => PhaseExplanation::new(Reason::CertificateNotSigned, error),
             (None, Some(cause)) => {
                 let message =
                     format!("it becomes a gateway once its declared uplinks are up: {cause}");
-                Explanation::new(Reason::WaitingForUplinks, message)
+                PhaseExplanation::new(Reason::WaitingForUplinks, message)
             }
-            (None, None) => Explanation::new(Reason::UpToDate, ""),
+            (None, None) => PhaseExplanation::new(Reason::UpToDate, ""),
         }
     } else if observed.chassis_node.observed().is_some() {
-        Explanation::new(
+        PhaseExplanation::new(
             Reason::SettingsChanged,
             "the agent has not applied the settings yet",
         )
@@ -306,12 +306,12 @@ fn explain_settings(observed: &ObservedNode) -> Explanation {
             "the node's agent has not reported yet. If its pod is missing or does not start, see: \
              kubectl get events -n {namespace} --field-selector type=Warning"
         );
-        Explanation::new(Reason::WaitingForAgent, message)
+        PhaseExplanation::new(Reason::WaitingForAgent, message)
     }
 }
 
 /// Keeps the message that `Evacuated` began with, and appends what has gone wrong since.
-fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> Explanation {
+fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> PhaseExplanation {
     let stored = observed
         .chassis_node
         .lifecycle()
@@ -330,16 +330,16 @@ fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> Explanati
             "{removed} and are now left in place; stop the client that recreates them, then add \
              the node's gateway label and remove it again"
         );
-        Explanation::new(Reason::GatewayRowsRecreated, message)
+        PhaseExplanation::new(Reason::GatewayRowsRecreated, message)
     } else if matches!(
         settings.reason,
         Reason::TunnelAddressTaken | Reason::CertificateNotSigned
     ) {
         settings
     } else if backoff.removals() > 0 {
-        Explanation::new(Reason::NorthboundConfirmed, removed)
+        PhaseExplanation::new(Reason::NorthboundConfirmed, removed)
     } else {
-        return Explanation::new(Reason::NorthboundConfirmed, initial);
+        return PhaseExplanation::new(Reason::NorthboundConfirmed, initial);
     };
 
     explanation.message = join(&[initial, &format!("{SINCE_DRAIN}{}", explanation.message)]);

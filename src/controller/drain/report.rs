@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::runtime::events::Event;
 
-use super::messages::{self, Explanation, format_last_error, format_list, join};
+use super::messages::{self, PhaseExplanation, format_last_error, format_list, join};
 use super::observation::ObservedNode;
 use super::state::NodeState;
 use crate::api::NodePhase::{self, *};
@@ -186,18 +186,18 @@ pub fn waiting(
 ) -> Lifecycle {
     let mut lifecycle = observed.chassis_node.lifecycle().clone();
     let mut explanation = match (rejection, &lifecycle.failure) {
-        (Some(error @ KubeError::AlreadyExists { .. }), _) => Explanation::new(
+        (Some(error @ KubeError::AlreadyExists { .. }), _) => PhaseExplanation::new(
             Reason::JobNameTaken,
             format!(
                 "{error} and is not managed by this controller (see spec.managedBy), so it is \
                  left untouched: rename or delete it"
             ),
         ),
-        (Some(error), _) => Explanation::new(Reason::PermissionDenied, error.to_string()),
+        (Some(error), _) => PhaseExplanation::new(Reason::PermissionDenied, error.to_string()),
         (None, Some(failure)) => {
             let failure = format_job_failure(failure, &observed.name);
             let message = format!("{failure}; fix the cause, then delete the Job to try again");
-            Explanation::new(Reason::JobFailed, message)
+            PhaseExplanation::new(Reason::JobFailed, message)
         }
         (None, None) => messages::explain_phase(observed, state),
     };
@@ -205,7 +205,7 @@ pub fn waiting(
     if let Some(hold) = &observed.chassis_node.spec.hold
         && explanation.reason != Reason::JobFailed
     {
-        let mut held = Explanation::from(hold);
+        let mut held = PhaseExplanation::from(hold);
         // A held gateway takes part in rollouts and failovers like any other.
         if matches!(
             explanation.reason,
