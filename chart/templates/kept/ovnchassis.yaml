@@ -1310,6 +1310,9 @@ spec:
                     items:
                       description: A Southbound address, and the servers that it stands for now.
                       properties:
+                        edited:
+                          description: The same with the members that have been added or removed since.
+                          type: string
                         members:
                           description: >-
                             The servers that nodes with this address connect to, as a list with IP
@@ -1319,6 +1322,7 @@ spec:
                           description: The address in a revision.
                           type: string
                       required:
+                      - edited
                       - members
                       - written
                       type: object

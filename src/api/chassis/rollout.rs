@@ -34,6 +34,8 @@ pub struct RolloutStatus {
 pub struct SouthboundAddress {
     /// The address in a revision.
     pub written: String,
+    /// The same with the members that have been added or removed since.
+    pub edited: String,
     /// The servers that nodes with this address connect to, as a list with IP addresses.
     pub members: String,
 }

@@ -54,6 +54,7 @@ fn as_written(wanted: &[Entry]) -> SouthboundAddress {
     let written = Vec::from_iter(wanted.iter().map(|entry| entry.written.as_str()));
     SouthboundAddress {
         written: written.join(","),
+        edited: written.join(","),
         members: servers(wanted).join(","),
     }
 }
@@ -72,22 +73,34 @@ fn is_listed(list: &str, element: &str) -> bool {
     list.split(',').any(|other| other == element)
 }
 
+impl Entry {
+    fn is_listed_in(&self, known: &SouthboundAddress) -> bool {
+        is_listed(&known.written, &self.written) || is_listed(&known.edited, &self.written)
+    }
+
+    fn has_member_in(&self, known: &SouthboundAddress) -> bool {
+        let mut servers = self.resolved.iter();
+        servers.any(|server| is_listed(&known.members, server))
+    }
+
+    /// Whether it belongs to the database of `known`. `None` while that is being found out.
+    fn belongs_to(&self, known: &SouthboundAddress, findings: Findings<'_>) -> Option<bool> {
+        let results = Vec::from_iter(self.resolved.iter().map(|server| findings(server)));
+        if self.is_listed_in(known) || self.has_member_in(known) || results.contains(&Some(true)) {
+            return Some(true);
+        }
+        let is_open = results.is_empty() || results.contains(&None);
+        (!is_open).then_some(false)
+    }
+}
+
 /// Whether a part of `known` remains in `wanted`, and nothing foreign is added to it.
 fn is_same_database(known: &SouthboundAddress, wanted: &[Entry], findings: Findings<'_>) -> bool {
-    let is_written = |entry: &Entry| is_listed(&known.written, &entry.written);
-    let has_member = |entry: &Entry| {
-        let mut servers = entry.resolved.iter();
-        servers.any(|server| is_listed(&known.members, server))
-    };
     let remains = |entry: &Entry| {
         let is_name = !entry.resolved.contains(&entry.written);
-        has_member(entry) || (is_name && is_written(entry))
+        entry.has_member_in(known) || (is_name && entry.is_listed_in(known))
     };
-    let is_foreign = |entry: &Entry| {
-        let mut results = entry.resolved.iter().map(|server| findings(server));
-        let is_new = !has_member(entry) && !is_written(entry) && !entry.resolved.is_empty();
-        is_new && results.all(|result| result == Some(false))
-    };
+    let is_foreign = |entry: &Entry| entry.belongs_to(known, findings) == Some(false);
     wanted.iter().any(remains) && !wanted.iter().any(is_foreign)
 }
 
@@ -102,9 +115,7 @@ fn follow(
     candidates.retain(|server| !is_listed(&known.members, server));
 
     let is_trusted = |server: &str| {
-        let mut listed = wanted
-            .iter()
-            .filter(|entry| is_listed(&known.written, &entry.written));
+        let mut listed = wanted.iter().filter(|entry| entry.is_listed_in(known));
         is_forced && listed.any(|entry| entry.resolved.iter().any(|other| other == server))
     };
     let mut members = servers(wanted);
@@ -113,6 +124,16 @@ fn follow(
     });
 
     let mut address = known.clone();
+    if wanted
+        .iter()
+        .all(|entry| entry.belongs_to(known, findings).is_some())
+    {
+        address.edited = as_written(wanted).written;
+    } else {
+        // The unchecked entry may be a typo for the member that seems to be removed.
+        members.retain(|server| candidates.contains(server));
+        members.splice(..0, known.members.split(','));
+    }
     if !members.is_empty() {
         address.members = members.join(",");
     }
@@ -154,7 +175,9 @@ mod tests {
     #[rstest]
     #[case::member_removed("a b c", "a c", "a,b,c -> a,c")]
     #[case::member_added("a b", "a b ours", "a,b -> a,b,ours")]
-    #[case::member_is_being_checked("a b", "a unasked", "a,b -> a")]
+    #[case::member_is_being_checked("a b", "a unasked", "a,b -> a,b")]
+    #[case::mistyped_name("a b", "a sb=", "a,b -> a,b")]
+    #[case::added_beside_unasked("a b", "a ours unasked", "a,b -> a,b,ours")]
     #[case::foreign_member("a b", "a other", "a,other -> a,other")]
     #[case::replaced_as_a_whole("a b", "ours", "ours -> ours")]
     #[case::answer_removed("sb=a+b", "sb=a", "sb -> a")]
@@ -177,6 +200,7 @@ mod tests {
     fn earlier_member_is_checked_again(#[case] is_forced: bool, #[case] expected: &str) {
         let known = SouthboundAddress {
             written: "a".into(),
+            edited: "a".into(),
             members: "b".into(),
         };
         let plan = plan(&[known], &entries("a"), &|_| Some(false), is_forced);
@@ -185,11 +209,20 @@ mod tests {
 
     #[rstest]
     #[case::remaining_name("one=x", "x")]
-    #[case::added_member("one=x unasked", "x")]
+    #[case::added_member("one=x unasked", "a,b,x")]
     fn force_trusts_only_listed_entries(#[case] wanted: &str, #[case] expected: &str) {
         let known = as_written(&entries("one=a two=b"));
         let plan = plan(&[known], &entries(wanted), &|_| None, true);
         assert_eq!(plan.address.members, expected);
+    }
+
+    #[test]
+    fn later_name_is_protected_too() {
+        let mut known = as_written(&entries("a"));
+        for wanted in ["sb=a", "sb=other"] {
+            known = plan(&[known], &entries(wanted), &|_| Some(false), false).address;
+            assert_eq!([&known.written, &known.members], ["a", "a"]);
+        }
     }
 
     #[rstest]

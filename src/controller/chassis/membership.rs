@@ -133,6 +133,7 @@ impl<'a> Membership<'a> {
             let spec = &member.assessed.chassis_node.spec;
             Some(SouthboundAddress {
                 written: spec.settings.ovn_remote.clone()?,
+                edited: spec.settings.ovn_remote.clone()?,
                 members: spec.southbound_servers()?.clone(),
             })
         });
