@@ -1,9 +1,10 @@
 //! The guard against mass departure: decides which nodes keep a role that they are no longer
 //! selected for. Pure.
 //!
-//! A role is *in use* if it is the gateway role, or the chassis role of a node with workloads. A
-//! node gives up such a role only if its own labels changed, and no other node has done the same
-//! within an hour. Anything else may be a mistake, so an administrator has to confirm it.
+//! A role is *in use* if it is the gateway role, or the chassis role of a node with workloads or
+//! gateway rows. A node gives up such a role only if its own labels changed, and no other node has
+//! done the same within an hour. Anything else may be a mistake, so an administrator has to confirm
+//! it.
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -44,8 +45,8 @@ pub struct Candidate {
     labeled: Role,
     /// The lowest role that an administrator has confirmed.
     confirmed: Option<Role>,
-    /// Also true if that is unknown.
-    has_workloads: bool,
+    /// It has workloads or gateway rows, or that is unknown.
+    is_host: bool,
     /// See [`crate::api::OVNChassisNodeSpec::in_mass_departure`].
     in_mass_departure: bool,
     /// See [`has_departed`].
@@ -79,7 +80,8 @@ impl Candidate {
             selected,
             labeled,
             confirmed: read_confirmation(node),
-            has_workloads: may_have_workloads(assessed),
+            is_host: may_have_workloads(assessed)
+                || chassis_node.lifecycle().placement.has_gateway_rows,
             in_mass_departure: chassis_node.spec.in_mass_departure,
             has_departed: has_departed(chassis_node, now),
         }
@@ -87,7 +89,7 @@ impl Candidate {
 
     /// Whether it would give up a role in use by going from one role to the other.
     fn would_depart(&self, from: Role, to: Role) -> bool {
-        to < from && (from == Role::Gateway || self.has_workloads)
+        to < from && (from == Role::Gateway || self.is_host)
     }
 
     fn is_unlabeled(&self) -> bool {

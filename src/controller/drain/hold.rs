@@ -125,7 +125,10 @@ pub fn explain_verdict(
 
 fn describe_workloads(node: &OVNChassisNode) -> String {
     let status = node.status.iter();
-    let items = Vec::from_iter(status.flat_map(|status| status.describe_workloads()));
+    let mut items = Vec::from_iter(status.flat_map(|status| status.describe_workloads()));
+    if node.lifecycle().placement.has_gateway_rows {
+        items.push("gateway ports".to_owned());
+    }
     if items.is_empty() {
         return "an unknown number of virtual machines".to_owned();
     }

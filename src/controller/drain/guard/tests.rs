@@ -90,6 +90,7 @@ fn tells_edits_from_label_changes(
 #[case::empty(json!({"workloads": 0}), false, false)]
 #[case::machines(json!({"workloads": 2}), false, true)]
 #[case::internal_port(json!({"workloads": 0, "internalPorts": ["o-hm0"]}), false, true)]
+#[case::gateway_rows(json!({"workloads": 0, "lifecycle": {"hasGatewayRows": true}}), false, true)]
 #[case::not_reported(json!({}), false, true)]
 #[case::agent_down(json!({"workloads": 0}), true, true)]
 fn only_a_current_count_proves_a_node_empty(
