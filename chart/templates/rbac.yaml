@@ -74,6 +74,10 @@ rules:
 - apiGroups: [events.k8s.io, ""]
   resources: [events]
   verbs: [create, patch]
+# Only Events report why a pod cannot be created.
+- apiGroups: [""]
+  resources: [events]
+  verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -75,6 +75,10 @@ rules:
 - apiGroups: [events.k8s.io, ""]
   resources: [events]
   verbs: [create, patch]
+# Only Events report why a pod cannot be created.
+- apiGroups: [""]
+  resources: [events]
+  verbs: [list]
 ---
 # Read the databases' client certificates, and keep copies of those in use. The names depend on the
 # OVNChassis, so resourceNames cannot be used. This is a separate role so that it can be bound per

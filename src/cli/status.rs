@@ -293,6 +293,9 @@ fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
 /// Suggests a fix for the reasons whose message does not.
 fn hint(reason: Reason) -> Option<&'static str> {
     Some(match reason {
+        Reason::WaitingForAgent => {
+            "if this persists, see the events of the node's ovs pod (kubectl describe pod)"
+        }
         Reason::SettingsChanged => {
             "if this persists, check the logs of the agent container in the node's ovs pod"
         }

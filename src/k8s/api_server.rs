@@ -1,13 +1,16 @@
 //! The controller's API client. It limits concurrency, counts requests, and checks leadership
 //! before every write.
 
-use k8s_openapi::api::core::v1::Node;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Event, Node};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, ResourceExt};
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::timeout;
 
 use super::cache::{Cache, CachedResource};
 use super::call::{KubeError, Result, call};
@@ -17,6 +20,11 @@ use crate::model::names::{CONTROLLER_FIELD_MANAGER, ObjectKey};
 
 /// More concurrent requests would only queue in the API server and delay its other clients.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// Any kubelet can create any number of Events in any namespace, each up to 9 MB of JSON.
+const EVENTS_PER_PAGE: u32 = 4;
+const MAX_EVENT_PAGES: usize = 16;
+/// Events only explain a failure, and a reconcile waits for them.
+const EVENTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A namespace-scoped resource that can be cached and written.
 pub trait Namespaced: CachedResource<Scope = NamespaceResourceScope> {}
@@ -30,6 +38,8 @@ pub struct ApiServer {
     client: Client,
     pub claim: Claim,
     permits: Semaphore,
+    /// Keeps only one page of Events in memory at a time.
+    events_lock: Mutex<()>,
     requests: Requests,
 }
 
@@ -39,6 +49,7 @@ impl ApiServer {
             client,
             claim,
             permits: Semaphore::new(MAX_CONCURRENT_REQUESTS),
+            events_lock: Mutex::default(),
             requests,
         }
     }
@@ -56,7 +67,7 @@ impl ApiServer {
         let what = format!("{verb} {} {key}", K::kind(&()));
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
-        if verb != "get" {
+        if !matches!(verb, "get" | "list") {
             self.claim.check(&what)?;
         }
 
@@ -72,6 +83,37 @@ impl ApiServer {
         let request = api.get_opt(&key.name);
         let response = self.send::<K, _>("get", key, request).await?;
         Ok(response.map(|Decoded(object)| object))
+    }
+
+    /// Lists the first 64 Events that match a field selector, in the namespace of `key`.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if that takes more than two seconds.
+    pub async fn list_events(&self, key: &ObjectKey, fields: &str) -> Result<Vec<Event>> {
+        let result = timeout(EVENTS_TIMEOUT, self.list_event_pages(key, fields)).await;
+        result.map_err(|_| KubeError::Timeout {
+            what: format!("list Event {key}"),
+            after: EVENTS_TIMEOUT,
+        })?
+    }
+
+    async fn list_event_pages(&self, key: &ObjectKey, fields: &str) -> Result<Vec<Event>> {
+        let _guard = self.events_lock.lock().await;
+        let api = self.api(key);
+        let mut params = ListParams::default().fields(fields).limit(EVENTS_PER_PAGE);
+        let mut events = Vec::new();
+        for _ in 0..MAX_EVENT_PAGES {
+            let request = api.list(&params);
+            let page = self.send::<Event, _>("list", key, request).await?;
+            events.extend(page.items.into_iter().map(|Decoded(event)| event));
+
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                break;
+            }
+        }
+        Ok(events)
     }
 
     /// Creates an object and returns it as stored.

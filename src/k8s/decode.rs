@@ -60,12 +60,14 @@ const POD_FIELDS: &[&str] = &[
     "status.phase",
     "status.reason",
 ];
+const EVENT_FIELDS: &[&str] = &["lastTimestamp", "message", "reason"];
 
 /// Returns the only fields that are read from a kind, if kubelets can write it.
 fn kubelet_fields(kind: &str) -> Option<&'static [&'static str]> {
     match kind {
         "Node" => Some(NODE_FIELDS),
         "Pod" => Some(POD_FIELDS),
+        "Event" => Some(EVENT_FIELDS),
         _ => None,
     }
 }

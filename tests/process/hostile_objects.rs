@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, CRD, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS_NODE, POD, SERVICE_ACCOUNT,
+    CONFIG_MAP, CRD, DAEMON_SET, EVENT, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS_NODE, POD,
+    SERVICE_ACCOUNT,
 };
 use test_support::logs::wait_for_count;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
@@ -14,6 +15,7 @@ use crate::cli::{assert_command, spawn, wait_for_output};
 use crate::failover::{gateways, report};
 use crate::gateways::{bind_port, has_gateway_flag, patch_spec};
 use crate::make_before_break::wait_lowered;
+use crate::misconfiguration::set_updated_pods;
 use crate::monitoring::scrape;
 
 /// Kubernetes accepts this time, and the library that decodes timestamps does not.
@@ -228,6 +230,37 @@ fn hoarded_pods_take_bounded_memory() {
         .memory_kb("VmHWM")
         .saturating_sub(before);
     assert!(growth < PODS * POD_KB, "grew by {growth} KiB");
+}
+
+#[test]
+fn unreadable_event_hides_no_other() {
+    let node = "events-a";
+    let world = World::ready("events", Topology::default().without_northd(), &[node], &[]);
+    let name = format!("{}-ovs", world.chassis);
+    let set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
+        world
+            .kube
+            .get(DAEMON_SET, &world.namespace, &name)
+            .ok_or("not found")
+    });
+    let uid = &set["metadata"]["uid"];
+
+    // The last one is not on the first page of the list.
+    let kubelet = world.control_plane.kubelet(node);
+    let mut events = vec![(LAST_SECOND, "forged"); 10];
+    events.push(("2026-01-01T00:00:00Z", "exceeded quota"));
+    for (index, (time, message)) in events.into_iter().enumerate() {
+        let event = json!({
+            "metadata": {"name": format!("event-{index:02}")},
+            "involvedObject": {"kind": "DaemonSet", "namespace": world.namespace, "uid": uid},
+            "reason": "FailedCreate",
+            "message": message,
+            "lastTimestamp": time,
+        });
+        kubelet.create(EVENT, &world.namespace, event);
+    }
+    set_updated_pods(&world, &name, 0);
+    world.wait_condition_message("MaintenanceReady", "False", "", &["exceeded quota"]);
 }
 
 fn remove_enums(schema: &mut Value) {

@@ -1,11 +1,12 @@
 //! A single configuration mistake does not take the network down, and the status reports it.
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
 use test_support::kube_api::{
-    CONFIG_MAP, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
+    CONFIG_MAP, DAEMON_SET, EVENT, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
 };
 use test_support::proxy::ProxyMode;
 use test_support::world::{
@@ -101,6 +102,67 @@ fn mass_unlabeling_keeps_workloads() {
 
     world.label(&used[3], &[(CHASSIS_LABEL, Some("true"))]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
+}
+
+/// Sets the status of a DaemonSet that has one ready pod, as the DaemonSet controller would.
+pub fn set_updated_pods(world: &World, daemon_set: &str, updated: i32) {
+    let status = json!({
+        "desiredNumberScheduled": 1,
+        "updatedNumberScheduled": updated,
+        "currentNumberScheduled": 1,
+        "numberMisscheduled": 0,
+        "numberReady": 1,
+    });
+    world
+        .kube
+        .merge_status(DAEMON_SET, &world.namespace, daemon_set, status);
+}
+
+#[test]
+fn rejected_pods_are_reported() {
+    let world = World::ready(
+        "quota",
+        Topology::default().without_northd(),
+        &["quota-a"],
+        &[],
+    );
+    let name = format!("{}-ovs", world.chassis);
+    let daemon_set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
+        world
+            .kube
+            .get(DAEMON_SET, &world.namespace, &name)
+            .ok_or("not found")
+    });
+
+    let now = Timestamp::now().to_string();
+    let event = json!({
+        "metadata": {"generateName": "drain-ovs."},
+        "involvedObject": {
+            "apiVersion": "apps/v1",
+            "kind": "DaemonSet",
+            "name": name,
+            "namespace": world.namespace,
+            "uid": daemon_set["metadata"]["uid"],
+        },
+        "type": "Warning",
+        "reason": "FailedCreate",
+        "message": "Error creating: pods \"drain-ovs-\" is forbidden: \
+                    exceeded quota: compute, requested: pods=1",
+        "source": {"component": "daemonset-controller"},
+        "firstTimestamp": now,
+        "lastTimestamp": now,
+        "count": 1,
+    });
+    world.kube.create(EVENT, &world.namespace, event);
+    set_updated_pods(&world, &name, 0);
+
+    let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
+    let message = condition["message"].as_str().unwrap();
+    assert!(message.contains("exceeded quota: compute"), "{message}");
+
+    // The quota is raised and the pod is created.
+    set_updated_pods(&world, &name, 1);
+    world.wait_condition("MaintenanceReady", "True", "");
 }
 
 /// Returns whether the API server prunes `spec.machine` from an OVNChassisNode.

@@ -301,12 +301,10 @@ fn explain_settings(observed: &ObservedNode) -> PhaseExplanation {
             "the agent has not applied the settings yet",
         )
     } else {
-        let namespace = observed.chassis_node.owner().namespace;
-        let message = format!(
-            "the node's agent has not reported yet. If its pod is missing or does not start, see: \
-             kubectl get events -n {namespace} --field-selector type=Warning"
-        );
-        PhaseExplanation::new(Reason::WaitingForAgent, message)
+        PhaseExplanation::new(
+            Reason::WaitingForAgent,
+            "the node's agent has not reported yet",
+        )
     }
 }
 

@@ -194,7 +194,7 @@ impl ChassisFacts<'_> {
             return Ok(("DaemonSetReady", total));
         }
 
-        let reason = if self.pod_failures.is_empty() {
+        let reason = if errors.pods.is_empty() {
             "DaemonSetProgressing"
         } else {
             "DaemonSetError"
@@ -264,11 +264,8 @@ impl ChassisFacts<'_> {
             states.push((MaintenanceReason::Deferred, format_returned(node)));
         }
         let rejections = errors.rbac.iter().chain(errors.daemon_sets.values());
-        for message in rejections {
+        for message in rejections.chain(&errors.pods) {
             states.push((MaintenanceReason::Error, message.clone()));
-        }
-        for (node, cause) in &self.pod_failures {
-            states.push((MaintenanceReason::Error, format!("{node}: {cause}")));
         }
 
         let worst = states.iter().map(|(reason, _)| *reason).max();

@@ -74,6 +74,7 @@ pub struct WriteErrors {
     pub config_map: Option<String>,
     /// By the type of the condition that reports the error.
     pub daemon_sets: BTreeMap<&'static str, String>,
+    pub pods: Vec<String>,
     /// The ServiceAccount and the RoleBinding of the agents.
     pub rbac: Option<String>,
 }
@@ -144,8 +145,17 @@ pub fn render(
     let generation = chassis.metadata.generation;
     let desired_nodes: Vec<_> = facts.desired_nodes().collect();
 
+    let pod_failures = facts.pod_failures.iter();
+    let errors = WriteErrors {
+        pods: pod_failures
+            .map(|(node, cause)| format!("{node}: {cause}"))
+            .chain(errors.pods.clone())
+            .collect(),
+        ..errors.clone()
+    };
+
     let mut conditions = stored.conditions.clone();
-    let mut updates = facts.conditions(errors, &departed);
+    let mut updates = facts.conditions(&errors, &departed);
     match versions::summarize(&desired_nodes) {
         Some(condition) => updates.push(condition),
         None => conditions.retain(|condition| condition.type_ != chassis::VERSIONS_COMPATIBLE),

@@ -2,6 +2,7 @@
 //! and the DaemonSets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -22,13 +23,14 @@ use crate::k8s::{
 };
 use crate::model::conditions::chassis::{CONTROLLER_READY, OVS_READY};
 use crate::model::ids::SystemId;
+use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 use crate::ops::fail_point;
 
 /// The minimum time between status writes for a change that a client may be waiting for.
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum delay of any other change, so that many of them share one write.
 const STATUS_BATCH_DELAY: Duration = Duration::from_secs(1);
-/// How often a rejected write is retried.
+/// How often a rejected write is retried, and how often the Events of a DaemonSet are read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What [`write()`] keeps between reconciles.
@@ -41,6 +43,7 @@ pub struct State {
     last_write: Option<StatusWrite>,
     /// When the ConfigMap or the status became outdated.
     stale_since: Option<Instant>,
+    events_read_at: Option<Instant>,
 }
 
 impl State {
@@ -95,10 +98,11 @@ pub async fn write(
             .apply_daemon_set(CONTROLLER_READY, controller)
             .await?;
     }
+    let pods_are_missing = writer.check_missing_pods().await;
 
     if state.errors != previous_errors {
         Ok(Some(earliest(MIN_STATUS_INTERVAL, requeue_after)))
-    } else if state.errors != WriteErrors::default() {
+    } else if state.errors != WriteErrors::default() || pods_are_missing {
         Ok(Some(earliest(RETRY_INTERVAL, requeue_after)))
     } else {
         Ok(requeue_after)
@@ -351,6 +355,64 @@ impl Writer<'_> {
         errors.entry(condition).or_insert(message);
         Ok(())
     }
+
+    /// Returns whether pods are missing, and records why Kubernetes does not create them. Causes
+    /// such as a quota or an admission webhook appear only in the Events of the DaemonSet.
+    async fn check_missing_pods(&mut self) -> bool {
+        let incomplete: Vec<Arc<DaemonSet>> = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER]
+            .into_iter()
+            .filter_map(|component| self.ctx.daemon_sets.get(&self.child_key(component)))
+            .filter(|set| has_missing_pods(set))
+            .collect();
+        if incomplete.is_empty() {
+            self.state.errors.pods.clear();
+            return false;
+        }
+        let read_at = self.state.events_read_at;
+        if read_at.is_some_and(|time| time.elapsed() < RETRY_INTERVAL) {
+            return true;
+        }
+
+        let mut failures = Vec::new();
+        for set in &incomplete {
+            self.state.events_read_at = Some(Instant::now());
+            match self.fetch_create_failure(set).await {
+                Ok(failure) => failures.extend(failure),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot list the Events of a DaemonSet");
+                    return true;
+                }
+            }
+        }
+        self.state.errors.pods = failures;
+        true
+    }
+
+    /// Returns the latest `FailedCreate` message, unless a pod has been created since.
+    async fn fetch_create_failure(&self, set: &DaemonSet) -> Result<Option<String>> {
+        let key = ObjectKey::from_object(set);
+        let uid = set.uid().unwrap_or_default();
+        let selector = format!("involvedObject.uid={uid},reason=FailedCreate");
+        let events = self.ctx.api.list_events(&key, &selector).await?;
+
+        let pods = self.facts.pods.iter();
+        let last_pod_created = pods
+            .filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid))
+            .filter_map(|pod| pod.creation_timestamp())
+            .max();
+        let message = events
+            .into_iter()
+            .filter(|event| event.last_timestamp >= last_pod_created)
+            .max_by_key(|event| event.last_timestamp.clone())
+            .and_then(|event| event.message);
+        Ok(message.map(|message| format!("DaemonSet {}: {message}", key.name)))
+    }
+}
+
+fn has_missing_pods(set: &DaemonSet) -> bool {
+    set.status.as_ref().is_some_and(|status| {
+        status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled
+    })
 }
 
 fn count_drain_changes(old: &OVNChassisStatus, new: &OVNChassisStatus) -> usize {

@@ -1,5 +1,5 @@
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use kube::core::{ObjectList, WatchEvent};
 use rstest::rstest;
 use serde_json::{Value, json};
@@ -113,6 +113,10 @@ fn size_limit_spares_labels() {
     assert_eq!(paths(&pod), ["status.message"]);
     assert!(pod.labels().contains_key("a"));
     assert_eq!(pod.status.unwrap().message, None);
+
+    let event: Event = decoded(&json!({"reason": "Failed", "message": large}));
+    assert_eq!(event.reason.unwrap(), "Failed");
+    assert_eq!(event.message, None);
 }
 
 #[test]

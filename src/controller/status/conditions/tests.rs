@@ -153,7 +153,7 @@ fn reports_write_errors() {
     assert_condition(&facts, &errors, "!ControllerReady=DaemonSetError");
 
     let errors = WriteErrors {
-        rbac: Some(forbidden()),
+        pods: vec![forbidden()],
         ..WriteErrors::default()
     };
     assert_condition(&facts, &errors, "!MaintenanceReady=MaintenanceError");
