@@ -231,3 +231,18 @@ create_vlan_network() {
   patch_chassis '{"hostnameTemplate": null}'
   eventually 60 'correcting the spec is enough' rollout_is_complete
 }
+
+@test "selector typo disconnects nobody" {
+  local correct="{\"nodeSelector\": {\"$CHASSIS_LABEL\": \"true\"}}"
+  start_with_two_gateways
+
+  defer patch_chassis "$correct"
+  patch_chassis "${correct/true/ture}"
+  eventually 30 'the gateways and the compute node are held' \
+    output_matches '^False DepartureHeld: keeping 3 nodes' chassis_condition NodesReady
+  wait_for_north_south
+  eventually 60 'vm3 reaches vm1' can_reach vm3 vm1
+
+  patch_chassis "$correct"
+  wait_for_recovery
+}
