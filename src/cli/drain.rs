@@ -156,9 +156,9 @@ fn check_disruptions(views: &[NodeView], args: &DrainArgs) -> Result<(), Command
 
     if !lines.is_empty() && !args.force {
         return Err(CommandError::Rejected(format!(
-            "the drain would disconnect:\n  {}\nMove them to other nodes in the CMS first, or use \
-             --force",
-            lines.join("\n  ")
+            "the drain would disconnect from {}. Move them to other nodes in the CMS first, \
+             or use --force",
+            lines.join("; ")
         )));
     }
     for line in lines {

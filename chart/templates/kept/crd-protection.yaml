@@ -58,8 +58,8 @@ spec:
     expression: "variables.paths[0].filter(path, path != '' && !(path in variables.paths[1]))"
   - name: override
     expression: >-
-      'To proceed anyway, first run: kubectl label crd ' + oldObject.metadata.name +
-      ' ovn.openstack.c5c3.io/protected-by-'
+      'To proceed anyway, stop the ovn-chassis controller and run: kubectl label crd ' +
+      oldObject.metadata.name + ' ovn.openstack.c5c3.io/protected-by-'
   validations:
   - expression: request.operation != 'DELETE'
     reason: Forbidden

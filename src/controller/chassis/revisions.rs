@@ -342,10 +342,10 @@ fn format_pod_failure(chassis: &OVNChassis, failure: &RolloutFailure) -> String 
     };
     format!(
         "{}. The previous pod templates are restored{hint}. Correct the spec, or try again \
-         with: {annotate} {RETRY_REVISION_ANNOTATION}={}. If the node is at fault, set \
-         {FORCE_REVISION_ANNOTATION} instead",
+         with: {annotate} {RETRY_REVISION_ANNOTATION}={revision}. If the node is at fault, set \
+         {FORCE_REVISION_ANNOTATION}={revision} instead",
         format_failure(failure),
-        failure.revision
+        revision = failure.revision
     )
 }
 

@@ -95,7 +95,7 @@ pub fn explain_verdict(
     let (cause, correction) = match verdict.cause? {
         Cause::SelectorEdit => (
             "an edited selector no longer matches this node",
-            "Correct the selector or label the node",
+            "Correct spec.nodeSelector or spec.gateway.nodeSelector, or label the node",
         ),
         Cause::MassDeparture => (
             "several nodes in use lost their labels within an hour",
