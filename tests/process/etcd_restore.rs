@@ -45,8 +45,11 @@ fn restored_objects_replace_later_ones() {
 
     // Both nodes can be drained again, so the watches deliver changes as well.
     world.label(drained, &[(GATEWAY_LABEL, None)]);
+    // Until all caches have been listed again, the status may still show the lost drain.
+    poll_until_true("the agent to clear the flag", DEFAULT_TIMEOUT, || {
+        !has_gateway_flag(&world, drained)
+    });
     world.wait_evacuated(drained);
-    assert!(!has_gateway_flag(&world, drained));
     remove_role_labels(&world, removed);
     world.wait_removed(removed);
 
