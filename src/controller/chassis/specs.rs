@@ -151,7 +151,7 @@ fn desired_spec(
     let machine = machine.or_else(|| current.machine.clone());
     let target = member.rolling.target(decision.slot);
     let hold = decision.hold.as_ref().map(explain_hold);
-    let hold = hold.or_else(|| explain_verdict(verdict, chassis_node, member.selected_role()));
+    let hold = hold.or_else(|| explain_verdict(verdict, &member.assessed, member.selected_role()));
     let in_mass_departure = verdict.cause == Some(Cause::MassDeparture);
     let rollout_slot = member.desired_slot(decision, inputs, call::now());
 

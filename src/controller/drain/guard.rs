@@ -80,8 +80,7 @@ impl Candidate {
             selected,
             labeled,
             confirmed: read_confirmation(node),
-            is_host: may_have_workloads(assessed)
-                || chassis_node.lifecycle().placement.has_gateway_rows,
+            is_host: !list_hosted(assessed).is_empty(),
             in_mass_departure: chassis_node.spec.in_mass_departure,
             has_departed: has_departed(chassis_node, now),
         }
@@ -147,14 +146,21 @@ pub fn has_departed(node: &OVNChassisNode, now: Timestamp) -> bool {
     time.is_some_and(|time| time.0 > now - DEPARTURE_PERIOD)
 }
 
-/// Whether the node has workloads, or is registered and has no current count.
-fn may_have_workloads(node: &AssessedNode) -> bool {
-    let status = node.chassis_node.status.as_ref();
+/// Describes what keeps the node's chassis role in use. A registered node without a current count
+/// may have workloads.
+pub fn list_hosted(node: &AssessedNode) -> Vec<String> {
+    let chassis_node = &node.chassis_node;
+    let status = chassis_node.status.as_ref();
     let counted = status.filter(|status| status.workloads.is_some());
-    match counted.filter(|_| node.health.absence.is_none()) {
-        Some(status) => !status.describe_workloads().is_empty(),
-        None => node.chassis_node.spec.system_id.is_some(),
+    let mut items = match counted.filter(|_| node.health.absence.is_none()) {
+        Some(status) => status.describe_workloads(),
+        None if chassis_node.spec.system_id.is_none() => Vec::new(),
+        None => vec!["an unknown number of virtual machines".to_owned()],
+    };
+    if chassis_node.lifecycle().placement.has_gateway_rows {
+        items.push("gateway ports".to_owned());
     }
+    items
 }
 
 fn read_confirmation(node: &Node) -> Option<Role> {

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::guard::{Cause, Verdict};
-use crate::api::{HoldReason, MAX_LISTED_PORTS, OVNChassisNode, Role, RoleHold};
+use super::guard::{Cause, Verdict, list_hosted};
+use crate::api::{HoldReason, MAX_LISTED_PORTS, Role, RoleHold};
+use crate::controller::gateway::cloud::AssessedNode;
 use crate::controller::gateway::successors::{FailoverPlan, format_waiting};
 use crate::model::ids::SystemId;
 use crate::model::lists::{format_count, format_name_list};
@@ -87,11 +88,7 @@ pub fn explain_hold(hold: &Hold) -> RoleHold {
 }
 
 /// Explains why the guard holds a node, if it does. `selected` is the role that it should have.
-pub fn explain_verdict(
-    verdict: Verdict,
-    node: &OVNChassisNode,
-    selected: Role,
-) -> Option<RoleHold> {
+pub fn explain_verdict(verdict: Verdict, node: &AssessedNode, selected: Role) -> Option<RoleHold> {
     let (cause, correction) = match verdict.cause? {
         Cause::SelectorEdit => (
             "an edited selector no longer matches this node",
@@ -104,7 +101,7 @@ pub fn explain_verdict(
     };
     let usage = match verdict.role {
         Role::Gateway => "is a gateway".to_owned(),
-        _ => format!("hosts {}", describe_workloads(node)),
+        _ => format!("hosts {}", list_hosted(node).join(" and ")),
     };
     let role = match selected {
         Role::None => ALLOW_LEAVING_CHASSIS,
@@ -114,23 +111,11 @@ pub fn explain_verdict(
     let message = format!(
         "{cause}. It stays because it {usage}. {correction}, or confirm with: kubectl annotate \
          --overwrite node {} {ALLOW_LEAVING_ANNOTATION}={role}",
-        node.spec.node_name
+        node.name()
     );
     Some(RoleHold {
         reason: HoldReason::DepartureHeld,
         message,
         ports: Vec::new(),
     })
-}
-
-fn describe_workloads(node: &OVNChassisNode) -> String {
-    let status = node.status.iter();
-    let mut items = Vec::from_iter(status.flat_map(|status| status.describe_workloads()));
-    if node.lifecycle().placement.has_gateway_rows {
-        items.push("gateway ports".to_owned());
-    }
-    if items.is_empty() {
-        return "an unknown number of virtual machines".to_owned();
-    }
-    items.join(" and ")
 }

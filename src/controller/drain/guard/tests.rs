@@ -7,6 +7,7 @@ use serde_json::{Value, from_value, json};
 use super::Cause::{MassDeparture, SelectorEdit};
 use super::*;
 use crate::api::Role::{Chassis, Gateway};
+use crate::controller::drain::hold::explain_verdict;
 use crate::controller::health::tests::time;
 use crate::controller::health::{Evidence, assess};
 use crate::controller::resources::tests::chassis;
@@ -101,6 +102,17 @@ fn only_a_current_count_proves_a_node_empty(
     let mut node = node(&selecting("A", "a"), Chassis, &["n"], status);
     node.health.absence = is_down.then(String::new);
     assert_eq!(judge(&[node], 0)[0].1.is_some(), is_held);
+}
+
+#[test]
+fn hold_names_everything_that_the_node_hosts() {
+    let status = json!({"lifecycle": {"hasGatewayRows": true}});
+    let node = node(&selecting("A", "a"), Chassis, &["n"], status);
+    let verdicts = plan(&[Candidate::new(&node, time(0))], 0);
+
+    let hold = explain_verdict(verdicts[0], &node, Role::None).unwrap();
+    let usage = "hosts an unknown number of virtual machines and gateway ports.";
+    assert!(hold.message.contains(usage), "{}", hold.message);
 }
 
 #[test]
