@@ -6,7 +6,6 @@ use super::networks::Networks;
 use super::tunnels::Tunnels;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::api::OVNChassisNode;
-use crate::host::warm_restart::Phase;
 use crate::model::conditions::node::{self};
 use crate::model::reason::NodeReason;
 
@@ -35,7 +34,7 @@ impl HealthHistory {
             self.restore(&snapshot.chassis_node);
         }
 
-        let is_restarting = is_ovs_restarting(snapshot);
+        let is_restarting = is_ovs_interrupted(snapshot);
         if is_restarting || self.was_restarting {
             self.restarted_at = Some(now);
         }
@@ -98,12 +97,9 @@ impl HealthHistory {
 }
 
 /// Whether Open vSwitch is down, or does not process LACP and BFD packets yet.
-fn is_ovs_restarting(snapshot: &Snapshot) -> bool {
+fn is_ovs_interrupted(snapshot: &Snapshot) -> bool {
     snapshot.probes.vswitchd.is_err()
-        || matches!(
-            snapshot.vswitchd_restart,
-            Some(Phase::Stopping | Phase::Held)
-        )
+        || snapshot.is_vswitchd_restarting()
         || snapshot
             .database()
             .is_none_or(|database| database.flow_restore_wait)

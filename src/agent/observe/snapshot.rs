@@ -54,6 +54,11 @@ impl Snapshot {
         }
     }
 
+    /// Whether a warm restart of `ovs-vswitchd` is in progress, and not overdue.
+    pub fn is_vswitchd_restarting(&self) -> bool {
+        matches!(self.vswitchd_restart, Some(Phase::Stopping | Phase::Held))
+    }
+
     /// Whether our `ovsdb-server` is waiting because the datapath belongs to another installation.
     pub fn is_takeover_pending(&self) -> bool {
         self.database_error.is_some()

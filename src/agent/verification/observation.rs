@@ -43,10 +43,7 @@ pub fn condense(findings: &Findings<'_>) -> Observation {
         is_fresh: snapshot.probes.is_for_trial,
         is_stopping,
         is_restarting: is_stopping || restarts.contains(&Some(Phase::Held)),
-        is_ovs_restarting: matches!(
-            snapshot.vswitchd_restart,
-            Some(Phase::Stopping | Phase::Held)
-        ),
+        is_ovs_restarting: snapshot.is_vswitchd_restarting(),
         remote: remote.map(str::to_owned),
     }
 }

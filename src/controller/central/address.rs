@@ -118,22 +118,20 @@ fn follow(
         let mut listed = wanted.iter().filter(|entry| entry.is_listed_in(known));
         is_forced && listed.any(|entry| entry.resolved.iter().any(|other| other == server))
     };
-    let mut members = servers(wanted);
-    members.retain(|server| {
-        !candidates.contains(server) || findings(server) == Some(true) || is_trusted(server)
-    });
+    let is_accepted = |server: &&str| findings(server) == Some(true) || is_trusted(server);
+    let accepted = Vec::from_iter(candidates.iter().copied().filter(is_accepted));
 
     let mut address = known.clone();
-    if wanted
-        .iter()
-        .all(|entry| entry.belongs_to(known, findings).is_some())
-    {
+    let is_checked = |entry: &Entry| entry.belongs_to(known, findings).is_some();
+    let members = if wanted.iter().all(is_checked) {
         address.edited = as_written(wanted).written;
+        let is_ours =
+            |server: &&str| is_listed(&known.members, server) || accepted.contains(server);
+        Vec::from_iter(servers(wanted).into_iter().filter(is_ours))
     } else {
         // The unchecked entry may be a typo for the member that seems to be removed.
-        members.retain(|server| candidates.contains(server));
-        members.splice(..0, known.members.split(','));
-    }
+        Vec::from_iter(known.members.split(',').chain(accepted))
+    };
     if !members.is_empty() {
         address.members = members.join(",");
     }

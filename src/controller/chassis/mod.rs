@@ -19,7 +19,6 @@ use crate::controller::central::Connection;
 use crate::controller::context::Context;
 use crate::controller::gateway::unserved;
 use crate::controller::status::ChassisFacts;
-use crate::controller::status::pod_failures;
 use crate::controller::status::{acceptance, output, suspension};
 use crate::k8s::cache::ALL_NAMESPACES;
 use crate::k8s::{ObjectKey, Result, earliest, finalizers_with};
@@ -180,7 +179,6 @@ async fn reconcile_nodes(
         )),
         node_list_error: ctx.nodes.access_error(ALL_NAMESPACES),
         unreadable: membership.unreadable_objects(),
-        pod_failures: pod_failures::by_node(&pods),
         health: membership.health(),
         unserved_ports,
         rollout: Some(revisions.condition),

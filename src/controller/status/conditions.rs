@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{ChassisFacts, MAX_MESSAGE_BYTES, WriteErrors, format_returned};
+use super::pod_failures::PodFailures;
+use super::{ChassisFacts, WriteErrors, format_returned};
 use crate::api::{DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
 use crate::controller::health::Assessment;
 use crate::k8s::cache::UnreadableObject;
@@ -10,15 +11,19 @@ use crate::model::conditions::{ConditionSpec, Explanation, Outcome, chassis, nod
 use crate::model::lists::{format_count, format_name_list, truncate_text};
 use crate::model::reason::{CentralReason, MaintenanceReason, MissingNodesReason, Reason};
 
+/// Limit for the list of unreadable fields of one object.
+const MAX_FIELDS_BYTES: usize = 1024;
+
 impl ChassisFacts<'_> {
     /// Returns the conditions that make up `Ready`, followed by `Ready` itself.
     pub(super) fn conditions(
         &self,
         errors: &WriteErrors,
+        pod_failures: &PodFailures,
         departed: &[DepartedNode],
     ) -> Vec<ConditionSpec> {
-        let ovs = self.daemons_ready(errors, node::OVS_READY);
-        let controller = self.daemons_ready(errors, node::CONTROLLER_READY);
+        let ovs = self.daemons_ready(errors, pod_failures, node::OVS_READY);
+        let controller = self.daemons_ready(errors, pod_failures, node::CONTROLLER_READY);
         let maintenance = self.maintenance_ready(errors, departed);
 
         let mut conditions = vec![
@@ -47,7 +52,7 @@ impl ChassisFacts<'_> {
         }
         let mut objects = Vec::new();
         for UnreadableObject { kind, key, fields } in &self.unreadable {
-            let fields = truncate_text(fields, MAX_MESSAGE_BYTES);
+            let fields = truncate_text(fields, MAX_FIELDS_BYTES);
             objects.push(format!("{kind} {key} ({fields})"));
         }
         let message = format!("ignoring fields of {}", format_name_list(&objects));
@@ -180,7 +185,12 @@ impl ChassisFacts<'_> {
     }
 
     /// Aggregates the nodes' conditions of one type into the OVNChassis condition of that type.
-    fn daemons_ready(&self, errors: &WriteErrors, type_: &str) -> Outcome {
+    fn daemons_ready(
+        &self,
+        errors: &WriteErrors,
+        pod_failures: &PodFailures,
+        type_: &str,
+    ) -> Outcome {
         if let Some(error) = errors.daemon_sets.get(type_) {
             return Err(("DaemonSetError", error.clone()));
         }
@@ -188,7 +198,7 @@ impl ChassisFacts<'_> {
         let total = format_count(self.desired_nodes().count(), "node");
         let failures: Vec<_> = self
             .desired_nodes()
-            .filter_map(|node| self.daemon_failure(node, type_))
+            .filter_map(|node| self.daemon_failure(node, pod_failures, type_))
             .collect();
         if failures.is_empty() {
             return Ok(("DaemonSetReady", total));
@@ -224,7 +234,12 @@ impl ChassisFacts<'_> {
     }
 
     /// Describes why a node's daemon is not ready, or returns `None` if it is.
-    fn daemon_failure(&self, node: &OVNChassisNode, type_: &str) -> Option<String> {
+    fn daemon_failure(
+        &self,
+        node: &OVNChassisNode,
+        pod_failures: &PodFailures,
+        type_: &str,
+    ) -> Option<String> {
         let name = &node.spec.node_name;
         let message = match self.health_of(node) {
             Some(health) => match (health.fault(type_), &health.absence) {
@@ -235,7 +250,7 @@ impl ChassisFacts<'_> {
             None => "not reported yet".to_owned(),
         };
 
-        Some(match self.pod_failures.get(name) {
+        Some(match pod_failures.get(name) {
             Some(cause) => format!("{name}: {message}; {cause}"),
             None => format!("{name}: {message}"),
         })

@@ -3,7 +3,7 @@
 pub mod acceptance;
 mod conditions;
 pub mod output;
-pub mod pod_failures;
+mod pod_failures;
 pub mod suspension;
 mod versions;
 
@@ -26,8 +26,6 @@ use crate::k8s::pods;
 use crate::model::conditions::{Explanation, Outcome, chassis, set_condition};
 use crate::model::reason::{CentralReason, RolloutReason};
 
-/// Limit for any text that is copied from an agent's report.
-const MAX_MESSAGE_BYTES: usize = 1024;
 /// How long a node stays in `status.departed`.
 const DEPARTED_RETENTION_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 const MAX_DEPARTED_NODES: usize = 1000;
@@ -42,8 +40,6 @@ pub struct ChassisFacts<'a> {
     /// The stored entries of nodes whose OVNChassisNode was deleted and has yet to be recreated.
     pub retained_records: Vec<NodeRecord>,
     pub pods: Vec<Arc<Pod>>,
-    /// Why pods cannot start, by node name.
-    pub pod_failures: BTreeMap<String, String>,
     /// Why the central cannot be used.
     pub central_error: Option<Explanation<CentralReason>>,
     pub client_secret: Option<String>,
@@ -145,9 +141,10 @@ pub fn render(
     let generation = chassis.metadata.generation;
     let desired_nodes: Vec<_> = facts.desired_nodes().collect();
 
-    let pod_failures = facts.pod_failures.iter();
+    let pod_failures = pod_failures::by_node(&facts.pods);
     let errors = WriteErrors {
         pods: pod_failures
+            .iter()
             .map(|(node, cause)| format!("{node}: {cause}"))
             .chain(errors.pods.clone())
             .collect(),
@@ -155,7 +152,7 @@ pub fn render(
     };
 
     let mut conditions = stored.conditions.clone();
-    let mut updates = facts.conditions(&errors, &departed);
+    let mut updates = facts.conditions(&errors, &pod_failures, &departed);
     match versions::summarize(&desired_nodes) {
         Some(condition) => updates.push(condition),
         None => conditions.retain(|condition| condition.type_ != chassis::VERSIONS_COMPATIBLE),

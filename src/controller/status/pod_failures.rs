@@ -6,12 +6,17 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::MAX_MESSAGE_BYTES;
 use crate::k8s::pods;
 use crate::model::lists::truncate_text;
 
-/// Returns the failures by node name.
-pub fn by_node(pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
+/// Limit for the failures of one node.
+const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// Why pods cannot start, by node name.
+pub type PodFailures = BTreeMap<String, String>;
+
+/// Returns the failures of these pods.
+pub fn by_node(pods: &[Arc<Pod>]) -> PodFailures {
     let mut messages: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for pod in pods {
         if let Some(cause) = pods::start_failure(pod) {

@@ -46,7 +46,7 @@ fn forbidden() -> String {
 
 /// Formats the conditions as `Type=Reason`, with a `!` before those that are not True.
 fn summarize(facts: &ChassisFacts<'_>, errors: &WriteErrors) -> Vec<String> {
-    let conditions = facts.conditions(errors, &[]);
+    let conditions = facts.conditions(errors, &PodFailures::new(), &[]);
     conditions
         .iter()
         .map(|condition| {
