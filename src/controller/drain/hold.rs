@@ -99,9 +99,11 @@ pub fn explain_verdict(verdict: Verdict, node: &AssessedNode, selected: Role) ->
             "Restore the labels",
         ),
     };
-    let usage = match verdict.role {
-        Role::Gateway => "is a gateway".to_owned(),
-        _ => format!("hosts {}", list_hosted(node).join(" and ")),
+    let hosted = list_hosted(node);
+    let usage = if verdict.role == Role::Gateway || hosted.is_empty() {
+        "is a gateway".to_owned()
+    } else {
+        format!("hosts {}", hosted.join(" and "))
     };
     let role = match selected {
         Role::None => ALLOW_LEAVING_CHASSIS,

@@ -104,14 +104,19 @@ fn only_a_current_count_proves_a_node_empty(
     assert_eq!(judge(&[node], 0)[0].1.is_some(), is_held);
 }
 
-#[test]
-fn hold_names_everything_that_the_node_hosts() {
-    let status = json!({"lifecycle": {"hasGatewayRows": true}});
-    let node = node(&selecting("A", "a"), Chassis, &["n"], status);
+#[rstest]
+#[case::unknown_count(
+    Chassis,
+    json!({"lifecycle": {"hasGatewayRows": true}}),
+    "it hosts an unknown number of virtual machines and gateway ports."
+)]
+#[case::empty_gateway(Gateway, json!({"workloads": 0}), "it is a gateway.")]
+fn hold_says_what_is_in_use(#[case] role: Role, #[case] status: Value, #[case] usage: &str) {
+    let mut node = node(&selecting("A", "a"), role, &["n", "g"], status);
+    confirm(&mut node, "gateway");
     let verdicts = plan(&[Candidate::new(&node, time(0))], 0);
 
     let hold = explain_verdict(verdicts[0], &node, Role::None).unwrap();
-    let usage = "hosts an unknown number of virtual machines and gateway ports.";
     assert!(hold.message.contains(usage), "{}", hold.message);
 }
 
