@@ -44,6 +44,8 @@ ovn_remote() {
   guest-exec -n "$1" 'ovs-vsctl --timeout=10 get open_vswitch . external_ids:ovn-remote'
 }
 
+hostnames() { sbctl --bare --columns=hostname list Chassis | sort | xargs; }
+
 # chassis_mac NODE: prints the node's address on physnet1, as the other chassis see it.
 chassis_mac() {
   sbctl get Chassis "$(chassis_uuid "$1")" other_config:ovn-chassis-mac-mappings |
@@ -215,21 +217,25 @@ create_vlan_network() {
   assert_output 'no node has received it' '' nodes_that_received phsynet1
 }
 
-@test "wrong hostname is reverted" {
-  for pair in vm1:node-a vm2:node-b vm3:node-c; do
-    defer nbctl remove Logical_Switch_Port "bench-${pair%:*}" options requested-chassis
-    nbctl set Logical_Switch_Port "bench-${pair%:*}" "options:requested-chassis=${pair#*:}"
-  done
+# A gateway gets the hostname first and proves it, because only the compute node has a port that
+# requests its chassis by name.
+@test "wrong hostname is reverted in a late wave" {
+  start_with_two_gateways
+  defer nbctl remove Logical_Switch_Port bench-vm3 options requested-chassis
+  nbctl set Logical_Switch_Port bench-vm3 options:requested-chassis=node-c
 
   defer patch_chassis '{"hostnameTemplate": null}'
   patch_chassis '{"hostnameTemplate": "{nodeName}.wrong"}'
-  eventually 150 'the rollout fails' \
-    output_matches '^False SettingsFailed' chassis_condition RolloutReady
-  eventually 60 'vm1 reaches vm2' can_reach vm1 vm2
-  eventually 60 'vm2 reaches vm3' can_reach vm2 vm3
+  eventually 300 'the rollout fails on the compute node' \
+    output_matches '^False SettingsFailed: .*failed on node node-c' chassis_condition RolloutReady
+  eventually 60 'vm3 reaches vm1' can_reach vm3 vm1
+  wait_for_north_south
+  assert_output_matches 'a gateway keeps the revision' 'node-[ab]\.wrong.* node-c$' hostnames
 
   patch_chassis '{"hostnameTemplate": null}'
-  eventually 60 'correcting the spec is enough' rollout_is_complete
+  eventually 300 'correcting the spec is enough' rollout_is_complete
+  assert_output 'all nodes have their names again' 'node-a node-b node-c' hostnames
+  wait_for_north_south
 }
 
 @test "selector typo disconnects nobody" {
