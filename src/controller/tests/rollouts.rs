@@ -217,8 +217,13 @@ impl Cloud {
         let running = &machine.pods[0];
         machine.pods[0] = pod_named(&running.uid, !is_down, running.created.unwrap().as_second());
         if is_down {
+            // The DaemonSet controller deletes a superseded standby without the kubelet.
+            for standby in &mut machine.pods[1..] {
+                standby.terminating |= standby.revision != self.pods;
+            }
             return;
         }
+        machine.pods.retain(|pod| !pod.terminating);
 
         let slot = machine
             .chassis_node
@@ -468,4 +473,14 @@ fn bad_revisions_stop_and_corrections_arrive() {
         let result = cloud.run(history);
         result.map_err(|violation| format!("at {}: {violation}", cloud.second))
     });
+}
+
+#[test]
+fn superseded_standby_lends_no_proof() {
+    let history = [
+        (0, Event::Change(Change::Pods, 0)),
+        (30, Event::Down(4, 30)),
+        (10, Event::Change(Change::Pods, 1)),
+    ];
+    Cloud::new().run(&history).unwrap();
 }
