@@ -217,6 +217,23 @@ create_vlan_network() {
   assert_output 'no node has received it' '' nodes_that_received phsynet1
 }
 
+@test "wrong hostname is reverted" {
+  for pair in vm1:node-a vm2:node-b vm3:node-c; do
+    defer nbctl remove Logical_Switch_Port "bench-${pair%:*}" options requested-chassis
+    nbctl set Logical_Switch_Port "bench-${pair%:*}" "options:requested-chassis=${pair#*:}"
+  done
+
+  defer patch_chassis '{"hostnameTemplate": null}'
+  patch_chassis '{"hostnameTemplate": "{nodeName}.wrong"}'
+  eventually 150 'the rollout fails' \
+    output_matches '^False SettingsFailed' chassis_condition RolloutReady
+  eventually 60 'vm1 reaches vm2' can_reach vm1 vm2
+  eventually 60 'vm2 reaches vm3' can_reach vm2 vm3
+
+  patch_chassis '{"hostnameTemplate": null}'
+  eventually 60 'correcting the spec is enough' rollout_is_complete
+}
+
 # A gateway gets the hostname first and proves it, because only the compute node has a port that
 # requests its chassis by name.
 @test "wrong hostname is reverted in a late wave" {
