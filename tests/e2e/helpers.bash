@@ -49,12 +49,6 @@ assert_output_matches() {
 # assert_matches DESCRIPTION REGEX TEXT
 assert_matches() { assert_output_matches "$1" "$2" printf '%s' "$3"; }
 
-# nodes_ready COUNT
-nodes_ready() {
-  k wait --for=condition=Ready "ovnchassis/$CHASSIS" --timeout=1s &&
-    output_is "$1" chassis_field '{.status.numberReady}'
-}
-
 count_status_nodes() { chassis_field '{.status.nodes[*].name}' | wc -w; }
 
 # set_roles 'CHASSIS_NODE...' 'GATEWAY_NODE...': gives exactly these nodes the two roles, and waits

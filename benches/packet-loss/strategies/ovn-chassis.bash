@@ -2,10 +2,15 @@
 
 export INSTANCE=$CHASSIS
 
-all_nodes_ready() {
-  local ready='{.status.conditions[?(@.type=="Ready")].status}'
-  output_is '3 3 True' chassis_field "{.status.numberReady} {.status.desiredNumberScheduled} $ready"
+# nodes_ready COUNT: also requires Ready pods, because a rollout replaces any other pod without a
+# handover. On a kubelet that has just started, a pod can be Ready a minute later than its node.
+nodes_ready() {
+  output_is "$1 $1 $1" k get "ovnchassis/$CHASSIS" "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller" \
+    -o jsonpath='{.items[*].status.numberReady}' &&
+    k wait --for=condition=Ready "ovnchassis/$CHASSIS" --timeout=1s
 }
+
+all_nodes_ready() { nodes_ready 3; }
 
 install_daemons() {
   kubectl label --overwrite nodes --all "$CHASSIS_LABEL=true"
