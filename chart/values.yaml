@@ -23,13 +23,27 @@ logLevel: ""
 # Additional flags for `ovn-chassis controller`, for example [--log-format=json].
 extraArgs: []
 
+# The number of controller pods. One is the leader, and the others stand by.
+replicas: 2
+
+# Additional labels and annotations for the controller pods.
+podLabels: {}
+podAnnotations: {}
+
 # Scheduling and resources of the controller. The node pods are configured in the OVNChassis.
+priorityClassName: system-cluster-critical
+# If empty, the pods prefer control plane nodes, and avoid each other.
+affinity: {}
 nodeSelector: {}
 tolerations:
 - {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
 resources:
   requests: {cpu: 50m, memory: 64Mi}
   limits: {memory: 512Mi}
+
+# Creates a NetworkPolicy that limits the controller's ingress to its probes and metrics.
+networkPolicy:
+  enabled: true
 
 # Allows the controller to read and copy the client certificate Secrets in any namespace. If
 # false, bind the ClusterRole ovn-chassis-secrets in the namespace of every OVNChassis yourself (see

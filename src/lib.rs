@@ -10,6 +10,8 @@
 //! The modules form layers, and each may only use the layers before it: [`model`], [`api`],
 //! [`ovsdb`], [`ovn`] and [`ovs`], [`k8s`] and [`ops`], [`host`], [`hook`], [`agent`] and
 //! [`controller`], [`cli`]. `tests/layers` enforces this.
+//!
+//! The modules that run on a node need Linux. The others also compile for macOS.
 
 // Bad input must never cause a panic.
 #![warn(
@@ -19,15 +21,19 @@
     clippy::panic
 )]
 
+#[cfg(target_os = "linux")]
 pub mod agent;
 pub mod api;
 pub mod cli;
 pub mod controller;
+#[cfg(target_os = "linux")]
 pub mod hook;
+#[cfg(target_os = "linux")]
 pub mod host;
 pub mod k8s;
 pub mod model;
 pub mod ops;
 pub mod ovn;
+#[cfg(target_os = "linux")]
 pub mod ovs;
 pub mod ovsdb;

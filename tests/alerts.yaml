@@ -15,7 +15,7 @@ tests:
   - {series: 'ovn_chassis_controller_node_updates_total', values: 0+1x90}
   - {series: 'ovn_chassis_controller_database_connected{database="OVN_Northbound"}', values: 1x30 0x3 1x60}
   - {series: 'ovn_chassis_controller_certificate_expiry_timestamp_seconds{secret="s"}', values: 9000000x90}
-  - {series: 'ovn_chassis_controller_recreated_registrations', values: 0x90}
+  - {series: 'ovn_chassis_controller_returned_chassis', values: 0x90}
   - {series: 'ovn_chassis_controller_failed_drains{namespace="n", chassis="c"}', values: 0x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="CentralReady", reason="CentralResolved"}', values: 1x90}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="c", condition="SpecAccepted", reason="UnsupportedField"}', values: 0x90}
@@ -43,7 +43,7 @@ tests:
   - {alertname: OVNChassisDepartureHeld, eval_time: 80m}
   - {alertname: OVNChassisDatabaseUnreachable, eval_time: 33m}
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
-  - {alertname: OVNChassisRegistrationRecreated, eval_time: 80m}
+  - {alertname: OVNChassisRowsReturned, eval_time: 80m}
   - {alertname: OVNChassisControllerDown, eval_time: 80m}
 - name: only a nearly full conntrack table alerts
   interval: 1m
@@ -161,7 +161,7 @@ tests:
   - {series: 'ovn_chassis_controller_node_updates_total', values: 5x90}
   - {series: 'ovn_chassis_controller_database_connected{namespace="n", chassis="c", database="OVN_Northbound"}', values: 0x90}
   - {series: 'ovn_chassis_controller_certificate_expiry_timestamp_seconds{namespace="n", secret="s"}', values: 91200x90}
-  - {series: 'ovn_chassis_controller_recreated_registrations', values: 2x90}
+  - {series: 'ovn_chassis_controller_returned_chassis', values: 2x90}
   alert_rule_test:
   - alertname: OVNChassisSuspended
     eval_time: 10m
@@ -230,13 +230,13 @@ tests:
       exp_annotations:
         summary: The certificate in Secret n/s expires in 1d 0h 0m 0s
         runbook: docs/troubleshooting.md#a-certificate-is-expiring
-  - alertname: OVNChassisRegistrationRecreated
+  - alertname: OVNChassisRowsReturned
     eval_time: 80m
     exp_alerts:
     - exp_labels: {severity: warning}
       exp_annotations:
-        summary: A chassis registered again after its node had left
-        runbook: docs/troubleshooting.md#a-deleted-chassis-registers-again
+        summary: Database rows of a chassis exist again after its node has left
+        runbook: docs/troubleshooting.md#rows-of-a-departed-chassis-return
   - alertname: OVNChassisControllerDown
     eval_time: 80m
     exp_alerts:

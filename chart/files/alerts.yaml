@@ -127,13 +127,13 @@ groups:
     annotations:
       summary: "{{ $value }} nodes are waiting for cert-manager to sign their certificates"
       runbook: docs/troubleshooting.md#a-certificate-is-expiring
-  - alert: OVNChassisRegistrationRecreated
-    expr: max(ovn_chassis_controller_recreated_registrations) > 0
+  - alert: OVNChassisRowsReturned
+    expr: max(ovn_chassis_controller_returned_chassis) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: A chassis registered again after its node had left
-      runbook: docs/troubleshooting.md#a-deleted-chassis-registers-again
+      summary: Database rows of a chassis exist again after its node has left
+      runbook: docs/troubleshooting.md#rows-of-a-departed-chassis-return
   - alert: OVNChassisSuspended
     expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="SpecAccepted", reason!="UnsupportedField"}) == 0
     for: 5m

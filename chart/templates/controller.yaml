@@ -5,8 +5,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
 spec:
-  # One leader and one standby.
-  replicas: 2
+  replicas: {{ .Values.replicas }}
   selector:
     matchLabels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
   strategy:
@@ -14,13 +13,21 @@ spec:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
-      annotations: {kubectl.kubernetes.io/default-container: controller}
+      labels:
+        app.kubernetes.io/name: ovn-chassis
+        app.kubernetes.io/component: controller
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      annotations:
+        {{- dict "kubectl.kubernetes.io/default-container" "controller" | merge (deepCopy (.Values.podAnnotations | default dict)) | toYaml | nindent 8 }}
     spec:
       serviceAccountName: ovn-chassis-controller
       automountServiceAccountToken: true
       enableServiceLinks: false
-      priorityClassName: system-cluster-critical
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       terminationGracePeriodSeconds: 30
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
@@ -32,6 +39,9 @@ spec:
       tolerations: {{- toYaml . | nindent 6 }}
       {{- end }}
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
         nodeAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
           - weight: 100
@@ -44,6 +54,7 @@ spec:
               topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
+        {{- end }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -106,6 +117,7 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
+{{- if .Values.networkPolicy.enabled }}
 ---
 # Allows ingress only for probes and metrics. Egress is unrestricted, because users choose the
 # database addresses.
@@ -122,3 +134,4 @@ spec:
   ingress:
   - ports:
     - {port: http, protocol: TCP}
+{{- end }}

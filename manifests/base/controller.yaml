@@ -34,7 +34,6 @@ metadata:
   namespace: ovn-chassis-system
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
 spec:
-  # One leader and one standby.
   replicas: 2
   selector:
     matchLabels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
@@ -43,13 +42,16 @@ spec:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
-      annotations: {kubectl.kubernetes.io/default-container: controller}
+      labels:
+        app.kubernetes.io/name: ovn-chassis
+        app.kubernetes.io/component: controller
+      annotations:
+        kubectl.kubernetes.io/default-container: controller
     spec:
       serviceAccountName: ovn-chassis-controller
       automountServiceAccountToken: true
       enableServiceLinks: false
-      priorityClassName: system-cluster-critical
+      priorityClassName: "system-cluster-critical"
       terminationGracePeriodSeconds: 30
       tolerations:
       - effect: NoSchedule

@@ -6,11 +6,10 @@ metadata:
   name: controlplane-chassis
   namespace: openstack
 spec:
-  # The database addresses and the client certificate come from this OVNCentral.
+  # The database addresses, the client certificate and the nodes' image come from this OVNCentral.
   centralRef:
     name: controlplane-ovn
-  # CobaltCore's default central runs a newer OVN than the default image (see docs/upgrade.md).
-  # To run the same version, use the image in status.installedImage of the OVNCentral:
+  # To upgrade the nodes before the central, name their image (see docs/upgrade.md):
   # image:
   #   repository: registry.example/ovn
   #   tag: "26.03"

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
@@ -260,18 +260,14 @@ fn format_drained(view: &NodeView) -> String {
     )
 }
 
-/// Explains why a node needs no drain. Fails if its chassis has registered again since it left.
+/// Explains why a node needs no drain. Fails if rows of its chassis have returned since it left.
 fn explain_no_op(view: &NodeView, gateway_only: bool) -> Result<String> {
     let owner = view.owner();
     if let Some(departed) = view.departed() {
         let time = departed.time.0;
-        let id = &departed.system_id;
-        ensure!(
-            !departed.returned,
-            "node/{} left at {time}, but its chassis {id} is registered again. If the registration \
-             is stale, stop its ovn-controller, then run ovn-sbctl chassis-del {id}",
-            view.name
-        );
+        if let Some(message) = departed.describe_returned_rows() {
+            bail!(message);
+        }
         return Ok(format!("already drained from OVNChassis {owner} at {time}"));
     }
 

@@ -8,6 +8,7 @@ mod ports;
 mod progress;
 mod runner;
 mod status;
+mod support_bundle;
 mod target;
 mod undrain;
 mod view;
@@ -18,11 +19,13 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::model::versions::BUILD_VERSION;
+
 pub use output::{exit_code, printable};
 
 /// Runs, drains and restarts OVN chassis nodes on Kubernetes.
 #[derive(Debug, Parser)]
-#[command(name = "ovn-chassis", version, arg_required_else_help = true)]
+#[command(name = "ovn-chassis", version = BUILD_VERSION.as_str(), arg_required_else_help = true)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -57,17 +60,25 @@ pub enum Command {
     /// these nodes carries no traffic, no gateway gets an answer to a probe, or a rollout has
     /// stopped.
     Status(status::StatusArgs),
+    /// Write one archive with the objects, events, logs and node state for a bug report.
+    ///
+    /// The archive contains no Secrets, but it does contain names and addresses. What cannot be
+    /// read is listed in its file errors.txt. Exits with status 1 if nothing could be read.
+    SupportBundle(support_bundle::SupportBundleArgs),
     /// Print a shell completion script: `source <(ovn-chassis completion bash)`.
     Completion { shell: clap_complete::Shell },
+    #[cfg(target_os = "linux")]
     #[command(hide = true)]
     Agent(crate::agent::AgentArgs),
     /// Run the controller, which reconciles OVNChassis objects and their nodes.
     #[command(hide = true)]
     Controller(crate::controller::ControllerArgs),
     /// Run the entrypoint, preStop hook or readiness probe of a daemon's container.
+    #[cfg(target_os = "linux")]
     #[command(hide = true)]
     Hook(crate::hook::HookArgs),
     /// Copy this binary and the preStop hook to DIR, for containers that use another image.
+    #[cfg(target_os = "linux")]
     #[command(hide = true)]
     Install(crate::hook::install::InstallArgs),
     /// Print the CustomResourceDefinitions as YAML, for `kubectl apply -f -`.
@@ -85,8 +96,11 @@ pub enum Command {
 /// Runs a subcommand. Use [`exit_code`] to map an error to the exit status.
 pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
+        #[cfg(target_os = "linux")]
         Command::Agent(args) => return Ok(crate::agent::run(args)),
+        #[cfg(target_os = "linux")]
         Command::Hook(args) => return Ok(crate::hook::run(args)),
+        #[cfg(target_os = "linux")]
         Command::Install(args) => crate::hook::install::run(&args)?,
         Command::Controller(args) => block_on(crate::controller::run(args))?,
         Command::Drain(args) => block_on(drain::run(args))?,
@@ -95,6 +109,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Unpark(args) => block_on(park::unpark(args))?,
         Command::Ports(args) => block_on(ports::run(args))?,
         Command::Status(args) => block_on(status::run(args))?,
+        Command::SupportBundle(args) => block_on(support_bundle::run(args))?,
         Command::Completion { shell } => write_stdout(&completion_script(shell))?,
         Command::Crd => write_stdout(crd_yaml()?.as_bytes())?,
         Command::Echo { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,

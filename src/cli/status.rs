@@ -184,6 +184,12 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     }
 }
 
+/// Returns what `status -o wide` prints.
+pub async fn fetch_wide_report(cluster: &Cluster, chassis: &[OVNChassis]) -> Result<String> {
+    let rows = fetch_rows(cluster, chassis, &[]).await?;
+    Ok(format_report(chassis, &rows, &COLUMNS).join("\n") + "\n")
+}
+
 async fn fetch_rows(
     cluster: &Cluster,
     chassis: &[OVNChassis],
@@ -210,11 +216,8 @@ async fn fetch_rows(
 }
 
 async fn ensure_controller(cluster: &Cluster, chassis: &[OVNChassis]) -> Result<()> {
-    let leases = chassis.iter().filter_map(|chassis| {
-        let lease = chassis.status_or_default().controller_lease.as_ref()?;
-        lease.split_once('/')
-    });
-    for (namespace, name) in BTreeSet::from_iter(leases) {
+    let leases = chassis.iter().filter_map(OVNChassis::controller_lease);
+    for ObjectKey { namespace, name } in &BTreeSet::from_iter(leases) {
         match lease::has_leader(&cluster.api_in(namespace), name).await {
             Ok(has_leader) => ensure!(
                 has_leader,

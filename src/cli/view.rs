@@ -67,10 +67,12 @@ impl NodeView {
         self.chassis.node_record(&self.name)
     }
 
-    /// The node's entry in `status.departed` of the OVNChassis.
+    /// The node's latest entry in `status.departed` of the OVNChassis, unless it has rejoined.
     pub fn departed(&self) -> Option<&DepartedNode> {
         let status = self.chassis.status.as_ref()?;
-        status.departed.iter().find(|node| node.name == self.name)
+        let has_rejoined = status.nodes.iter().any(|node| node.name == self.name);
+        let latest = status.departed.iter().rfind(|node| node.name == self.name);
+        latest.filter(|_| !has_rejoined)
     }
 
     /// `status.lifecycle` of the OVNChassisNode, or the default if there is none.

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 
 use super::args::ControllerArgs;
-use super::databases::{DatabaseClients, DatabaseConfig, Listener};
+use super::databases::{DatabaseClients, DatabaseConfig, Listener, SouthboundFacts};
 use super::resources::ControllerImage;
 use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
 use crate::k8s::cache::UnreadableObject;
@@ -93,11 +93,18 @@ pub struct CentralForNodes {
     /// The databases' CA certificate, for nodes with their own certificates. Those must not read a
     /// Secret that contains a private key.
     pub authority: Option<String>,
-    /// The last version that ovn-northd published in the Southbound database.
-    pub northd_version: Option<String>,
+    /// The last result of [`DatabaseClients::southbound_facts`].
+    pub southbound: SouthboundFacts,
 }
 
 impl Context {
+    /// Returns the OVNCentral that `spec.centralRef` names, if it exists.
+    pub fn central_of(&self, chassis: &OVNChassis) -> Option<Arc<OVNCentral>> {
+        let name = &chassis.spec.central_ref.as_ref()?.name;
+        self.centrals
+            .get(&ObjectKey::new(chassis.namespace()?, name))
+    }
+
     /// Returns the namespaces that have an OVNChassis or an OVNChassisNode.
     pub fn namespaces(&self) -> BTreeSet<String> {
         let chassis = self.chassis.all();

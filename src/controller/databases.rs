@@ -69,6 +69,16 @@ pub enum Change {
 pub type Listener = Arc<dyn Fn(&DatabaseConfig, Change) + Send + Sync>;
 type Notify = Arc<dyn Fn(Change) + Send + Sync>;
 
+/// What the agents need to know about the Southbound database, which they do not read.
+#[derive(Clone, Default, PartialEq)]
+pub struct SouthboundFacts {
+    /// The OVN version of ovn-northd, such as `25.03.1`. `None` if it has never run.
+    pub northd_version: Option<String>,
+    /// The ID of the Raft cluster, once that has logical datapaths. An `ovn-controller` that
+    /// connects any earlier removes the flows of its node.
+    pub cluster_id: Option<String>,
+}
+
 /// The monitored connections to both databases of one central.
 pub struct DatabaseClients {
     pub northbound: Indexed<GatewayIndex>,
@@ -115,6 +125,18 @@ fn monitor<I: Index>(
 }
 
 impl DatabaseClients {
+    /// Returns `None` while the Southbound database cannot be read.
+    pub fn southbound_facts(&self) -> Option<SouthboundFacts> {
+        // Read first: a new ID is then never paired with the rows of the previous cluster.
+        let cluster_id = self.southbound.cluster_id();
+        self.southbound.read(|index| SouthboundFacts {
+            northd_version: index.northd_version(),
+            cluster_id: cluster_id
+                .filter(|_| index.has_datapaths())
+                .map(|id| id.to_string()),
+        })
+    }
+
     /// Returns immediately. The connections are established in the background.
     pub fn connect(
         config: &DatabaseConfig,

@@ -49,7 +49,7 @@ pub struct ControllerMetrics {
     unserved_ports: Gauges,
     silent_gateways: Gauges,
     rollout_slots: Gauge,
-    recreated_registrations: Gauge,
+    returned_chassis: Gauge,
     database_connected: Gauges,
     certificate_expiry: Gauges,
     certificate_held: Gauges,
@@ -142,9 +142,9 @@ impl ControllerMetrics {
                 "Nodes that hold a rollout slot",
                 Gauge::default(),
             ),
-            recreated_registrations: metrics.add(
-                "controller_recreated_registrations",
-                "Chassis registrations that were recreated after their node left",
+            returned_chassis: metrics.add(
+                "controller_returned_chassis",
+                "Nodes that have left, but whose database rows exist again",
                 Gauge::default(),
             ),
             database_connected: metrics.add(
@@ -190,7 +190,7 @@ impl ControllerMetrics {
         self.certificate_expiry.clear();
         self.certificate_held.clear();
         self.unreadable_objects.clear();
-        self.recreated_registrations.set(0);
+        self.returned_chassis.set(0);
         self.rollout_slots.set(0);
 
         self.is_leader.set(ctx.api.claim.is_held().into());
@@ -233,8 +233,8 @@ impl ControllerMetrics {
             with_labels(&self.failed_rollouts, &labels).set(1);
         }
         for node in &status.departed {
-            self.recreated_registrations
-                .inc_by(i64::from(node.returned));
+            self.returned_chassis
+                .inc_by(i64::from(node.returned.is_some()));
         }
 
         if let Some(databases) = &shared.databases {

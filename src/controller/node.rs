@@ -243,7 +243,9 @@ impl Iteration<'_> {
 
         let mut spec = chassis_node.spec.clone();
         let central = self.ctx.shared_state(&chassis_node.owner()).central.clone();
-        spec.northd_version = central.northd_version.or(spec.northd_version);
+        let southbound = central.southbound;
+        spec.northd_version = southbound.northd_version.or(spec.northd_version);
+        spec.southbound_cluster_id = southbound.cluster_id.or(spec.southbound_cluster_id);
 
         // The agent applies nothing without a system-id, so these fields wait for one.
         if let Ok(id) = &observed.identity {

@@ -269,15 +269,11 @@ fn database_changed(
             .map(|node| ObjectKey::from_object(&**node)),
     );
 
-    let northd_version = databases
-        .southbound
-        .read(|index| index.northd_version())
-        .flatten();
-    let has_new_version =
-        northd_version.is_some() && northd_version != shared.central.northd_version;
+    let southbound = databases.southbound_facts();
+    let has_new_southbound = southbound.is_some_and(|facts| facts != shared.central.southbound);
     let affects_budget =
         shared.depends_on_databases && nodes.iter().flatten().any(|node| node.owner() == key);
-    if has_unknown_chassis || has_new_version || affects_budget {
+    if has_unknown_chassis || has_new_southbound || affects_budget {
         ctx.chassis_reconciler.enqueue([key]);
     }
 }

@@ -1,6 +1,6 @@
 //! `ovn-chassis install DIR`: copies the binary and the hook script into a shared volume.
 //!
-//! An init container runs this when the daemons use an image of their own (`spec.image`).
+//! An init container runs this when the daemons use another image than ours.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};

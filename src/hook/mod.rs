@@ -4,15 +4,17 @@
 //! node share a state directory: `host::claim` decides which pod acts, and `host::lock` tracks which
 //! daemons are running.
 //!
-//! - `start` checks the image's binaries, waits for the node's certificate and takes the claim. It
-//!   waits for the node's settings, takes the daemon's lock, removes stale files, prepares the
-//!   database or the flows and starts the daemon. It keeps running until the preStop hook exits.
+//! - `start` checks the image's binaries and its OVN version, waits for the node's certificate and
+//!   takes the claim. It waits for the node's settings, takes the daemon's lock, removes stale
+//!   files, prepares the database or the flows and starts the daemon. It keeps running until the
+//!   preStop hook exits.
 //! - `pre-stop` does nothing without the claim. It marks the daemon as stopping, lets a warm
 //!   restart of the other daemon finish, sends `exit` and waits for the daemon's lock. The last
 //!   daemon of the pod releases the claim.
 //! - `ready` queries the daemons if the pod holds the claim. For a standby it checks the
 //!   certificate, the grant and the binaries.
 
+mod downgrade;
 pub mod install;
 mod migration;
 mod openflow;

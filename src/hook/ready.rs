@@ -69,7 +69,10 @@ async fn probe(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
     if pod.lacks_certificate() {
         bail!("waiting for this node's own certificate");
     }
-    let holder = holder.context("no pod holds the claim yet")?;
+    let Some(holder) = holder else {
+        check_blocker(pod, daemon)?;
+        bail!("no pod holds the claim yet");
+    };
     if !wait_for_grant(pod).await? {
         bail!("standing by: pod {holder} is active, and the controller has not granted a handover");
     }
@@ -104,10 +107,15 @@ async fn wait_for_grant(pod: &Pod) -> anyhow::Result<bool> {
     Ok(is_granted)
 }
 
-async fn fetch_version(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
-    if let Some(blocker) = pod.node.state_dir.read_blocker(daemon) {
-        bail!("{daemon} is waiting: {blocker}");
+fn check_blocker(pod: &Pod, daemon: Daemon) -> anyhow::Result<()> {
+    match pod.node.state_dir.read_blocker(daemon) {
+        Some(blocker) => bail!("{daemon} is waiting: {blocker}"),
+        None => Ok(()),
     }
+}
+
+async fn fetch_version(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
+    check_blocker(pod, daemon)?;
     if !pod.node.state_dir.is_running(daemon)? {
         bail!("{daemon} is not running; before its first start it waits for the node's settings");
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ready::check_binaries;
 use super::supervise::{Exit, exit_code, linger, supervise};
-use super::takeover;
+use super::{downgrade, takeover};
 use crate::host::daemon::Daemon;
 use crate::host::foreign::remove_stale_files;
 use crate::host::pod::Pod;
@@ -53,6 +53,9 @@ pub struct StartArgs {
     /// Directory with tls.crt, tls.key and ca.crt, used if it has a key (ovn-controller)
     #[arg(long, default_value = "/etc/ovn-chassis/tls", value_name = "DIR")]
     tls_dir: PathBuf,
+    /// Start even if a previous installation ran a newer OVN (ovn-controller)
+    #[arg(long)]
+    allow_downgrade: bool,
     /// Database schema to use instead of the image's (ovsdb-server)
     #[arg(long, hide = true, value_name = "FILE")]
     schema: Option<PathBuf>,
@@ -121,10 +124,13 @@ async fn abort_start(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> anyhow::
 async fn start(pod: &Pod, args: &StartArgs, is_first_start: bool) -> anyhow::Result<Option<Child>> {
     let daemon = args.daemon;
 
-    // Both steps precede the claim, so that a pod with a broken image or without a certificate
+    // These steps precede the claim, so that a pod with an unfit image or without a certificate
     // never takes over from a working one.
     if is_first_start {
         check_binaries(daemon, COMMAND_TIMEOUT).await?;
+    }
+    if daemon == Daemon::OvnController && !args.allow_downgrade {
+        downgrade::wait_while_downgrade(&pod.node).await?;
     }
     wait_for_certificate(pod).await;
 
@@ -192,6 +198,7 @@ async fn prepare(pod: &Pod, args: &StartArgs) -> anyhow::Result<()> {
         }
         Daemon::OvsVswitchd => prepare_vswitchd(pod, args).await,
         Daemon::OvnController => {
+            downgrade::forget_previous_version(&pod.node)?;
             if let Err(error) = pod.node.begin_flow_install().await {
                 tracing::warn!(
                     "a restart of ovs-vswitchd will not wait for ovn-controller's flows: {error}"

@@ -104,7 +104,8 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
     }
 }
 
-fn report_blocker(node: &Node, daemon: Daemon, message: &str) -> Result<(), LockError> {
+/// Tells the probe and the agent why the daemon does not start.
+pub(super) fn report_blocker(node: &Node, daemon: Daemon, message: &str) -> Result<(), LockError> {
     if node.state_dir.write_blocker(daemon, Some(message))? {
         tracing::warn!("{daemon} is waiting: {message}");
     }

@@ -15,6 +15,7 @@
 //! | `openflow.error` | why rules were lost in the last restart | |
 //! | `DAEMON.blocker` | why the entrypoint cannot start the daemon yet | |
 //! | `active-database` | the database that the datapath was configured from | |
+//! | `previous-ovn-version` | the OVN version that a migration replaces | |
 //! | `export-request` | the pod that exports the database when it stops | |
 //! | `grants` | standby pods that may become Ready, written by the agent | |
 //!

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use hyper_util::client::proxy::matcher::Matcher;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
@@ -25,7 +26,7 @@ pub async fn connect_to(
     kubeconfig: Option<&Path>,
     context: Option<String>,
 ) -> Result<Client, KubeError> {
-    let config = if kubeconfig.is_none() && context.is_none() {
+    let mut config = if kubeconfig.is_none() && context.is_none() {
         Config::infer().await.map_err(config_error)?
     } else {
         let file = match kubeconfig {
@@ -40,7 +41,23 @@ pub async fn connect_to(
             .await
             .map_err(config_error)?
     };
+    if is_exempt_from_proxy(&config) {
+        config.proxy_url = None;
+    }
     build_client(config, DEFAULT_WATCH_TIMEOUT_SECONDS)
+}
+
+/// Whether `NO_PROXY` lists the API server. kube looks for the proxy there instead.
+fn is_exempt_from_proxy(config: &Config) -> bool {
+    let exempt = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy"));
+    config
+        .proxy_url
+        .as_ref()
+        .zip(exempt.ok())
+        .is_some_and(|(proxy, exempt)| {
+            let matcher = Matcher::builder().all(proxy.to_string()).no(exempt).build();
+            matcher.intercept(&config.cluster_url).is_none()
+        })
 }
 
 fn build_client(mut config: Config, watch_timeout_seconds: u32) -> Result<Client, KubeError> {

@@ -10,8 +10,9 @@ use kube::ResourceExt;
 
 use crate::model::names::{
     APP_NAME, COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS,
-    DEFAULT_CONTAINER_ANNOTATION, NAME_LABEL, TEMPLATE_HASH_ANNOTATION,
+    DEFAULT_CONTAINER_ANNOTATION, NAME_LABEL, TEMPLATE_HASH_ANNOTATION, VERSION_CONTAINER,
 };
+use crate::model::versions::parse_version_output;
 
 /// A field selector that excludes mirror pods. A kubelet can create any number of them, with any
 /// labels and in any namespace, but they are the only pods without a ServiceAccount.
@@ -71,6 +72,11 @@ impl PodView {
 pub fn label_selector() -> String {
     let components = format!("{COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER}");
     format!("{NAME_LABEL}={APP_NAME},{COMPONENT_LABEL} in ({components})")
+}
+
+/// Whether a pod with our name label belongs to one of the two DaemonSets.
+pub fn is_daemon_pod(pod: &Pod) -> bool {
+    [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].contains(&label(pod, COMPONENT_LABEL))
 }
 
 /// Drops everything from the spec except the target node and the container images.
@@ -138,6 +144,14 @@ fn main_container(pod: &Pod) -> Option<&Container> {
         .iter()
         .find(|container| Some(&container.name) == name)
         .or(containers.first())
+}
+
+/// Returns the OVN version of the pod's image, once its [`VERSION_CONTAINER`] has run.
+pub fn ovn_version(pod: &Pod) -> Option<&str> {
+    let statuses = pod.status.as_ref()?.init_container_statuses.as_ref()?;
+    let status = statuses.iter().find(|c| c.name == VERSION_CONTAINER)?;
+    let terminated = status.state.as_ref()?.terminated.as_ref()?;
+    parse_version_output(terminated.message.as_ref()?)
 }
 
 fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {

@@ -10,3 +10,4 @@ pub mod names;
 pub mod reason;
 pub mod remotes;
 pub mod service_names;
+pub mod versions;

@@ -76,6 +76,10 @@ pub const COMPONENT_OVN_CONTROLLER: &str = "ovn-controller";
 pub const COMPONENT_NODE_TLS: &str = "node-tls";
 pub const COMPONENT_CONTROLLER_TLS: &str = "controller-tls";
 
+/// The init container whose termination message is the output of `ovn-controller --version`. Only
+/// pods with a default image have it.
+pub const VERSION_CONTAINER: &str = "ovn-version";
+
 /// The host directory of `conf.db` unless `spec.ovs.databaseDirectory` names another one.
 pub const DEFAULT_DATABASE_DIRECTORY: &str = "/var/lib/openvswitch";
 

@@ -131,6 +131,14 @@ impl<I: Index> Indexed<I> {
         self.state.borrow().is_synced
     }
 
+    /// Returns the ID of the Raft cluster that the client is connected to, if it is one.
+    pub fn cluster_id(&self) -> Option<Uuid> {
+        match &*self.client.status().borrow() {
+            Status::Connected { cluster_id, .. } => *cluster_id,
+            Status::Disconnected { .. } => None,
+        }
+    }
+
     /// Whether the server is reachable but has no Raft leader or lags behind its cluster.
     pub fn is_server_unusable(&self) -> bool {
         match &*self.client.status().borrow() {

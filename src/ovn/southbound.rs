@@ -42,6 +42,8 @@ pub struct ChassisIndex {
     lowest_rows: Links<Uuid, Uuid>,
     /// `options:northd_internal_version` by `SB_Global` row. There is at most one.
     northd_versions: BTreeMap<Uuid, String>,
+    /// The number of `Datapath_Binding` rows.
+    datapaths: usize,
 }
 
 /// Parses the physical networks from `other_config`, or from `external_ids` for older releases.
@@ -83,6 +85,10 @@ impl Index for ChassisIndex {
                 MonitorRequest::columns(&["name"]),
             ),
             (
+                "Datapath_Binding".to_owned(),
+                MonitorRequest::columns(&["tunnel_key"]),
+            ),
+            (
                 "Encap".to_owned(),
                 MonitorRequest::columns(&["chassis_name", "ip"]),
             ),
@@ -104,6 +110,12 @@ impl Index for ChassisIndex {
     ) -> Result<Affected, ValueError> {
         match table {
             "SB_Global" => self.set_global(uuid, row, present),
+            "Datapath_Binding" => {
+                self.datapaths = self
+                    .datapaths
+                    .saturating_add_signed(if present { 1 } else { -1 });
+                Ok(Affected::default())
+            }
             "Port_Binding" => self.set_binding(row, present),
             "HA_Chassis" => self.set_lowest_row(uuid, row, present),
             "Chassis" => self.set_chassis(uuid, row, present),
@@ -220,6 +232,11 @@ impl ChassisIndex {
         // The format is `VERSION-SCHEMA-ACTIONS.MINOR`.
         let version = self.northd_versions.values().next()?.split('-').next()?;
         Some(truncate_text(version, MAX_LENGTH))
+    }
+
+    /// Whether northd has written a logical switch or router.
+    pub fn has_datapaths(&self) -> bool {
+        self.datapaths > 0
     }
 
     /// The chassis' row, if it is registered.

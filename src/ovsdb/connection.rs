@@ -23,6 +23,7 @@ use super::frame::{FrameReader, Message};
 use super::replica::Monitor;
 use super::session::{PendingRequest, Reply, Session};
 use super::tls::{Credentials, ServerVerification, TlsError, client_config};
+use super::value::Uuid;
 
 /// The maximum number of requests that await a reply.
 const MAX_IN_FLIGHT: usize = 32;
@@ -91,8 +92,14 @@ impl Settings {
 /// The status of a client's connection.
 #[derive(Debug, Clone)]
 pub enum Status {
-    /// The server is usable. `synced` is true when all monitors are up to date.
-    Connected { endpoint: String, synced: bool },
+    /// The server is usable.
+    Connected {
+        endpoint: String,
+        /// `None` for a standalone server.
+        cluster_id: Option<Uuid>,
+        /// Whether all monitors are up to date.
+        synced: bool,
+    },
     /// There is no connection. The fields describe the last attempt.
     Disconnected {
         endpoint: String,
@@ -103,7 +110,9 @@ pub enum Status {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Connected { endpoint, synced } => {
+            Self::Connected {
+                endpoint, synced, ..
+            } => {
                 let suffix = if *synced { "" } else { ", syncing" };
                 write!(f, "connected to {endpoint}{suffix}")
             }
@@ -267,6 +276,7 @@ impl Driver {
             info!(database = %self.settings.database, %endpoint, "database connected");
             *status = Status::Connected {
                 endpoint: endpoint.to_string(),
+                cluster_id: self.session.cluster_id,
                 synced,
             };
             true

@@ -34,7 +34,7 @@ pub enum PendingRequest {
 pub struct Session {
     database: String,
     /// The ID of the last cluster seen, or `None` for a standalone server.
-    cluster_id: Option<Uuid>,
+    pub cluster_id: Option<Uuid>,
     /// The highest Raft index seen in that cluster. A server with a lower one is stale.
     raft_index: i64,
     /// The position of a monitor is its ID on the wire.

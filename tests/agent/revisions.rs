@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::fixture::{Fixture, NODE};
+use test_support::binaries;
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand, run};
 use test_support::world::DEFAULT_TIMEOUT;
@@ -110,7 +111,7 @@ fn start_empty_southbound(fixture: &Fixture) -> (Daemon, String) {
     let directory = &fixture.world.node(NODE).dir;
     let file = directory.join("empty.db").display().to_string();
     let raft = format!("tcp:127.0.0.1:{}", scratch::free_port());
-    let schema = "/usr/share/ovn/ovn-sb.ovsschema";
+    let schema = &binaries::schema("ovn-sb");
     let mut tool = Command::new("ovsdb-tool");
     tool.args(["create-cluster", &file, schema, &raft]);
     run(&mut tool, DEFAULT_TIMEOUT).unwrap();

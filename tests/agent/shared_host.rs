@@ -5,6 +5,7 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
+use test_support::binaries;
 use test_support::daemon::{Daemon, DaemonCommand, run};
 use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::poll_until;
@@ -14,7 +15,7 @@ use test_support::world::DEFAULT_TIMEOUT;
 fn start_cni(fixture: &Fixture) -> (Daemon, String) {
     let node = fixture.world.node(NODE);
     let database = node.dir.join("cni.db");
-    let schema = "/usr/share/openvswitch/vswitch.ovsschema";
+    let schema = &binaries::schema("vswitch");
     run(
         Command::new("ovsdb-tool")
             .arg("create")

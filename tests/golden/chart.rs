@@ -107,3 +107,13 @@ fn chart_version_matches_crate() {
     assert_eq!(chart["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(chart["appVersion"], env!("CARGO_PKG_VERSION"));
 }
+
+#[test]
+fn readme_lists_every_value() {
+    let readme = read("chart/README.md");
+    let values: BTreeMap<String, Value> =
+        serde_saphyr::from_str(&read("chart/values.yaml")).unwrap();
+    for name in values.keys() {
+        assert!(readme.contains(&format!("| `{name}")), "{name}");
+    }
+}

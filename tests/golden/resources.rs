@@ -58,6 +58,7 @@ fn daemon_sets() {
     let chassis = sample_chassis();
     let context = RenderContext {
         image: sample_image(),
+        central_image: None,
         node_client_secret: Some("ovn-client".to_owned()),
         max_handovers: 1,
         blocked_standbys: Default::default(),

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use test_support::binaries;
+
 use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, run, wait_until};
 
 struct Southbound {
@@ -14,7 +16,7 @@ impl Southbound {
     fn start(node: &Node) -> Self {
         let file = node.path("sb.db");
         let socket = node.path("sb.sock");
-        let schema = "/usr/share/ovn/ovn-sb.ovsschema";
+        let schema = &binaries::schema("ovn-sb");
         run(Command::new("ovsdb-tool")
             .arg("create")
             .arg(&file)

@@ -1,5 +1,7 @@
 //! Taking over from an installation that keeps `conf.db` in the run directory, and rolling back.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use super::node::{CONTROLLER, Container, Node, OVSDB, wait_until};
@@ -30,6 +32,21 @@ fn start_predecessor(node: &Node) -> Foreign {
     let server = Foreign::start(OVSDB, &arguments);
     node.configure("unix:/nonexistent");
     server
+}
+
+/// Starts an `ovn-controller` like openstack-helm, which mounts /run/openvswitch as /run/ovn.
+fn start_previous_controller(node: &Node) -> Foreign {
+    let directory = node.path("ovs").display().to_string();
+    let arguments = [
+        format!("OVN_RUNDIR={directory}"),
+        CONTROLLER.to_owned(),
+        format!("unix:{directory}/db.sock"),
+        "--pidfile".to_owned(),
+    ];
+    let predecessor = Foreign::start("env", &arguments);
+    let socket = node.path(&format!("ovs/ovn-controller.{}.ctl", predecessor.pid()));
+    wait_until("the old ovn-controller runs", || socket.exists());
+    predecessor
 }
 
 fn start(node: &Node, uid: &str) -> Container {
@@ -149,18 +166,7 @@ fn waits_for_ovn_controller_in_the_ovs_run_directory() {
     let _server = start(&node, "ovs");
     node.configure("unix:/nonexistent");
 
-    // openstack-helm mounts the host's /run/openvswitch as /run/ovn.
-    let directory = node.path("ovs").display().to_string();
-    let arguments = [
-        format!("OVN_RUNDIR={directory}"),
-        CONTROLLER.to_owned(),
-        format!("unix:{directory}/db.sock"),
-        "--pidfile".to_owned(),
-    ];
-    let predecessor = Foreign::start("env", &arguments);
-    wait_until("the old ovn-controller runs", || {
-        node.path("ovs/ovn-controller.pid").exists()
-    });
+    let predecessor = start_previous_controller(&node);
 
     let ours = node.pod("first").start(CONTROLLER);
     ours.wait_for_log("another ovn-controller");
@@ -168,6 +174,41 @@ fn waits_for_ovn_controller_in_the_ovs_run_directory() {
 
     drop(predecessor);
     node.pod("first").wait_until_ready(CONTROLLER);
+}
+
+#[test]
+fn older_ovn_waits_unless_the_downgrade_is_allowed() {
+    let mut node = Node::new();
+    let _database = start(&node, "first");
+    node.configure("unix:/nonexistent");
+    let predecessor = start_previous_controller(&node);
+
+    // This image only claims to be old.
+    let script = node.path(CONTROLLER);
+    let text = "#!/bin/sh\n[ $1 = --version ] && exec echo ovn-controller 21.06.0\n\
+        PATH=${PATH#*:} exec ovn-controller \"$@\"\n";
+    std::fs::write(&script, text).unwrap();
+    std::fs::set_permissions(&script, Permissions::from_mode(0o755)).unwrap();
+    node.bin_dir = Some(node.path(""));
+
+    let mut first = node.pod("first").start(CONTROLLER);
+    first.wait_for_log("would downgrade OVN");
+    drop(predecessor);
+    assert_eq!(first.terminate(), 0);
+
+    // A pod that has never seen the predecessor waits too.
+    let mut second = node.pod("second").start(CONTROLLER);
+    second.wait_for_next_run("the image is too old");
+    node.pod("second")
+        .ready(CONTROLLER)
+        .assert(1, "to 21.06.0: set spec.image");
+    assert_eq!(node.pid(CONTROLLER), None);
+    assert_eq!(second.terminate(), 0);
+
+    let _third = node
+        .pod("third")
+        .start_with(CONTROLLER, &["--allow-downgrade"]);
+    node.pod("third").wait_until_ready(CONTROLLER);
 }
 
 #[test]

@@ -250,6 +250,7 @@ impl Pod<'_> {
         command
             .env_clear()
             .env("PATH", path)
+            .envs(std::env::vars().filter(|(name, _)| name == "OVS_PKGDATADIR"))
             .env("POD_UID", self.uid)
             .env("OVS_RUNDIR", node.path("ovs"))
             .env("OVN_RUNDIR", node.path("ovn"))

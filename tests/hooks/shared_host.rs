@@ -21,6 +21,10 @@ impl Foreign {
         Self(command.spawn().unwrap())
     }
 
+    pub fn pid(&self) -> u32 {
+        self.0.id()
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
@@ -40,7 +44,7 @@ fn assert_blocked(node: &Node, foreign: &mut Foreign, names: &[&str]) {
     let mut ours = node.pod("pod-a").start(OVSDB);
     ours.wait_for_log("is running on this host");
     assert_eq!(ours.terminate(), 0, "{}", ours.log());
-    let pid = foreign.0.id().to_string();
+    let pid = foreign.pid().to_string();
 
     for name in names.iter().chain(&[pid.as_str()]) {
         assert!(ours.log().contains(name), "{name}: {}", ours.log());
@@ -297,6 +301,8 @@ fn run_as_neutron(node: &Node, command: &[&str]) {
     run(Command::new("setpriv")
         .args(["--reuid=42424", "--regid=42424", "--clear-groups", "--"])
         .args(command)
+        // That user may have no access to the tools of another Debian release in our cache.
+        .env("PATH", "/usr/bin")
         .env("OVS_RUNDIR", node.path("ovs")));
 }
 

@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use nix::sys::signal::Signal;
+use test_support::binaries;
 
 use super::node::{CONTROLLER, Node, OVSDB, RESTART_IN_PLACE, VSWITCHD, kill_process, wait_until};
 
@@ -65,7 +66,7 @@ fn ignores_reused_pid_in_pidfile() {
 #[test]
 fn converts_and_backs_up_old_schema() {
     let node = Node::new();
-    let schema = std::fs::read_to_string("/usr/share/openvswitch/vswitch.ovsschema").unwrap();
+    let schema = std::fs::read_to_string(binaries::schema("vswitch")).unwrap();
     let mut schema: serde_json::Value = serde_json::from_str(&schema).unwrap();
     schema["version"] = "7.0.0".into();
     schema["tables"]["Bridge"]["columns"]

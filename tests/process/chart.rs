@@ -193,6 +193,10 @@ fn rejects_invalid_values() {
             "cobaltcore.fence.serviceAccount=ovn-operator",
             &["/cobaltcore/fence/serviceAccount"],
         ),
+        (
+            r"podLabels.app\.kubernetes\.io/name=a",
+            &["app.kubernetes.io/name"],
+        ),
         ("image.digest=abc", &["/image/digest"]),
         (
             "image.pullPolicy=always",
@@ -220,6 +224,12 @@ fn values_reach_the_manifests() {
         "ovsdbVerify": "chain",
         "logLevel": "debug",
         "extraArgs": ["--log-format=json"],
+        "replicas": 3,
+        "podLabels": {"team": "network"},
+        "podAnnotations": {"note": "true"},
+        "priorityClassName": "",
+        "affinity": {"podAffinity": {}},
+        "networkPolicy": {"enabled": false},
         "nodeSelector": {"a": "b"},
         "tolerations": [{"operator": "Exists"}],
         "resources": {"limits": {"memory": "1Gi"}},
@@ -232,7 +242,20 @@ fn values_reach_the_manifests() {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let objects = render_objects(&flags);
 
-    let pod = &find_kind(&objects, "Deployment")["spec"]["template"]["spec"];
+    assert!(
+        objects
+            .iter()
+            .all(|object| object["kind"] != "NetworkPolicy")
+    );
+    let deployment = &find_kind(&objects, "Deployment")["spec"];
+    assert_eq!(deployment["replicas"], 3);
+    let metadata = &deployment["template"]["metadata"];
+    assert_eq!(metadata["labels"]["team"], "network");
+    assert_eq!(metadata["annotations"]["note"], "true");
+
+    let pod = &deployment["template"]["spec"];
+    assert_eq!(pod["priorityClassName"], Value::Null);
+    assert_eq!(pod["affinity"], json!({"podAffinity": {}}));
     assert_eq!(pod["nodeSelector"], json!({"a": "b"}));
     assert_eq!(pod["tolerations"], json!([{"operator": "Exists"}]));
 

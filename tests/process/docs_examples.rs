@@ -36,11 +36,13 @@ const PAGES: [&str; 8] = [
 const TESTED_SEPARATELY: [&str; 2] = ["docs/cobaltcore.md", "docs/maintenance.md"];
 
 /// Prefixes of the lines that cannot run in this test.
-const SKIPPED_PREFIXES: [&str; 5] = [
+const SKIPPED_PREFIXES: [&str; 7] = [
     // Starts the lab or these tests.
     "make ",
-    // Needs a registry. The lab builds its image from the same Dockerfile.
-    "docker ",
+    // These need the files of a release. tests/release runs them.
+    "cosign ",
+    "sha256sum --check",
+    "tar ",
     // Needs a kubelet.
     "kubectl logs ",
     // These are meant for a node, not for the machine that runs the tests.
@@ -64,8 +66,11 @@ const REPLACEMENTS: [(&str, &str); 3] = [
     ("ovn-chassis:0.2.0", "ovn-chassis:test"),
 ];
 
+const PUBLISHED_CHART: &str = "oci://registry.example/charts/ovn-chassis";
+const LOCAL_CHART: &str = "chart --set image.repository=registry.example/ovn-chassis";
+
 /// The only system binaries in `PATH`, so that a command meant for a node cannot run by accident.
-const SYSTEM_BINARIES: [&str; 5] = ["chmod", "cut", "ln", "ovn-sbctl", "sha256sum"];
+const SYSTEM_BINARIES: [&str; 5] = ["cut", "ln", "mkdir", "ovn-sbctl", "sha256sum"];
 
 /// Returns the contents of the page's fenced code blocks in `language`.
 pub fn read_code_blocks(page: &str, language: &str) -> Vec<String> {
@@ -91,7 +96,8 @@ pub fn prepare_home(world: &World) {
         symlink(Path::new("/usr/bin").join(name), bin.join(name)).unwrap();
     }
 
-    let sources = ["chart", "manifests"].map(|directory| repository_root().join(directory));
+    let sources = ["chart", "manifests", "manifests/sample/ovnchassis.yaml"];
+    let sources = sources.map(|path| repository_root().join(path));
     let mut copy = Command::new("cp");
     copy.arg("-r").args(sources).arg(world.dir.path());
     run(&mut copy, COPY_TIMEOUT).unwrap();
@@ -99,9 +105,10 @@ pub fn prepare_home(world: &World) {
 
 /// Runs `script` in the home directory from [`prepare_home`] and returns its output.
 pub fn run_script(world: &World, script: &str) -> Result<String, CommandError> {
+    let script = script.replace(PUBLISHED_CHART, LOCAL_CHART);
     let mut command = Command::new("/bin/bash");
     command
-        .args(["-e", "-o", "pipefail", "-c", script])
+        .args(["-e", "-o", "pipefail", "-c", &script])
         .current_dir(world.dir.path())
         .env("HOME", world.dir.path())
         .env("PATH", world.dir.join(".local/bin"))
@@ -267,6 +274,7 @@ fn commands_run_in_order() {
         "node/node-a drained",
         "node/node-a undrained",
         "2 of 2 nodes ready",
+        "Wrote ovn-chassis-support-",
     ] {
         assert!(output.contains(expected), "{expected:?} is not in {output}");
     }
@@ -310,12 +318,6 @@ fn exceptions_are_still_needed() {
     for (from, _) in REPLACEMENTS {
         assert!(commands.contains(from), "no page uses {from:?}");
     }
-
-    let script = std::fs::read_to_string(repository_root().join("tests/lab/build-image")).unwrap();
-    assert!(
-        script.contains("-f Dockerfile ."),
-        "the lab does not build the Dockerfile"
-    );
 }
 
 #[test]

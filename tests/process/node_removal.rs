@@ -218,7 +218,7 @@ fn deregistration_waits_for_pods() {
 #[test]
 fn returned_chassis_is_only_reported() {
     let node = "returned-a";
-    let (world, id) = start_gateway("returned", node);
+    let (mut world, id) = start_gateway("returned", node);
     world.kube.delete(NODE, "", node);
     assert_removed(&world, node);
     let monitor = monitor_chassis(&world);
@@ -240,6 +240,22 @@ fn returned_chassis_is_only_reported() {
     // An administrator runs the command from the message.
     world.central.sbctl(&["chassis-del", &id]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
+
+    // Another machine takes the node's name, and a Northbound snapshot of the old one is restored.
+    world.node_mut(node).agent = None;
+    world.node_mut(node).wipe_database();
+    world.create_node_object(node, true, false);
+    world.start_agent(node);
+    world.wait_applied(node);
+    world.seed_gateway_ports("restored", 1, &[(&id, 1)]);
+    let fragments = [node, &format!("lrp-del-gateway-chassis PORT {id}")];
+    world.wait_condition_message(
+        "MaintenanceReady",
+        "True",
+        "MaintenanceDeferred",
+        &fragments,
+    );
+    assert!(world.central.gateway_rows().contains(&id));
 }
 
 #[test]

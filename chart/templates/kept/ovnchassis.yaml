@@ -301,9 +301,9 @@ spec:
                     - message: "spec.controller.podLabels may contain any label except those that identify the pods: app.kubernetes.io/name, /instance, /component and /managed-by, controller-revision-hash and pod-template-generation"
                       rule: "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', 'controller-revision-hash', 'pod-template-generation'])"
                   resources:
-                    description: >-
-                      Compute resources of `ovn-controller`. If no `cpu` is specified, it requests
-                      100m.
+                    description: |-
+                      Compute resources of `ovn-controller`. Unless `cpu` or `memory` is specified, it requests
+                      100m and 128Mi.
                     properties:
                       claims:
                         description: |-
@@ -559,8 +559,9 @@ spec:
                     self.matches('^([A-Za-z0-9_][A-Za-z0-9_-]*[.]?)*[{](nodeName|shortName)[}]([.]?[A-Za-z0-9_-]+)*$')
               image:
                 description: |-
-                  Container image that provides Open vSwitch and OVN. Defaults to the ovn-chassis image, which
-                  includes both.
+                  Container image that provides Open vSwitch and OVN. Defaults to the image that the
+                  OVNCentral has last reported as installed, or else to the ovn-chassis image. A default is
+                  not rolled out if it has an older OVN than the nodes run.
                 properties:
                   digest:
                     description: "Image digest: `sha256:` followed by 64 hexadecimal digits."
@@ -798,8 +799,8 @@ spec:
                       rule: "!self.exists(k, k in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by', 'controller-revision-hash', 'pod-template-generation'])"
                   resources:
                     description: |-
-                      Compute resources of the containers. If no `cpu` is specified, `ovs-vswitchd` requests 100m
-                      and `ovsdb-server` requests 10m.
+                      Compute resources of the containers. Unless `cpu` or `memory` is specified, `ovs-vswitchd`
+                      requests 100m and 64Mi, and `ovsdb-server` 10m and 16Mi.
                     properties:
                       claims:
                         description: |-
@@ -1142,8 +1143,8 @@ spec:
                 type: string
               departed:
                 description: >-
-                  Nodes that left within the last day. Used to detect a chassis that registers
-                  again.
+                  Nodes that left within the last 30 days. Used to detect rows of theirs that
+                  return.
                 items:
                   description: A node that was deregistered.
                   properties:
@@ -1160,9 +1161,14 @@ spec:
                       type: string
                     returned:
                       description: |-
-                        Whether the chassis has registered again. The new registration is not deleted, because it
-                        may belong to another host.
-                      type: boolean
+                        Which rows of the chassis exist again, for example after a backup was restored: its
+                        `Registration` in the Southbound database, or else `GatewayRows` in the Northbound database.
+                        They are not deleted, because they may belong to another host.
+                      enum:
+                      - Registration
+                      - GatewayRows
+                      - null
+                      type: string
                     systemID:
                       description: The system-id whose rows were deleted.
                       type: string
@@ -1267,6 +1273,11 @@ spec:
                   pods:
                     description: The revisions of the pod templates.
                     properties:
+                      centralImage:
+                        description: >-
+                          The last `status.installedImage` of the OVNCentral, which is the default of
+                          `spec.image`.
+                        type: string
                       failure:
                         description: Set if `revision` has failed. The DaemonSets then have `stableTemplates`.
                         properties:

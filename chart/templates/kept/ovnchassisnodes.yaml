@@ -363,6 +363,11 @@ spec:
               skipVerification:
                 description: Whether to apply this revision without verifying it, and never to revert it.
                 type: boolean
+              southboundClusterID:
+                description: |-
+                  Raft cluster ID of the Southbound database. When it changes, the agent lets `ovn-controller`
+                  accept the rebuilt database. It changes only once that has logical switches or routers.
+                type: string
               systemID:
                 description: |-
                   The system-id under which the node registers. Unset until the agent has reported whether the

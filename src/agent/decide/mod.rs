@@ -12,6 +12,7 @@ use crate::agent::verdict::Verdict;
 use crate::api::{NodeVersions, OVNChassisNodeStatus, ObservedSettings};
 use crate::model::conditions::{ConditionSpec, node};
 use crate::model::reason::NodeReason;
+use crate::model::versions::BUILD_VERSION;
 use crate::ovs::vsctl::DatabaseChange;
 pub use inputs::Inputs;
 
@@ -146,7 +147,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
         versions: Some(NodeVersions {
             ovs: ovs_version,
             ovn: snapshot.probes.ovn_version.clone(),
-            agent: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            agent: Some(BUILD_VERSION.clone()),
         }),
         revision: inputs.verifier.status(),
         probes: inputs.probe_statuses(),

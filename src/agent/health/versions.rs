@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::model::conditions::{ConditionSpec, node};
 use crate::model::reason::NodeReason;
+use crate::model::versions::{OvnVersion, is_downgrade};
 
 const VERSION_PIN: &str = "ovn-match-northd-version";
 
@@ -64,21 +65,20 @@ impl<'a> OvnVersions<'a> {
             "ovn-controller would be downgraded from {running} to {image} (northd is {northd}): \
              set spec.image to an image with OVN {running}"
         );
-        (parse_version(image)? < parse_version(running)?)
-            .then_some((NodeReason::DowngradePending, message))
+        is_downgrade(running, image).then_some((NodeReason::DowngradePending, message))
     }
 
     fn compare_with_northd(&self) -> Option<(NodeReason, String)> {
         let own = self.running.filter(|_| !self.is_waiting).or(self.image)?;
         let northd = self.northd?;
-        if self.is_pinned && parse_version(own) != parse_version(northd) {
+        if self.is_pinned && OvnVersion::parse(own) != OvnVersion::parse(northd) {
             let message = format!(
                 "ovn-controller {own} installs no flows and binds no ports, because northd is \
                  {northd} and {VERSION_PIN} is set: run the same version on both"
             );
             return Some((NodeReason::PausedByVersionPin, message));
         }
-        if parse_version(own)?.release < parse_version(northd)?.release {
+        if OvnVersion::parse(own)?.release < OvnVersion::parse(northd)?.release {
             let message = format!(
                 "ovn-controller {own} is older than northd {northd} and may not understand its \
                  logical flows: set spec.image to an image with OVN {northd}"
@@ -99,24 +99,6 @@ fn is_pinned(external_ids: &BTreeMap<String, String>) -> bool {
         .and_then(|id| external_ids.get(&format!("{VERSION_PIN}-{id}")))
         .or_else(|| external_ids.get(VERSION_PIN))
         .is_some_and(|value| value.eq_ignore_ascii_case("true"))
-}
-
-#[derive(PartialEq, PartialOrd)]
-struct Version {
-    /// Year and month.
-    release: (u32, u32),
-    patch: u32,
-}
-
-/// Parses `25.03.1`, ignoring a distribution's suffix.
-fn parse_version(text: &str) -> Option<Version> {
-    let mut numbers = text
-        .split(|c: char| !c.is_ascii_digit())
-        .map_while(|number| number.parse().ok());
-    Some(Version {
-        release: (numbers.next()?, numbers.next()?),
-        patch: numbers.next().unwrap_or(0),
-    })
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use super::workloads::Workloads;
 use crate::host::daemon::Daemon;
 use crate::host::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::host::pod::Node;
+use crate::model::versions::parse_version_output;
 use crate::ops::PolicyTimer;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::run::run;
@@ -139,22 +140,29 @@ impl Probes {
 
 /// Probes the daemons periodically and publishes changed results. A database change or a restart
 /// step triggers a probe immediately, and so does a change of `in_trial`.
+///
+/// `cluster_id` returns the current `spec.southboundClusterID`.
 pub async fn probe_daemons(
     node: &Node,
     mut view: View,
     mut restarts: watch::Receiver<()>,
     mut in_trial: watch::Receiver<bool>,
+    cluster_id: impl Fn() -> Option<String>,
     publish: &watch::Sender<Probes>,
 ) -> Infallible {
     // The time of the last Southbound check, or of the disconnect before the first one.
     let mut southbound_checked_at: Option<Instant> = None;
-    let mut known_remote = None;
+    let mut known_southbound = None;
     loop {
         restarts.mark_unchanged();
         let mut probes = publish.borrow().clone();
         probes.is_for_trial = *in_trial.borrow_and_update();
         query_daemons(node, &mut probes).await;
-        reset_cluster_state_if_needed(node, &view, &probes, &mut known_remote).await;
+        if let Some(remote) = read_remote(&view) {
+            let cluster_id = cluster_id();
+            let southbound = Southbound { remote, cluster_id };
+            reset_cluster_state_if_needed(node, &probes, southbound, &mut known_southbound).await;
+        }
 
         if probes.is_disconnected() {
             let checked_at = *southbound_checked_at.get_or_insert_with(Instant::now);
@@ -250,25 +258,39 @@ async fn query_openflow_for_trial(dirs: &RunDirs, probes: &Probes) -> Option<Ope
     fetch_openflow_counts(&socket, QUERY_TIMEOUT).await.ok()
 }
 
-/// Lets `ovn-controller` accept another database cluster after `ovn-remote` has changed.
+/// What identifies the database that `ovn-controller` connects to.
+struct Southbound {
+    /// The value of `ovn-remote`.
+    remote: String,
+    cluster_id: Option<String>,
+}
+
+impl Southbound {
+    /// Whether the database was rebuilt, or the two addresses have no server in common.
+    fn may_differ_from(&self, other: &Self) -> bool {
+        let other_endpoints: Vec<&str> = other.remote.split(',').collect();
+        let mut endpoints = self.remote.split(',');
+        self.cluster_id != other.cluster_id
+            || !endpoints.any(|endpoint| other_endpoints.contains(&endpoint))
+    }
+}
+
+/// Lets `ovn-controller` accept another database cluster.
 ///
 /// It remembers the highest Raft index that it has seen, even across remotes, and rejects a cluster
 /// with a lower one as stale. See `sb-cluster-state-reset` in ovn-controller(8).
 async fn reset_cluster_state_if_needed(
     node: &Node,
-    view: &View,
     probes: &Probes,
-    known: &mut Option<String>,
+    current: Southbound,
+    known: &mut Option<Southbound>,
 ) {
-    let Some(remote) = read_remote(view) else {
-        return;
-    };
-    if probes.ovn_controller.is_err() || known.as_ref() == Some(&remote) {
+    if probes.ovn_controller.is_err() {
         return;
     }
 
     let may_be_other_cluster = match known {
-        Some(old) => !have_common_endpoint(old, &remote),
+        Some(known) => current.may_differ_from(known),
         // The previous agent may have been killed right after the change.
         None => probes.is_disconnected(),
     };
@@ -278,14 +300,7 @@ async fn reset_cluster_state_if_needed(
         tracing::warn!("cannot reset the Southbound cluster state: {error}");
         return;
     }
-    *known = Some(remote);
-}
-
-/// Whether two values of `ovn-remote` name at least one common server.
-fn have_common_endpoint(old: &str, new: &str) -> bool {
-    let new_endpoints: Vec<&str> = new.split(',').collect();
-    old.split(',')
-        .any(|endpoint| new_endpoints.contains(&endpoint))
+    *known = Some(current);
 }
 
 fn read_remote(view: &View) -> Option<String> {
@@ -356,17 +371,13 @@ async fn query(daemon: Daemon, dirs: &RunDirs, command: &str) -> Result<String, 
 
 async fn query_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, ProbeError> {
     let response = query(daemon, dirs, "version").await?;
-    parse_version(&response).ok_or(ProbeError::EmptyVersion)
+    let version = parse_version_output(&response).ok_or(ProbeError::EmptyVersion)?;
+    Ok(version.to_owned())
 }
 
 async fn read_image_ovn_version() -> Option<String> {
-    parse_version(&read_output("ovn-controller", &["--version"]).await?)
-}
-
-/// Returns the last word of the first line, as in `ovs-vswitchd (Open vSwitch) 3.1.0`.
-fn parse_version(text: &str) -> Option<String> {
-    let first_line = text.lines().next()?;
-    first_line.split_whitespace().next_back().map(str::to_owned)
+    let output = read_output("ovn-controller", &["--version"]).await?;
+    parse_version_output(&output).map(str::to_owned)
 }
 
 /// Reads the schema versions once. Only a new image changes them, and that starts a new agent.
@@ -388,23 +399,4 @@ async fn read_output(binary: &str, args: &[&str]) -> Option<String> {
     run(Command::new(binary).args(args), QUERY_TIMEOUT)
         .await
         .ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_daemon_versions() {
-        for (output, expected) in [
-            (
-                "ovn-controller 23.03.1\nOpen vSwitch Library 3.1.0\n",
-                Some("23.03.1"),
-            ),
-            ("ovs-vswitchd (Open vSwitch) 3.1.0", Some("3.1.0")),
-            ("", None),
-        ] {
-            assert_eq!(parse_version(output).as_deref(), expected);
-        }
-    }
 }

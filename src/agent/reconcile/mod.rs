@@ -140,7 +140,15 @@ pub async fn run(
         reports,
         metrics,
     );
-    let probe_task = probe_daemons(node, view.clone(), restarts, in_trial, &publish_probes);
+    let cluster_id = || cache.get(&key)?.spec.southbound_cluster_id.clone();
+    let probe_task = probe_daemons(
+        node,
+        view.clone(),
+        restarts,
+        in_trial,
+        cluster_id,
+        &publish_probes,
+    );
     let workload_task = count_workloads(&database, view.clone(), &publish_probes);
     let restart_task = complete_restarts(&database, view, node, claim, restart_steps);
 

@@ -67,7 +67,8 @@ impl ImageRef {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ControllerSettings {
-    /// Compute resources of `ovn-controller`. If no `cpu` is specified, it requests 100m.
+    /// Compute resources of `ovn-controller`. Unless `cpu` or `memory` is specified, it requests
+    /// 100m and 128Mi.
     pub resources: Option<ResourceRequirements>,
     /// Log level of `ovn-controller`: `err`, `warn`, `info` or `dbg`. Changing it triggers a
     /// rollout. Defaults to `info`.
@@ -111,8 +112,8 @@ pub enum LogLevel {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OvsSettings {
-    /// Compute resources of the containers. If no `cpu` is specified, `ovs-vswitchd` requests 100m
-    /// and `ovsdb-server` requests 10m.
+    /// Compute resources of the containers. Unless `cpu` or `memory` is specified, `ovs-vswitchd`
+    /// requests 100m and 64Mi, and `ovsdb-server` 10m and 16Mi.
     pub resources: Option<ResourceRequirements>,
     /// ID of the group that may use the sockets in /run/openvswitch, in addition to root. Defaults
     /// to 42424, the group of the Neutron and Nova pods.

@@ -29,6 +29,7 @@ use self::validation::{
     DATAPATH_TYPE_UNCHANGED, HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, string_map,
 };
 use super::serialization::is_false;
+use crate::model::names::ObjectKey;
 use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
 
 /// The desired state of a set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
@@ -108,8 +109,9 @@ pub struct OVNChassisSpec {
     /// Selects the chassis that act as gateways. If unset, there are no gateways.
     pub gateway: Option<GatewayRole>,
 
-    /// Container image that provides Open vSwitch and OVN. Defaults to the ovn-chassis image, which
-    /// includes both.
+    /// Container image that provides Open vSwitch and OVN. Defaults to the image that the
+    /// OVNCentral has last reported as installed, or else to the ovn-chassis image. A default is
+    /// not rolled out if it has an older OVN than the nodes run.
     pub image: Option<ImageRef>,
 
     /// Accepted for compatibility with existing manifests. The pods already tolerate every taint;
@@ -289,6 +291,13 @@ fn opaque_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
 }
 
 impl OVNChassis {
+    /// Parses `status.controllerLease`.
+    pub fn controller_lease(&self) -> Option<ObjectKey> {
+        let lease = self.status_or_default().controller_lease.as_ref()?;
+        let (namespace, name) = lease.split_once('/')?;
+        Some(ObjectKey::new(namespace, name))
+    }
+
     /// Whether the controller has added its finalizer, which it does before it changes any node.
     pub fn is_managed(&self) -> bool {
         self.finalizers().iter().any(|name| name == FINALIZER)

@@ -45,6 +45,8 @@ pub struct SouthboundAddress {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodRollout {
+    /// The last `status.installedImage` of the OVNCentral, which is the default of `spec.image`.
+    pub central_image: Option<String>,
     /// Name of the pod revision that the spec describes.
     pub revision: Option<String>,
     /// Name of the last pod revision with which a node became healthy.

@@ -50,7 +50,7 @@ pub struct OVNChassisStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub nodes: Vec<NodeRecord>,
-    /// Nodes that left within the last day. Used to detect a chassis that registers again.
+    /// Nodes that left within the last 30 days. Used to detect rows of theirs that return.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     #[schemars(length(max = 1000))]
@@ -174,10 +174,38 @@ pub struct DepartedNode {
     /// confirmation to leave.
     #[serde(default, skip_serializing_if = "is_false")]
     pub in_use: bool,
-    /// Whether the chassis has registered again. The new registration is not deleted, because it
-    /// may belong to another host.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub returned: bool,
+    /// Which rows of the chassis exist again, for example after a backup was restored: its
+    /// `Registration` in the Southbound database, or else `GatewayRows` in the Northbound database.
+    /// They are not deleted, because they may belong to another host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returned: Option<ReturnedRows>,
+}
+
+/// Rows of a departed chassis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ReturnedRows {
+    Registration,
+    GatewayRows,
+}
+
+impl DepartedNode {
+    /// Describes the rows that have returned, and how to remove them.
+    pub fn describe_returned_rows(&self) -> Option<String> {
+        let name = &self.name;
+        let id = &self.system_id;
+        Some(match self.returned? {
+            ReturnedRows::Registration => format!(
+                "node {name} left, but its chassis {id} is registered again. If the registration \
+                 is stale, stop ovn-controller on that machine, then run ovn-sbctl chassis-del {id}"
+            ),
+            ReturnedRows::GatewayRows => format!(
+                "node {name} left, but gateway ports list its chassis {id} again, as after a \
+                 restore of the Northbound database. Reschedule these ports in the CMS, or remove \
+                 the rows with ovn-nbctl lrp-del-gateway-chassis PORT {id} and ovn-nbctl \
+                 ha-chassis-group-remove-chassis GROUP {id}"
+            ),
+        })
+    }
 }
 
 /// Gateway ports that have carried no traffic for at least 20 seconds.

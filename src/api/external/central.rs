@@ -41,8 +41,17 @@ pub struct OVNCentralStatus {
     pub relay_address: Option<String>,
     /// Secret with `tls.crt`, `tls.key` and `ca.crt`.
     pub client_secret_name: Option<String>,
-    /// The image that the database servers run.
+    /// The image that the central runs. It changes when an upgrade has reached ovn-northd.
     pub installed_image: Option<String>,
+}
+
+impl OVNCentral {
+    /// Returns `status.installedImage`, unless it is blank or too long to be an image reference.
+    pub fn installed_image(&self) -> Option<&str> {
+        const MAX_BYTES: usize = 1024;
+        let image = self.status.as_ref()?.installed_image.as_deref()?.trim();
+        (1..=MAX_BYTES).contains(&image.len()).then_some(image)
+    }
 }
 
 /// Addresses of one database, comma-separated `ssl:IP:PORT`.

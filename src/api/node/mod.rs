@@ -145,6 +145,10 @@ pub struct OVNChassisNodeSpec {
     pub config_hash: String,
     /// OVN version of northd, such as `25.03.1`, for the condition `VersionsCompatible`.
     pub northd_version: Option<String>,
+    /// Raft cluster ID of the Southbound database. When it changes, the agent lets `ovn-controller`
+    /// accept the rebuilt database. It changes only once that has logical switches or routers.
+    #[serde(rename = "southboundClusterID")]
+    pub southbound_cluster_id: Option<String>,
     /// Set while the node has a rollout slot.
     pub rollout_slot: Option<RolloutSlot>,
     /// When the node's last rollout slot ended, if it was healthy then. A later failure counts

@@ -31,7 +31,6 @@ use crate::model::reason::CentralReason;
 use crate::model::remotes;
 use crate::model::service_names::canonical_service_name;
 use crate::ops::PolicyTimer;
-use crate::ovn::southbound::ChassisIndex;
 use crate::ovsdb::Endpoints;
 use crate::ovsdb::endpoint::Endpoint;
 
@@ -314,8 +313,7 @@ fn has_usable_addresses(status: &OVNCentralStatus) -> bool {
 /// Fails while an OVNCentral is changing its image. Both of OVN's upgrade procedures upgrade the
 /// central and the nodes one after the other.
 fn check_upgrade(central: &OVNCentral) -> Result<(), CentralError> {
-    let status = central.status.as_ref();
-    let installed = status.and_then(|status| status.installed_image.clone());
+    let installed = central.installed_image().map(str::to_owned);
     match (installed, desired_image(central)) {
         (Some(installed), Some(desired)) if installed != desired => Err(CentralError::Upgrading {
             name: central.name_any(),
@@ -365,10 +363,7 @@ impl Connection {
         chassis: &OVNChassis,
     ) -> (Option<Central>, Option<Explanation<CentralReason>>) {
         let key = ObjectKey::from_object(chassis);
-        let referenced = chassis.spec.central_ref.as_ref().and_then(|central| {
-            ctx.centrals
-                .get(&ObjectKey::new(&key.namespace, &central.name))
-        });
+        let referenced = ctx.central_of(chassis);
         let referenced = referenced.as_deref();
         let result = self.try_connect(ctx, chassis, referenced).await;
         let result = referenced.map_or(Ok(()), check_ready).and(result);
@@ -437,26 +432,19 @@ impl Connection {
         result: &Result<Central, CentralError>,
         shared: &SharedState,
     ) -> CentralForNodes {
-        let previous = &shared.central;
-        let southbound = shared
-            .databases
-            .as_ref()
-            .map(|databases| &databases.southbound);
-
         let authority = match &self.controller.material {
             Some(material) if chassis.spec.node_certificates.is_some() => {
                 Some(String::from_utf8_lossy(&material.ca).into_owned())
             }
             _ => None,
         };
-        let northd_version = southbound
-            .and_then(|db| db.read(ChassisIndex::northd_version)?)
-            .or_else(|| previous.northd_version.clone());
+        let databases = shared.databases.as_ref();
+        let southbound = databases.and_then(|databases| databases.southbound_facts());
 
         CentralForNodes {
             problem: result.as_ref().err().map(ToString::to_string),
             authority,
-            northd_version,
+            southbound: southbound.unwrap_or_else(|| shared.central.southbound.clone()),
         }
     }
 

@@ -12,8 +12,8 @@ use serde_json::json;
 
 use super::membership::Membership;
 use crate::api::{
-    OVNChassis, RevisionState, RolloutFailure, RolloutStatus, SharedSettings, SouthboundAddress,
-    UpdateStrategyType,
+    OVNCentral, OVNChassis, PodRollout, RevisionState, RolloutFailure, RolloutStatus,
+    SharedSettings, SouthboundAddress, UpdateStrategyType,
 };
 use crate::controller::central::Central;
 use crate::controller::context::Context;
@@ -64,6 +64,10 @@ impl Revisions {
         let now = call::now();
         let stored = chassis.status_or_default().rollout.as_ref();
         let mut pod_status = stored.map(|status| status.pods.clone()).unwrap_or_default();
+        let ovn_central = ctx.central_of(chassis);
+        if let Some(image) = ovn_central.as_deref().and_then(OVNCentral::installed_image) {
+            pod_status.central_image = Some(image.to_owned());
+        }
 
         let live_sets = COMPONENTS.map(|component| {
             let name = membership.key.resource_name(component);
@@ -71,7 +75,7 @@ impl Revisions {
             ctx.daemon_sets.get(&key)
         });
         let live = templates::from_sets(live_sets.iter().flatten().map(Arc::as_ref));
-        let mut sets = render_daemon_sets(membership, central, &live);
+        let mut sets = render_daemon_sets(membership, central, &pod_status, &live);
         let desired_templates = templates::from_sets(sets.iter().flatten());
         let is_held = holds_new_images
             && templates::has_new_image(
@@ -270,6 +274,7 @@ fn addresses_in_use(
 fn render_daemon_sets(
     membership: &Membership<'_>,
     central: Option<&Central>,
+    pod_status: &PodRollout,
     live: &Templates,
 ) -> Option<[DaemonSet; 2]> {
     let ctx = membership.ctx;
@@ -287,6 +292,7 @@ fn render_daemon_sets(
 
     let context = RenderContext {
         image: ctx.image.clone(),
+        central_image: pod_status.central_image.clone(),
         node_client_secret,
         max_handovers: membership.max_unavailable(),
         blocked_standbys: blocked_standbys.into(),

@@ -20,16 +20,17 @@ use serde_json::{Value, json};
 
 use super::pod_options::PodOptions;
 use super::{RenderContext, labels, manifest, metadata, selector_labels};
-use crate::api::{DEFAULT_SOCKET_GROUP, DatapathType, OVNChassis, UpdateStrategyType};
+use crate::api::{DEFAULT_SOCKET_GROUP, DatapathType, ImageRef, OVNChassis, UpdateStrategyType};
 use crate::controller::health::RESTART_GRACE_PERIOD;
 use crate::model::names::{
     COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_DATABASE_DIRECTORY, OWNER_LABEL, ObjectKey,
+    VERSION_CONTAINER,
 };
 
 /// The time that the controller needs to notice a failed pod and restore the template.
 const WITHDRAWAL_MARGIN_SECONDS: u64 = 30;
 
-/// Where an init container installs our binary if `spec.image` is set, as that image may lack it.
+/// Where an init container installs our binary if the daemons use another image.
 const BINARY_DIRECTORY: &str = "/opt/ovn-chassis";
 /// The script `hooks/pre-stop`. Our image contains it, and the init container installs it.
 const PRE_STOP_HOOK: &str = "/opt/ovn-chassis/hooks/pre-stop";
@@ -63,6 +64,13 @@ const AGENT_CAPABILITIES: &[&str] = &["DAC_OVERRIDE", "NET_ADMIN", "NET_RAW"];
 /// Access to files and Unix sockets regardless of their owner.
 const FILE_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 
+/// Quantities by resource name.
+type Requests = [(&'static str, &'static str); 2];
+/// The memory covers a gateway with 300 routers. See "Daemon memory" in docs/measurements.md.
+const OVSDB_SERVER_REQUESTS: Requests = [("cpu", "10m"), ("memory", "16Mi")];
+const VSWITCHD_REQUESTS: Requests = [("cpu", "100m"), ("memory", "64Mi")];
+const OVN_CONTROLLER_REQUESTS: Requests = [("cpu", "100m"), ("memory", "128Mi")];
+
 /// The share of nodes that may be in a handover at once if `maxUnavailable` is unset.
 const DEFAULT_MAX_UNAVAILABLE_PERCENT: usize = 5;
 
@@ -76,7 +84,7 @@ pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSe
         "ovsdb-server",
         FILE_CAPABILITIES,
         ovs.resources.as_ref(),
-        "10m",
+        OVSDB_SERVER_REQUESTS,
     );
     if let Some(port) = ovs.local_port {
         push(
@@ -92,7 +100,7 @@ pub fn ovs_daemon_set(chassis: &OVNChassis, context: &RenderContext) -> DaemonSe
         "ovs-vswitchd",
         VSWITCHD_CAPABILITIES,
         ovs.resources.as_ref(),
-        "100m",
+        VSWITCHD_REQUESTS,
     );
     if chassis.spec.datapath_type == DatapathType::Netdev {
         // The userspace datapath opens /dev/net/tun and /dev/vfio, which requires privileges.
@@ -119,8 +127,11 @@ pub fn ovn_controller_daemon_set(chassis: &OVNChassis, context: &RenderContext) 
         "ovn-controller",
         OVN_CONTROLLER_CAPABILITIES,
         configured,
-        "100m",
+        OVN_CONTROLLER_REQUESTS,
     );
+    if chassis.spec.image.is_some() {
+        push(&mut container["command"], json!("--allow-downgrade"));
+    }
     let mut certificate = None;
     if chassis.spec.node_certificates.is_some() {
         push(
@@ -186,9 +197,18 @@ impl PodBuilder<'_> {
 
         let mut init_containers = Vec::new();
         let mut volumes = Vec::new();
-        if chassis.spec.image.is_some() {
+        if chassis.spec.image.is_none() {
+            init_containers.push(self.version_reporter());
+        }
+        if self.custom_image().is_some() {
             init_containers.push(self.installer());
             volumes.push(json!({ "name": "binary", "emptyDir": {} }));
+        }
+        // A quota needs resources on every container, and so does the QoS class Guaranteed. Those of
+        // a daemon add nothing to the pod's, because these containers exit before it starts.
+        let main = daemons.last();
+        for container in &mut init_containers {
+            container["resources"] = json!(main.map(|daemon| &daemon["resources"]));
         }
         for (name, path) in self.host_directories() {
             let host_path = json!({ "path": path, "type": "DirectoryOrCreate" });
@@ -200,7 +220,7 @@ impl PodBuilder<'_> {
         }
         volumes.extend(volume);
 
-        let main = daemons.last().map(|daemon| &daemon["name"]);
+        let main = main.map(|daemon| &daemon["name"]);
         let annotations = json!({ "kubectl.kubernetes.io/default-container": main });
         let pod = json!({
             "hostNetwork": true,
@@ -291,6 +311,29 @@ impl PodBuilder<'_> {
         json!({ "type": "RollingUpdate", "rollingUpdate": rolling_update })
     }
 
+    /// Returns the image of the daemons, unless that is ours.
+    fn custom_image(&self) -> Option<String> {
+        let configured = self.chassis.spec.image.as_ref().map(ImageRef::reference);
+        configured.or_else(|| self.context.central_image.clone())
+    }
+
+    fn daemon_image(&self) -> String {
+        self.custom_image()
+            .unwrap_or_else(|| self.context.image.reference.clone())
+    }
+
+    /// Builds the init container that tells the controller the OVN version of the image.
+    fn version_reporter(&self) -> Value {
+        let command = [
+            "/bin/sh",
+            "-c",
+            "ovn-controller --version >/dev/termination-log",
+        ];
+        let mut container = self.container(VERSION_CONTAINER, &self.daemon_image(), &command);
+        container["securityContext"]["readOnlyRootFilesystem"] = json!(true);
+        container
+    }
+
     /// Builds the init container that copies our binary into a volume for a custom image.
     fn installer(&self) -> Value {
         let command = ["ovn-chassis", "install", BINARY_DIRECTORY];
@@ -321,7 +364,7 @@ impl PodBuilder<'_> {
 
     /// Returns the path of our binary inside the containers.
     fn binary(&self) -> &'static str {
-        if self.chassis.spec.image.is_some() {
+        if self.custom_image().is_some() {
             "/opt/ovn-chassis/ovn-chassis"
         } else {
             "/usr/local/bin/ovn-chassis"
@@ -330,14 +373,9 @@ impl PodBuilder<'_> {
 
     /// Builds a container with the OVS and OVN tools, our binary and the host directories.
     fn host_container(&self, name: &str, command: &[&str], capabilities: &[&str]) -> Value {
-        let custom_image = self.chassis.spec.image.as_ref();
-        let image = match custom_image {
-            Some(image) => image.reference(),
-            None => self.context.image.reference.clone(),
-        };
-
-        let mut container = self.container(name, &image, command);
-        if let Some(policy) = custom_image.and_then(|image| image.pull_policy) {
+        let mut container = self.container(name, &self.daemon_image(), command);
+        let configured = self.chassis.spec.image.as_ref();
+        if let Some(policy) = configured.and_then(|image| image.pull_policy) {
             container["imagePullPolicy"] = json!(policy);
         }
         container["securityContext"]["capabilities"]["add"] = json!(capabilities);
@@ -345,7 +383,9 @@ impl PodBuilder<'_> {
         let mounts = self
             .host_directories()
             .map(|(name, path)| json!({ "name": name, "mountPath": path }));
-        let binary = custom_image.map(|_| read_only("binary", BINARY_DIRECTORY));
+        let binary = self
+            .custom_image()
+            .map(|_| read_only("binary", BINARY_DIRECTORY));
         container["volumeMounts"] = binary.into_iter().chain(mounts).collect();
 
         container["env"] = json!([
@@ -368,7 +408,7 @@ impl PodBuilder<'_> {
         name: &str,
         capabilities: &[&str],
         configured: Option<&ResourceRequirements>,
-        cpu: &str,
+        requests: Requests,
     ) -> Value {
         let hook = |verb| [self.binary(), "hook", verb, name];
         let mut container = self.host_container(name, &hook("start"), capabilities);
@@ -387,7 +427,7 @@ impl PodBuilder<'_> {
         // regardless of grants. A node that is overloaded for a minute must not trigger that. The
         // agent reports failures that need a faster reaction.
         container["readinessProbe"] = probe(60, 3);
-        container["resources"] = json!(resources(configured, cpu));
+        container["resources"] = json!(resources(configured, requests));
         container
     }
 
@@ -419,19 +459,24 @@ impl PodBuilder<'_> {
     }
 }
 
-/// Returns the user's resources, with a request of `default_cpu` if they do not mention CPU.
+/// Returns the user's resources, with a default request for each one that they do not mention.
 ///
 /// A container without a CPU request is starved on a busy node, and the other gateways consider a
 /// daemon dead if it stalls for a few seconds.
-fn resources(configured: Option<&ResourceRequirements>, default_cpu: &str) -> ResourceRequirements {
+fn resources(
+    configured: Option<&ResourceRequirements>,
+    defaults: Requests,
+) -> ResourceRequirements {
     let mut resources = configured.cloned().unwrap_or_default();
-    let has_cpu = [&resources.requests, &resources.limits]
-        .into_iter()
-        .flatten()
-        .any(|quantities| quantities.contains_key("cpu"));
-    if !has_cpu {
-        let requests = resources.requests.get_or_insert_default();
-        requests.insert("cpu".to_owned(), Quantity(default_cpu.to_owned()));
+    for (name, quantity) in defaults {
+        let is_mentioned = [&resources.requests, &resources.limits]
+            .into_iter()
+            .flatten()
+            .any(|quantities| quantities.contains_key(name));
+        if !is_mentioned {
+            let requests = resources.requests.get_or_insert_default();
+            requests.insert(name.to_owned(), Quantity(quantity.to_owned()));
+        }
     }
     resources
 }
@@ -611,7 +656,36 @@ mod tests {
     }
 
     #[test]
-    fn defaults_cpu_request() {
+    fn central_image_is_only_a_default() {
+        let context = RenderContext {
+            central_image: Some("central:1".to_owned()),
+            ..context()
+        };
+        let following = containers(json!({}), &context);
+        assert_eq!(following["binary"]["image"], context.image.reference);
+        for name in ["ovn-version", "agent", "ovs-vswitchd", "ovn-controller"] {
+            assert_eq!(following[name]["image"], "central:1", "{name}");
+        }
+        assert!(
+            !following["ovn-controller"]
+                .to_string()
+                .contains("--allow-downgrade")
+        );
+
+        let configured = containers(
+            json!({"image": {"repository": "own", "tag": "1"}}),
+            &context,
+        );
+        assert_eq!(configured["ovn-controller"]["image"], "own:1");
+        assert_eq!(
+            configured["ovn-controller"]["command"][4],
+            "--allow-downgrade"
+        );
+        assert!(!configured.contains_key("ovn-version"));
+    }
+
+    #[test]
+    fn defaults_requests() {
         fn render(resources: Value) -> [Value; 3] {
             let daemon = json!({"resources": resources});
             let all = containers(json!({"ovs": daemon, "controller": daemon}), &context());
@@ -624,9 +698,14 @@ mod tests {
             ["10m", "100m", "100m"].map(|cpu| json!({"limits": memory, "requests": {"cpu": cpu}}));
         assert_eq!(render(json!({"limits": memory})), expected);
 
+        let cpu = json!({"cpu": "2"});
+        let expected = ["16Mi", "64Mi", "128Mi"]
+            .map(|size| json!({"limits": cpu, "requests": {"memory": size}}));
+        assert_eq!(render(json!({"limits": cpu})), expected);
+
         for configured in [
-            json!({"requests": {"cpu": "0"}}),
-            json!({"limits": {"cpu": "2"}}),
+            json!({"requests": {"cpu": "0", "memory": "0"}}),
+            json!({"limits": {"cpu": "2", "memory": "1Gi"}}),
         ] {
             assert_eq!(
                 render(configured.clone()),

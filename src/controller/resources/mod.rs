@@ -30,8 +30,10 @@ use crate::model::names::{
 /// The inputs for rendering other than the OVNChassis.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RenderContext {
-    /// Provides the `ovn-chassis` binary, and also the daemons if `spec.image` is unset.
+    /// Provides the `ovn-chassis` binary, and also the daemons if no other image does.
     pub image: ControllerImage,
+    /// Provides the daemons if `spec.image` is unset.
+    pub central_image: Option<String>,
     /// The Secret with the nodes' client certificate. `None` for a `tcp:` Southbound address.
     pub node_client_secret: Option<String>,
     /// The maximum number of concurrent handovers.

@@ -82,6 +82,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         rollout_slot: None,
         proof_time: None,
         northd_version: None,
+        southbound_cluster_id: None,
         certificate: None,
         config_hash: String::new(),
         ..spec.clone()

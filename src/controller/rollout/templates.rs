@@ -3,6 +3,9 @@
 //! The DaemonSet controller replaces an old pod that is not Ready regardless of `maxSurge` and
 //! grants, so a bad template must not stay in a DaemonSet. A template is on trial until one node is
 //! healthy with it. A later failure stops the rollout (see [`super::pool`]), but restores nothing.
+//!
+//! A default image also fails its trial if it would downgrade OVN. Its pods reveal their version
+//! before they can get a grant, so no daemon is replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +23,7 @@ use crate::k8s::pods::{self, PodView};
 use crate::model::hash::sha256_hex;
 use crate::model::lists::truncate_text;
 use crate::model::names::{COMPONENT_LABEL, TEMPLATE_HASH_ANNOTATION};
+use crate::model::versions::is_downgrade;
 
 /// How long a pod may fail to pull its image. The kubelet first retries after ten seconds.
 const PULL_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
@@ -131,17 +135,18 @@ impl Rollout<'_> {
             let is_changed = stable.get(component).map(hash) != Some(hash(template));
             is_changed && !self.is_proven(component)
         });
-        if unproven.is_empty() || self.request == Override::Force {
+        let downgrade = self.find_downgrade(&stable);
+        if (unproven.is_empty() && downgrade.is_none()) || self.request == Override::Force {
             set_stable(&mut status, self.desired);
             return status;
         }
 
-        let cause = self
-            .find_start_failure(&unproven)
+        let cause = downgrade
+            .or_else(|| self.find_start_failure(&unproven))
             .or_else(|| self.find_failed_handover(&unproven));
         status.failure = cause.map(|(node, symptom)| RolloutFailure {
             revision: revision(self.desired),
-            change: describe_change(&stable, &unproven),
+            change: describe_change(&stable, self.desired, &unproven),
             node,
             symptom: truncate_text(&symptom, MAX_SYMPTOM_BYTES),
         });
@@ -167,6 +172,32 @@ impl Rollout<'_> {
                 pod.component == component && is_from(pod, self.desired) && node.has_taken_over(pod)
             });
             is_updated && node.granted.is_empty() && node.is_settled() && node.is_healthy()
+        })
+    }
+
+    /// Returns a node and a symptom if a new default image has an older OVN than that node runs.
+    fn find_downgrade(&self, stable: &Templates) -> Option<(String, String)> {
+        if images(self.desired) == images(stable) {
+            return None;
+        }
+        let mut new_pods = self
+            .pods
+            .iter()
+            .filter(|pod| is_from(&PodView::from_pod(pod), self.desired));
+        let offered = new_pods.find_map(|pod| pods::ovn_version(pod))?;
+
+        let mut nodes = self.nodes.iter().filter(|node| !node.rolling.is_down);
+        nodes.find_map(|node| {
+            let versions = node.chassis_node.status.as_ref()?.versions.as_ref()?;
+            let running = versions
+                .ovn
+                .as_ref()
+                .filter(|running| is_downgrade(running, offered))?;
+            let symptom = format!(
+                "it would downgrade OVN from {running} to {offered}, which is done only if \
+                 spec.image names the image, or if the revision is forced"
+            );
+            Some((node.rolling.name.clone(), symptom))
         })
     }
 
@@ -271,13 +302,13 @@ fn set_stable(status: &mut PodRollout, templates: &Templates) {
         .collect();
 }
 
-fn describe_change(stable: &Templates, changed: &Templates) -> String {
-    let new_images = Vec::from_iter(&images(changed) - &images(stable));
+fn describe_change(stable: &Templates, desired: &Templates, unproven: &Templates) -> String {
+    let new_images = Vec::from_iter(&images(desired) - &images(stable));
     if !new_images.is_empty() {
         let text = format!("image {}", new_images.join(", "));
         return truncate_text(&text, MAX_SYMPTOM_BYTES);
     }
-    let components = Vec::from_iter(changed.keys().map(String::as_str));
+    let components = Vec::from_iter(unproven.keys().map(String::as_str));
     format!("the pod template of {}", components.join(" and "))
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::pod_failures::PodFailures;
-use super::{ChassisFacts, WriteErrors, format_returned};
+use super::{ChassisFacts, WriteErrors};
 use crate::api::{DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
 use crate::controller::health::Assessment;
 use crate::k8s::cache::UnreadableObject;
@@ -275,8 +275,11 @@ impl ChassisFacts<'_> {
             );
             states.push((MaintenanceReason::Deferred, message));
         }
-        for node in departed.iter().filter(|node| node.returned) {
-            states.push((MaintenanceReason::Deferred, format_returned(node)));
+        for message in departed
+            .iter()
+            .filter_map(DepartedNode::describe_returned_rows)
+        {
+            states.push((MaintenanceReason::Deferred, message));
         }
         let rejections = errors.rbac.iter().chain(errors.daemon_sets.values());
         for message in rejections.chain(&errors.pods) {

@@ -26,8 +26,8 @@ use crate::k8s::pods;
 use crate::model::conditions::{Explanation, Outcome, chassis, set_condition};
 use crate::model::reason::{CentralReason, RolloutReason};
 
-/// How long a node stays in `status.departed`.
-const DEPARTED_RETENTION_PERIOD: SignedDuration = SignedDuration::from_hours(24);
+/// How long a node stays in `status.departed`. A backup that is restored may be weeks old.
+const DEPARTED_RETENTION_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 const MAX_DEPARTED_NODES: usize = 1000;
 
 /// The observations that the status is rendered from.
@@ -75,58 +75,44 @@ pub struct WriteErrors {
     pub rbac: Option<String>,
 }
 
-/// Returns the nodes that have left and not rejoined, oldest first.
+/// Returns the nodes that have left, oldest first, except those whose system-id is in use again.
 pub fn departed_nodes(
     chassis: &OVNChassis,
     facts: &ChassisFacts<'_>,
     now: Timestamp,
 ) -> Vec<DepartedNode> {
     let stored = chassis.status_or_default().departed.iter();
-    let mut by_name: BTreeMap<_, _> = stored.map(|node| (&node.name, node.clone())).collect();
+    let mut by_id: BTreeMap<_, _> = stored.map(|node| (&node.system_id, node.clone())).collect();
 
     for node in facts.nodes.iter().chain(&facts.gone) {
         let name = &node.spec.node_name;
         let Some(system_id) = &node.spec.system_id else {
             continue;
         };
-        let stored = by_name.remove(name);
+        let stored = by_id.remove(system_id);
         if node.phase() != NodePhase::Gone {
             continue;
         }
 
-        let departed = match stored {
-            Some(stored) if stored.system_id == *system_id => stored,
-            _ => DepartedNode {
-                name: name.clone(),
-                system_id: system_id.clone(),
-                time: Time(now),
-                gateway: node.lifecycle().gateway_evacuated,
-                in_use: guard::has_departed(node, now),
-                returned: false,
-            },
-        };
-        by_name.insert(name, departed);
+        let departed = stored.unwrap_or_else(|| DepartedNode {
+            name: name.clone(),
+            system_id: system_id.clone(),
+            time: Time(now),
+            gateway: node.lifecycle().gateway_evacuated,
+            in_use: guard::has_departed(node, now),
+            returned: None,
+        });
+        by_id.insert(system_id, departed);
     }
 
-    let mut departed: Vec<_> = by_name
+    let mut departed: Vec<_> = by_id
         .into_values()
-        .filter(|node| node.returned || node.time.0 > now - DEPARTED_RETENTION_PERIOD)
+        .filter(|node| node.returned.is_some() || node.time.0 > now - DEPARTED_RETENTION_PERIOD)
         .collect();
 
     // The API server stores whole seconds.
     departed.sort_by_key(|node| node.time.0.as_second());
     departed.split_off(departed.len().saturating_sub(MAX_DEPARTED_NODES))
-}
-
-/// Describes a chassis that registered again after its node left. It is reported but not deleted,
-/// because another host may be using the system-id by now.
-pub fn format_returned(node: &DepartedNode) -> String {
-    let name = &node.name;
-    let id = &node.system_id;
-    format!(
-        "node {name} left, but its chassis {id} is registered again. If the registration is \
-         stale, stop ovn-controller on that machine, then run ovn-sbctl chassis-del {id}"
-    )
 }
 
 /// Renders the whole status. Fields that cannot be observed now keep their stored values.

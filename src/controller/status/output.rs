@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 
 use super::acceptance::accepted_status;
 use super::{ChassisFacts, WriteErrors};
-use crate::api::{OVNChassis, OVNChassisStatus, Role};
+use crate::api::{OVNChassis, OVNChassisStatus, ReturnedRows, Role};
 use crate::controller::context::Context;
+use crate::controller::databases::DatabaseClients;
 use crate::controller::drain::record::DrainState;
 use crate::controller::resources::{config_map, rbac};
 use crate::controller::status;
@@ -169,8 +170,10 @@ impl Writer<'_> {
             fail_point("status-written");
         }
         for node in &desired.departed {
-            if node.returned && !current.departed.contains(node) {
-                let event = warning("DepartedChassisReturned", &status::format_returned(node));
+            if let Some(note) = node.describe_returned_rows()
+                && !current.departed.contains(node)
+            {
+                let event = warning("DepartedChassisReturned", &note);
                 ctx.events.publish_later(reference(self.chassis), event);
             }
         }
@@ -191,11 +194,11 @@ impl Writer<'_> {
         let mut departed = status::departed_nodes(self.chassis, self.facts, now);
         for node in &mut departed {
             let id = SystemId::new(&node.system_id);
-            let is_registered = databases
+            let is_unused = ctx.chassis_nodes_with_id(&id).is_empty();
+            let found = databases
                 .as_ref()
-                .and_then(|databases| databases.southbound.read(|sb| sb.registered(&id).is_some()));
-            node.returned =
-                is_registered.unwrap_or(node.returned) && ctx.chassis_nodes_with_id(&id).is_empty();
+                .and_then(|databases| find_rows(databases, &id));
+            node.returned = found.unwrap_or(node.returned).filter(|_| is_unused);
         }
 
         let status = status::render(self.chassis, self.facts, &self.state.errors, departed, now);
@@ -413,6 +416,18 @@ fn has_missing_pods(set: &DaemonSet) -> bool {
     set.status.as_ref().is_some_and(|status| {
         status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled
     })
+}
+
+/// Returns which rows a chassis has. The outer `None` means that a database cannot be read.
+fn find_rows(databases: &DatabaseClients, id: &SystemId) -> Option<Option<ReturnedRows>> {
+    if databases
+        .southbound
+        .read(|index| index.registered(id).is_some())?
+    {
+        return Some(Some(ReturnedRows::Registration));
+    }
+    let has_rows = databases.northbound.read(|index| index.count(id) > 0)?;
+    Some(has_rows.then_some(ReturnedRows::GatewayRows))
 }
 
 fn count_drain_changes(old: &OVNChassisStatus, new: &OVNChassisStatus) -> usize {

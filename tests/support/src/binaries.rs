@@ -65,3 +65,15 @@ pub fn ovn_chassis() -> PathBuf {
 pub fn is_benchmark() -> bool {
     path_from_env(BENCHMARK_BINARY_VARIABLE).is_some()
 }
+
+/// Returns the path of a schema of the OVS and OVN under test, such as `vswitch` or `ovn-sb`.
+///
+/// `tests/lab/settings.bash` sets the variables if they come from another Debian release.
+pub fn schema(name: &str) -> String {
+    let (variable, default) = match name.starts_with("ovn-") {
+        true => ("OVN_PKGDATADIR", "/usr/share/ovn"),
+        false => ("OVS_PKGDATADIR", "/usr/share/openvswitch"),
+    };
+    let directory = path_from_env(variable).unwrap_or_else(|| default.into());
+    format!("{}/{name}.ovsschema", directory.display())
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::daemon::{CommandError, Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
 use crate::pki::{CertificateAuthority, TlsFiles};
 use crate::proxy::{Proxy, ProxyMode};
-use crate::{poll_until, scratch};
+use crate::{binaries, poll_until, scratch};
 
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ impl Schema {
     }
 
     fn path(self) -> String {
-        format!("/usr/share/ovn/ovn-{}.ovsschema", self.abbreviation())
+        binaries::schema(&format!("ovn-{}", self.abbreviation()))
     }
 }
 

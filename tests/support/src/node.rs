@@ -14,8 +14,6 @@ use crate::pki::TlsFiles;
 use crate::world::DEFAULT_TIMEOUT;
 use crate::{binaries, poll_until};
 
-const SCHEMA_PATH: &str = "/usr/share/openvswitch/vswitch.ovsschema";
-
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const OVSDB_TOOL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -118,7 +116,8 @@ impl SimNode {
     pub fn set_schema_version(&mut self, version: &str) {
         self.database.kill();
 
-        let schema = fs::read_to_string(SCHEMA_PATH).expect("failed to read the schema");
+        let schema =
+            fs::read_to_string(binaries::schema("vswitch")).expect("failed to read the schema");
         let mut schema: Value = serde_json::from_str(&schema).expect("invalid schema");
         schema["version"] = version.into();
         let schema_path = self.dir.join("other.ovsschema");
@@ -246,6 +245,9 @@ fn next_encap_ip() -> String {
 
 fn create_database(path: &Path) {
     let mut command = Command::new("ovsdb-tool");
-    command.arg("create").arg(path).arg(SCHEMA_PATH);
+    command
+        .arg("create")
+        .arg(path)
+        .arg(binaries::schema("vswitch"));
     run(&mut command, OVSDB_TOOL_TIMEOUT).expect("failed to create the database");
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::binaries;
 use crate::pki::{CertificateAuthority, Identity};
 use crate::poll_until;
 
@@ -25,18 +26,18 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Database {
     pub name: &'static str,
-    schema_path: &'static str,
+    schema: &'static str,
     ctl_binary: &'static str,
 }
 
 pub const NORTHBOUND: Database = Database {
     name: "OVN_Northbound",
-    schema_path: "/usr/share/ovn/ovn-nb.ovsschema",
+    schema: "ovn-nb",
     ctl_binary: "ovn-nbctl",
 };
 pub const SOUTHBOUND: Database = Database {
     name: "OVN_Southbound",
-    schema_path: "/usr/share/ovn/ovn-sb.ovsschema",
+    schema: "ovn-sb",
     ctl_binary: "ovn-sbctl",
 };
 
@@ -106,7 +107,7 @@ impl Server {
     /// Starts a standalone server with an empty database.
     pub fn standalone(directory: &Path, database: Database, transport: Transport) -> Self {
         let mut server = Self::new(directory, database, transport);
-        server.ovsdb_tool("create", &[database.schema_path]);
+        server.ovsdb_tool("create", &[&binaries::schema(database.schema)]);
         server.start();
         server
     }
@@ -115,7 +116,7 @@ impl Server {
     pub fn with_identity(directory: &Path, ca: &CertificateAuthority, identity: &Identity) -> Self {
         let mut server = Self::new(directory, NORTHBOUND, Transport::Tcp);
         server.configure_tls(ca, identity);
-        server.ovsdb_tool("create", &[NORTHBOUND.schema_path]);
+        server.ovsdb_tool("create", &[&binaries::schema(NORTHBOUND.schema)]);
         server.start();
         server
     }
@@ -307,7 +308,10 @@ impl Cluster {
             let mut server = Server::new(&directory.join(index.to_string()), database, transport);
             let local = server.raft_remote();
             match members.first() {
-                None => server.ovsdb_tool("create-cluster", &[database.schema_path, &local]),
+                None => server.ovsdb_tool(
+                    "create-cluster",
+                    &[&binaries::schema(database.schema), &local],
+                ),
                 Some(first) => server.ovsdb_tool(
                     "join-cluster",
                     &[database.name, &local, &first.raft_remote()],

@@ -157,6 +157,25 @@ fn broken_node_does_not_fail_template(#[case] state: &str, #[case] fails: bool) 
     assert_eq!(case.advance(0).failure.is_some(), fails);
 }
 
+#[rstest]
+#[case::older("Running", "25.03.0", true)]
+#[case::older_but_proven_by_a_new_node("Ready", "25.03.0", true)]
+#[case::same("Running", "26.03.1", false)]
+#[case::newer("Running", "26.09.0", false)]
+fn fails_if_ovn_is_older(#[case] state: &str, #[case] version: &str, #[case] fails: bool) {
+    let mut case = Case::new(&[state]);
+    case.chassis_node.status =
+        serde_json::from_value(json!({"versions": {"ovn": "26.03.1"}})).unwrap();
+    let terminated = json!({"exitCode": 0, "message": format!("ovn-controller {version}\n")});
+    let reporter = json!([{"name": "ovn-version", "state": {"terminated": terminated}}]);
+    let pod_status = Arc::make_mut(&mut case.pods[0]).status.as_mut().unwrap();
+    pod_status.init_container_statuses = serde_json::from_value(reporter).unwrap();
+
+    let status = case.advance(0);
+    assert_eq!(status.failure.is_some(), fails);
+    assert_eq!(stable(&status), templates("old"));
+}
+
 #[test]
 fn running_image_is_not_new() {
     let current = templates("new");

@@ -1,0 +1,246 @@
+//! `ovn-chassis support-bundle`.
+//!
+//! Every request may fail alone, because the command is needed most on a cluster that is broken.
+//! No Secret is ever requested.
+
+mod archive;
+mod containers;
+mod objects;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt, StreamExt, stream};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::api::ListParams;
+
+use self::archive::{Archive, Entry};
+use self::containers::{Log, fetch_node_state};
+use self::objects::Query;
+use super::output::{CommandError, print_line, printable};
+use super::status;
+use super::target::{Cluster, Target, list};
+use crate::api::{OVNChassis, OVNChassisNode};
+use crate::k8s::call;
+use crate::k8s::pods::{self, PodView};
+use crate::model::lists::format_count;
+use crate::model::names::INSTANCE_LABEL;
+use crate::model::versions::BUILD_VERSION;
+use crate::ops::Shutdown;
+
+/// Where to look for a controller that has never written a status.
+const DEFAULT_CONTROLLER_NAMESPACE: &str = "ovn-chassis-system";
+const MAX_CONCURRENT_REQUESTS: usize = 16;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Flags of `support-bundle`.
+#[derive(Debug, Args)]
+pub struct SupportBundleArgs {
+    /// Read the logs and the state of only these nodes. Default: all chassis nodes.
+    #[arg(value_name = "NODE")]
+    nodes: Vec<String>,
+    /// Path of the archive, which must not exist. Default: ovn-chassis-support-TIME.tar.gz.
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Writes the archive. After an interrupt, it holds what has been read so far.
+pub async fn run(args: SupportBundleArgs) -> Result<()> {
+    let cluster = Cluster::connect(&args.target).await?;
+    let shutdown = Shutdown::on_signals().context("cannot install signal handlers")?;
+    let time = call::now().strftime("%Y%m%dT%H%M%SZ");
+    let default_path = format!("ovn-chassis-support-{time}.tar.gz");
+    let path = args.output.unwrap_or(default_path.into());
+    let mut archive = Archive::create(&path)?;
+
+    let result = tokio::select! {
+        result = collect(&cluster, &args.nodes, &mut archive) => result,
+        () = shutdown.requested() => Err(CommandError::Interrupted.into()),
+    };
+    let collected = archive.collected;
+    let first_error = archive.errors.first().cloned().unwrap_or_default();
+    let summary = match archive.errors.len() {
+        0 => format_count(collected, "file"),
+        errors => format!(
+            "{}, and {} in errors.txt",
+            format_count(collected, "file"),
+            format_count(errors, "error")
+        ),
+    };
+    archive.finish()?;
+    print_line(&format!("Wrote {} with {summary}", path.display()));
+
+    result?;
+    ensure!(
+        collected > 0,
+        "nothing could be read: {}",
+        first_error.trim_end()
+    );
+    Ok(())
+}
+
+async fn collect(cluster: &Cluster, names: &[String], archive: &mut Archive) -> Result<()> {
+    eprintln!("Looking for the installation");
+    let version = format!("{}\n", *BUILD_VERSION);
+    archive.append("versions/cli.txt", version.as_bytes())?;
+    let installation = Installation::find(cluster, archive).await;
+
+    let known_nodes = installation.node_names();
+    for name in names
+        .iter()
+        .filter(|name| !known_nodes.contains(name.as_str()))
+    {
+        eprintln!("Warning: node/{} is not a chassis", printable(name));
+    }
+    let requests = installation.requests(cluster, names);
+    let total = requests.len();
+    let mut entries = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
+
+    eprintln!("Reading {}", format_count(total, "file"));
+    let mut done = 0;
+    let mut reported_at = Instant::now();
+    while let Some(entry) = entries.next().await {
+        archive.add(entry)?;
+        done += 1;
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            eprintln!("  {done} of {total}");
+            reported_at = Instant::now();
+        }
+    }
+    Ok(())
+}
+
+/// The objects that tell what else to read. A list that fails is empty.
+struct Installation {
+    chassis: Vec<OVNChassis>,
+    chassis_nodes: Vec<OVNChassisNode>,
+    namespaces: BTreeSet<String>,
+    pods: Vec<Pod>,
+}
+
+impl Installation {
+    async fn find(cluster: &Cluster, archive: &mut Archive) -> Self {
+        let chassis = or_record(archive, "the OVNChassis", cluster.list_chassis().await);
+        let chassis_nodes = cluster.list_chassis_nodes(&chassis, &[]).await;
+        let chassis_nodes = or_record(archive, "the OVNChassisNodes", chassis_nodes);
+
+        // Anybody can give our labels to a pod in another namespace.
+        let leases = chassis.iter().filter_map(OVNChassis::controller_lease);
+        let mut namespaces: BTreeSet<_> = leases.map(|lease| lease.namespace).collect();
+        if namespaces.is_empty() {
+            namespaces.insert(DEFAULT_CONTROLLER_NAMESPACE.to_owned());
+        }
+        namespaces.extend(chassis.iter().filter_map(ResourceExt::namespace));
+        namespaces.extend(cluster.target.namespace.clone());
+
+        let params = ListParams::default()
+            .labels(&objects::label_selector())
+            .fields(pods::NO_MIRROR_PODS);
+        let mut pods: Vec<Pod> = Vec::new();
+        for namespace in &namespaces {
+            let found = list(&cluster.api_in(namespace), &params).await;
+            let what = format!("the pods in {namespace}");
+            pods.extend(or_record(archive, &what, found.map_err(Into::into)));
+        }
+        if let Some(name) = &cluster.target.chassis {
+            // The controller's pods belong to no OVNChassis.
+            pods.retain(|pod| {
+                !pods::is_daemon_pod(pod) || pod.labels().get(INSTANCE_LABEL) == Some(name)
+            });
+        }
+        Self {
+            chassis,
+            chassis_nodes,
+            namespaces,
+            pods,
+        }
+    }
+
+    fn node_names(&self) -> BTreeSet<&str> {
+        let daemon_pods = self.pods.iter().filter(|pod| pods::is_daemon_pod(pod));
+        let members = self
+            .chassis_nodes
+            .iter()
+            .map(|node| node.spec.node_name.as_str());
+        members
+            .chain(daemon_pods.filter_map(pods::node_name))
+            .collect()
+    }
+
+    /// Returns one request for each file, the most useful first. `names` selects the nodes.
+    fn requests<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        names: &[String],
+    ) -> Vec<LocalBoxFuture<'a, Entry>> {
+        let client = &cluster.client;
+        let mut requests = vec![
+            fetch_server_version(cluster).boxed_local(),
+            Query::nodes().fetch(client).boxed_local(),
+        ];
+        if !self.chassis.is_empty() {
+            let report = status::fetch_wide_report(cluster, &self.chassis);
+            requests.push(
+                report
+                    .map(|text| Entry::new("status.txt", text))
+                    .boxed_local(),
+            );
+        }
+
+        let chassis_names: Vec<_> = self.chassis.iter().map(ResourceExt::name_any).collect();
+        for namespace in &self.namespaces {
+            let queries = Query::for_namespace(namespace, &chassis_names);
+            requests.extend(queries.map(|query| query.fetch(client).boxed_local()));
+        }
+
+        let fetch_log = |log: Log<'a>| log.fetch(client).boxed_local();
+        let (daemon_pods, others): (Vec<_>, Vec<_>) =
+            self.pods.iter().partition(|pod| pods::is_daemon_pod(pod));
+        requests.extend(others.into_iter().flat_map(Log::of_pod).map(fetch_log));
+
+        let mut nodes = self.node_names();
+        nodes.retain(|node| names.is_empty() || names.iter().any(|name| name == node));
+        for node in nodes {
+            let mut on_node = daemon_pods.clone();
+            on_node.retain(|pod| pods::node_name(pod) == Some(node));
+            requests.push(fetch_node_state(client, node, choose_ovs_pod(&on_node)).boxed_local());
+            requests.extend(on_node.into_iter().flat_map(Log::of_pod).map(fetch_log));
+        }
+        requests
+    }
+}
+
+/// Returns the `ovs` pod of a node that is most likely to run a command. A standby will do, because
+/// the pods share the sockets.
+fn choose_ovs_pod<'a>(pods: &[&'a Pod]) -> Option<&'a Pod> {
+    let views = pods.iter().map(|pod| (*pod, PodView::from_pod(pod)));
+    let best = views
+        .filter(|(_, view)| view.is_ovs())
+        .max_by_key(|(_, view)| (!view.terminating, view.ready, view.running));
+    best.map(|(pod, _)| pod)
+}
+
+/// Returns the objects, or none after recording the error.
+fn or_record<K>(archive: &mut Archive, what: &str, found: Result<Vec<K>>) -> Vec<K> {
+    found.unwrap_or_else(|error| {
+        archive.record_error(&format!("finding {what}"), &error);
+        Vec::new()
+    })
+}
+
+async fn fetch_server_version(cluster: &Cluster) -> Entry {
+    let info = call(
+        "cannot read the version",
+        cluster.client.apiserver_version(),
+    )
+    .await;
+    let version = info.map(|info| info.git_version + "\n");
+    Entry::new("versions/kubernetes.txt", version.map_err(Into::into))
+}
