@@ -1,31 +1,26 @@
 # One image for the controller, the agent and the three daemons of a chassis node.
 #
-# BUILDER is the stage or image that has the binary at /ovn-chassis. By default the binary is built
-# here. A pipeline that has already built it can pass its own image, as tests/lab/build-image does.
+# BUILDER is the stage or image that has the output of release/compile in /dist. By default the
+# binary is built here. tests/lab/build-image passes an image with its own.
 # buildah 1.28 mistakes the default for an image name and needs --build-arg BUILDER=build.
-#
-# The binary is linked statically because an init container copies it into images of other
-# distributions (spec.image).
 ARG BUILDER=build
+ARG RUST=rust:1.95-trixie
 ARG BASE=debian:trixie-slim
 
-FROM rust:1.95-trixie AS build
+# This stage compiles for other architectures, because rustc takes hours in an emulator.
+FROM --platform=$BUILDPLATFORM ${RUST} AS build
+ARG TARGETARCH
+ARG COMMIT
 WORKDIR /src
-COPY Cargo.toml Cargo.lock ./
-COPY src src
-# The binary embeds the hook script for `ovn-chassis install`.
-COPY hooks hooks
-# Cargo reads the manifests and targets of the whole workspace.
-COPY benches benches
-COPY tests tests
-RUN target=$(rustc -vV | sed -n 's/^host: //p') \
- && RUSTFLAGS='-C target-feature=+crt-static' \
-    cargo build --release --locked --target "$target" --bin ovn-chassis \
- && cp "target/$target/release/ovn-chassis" /ovn-chassis
+COPY . .
+RUN release/compile-for-image "$TARGETARCH" /dist
 
 FROM ${BUILDER} AS binary
 
-FROM ${BASE}
+FROM --platform=$TARGETPLATFORM ${BASE}
+# Older versions of buildah carry the platform of one stage over to the next.
+ARG TARGETARCH
+RUN [ "$(dpkg --print-architecture)" = "$TARGETARCH" ]
 # policy-rc.d keeps the packages from starting their services during installation.
 RUN printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d \
  && apt-get -q update \
@@ -36,5 +31,13 @@ RUN printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin
 # The same layout as `ovn-chassis install /opt/ovn-chassis` creates.
 RUN mkdir -p /opt/ovn-chassis/hooks && ln -s /usr/local/bin/ovn-chassis /opt/ovn-chassis/ovn-chassis
 COPY hooks/pre-stop /opt/ovn-chassis/hooks/pre-stop
-COPY --from=binary /ovn-chassis /usr/local/bin/ovn-chassis
+# The binary and its license notices. Those of the Debian packages are in /usr/share/doc.
+COPY --from=binary /dist/ /usr/local/
+ARG VERSION
+ARG COMMIT
+ARG SOURCE
+LABEL org.opencontainers.image.title=ovn-chassis \
+      org.opencontainers.image.version=$VERSION \
+      org.opencontainers.image.revision=$COMMIT \
+      org.opencontainers.image.source=$SOURCE
 ENTRYPOINT ["/usr/local/bin/ovn-chassis"]

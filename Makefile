@@ -13,10 +13,11 @@ INTEGRATION := tools ovsdb hooks agent process
 LAB_BINARY = $(shell source tests/lab/settings.bash && lab_binary)
 RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
 	$(CARGO_TEST) --test process -- --ignored --nocapture
-SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks tests ':!*.rs' ':!*.md')
+SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
 .PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos model fuzz \
-	bench bench-packet-loss scale lint golden packages tools image lab-up lab-down lab-kubectl
+	bench bench-packet-loss bench-memory scale lint golden release pin packages tools image lab-up \
+	lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -27,8 +28,9 @@ demo: ## Drain a gateway under traffic on a three-node cluster (KEEP=1 leaves it
 test: ## Run the unit and integration tests, and a short test on real nodes
 	@tests/run unit $(INTEGRATION) smoke
 
-test-full: ## Also run the other tests on real nodes, chaos seeds, cert-manager and Neutron
-	@tests/run unit $(INTEGRATION) smoke cert-manager chaos neutron e2e
+test-full: ## Also run the other tests on real nodes, other versions, Neutron and a release
+	@tests/run unit $(INTEGRATION) smoke cert-manager chaos neutron e2e ovn-26.03 kubernetes-1.32 \
+		release
 
 test-unit: ## Run the tests that need no servers
 	@tests/run unit
@@ -60,6 +62,9 @@ bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run
 
+bench-memory: ## Measure the memory of the daemons on real nodes (ROUTERS=300)
+	@benches/memory
+
 scale: packages tools ## Measure the controller (N='100 1000 3000' nodes, PORTS=500 gateway ports)
 	tests/lab/build-binary
 	N="$(N)" $(RUN_BENCHMARK) scale::
@@ -79,6 +84,12 @@ golden: export INSTA_UPDATE := always
 golden: tools ## Regenerate the CRDs, manifests, reference pages and snapshots
 	$(CARGO_TEST) --quiet --test golden -- --ignored
 	$(CARGO_TEST) --quiet --test golden
+
+release: ## Build, sign and push a release (REGISTRY=, PROJECT_URL=; see release/publish)
+	@release/publish
+
+pin: ## Pin the base images and the actions of the workflows to their current digests
+	@release/pin
 
 packages: ## Install the missing Debian packages
 	@tests/lab/install-packages

@@ -18,7 +18,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 240
     # The tests install Debian packages and create network namespaces.
     container:
       image: rust:1.95-bookworm

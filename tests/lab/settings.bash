@@ -14,8 +14,11 @@ export LAB_NODES=${LAB_NODES:-node-a node-b node-c}
 export LAB_MEMORY_MB=${LAB_MEMORY_MB:-6000}
 # Nice value of the lab's sessions, so that other load on the host does not starve them.
 export LAB_NICE=${LAB_NICE--15}
-# Debian release of the image: trixie has OVS 3.5 and OVN 25.03, bookworm has 3.1 and 23.03.
+# Debian release of the image: bookworm (OVN 23.03), trixie (25.03) or sid (26.03).
 export LAB_SUITE=${LAB_SUITE:-trixie}
+# Debian release of the OVS and OVN that run on the host: the lab's central, and everything in the
+# integration suites. Empty for the host's own packages.
+export LAB_HOST_SUITE=${LAB_HOST_SUITE-}
 # Size of each OVN database cluster: 1 or 3.
 export LAB_RAFT_MEMBERS=${LAB_RAFT_MEMBERS:-3}
 
@@ -27,9 +30,18 @@ export LAB_KERNEL=$LAB_CACHE/kernel
 # Signs node certificates in the tests. Its CRDs are in the directory `crds` next to the binary.
 export CERT_MANAGER_VERSION=1.21.3
 export LAB_CERT_MANAGER=$LAB_CACHE/cert-manager-$CERT_MANAGER_VERSION/cert-manager
+# What install-ovn unpacks for LAB_HOST_SUITE.
+export LAB_OVN=${LAB_HOST_SUITE:+$LAB_CACHE/ovn-$LAB_HOST_SUITE}
+export OVS_PKGDATADIR=$LAB_OVN/usr/share/openvswitch
+export OVN_PKGDATADIR=$LAB_OVN/usr/share/ovn
+if [ -n "$LAB_OVN" ] && [[ :$PATH: != *":$LAB_OVN/commands:"* ]]; then
+  export PATH=$LAB_OVN/commands:$PATH
+fi
 # With the tag "latest", the kubelet would try to pull these instead of using the imported images.
 export LAB_IMAGE=localhost/ovn-chassis:lab
 export LAB_PAUSE_IMAGE=localhost/pause:lab
+# The nodes pull images with this prefix from that port of the control plane's address.
+export LAB_REGISTRY=localhost:5443
 
 # The control plane's address, and the cluster IP of the `kubernetes` Service.
 export LAB_HOST=10.0.2.2
@@ -83,6 +95,10 @@ lab_unpack_deb() (
   dpkg-deb --extract ./*.deb .
   rm ./*.deb
 )
+
+# lab_bootstrap ARGUMENT...: runs mmdebstrap. A snapshot mirror serves sid with an expired Release
+# file. The option stays in the result, and so also applies to apt-get in an image.
+lab_bootstrap() { mmdebstrap -q --aptopt='Acquire::Check-Valid-Until "false"' "$@"; }
 
 lab_is_running() { [ -e "/run/netns/$LAB_NETNS" ]; }
 

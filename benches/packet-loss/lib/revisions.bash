@@ -53,7 +53,7 @@ start_empty_southbound() {
   local directory=$LAB/empty-southbound
   stop_empty_southbound
   mkdir "$directory"
-  ovsdb-tool create "$directory/db" /usr/share/ovn/ovn-sb.ovsschema
+  ovsdb-tool create "$directory/db" "$OVN_PKGDATADIR/ovn-sb.ovsschema"
   # bats waits for every process that holds descriptor 3 open, and 8 is the lab's lock.
   ip netns exec "$LAB_NETNS" ovsdb-server "$directory/db" --detach \
     --pidfile="$directory/pid" --unixctl="$directory/ctl" \

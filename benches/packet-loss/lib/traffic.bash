@@ -12,6 +12,7 @@ endpoint_address() {
   case $1 in
     vm[1-9]) echo "192.168.70.1${1#vm}" ;;
     outside) echo 172.31.70.100 ;;
+    upstream) echo 172.31.70.254 ;;
     floating) echo 172.31.70.50 ;;
     *) fail "unknown endpoint: $1" ;;
   esac
