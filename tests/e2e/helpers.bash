@@ -15,15 +15,23 @@ export GATEWAY_SETTLE_S=0
 export MAX_PLANNED_LOSS=200
 export MAX_FAILOVER_LOSS=500
 
+# Available with LAB_VARIANTS=cobaltcore.
+export COBALTCORE_IMAGE=${LAB_IMAGE%:*}:cobaltcore
+
 setup() {
   set -uo pipefail
   DEFERRED=()
+  TIMEOUT_PID=${BATS_killer_pid-}
 }
 
 teardown() {
   local i result=0
+  # After errexit, bats 1.13 has lost this local variable. It would then not report the failure,
+  # and wait for the test's timeout.
+  [ -v BATS_killer_pid ] || BATS_killer_pid=$TIMEOUT_PID
   if [ -z "${BATS_TEST_COMPLETED-}" ]; then
     print_diagnostics
+    ovn-chassis support-bundle -o "$LAB/log/support-bundle-$BATS_TEST_NUMBER.tar.gz" || true
   fi
   for ((i = ${#DEFERRED[@]} - 1; i >= 0; i--)); do
     eval "${DEFERRED[i]}" || result=1
@@ -33,6 +41,24 @@ teardown() {
 
 # defer COMMAND...: runs COMMAND after the test, even if it fails. The last one deferred runs first.
 defer() { DEFERRED+=("${*@Q}"); }
+
+# bats waits for every process that has inherited its descriptors, such as a daemon.
+close_bats_descriptors() {
+  local descriptor
+  for descriptor in "/proc/$BASHPID/fd"/*; do
+    descriptor=${descriptor##*/}
+    if ((descriptor > 2)); then
+      exec {descriptor}>&-
+    fi
+  done
+}
+
+# in_background LOG_NAME COMMAND...: runs a daemon in the lab's namespace, until the lab stops.
+in_background() (
+  exec >"$LAB/log/$1.log" 2>&1 </dev/null
+  close_bats_descriptors
+  ip netns exec "$LAB_NETNS" "${@:2}" &
+)
 
 # assert_output DESCRIPTION EXPECTED COMMAND...
 assert_output() {
@@ -55,7 +81,7 @@ count_status_nodes() { chassis_field '{.status.nodes[*].name}' | wc -w; }
 # until they are ready and all others have left.
 set_roles() {
   local node chassis gateway count=0
-  for node in node-a node-b node-c; do
+  for node in $LAB_NODES; do
     chassis=$CHASSIS_LABEL-
     gateway=$GATEWAY_LABEL-
     if [[ " $1 " = *" $node "* ]]; then
@@ -65,7 +91,7 @@ set_roles() {
     if [[ " $2 " = *" $node "* ]]; then
       gateway=$GATEWAY_LABEL=true
     fi
-    kubectl label --overwrite node $node "$gateway" "$chassis" >/dev/null
+    kubectl label --overwrite node "$node" "$gateway" "$chassis" >/dev/null
   done
   eventually 120 "status.nodes has $count entries" output_is $count count_status_nodes
   eventually 360 "$count nodes are ready" nodes_ready $count
@@ -73,6 +99,42 @@ set_roles() {
   for node in $2; do
     eventually 60 "$node has enable-chassis-as-gw" has_gateway_option "$node"
   done
+}
+
+# assert_job_completes KIND NODE SECONDS: the Job must be created within SECONDS.
+assert_job_completes() {
+  local job
+  job=$(job_name "$1" "$2")
+  # `kubectl wait` fails at once if the Job does not exist yet.
+  eventually "$3" "the $1 Job exists" k get "job/$job"
+  assert_output "the $1 Job completes" "job.batch/$job condition met" \
+    k wait --for=condition=complete "job/$job" --timeout=5m
+}
+
+# report_installed_image IMAGE: as the operator of the OVNCentral would.
+report_installed_image() {
+  k patch ovncentral controlplane-ovn --subresource=status --type=merge \
+    -p "{\"status\": {\"installedImage\": \"$1\"}}"
+}
+
+# drain_by_guide NODE: removes the two labels, and waits for the Jobs of each.
+drain_by_guide() {
+  kubectl label node "$1" "$GATEWAY_LABEL-"
+  assert_job_completes apply "$1" 10
+  assert_job_completes evacuate "$1" 10
+  kubectl label node "$1" "$CHASSIS_LABEL-"
+  assert_job_completes chassis-del "$1" 60
+}
+
+# count_rows SYSTEM_ID: counts the rows of a chassis in both databases.
+count_rows() {
+  {
+    sbctl --bare --columns=_uuid find Chassis "name=$1" \
+      -- --columns=_uuid find Chassis_Private "name=$1" \
+      -- --columns=_uuid find Encap "chassis_name=$1" || echo failed
+    nbctl --bare --columns=_uuid find Gateway_Chassis "chassis_name=$1" \
+      -- --columns=_uuid find HA_Chassis "chassis_name=$1" || echo failed
+  } | wc -w
 }
 
 # node_condition NODE TYPE: prints a condition of an OVNChassisNode as "STATUS REASON: MESSAGE".

@@ -12,16 +12,6 @@ setup_file() {
   ensure_gateways node-a:30 node-b:20
 }
 
-# assert_job_completes KIND NODE SECONDS: the Job must be created within SECONDS.
-assert_job_completes() {
-  local job
-  job=$(job_name "$1" "$2")
-  # `kubectl wait` fails at once if the Job does not exist yet.
-  eventually "$3" "the $1 Job exists" k get "job/$job"
-  assert_output "the $1 Job completes" "job.batch/$job condition met" \
-    k wait --for=condition=complete "job/$job" --timeout=5m
-}
-
 # Drains the first chassis node, and compares what each command prints with the guide.
 follow_guide() {
   local node arp

@@ -1,0 +1,156 @@
+#!/usr/bin/env bats
+# Backups of the OVN databases are restored, and a support bundle is taken from a broken cluster.
+# node-a is the active gateway and node-b the standby, until the last tests drain it.
+
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+setup_file() {
+  deploy
+  set_roles 'node-a node-b node-c' 'node-a node-b'
+  create_topology
+  ensure_gateways node-a:30 node-b:20
+}
+
+back_up_northbound() {
+  ovsdb-client -t 30 backup "$(lab_sockets nb)" OVN_Northbound >"$BATS_TEST_TMPDIR/nb.db"
+}
+
+# As CobaltCore documents it: into the live database, which gives every row a new UUID.
+restore_northbound() {
+  ovsdb-client -t 30 restore "$(lab_sockets nb)" OVN_Northbound <"$BATS_TEST_TMPDIR/nb.db"
+}
+
+count_connected_nodes() {
+  k get ocn -o json |
+    jq '[.items[].status.conditions[] | select(.type == "ControllerReady" and .status == "True")]
+      | length'
+}
+
+# take_bundle ARGUMENT...: unpacks a new support bundle into $bundle.
+take_bundle() {
+  local directory
+  directory=$(mktemp -d "$BATS_TEST_TMPDIR/bundle.XXXXXX")
+  ovn-chassis support-bundle -o "$directory/bundle.tar.gz" "$@"
+  tar -xzf "$directory/bundle.tar.gz" -C "$directory"
+  bundle=$directory/ovn-chassis-support
+}
+
+@test "support bundle has objects, logs and the state of the nodes, but no key" {
+  take_bundle
+
+  assert_output 'everything could be read' '' cat "$bundle/errors.txt"
+  for text in 'Bridge br-ex' 'Remote Session State: up' '^connected'; do
+    assert_output_matches 'the state of node-a' "$text" cat "$bundle/nodes/node-a.txt"
+  done
+  assert_output_matches 'the log of a daemon' 'started with PID' \
+    cat "$bundle/logs/$NAMESPACE/$(pod_on node-c ovs)/ovs-vswitchd.log"
+  assert_output_matches 'the log of the leader' 'database connected' \
+    cat "$bundle"/logs/ovn-chassis-system/*/controller.log
+  assert_output_matches 'an event' SuccessfulCreate cat "$bundle/objects/$NAMESPACE/events.json"
+  assert_output_matches 'the versions' '^node-b +gateway .* 3\.[0-9]' cat "$bundle/status.txt"
+
+  for text in 'PRIVATE KEY' "$(k get secret ovn-client -o jsonpath='{.data.tls\.key}')"; do
+    if grep -rlF "$text" "$bundle"; then
+      fail 'the bundle contains a private key'
+    fi
+  done
+}
+
+@test "a snapshot from a parked gateway leaves no priority lowered" {
+  park node-a
+  back_up_northbound
+  unpark node-a
+
+  restore_northbound
+
+  wait_for_recovery
+  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
+}
+
+@test "a snapshot does not return ports to a parked gateway for good" {
+  back_up_northbound
+  park node-a
+
+  restore_northbound
+
+  eventually 90 'node-a is lowered again' output_matches "$(system_id node-a) 0\$" gateway_rows
+  eventually 90 'node-b hosts the ports' hosts_all_ports node-b
+  unpark node-a
+  wait_for_recovery
+  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
+}
+
+@test "nodes accept a rebuilt Southbound database once northd has filled it" {
+  northd=$(<"$LAB/central/northd.pid")
+  kill -STOP "$northd"
+  defer kill -CONT "$northd"
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+
+  (close_bats_descriptors && ip netns exec "$LAB_NETNS" central rebuild-southbound)
+
+  # The nodes must not connect to the empty database, which would remove their flows. A northd
+  # whose Northbound database was lost too writes no more than its version.
+  sbctl set SB_Global . options:northd_internal_version=22.03.0-20.0.0-60.0
+  eventually 120 'all nodes are disconnected' output_is 0 count_connected_nodes
+  k wait ocn --all --for=jsonpath='{.spec.northdVersion}'=22.03.0 --timeout=60s
+  for node in $LAB_NODES; do
+    eventually 60 "$node rejects it" \
+      output_matches 'has stale data' k logs "$(pod_on "$node" ovn-controller)"
+  done
+  assert_loss east-west=0 north-south=0
+
+  kill -CONT "$northd"
+  ovn-appctl --timeout=30 -t "$LAB/central/northd.ctl" sb-cluster-state-reset
+
+  eventually 120 'all nodes are connected' output_is 3 count_connected_nodes
+  wait_for_recovery
+  eventually 60 'vm1 reaches vm2' can_reach vm1 vm2
+  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
+}
+
+@test "a snapshot from before a drain is reported" {
+  id=$(system_id node-a)
+  back_up_northbound
+  drain_by_guide node-a
+
+  restore_northbound
+
+  eventually 60 'the rows are reported' output_matches \
+    "^True MaintenanceDeferred.*node-a left.*lrp-del-gateway-chassis PORT $id" \
+    chassis_condition MaintenanceReady
+  eventually 60 'vm3 reaches the provider network through node-b' can_reach vm3 outside
+  nbctl lrp-del-gateway-chassis "$GATEWAY_PORT" "$id"
+  eventually 60 'the report ends' \
+    output_matches '^True MaintenanceIdle' chassis_condition MaintenanceReady
+}
+
+@test "support bundle works with a hung kubelet, few permissions or no API server" {
+  kubelet=$(guest-exec 'cat /run/nodes/node-c.pid')
+  guest-exec "kill -STOP $kubelet"
+  defer guest-exec "kill -CONT $kubelet"
+
+  take_bundle
+  assert_output_matches 'node-b is complete' 'Bridge br-ex' cat "$bundle/nodes/node-b.txt"
+  assert_output_matches 'node-c is an error' '^nodes/node-c.txt: ' cat "$bundle/errors.txt"
+
+  take_bundle -n "$NAMESPACE" node-b
+  assert_output 'only the state of node-b is read' node-b.txt ls "$bundle/nodes"
+  assert_output 'only its logs are read' "$(pod_on node-b ovn-controller; echo; pod_on node-b ovs)" \
+    ls "$bundle/logs/$NAMESPACE"
+  assert_output_matches "the controller's namespace is found" ovn-chassis-controller \
+    cat "$bundle/objects/ovn-chassis-system/leases.json"
+
+  kubeconfig=$BATS_TEST_TMPDIR/kubeconfig
+  sed 's/^  user:$/&\n    as: reader/' "$LAB/pki/admin.kubeconfig" >"$kubeconfig"
+  k create role reader --verb=list --resource=ovnchassis,ovnchassisnodes
+  k create rolebinding reader --role=reader --user=reader
+  take_bundle -n "$NAMESPACE" --kubeconfig "$kubeconfig"
+  assert_output_matches 'what is allowed is read' node-c \
+    cat "$bundle/objects/$NAMESPACE/ovnchassisnodes.json"
+  assert_output_matches 'the rest is listed' 'nodes.json: .*not allowed' cat "$bundle/errors.txt"
+
+  sed "s|https://$LAB_HOST|&:1|" "$LAB/pki/admin.kubeconfig" >"$kubeconfig"
+  run ovn-chassis support-bundle --kubeconfig "$kubeconfig" -o "$BATS_TEST_TMPDIR/empty.tar.gz"
+  assert_matches 'the cause is shown' '^1 .*nothing could be read.*cannot reach' \
+    "$status ${lines[-1]}"
+}
