@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -134,6 +135,17 @@ impl Node {
              external_ids:system-id=id-1 external_ids:ovn-encap-type=geneve \
              external_ids:ovn-encap-ip=127.0.0.1 external_ids:theirs=kept"
         ));
+    }
+
+    /// Waits until `ovs-vswitchd` has created the bridges. It answers the probe before that.
+    #[track_caller]
+    pub fn wait_for_bridges(&self) {
+        for bridge in self.vsctl("list-br").lines() {
+            let socket = self.path(&format!("ovs/{bridge}.mgmt"));
+            wait_until(&format!("{bridge} accepts OpenFlow connections"), || {
+                UnixStream::connect(&socket).is_ok()
+            });
+        }
     }
 
     /// Dumps the settings, bridges, ports and interfaces, which a restart must not change.
@@ -336,7 +348,7 @@ impl Pod<'_> {
         self.spawn(command.gid(self.node.group), daemon)
     }
 
-    /// Starts both containers of the `ovs` pod and waits until they are ready.
+    /// Starts both containers of the `ovs` pod and waits until they are ready and the bridges exist.
     #[track_caller]
     pub fn start_ovs(&self) -> Vec<Container> {
         let database = self.start(OVSDB);
@@ -344,6 +356,7 @@ impl Pod<'_> {
         self.node.configure("unix:/nonexistent");
         self.wait_until_ready(OVSDB);
         self.wait_until_ready(VSWITCHD);
+        self.node.wait_for_bridges();
         vec![database, datapath]
     }
 

@@ -56,6 +56,7 @@ pub fn handover(node: &Node, daemon: &str) -> String {
 /// Creates the integration bridge with one flow, as `ovn-controller` would.
 fn fill_bridge(node: &Node) {
     node.vsctl("--may-exist add-br br-int -- set bridge br-int fail-mode=secure");
+    node.wait_for_bridges();
     let added = Command::new("ovs-ofctl")
         .env("OVS_RUNDIR", node.path("ovs"))
         .args(["add-flow", "br-int", "priority=1,actions=drop"])
