@@ -7,7 +7,7 @@ ARG BUILDER=build
 ARG RUST=rust:1.95-trixie
 ARG BASE=debian:trixie-slim
 
-# This stage compiles for other architectures, because rustc takes hours in an emulator.
+# This stage cross-compiles, so that rustc never runs in an emulator.
 FROM --platform=$BUILDPLATFORM ${RUST} AS build
 ARG TARGETARCH
 ARG COMMIT
@@ -18,7 +18,7 @@ RUN release/compile-for-image "$TARGETARCH" /dist
 FROM ${BUILDER} AS binary
 
 FROM --platform=$TARGETPLATFORM ${BASE}
-# Older versions of buildah carry the platform of one stage over to the next.
+# Fails if the builder has chosen a base image of another architecture than the binary's.
 ARG TARGETARCH
 RUN [ "$(dpkg --print-architecture)" = "$TARGETARCH" ]
 # policy-rc.d keeps the packages from starting their services during installation.

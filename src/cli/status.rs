@@ -153,14 +153,15 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     let events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
     let mut changes = pin!(events.default_backoff().touched_objects());
     let mut printed = BTreeSet::new();
+    let use_color = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
 
     loop {
         let chassis = cluster.list_chassis().await?;
         let rows = fetch_rows(&cluster, &chassis, &args.nodes).await?;
         let lines = match args.output {
             Some(Output::Json) => vec![serde_json::to_string_pretty(&rows)?],
-            Some(Output::Wide) => format_report(&chassis, &rows, &COLUMNS),
-            None => format_report(&chassis, &rows, &COLUMNS[..DEFAULT_COLUMNS]),
+            Some(Output::Wide) => format_report(&chassis, &rows, &COLUMNS, use_color),
+            None => format_report(&chassis, &rows, &COLUMNS[..DEFAULT_COLUMNS], use_color),
         };
         for line in lines.iter().filter(|line| !printed.contains(*line)) {
             writeln!(std::io::stdout(), "{line}")?;
@@ -184,10 +185,13 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     }
 }
 
-/// Returns what `status -o wide` prints.
-pub async fn fetch_wide_report(cluster: &Cluster, chassis: &[OVNChassis]) -> Result<String> {
-    let rows = fetch_rows(cluster, chassis, &[]).await?;
-    Ok(format_report(chassis, &rows, &COLUMNS).join("\n") + "\n")
+/// Returns what `status -o wide` prints, without colors.
+pub fn format_wide_report<'a>(
+    chassis: &[OVNChassis],
+    nodes: &[OVNChassisNode],
+    daemon_pods: impl IntoIterator<Item = &'a Pod>,
+) -> String {
+    format_report(chassis, &build_rows(nodes, daemon_pods), &COLUMNS, false).join("\n") + "\n"
 }
 
 async fn fetch_rows(
@@ -206,13 +210,19 @@ async fn fetch_rows(
         // A user who may not list pods still sees the agents' last reports.
         all_pods.extend(list(&api, &params).await.unwrap_or_default());
     }
+    Ok(build_rows(&nodes, &all_pods))
+}
 
-    let mut pods_by_node = pods::group_by_node(&all_pods);
+fn build_rows<'a>(
+    nodes: &[OVNChassisNode],
+    daemon_pods: impl IntoIterator<Item = &'a Pod>,
+) -> Vec<Row> {
+    let mut pods_by_node = pods::group_by_node(daemon_pods);
     let rows = nodes.iter().map(|node| {
         let pods = pods_by_node.remove(node.spec.node_name.as_str());
         Row::new(node, &pods.unwrap_or_default())
     });
-    Ok(rows.collect())
+    rows.collect()
 }
 
 async fn ensure_controller(cluster: &Cluster, chassis: &[OVNChassis]) -> Result<()> {
@@ -314,13 +324,17 @@ fn hint(reason: Reason) -> Option<&'static str> {
 }
 
 /// Formats a summary of each OVNChassis, the table of nodes, and their problems.
-fn format_report(chassis: &[OVNChassis], rows: &[Row], columns: &[&str]) -> Vec<String> {
+fn format_report(
+    chassis: &[OVNChassis],
+    rows: &[Row],
+    columns: &[&str],
+    use_color: bool,
+) -> Vec<String> {
     let mut lines: Vec<_> = chassis.iter().flat_map(format_chassis).collect();
 
     let cells: Vec<_> = rows.iter().map(Row::cells).collect();
     let mut table = format_table(columns, &cells).into_iter();
     lines.extend(table.next());
-    let use_color = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     for (line, row) in table.zip(rows) {
         if use_color && !row.ready {
             lines.push(format!("\x1b[31m{line}\x1b[0m"));
@@ -422,7 +436,7 @@ mod tests {
         let hint = "Active; check the database's Raft cluster";
         assert_eq!(broken.problems, ["Stopped: start it", hint]);
 
-        let lines = format_report(&[], &[healthy, broken], &COLUMNS[..DEFAULT_COLUMNS]);
+        let lines = format_report(&[], &[healthy, broken], &COLUMNS[..DEFAULT_COLUMNS], false);
         let table = [
             "NODE  ROLE     PHASE   READY",
             "a     chassis  Active  yes",

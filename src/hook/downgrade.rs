@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::takeover::report_blocker;
+use super::takeover::{BLOCKER_POLL_INTERVAL, report_blocker};
 use crate::host::daemon::Daemon;
 use crate::host::lock::{LockError, read_state, replace_state};
 use crate::host::pod::Node;
@@ -17,21 +17,15 @@ use crate::model::versions::{is_downgrade, parse_version_output};
 use crate::ovs::run::run as run_tool;
 
 const DAEMON: Daemon = Daemon::OvnController;
-const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Waits while the image has an older OVN than the `ovn-controller` of the previous installation,
-/// even if that has exited in the meantime.
-pub(super) async fn wait_while_downgrade(node: &Node) -> anyhow::Result<()> {
-    let mut previous = fetch_previous_version(node).await?;
+/// even if that has exited in the meantime. `timeout` applies to each query of a version.
+pub(super) async fn wait_while_downgrade(node: &Node, timeout: Duration) -> anyhow::Result<()> {
+    let mut previous = fetch_previous_version(node, timeout).await?;
     if previous.is_empty() {
         return Ok(());
     }
-    let output = run_tool(
-        Command::new(DAEMON.as_ref()).arg("--version"),
-        QUERY_TIMEOUT,
-    )
-    .await?;
+    let output = run_tool(Command::new(DAEMON.as_ref()).arg("--version"), timeout).await?;
     let own = parse_version_output(&output).unwrap_or_default();
 
     while is_downgrade(&previous, own) {
@@ -41,8 +35,8 @@ pub(super) async fn wait_while_downgrade(node: &Node) -> anyhow::Result<()> {
         );
         report_blocker(node, DAEMON, &message)?;
         tracing::trace!("the image is too old");
-        sleep(POLL_INTERVAL).await;
-        previous = fetch_previous_version(node).await?;
+        sleep(BLOCKER_POLL_INTERVAL).await;
+        previous = fetch_previous_version(node, timeout).await?;
     }
     node.state_dir.write_blocker(DAEMON, None)?;
     Ok(())
@@ -55,10 +49,10 @@ pub(super) fn forget_previous_version(node: &Node) -> Result<(), LockError> {
 
 /// Returns the version of the previous installation's `ovn-controller`, and records it while that
 /// runs. The result is empty outside a migration.
-async fn fetch_previous_version(node: &Node) -> Result<String, LockError> {
+async fn fetch_previous_version(node: &Node, timeout: Duration) -> Result<String, LockError> {
     let is_ours_running = || node.state_dir.is_running(DAEMON);
     if !is_ours_running()?
-        && let Ok(reply) = DAEMON.call_any_instance(&node.dirs, "version", QUERY_TIMEOUT).await
+        && let Ok(reply) = DAEMON.call_any_instance(&node.dirs, "version", timeout).await
         && let Some(version) = parse_version_output(&reply)
         // Ours may have started just before the call.
         && !is_ours_running()?

@@ -130,7 +130,7 @@ async fn start(pod: &Pod, args: &StartArgs, is_first_start: bool) -> anyhow::Res
         check_binaries(daemon, COMMAND_TIMEOUT).await?;
     }
     if daemon == Daemon::OvnController && !args.allow_downgrade {
-        downgrade::wait_while_downgrade(&pod.node).await?;
+        downgrade::wait_while_downgrade(&pod.node, COMMAND_TIMEOUT).await?;
     }
     wait_for_certificate(pod).await;
 

@@ -20,7 +20,8 @@ const PIDFILE_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Adds to the time without daemons during a migration.
 const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const TUNNEL_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(5);
-const DATABASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a reported blocker is checked again.
+pub(super) const BLOCKER_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the daemon's lock once no other instance runs and, for `ovsdb-server`, the current
 /// database is in place. Returns `None` if the pod's preStop hook runs first.
@@ -41,7 +42,7 @@ pub(super) async fn acquire(pod: &Pod, daemon: Daemon) -> anyhow::Result<Option<
         }
         if let Some(Source::NotFound { ports }) = &source {
             report_blocker(node, daemon, &missing_database_message(node, ports))?;
-            sleep(DATABASE_POLL_INTERVAL).await;
+            sleep(BLOCKER_POLL_INTERVAL).await;
             continue;
         }
         let Some(lock) = node.state_dir.try_lock_daemon(daemon)? else {

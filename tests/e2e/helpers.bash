@@ -101,6 +101,21 @@ set_roles() {
   done
 }
 
+# Deploys three nodes with workloads. node-a is the active gateway, and node-b its standby.
+deploy_with_gateways() {
+  deploy
+  set_roles 'node-a node-b node-c' 'node-a node-b'
+  create_topology
+  ensure_gateways node-a:30 node-b:20
+}
+
+# read_code_block PAGE LANGUAGE TEXT: prints the fenced block of a page that contains TEXT.
+read_code_block() {
+  awk -v RS='```' -v language="$2" -v text="$3" \
+    'sub("^" language "\n", "") && index($0, text) { print; found = 1 } END { exit !found }' \
+    "$REPO/$1" || fail "$1 has no block that contains $3"
+}
+
 # assert_job_completes KIND NODE SECONDS: the Job must be created within SECONDS.
 assert_job_completes() {
   local job

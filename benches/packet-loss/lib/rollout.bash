@@ -28,8 +28,8 @@ wait_for_recovery() {
   eventually 180 "the gateways are $GATEWAYS" gateways_match $GATEWAYS
 }
 
-# restart_daemonsets COMPONENT...
-restart_daemonsets() {
+# replace_pods COMPONENT...: restarts the DaemonSets, and waits until their old pods are gone.
+replace_pods() {
   local component old_names
   old_names=$(pod_names "$@")
   [ -n "$old_names" ] || fail "there are no pods of $*"
@@ -42,6 +42,11 @@ restart_daemonsets() {
       fail "the rollout of $component did not finish"
   done
   eventually 120 'all old pods are gone' pods_replaced "$old_names" "$@"
+}
+
+# restart_daemonsets COMPONENT...
+restart_daemonsets() {
+  replace_pods "$@"
   wait_for_recovery
 }
 

@@ -3,6 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use flate2::Compression;
@@ -10,6 +11,9 @@ use flate2::write::GzEncoder;
 
 use crate::k8s::call::now;
 use crate::ops::format_error_chain;
+
+/// The timeout for reading one entry. Allows for the lists of a large cluster over a slow link.
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The directory that the archive unpacks into.
 const ROOT: &str = "ovn-chassis-support";

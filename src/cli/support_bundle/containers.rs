@@ -1,7 +1,5 @@
 //! Reads the logs of containers, and the state of Open vSwitch on a node.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, anyhow, bail};
 use futures::AsyncReadExt as _;
 use k8s_openapi::api::core::v1::Pod;
@@ -9,11 +7,9 @@ use kube::api::{AttachParams, LogParams};
 use kube::{Api, Client, ResourceExt};
 use tokio::io::AsyncReadExt as _;
 
-use super::archive::Entry;
+use super::archive::{Entry, TRANSFER_TIMEOUT};
 use crate::k8s::call;
 
-/// The timeout for transferring one log or the state of one node.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_LOG_LINES: i64 = 10_000;
 const MAX_ENTRY_BYTES: u64 = 8 << 20;
 

@@ -7,7 +7,7 @@ mod archive;
 mod containers;
 mod objects;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -92,14 +92,19 @@ async fn collect(cluster: &Cluster, names: &[String], archive: &mut Archive) -> 
     archive.append("versions/cli.txt", version.as_bytes())?;
     let installation = Installation::find(cluster, archive).await;
 
-    let known_nodes = installation.node_names();
+    if !installation.chassis.is_empty() {
+        archive.add(Entry::new("status.txt", Ok(installation.format_status())))?;
+    }
+
+    let mut nodes = installation.daemon_pods_by_node();
     for name in names
         .iter()
-        .filter(|name| !known_nodes.contains(name.as_str()))
+        .filter(|name| !nodes.contains_key(name.as_str()))
     {
         eprintln!("Warning: node/{} is not a chassis", printable(name));
     }
-    let requests = installation.requests(cluster, names);
+    nodes.retain(|node, _| names.is_empty() || names.iter().any(|name| name == node));
+    let requests = installation.requests(cluster, nodes);
     let total = requests.len();
     let mut entries = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
 
@@ -116,6 +121,8 @@ async fn collect(cluster: &Cluster, names: &[String], archive: &mut Archive) -> 
     }
     Ok(())
 }
+
+type PodsByNode<'a> = BTreeMap<&'a str, Vec<&'a Pod>>;
 
 /// The objects that tell what else to read. A list that fails is empty.
 struct Installation {
@@ -163,36 +170,39 @@ impl Installation {
         }
     }
 
-    fn node_names(&self) -> BTreeSet<&str> {
-        let daemon_pods = self.pods.iter().filter(|pod| pods::is_daemon_pod(pod));
-        let members = self
-            .chassis_nodes
-            .iter()
-            .map(|node| node.spec.node_name.as_str());
-        members
-            .chain(daemon_pods.filter_map(pods::node_name))
-            .collect()
+    fn daemon_pods(&self) -> impl Iterator<Item = &Pod> {
+        self.pods.iter().filter(|pod| pods::is_daemon_pod(pod))
     }
 
-    /// Returns one request for each file, the most useful first. `names` selects the nodes.
+    /// Has an entry for every chassis node, also for one without pods.
+    fn daemon_pods_by_node(&self) -> PodsByNode<'_> {
+        let mut nodes = PodsByNode::new();
+        for node in &self.chassis_nodes {
+            nodes.entry(&node.spec.node_name).or_default();
+        }
+        for pod in self.daemon_pods() {
+            if let Some(node) = pods::node_name(pod) {
+                nodes.entry(node).or_default().push(pod);
+            }
+        }
+        nodes
+    }
+
+    fn format_status(&self) -> String {
+        status::format_wide_report(&self.chassis, &self.chassis_nodes, self.daemon_pods())
+    }
+
+    /// Returns one request for each file, the most useful first.
     fn requests<'a>(
         &'a self,
         cluster: &'a Cluster,
-        names: &[String],
+        nodes: PodsByNode<'a>,
     ) -> Vec<LocalBoxFuture<'a, Entry>> {
         let client = &cluster.client;
         let mut requests = vec![
             fetch_server_version(cluster).boxed_local(),
             Query::nodes().fetch(client).boxed_local(),
         ];
-        if !self.chassis.is_empty() {
-            let report = status::fetch_wide_report(cluster, &self.chassis);
-            requests.push(
-                report
-                    .map(|text| Entry::new("status.txt", text))
-                    .boxed_local(),
-            );
-        }
 
         let chassis_names: Vec<_> = self.chassis.iter().map(ResourceExt::name_any).collect();
         for namespace in &self.namespaces {
@@ -201,17 +211,12 @@ impl Installation {
         }
 
         let fetch_log = |log: Log<'a>| log.fetch(client).boxed_local();
-        let (daemon_pods, others): (Vec<_>, Vec<_>) =
-            self.pods.iter().partition(|pod| pods::is_daemon_pod(pod));
-        requests.extend(others.into_iter().flat_map(Log::of_pod).map(fetch_log));
+        let others = self.pods.iter().filter(|pod| !pods::is_daemon_pod(pod));
+        requests.extend(others.flat_map(Log::of_pod).map(fetch_log));
 
-        let mut nodes = self.node_names();
-        nodes.retain(|node| names.is_empty() || names.iter().any(|name| name == node));
-        for node in nodes {
-            let mut on_node = daemon_pods.clone();
-            on_node.retain(|pod| pods::node_name(pod) == Some(node));
-            requests.push(fetch_node_state(client, node, choose_ovs_pod(&on_node)).boxed_local());
-            requests.extend(on_node.into_iter().flat_map(Log::of_pod).map(fetch_log));
+        for (node, pods) in nodes {
+            requests.push(fetch_node_state(client, node, choose_ovs_pod(&pods)).boxed_local());
+            requests.extend(pods.into_iter().flat_map(Log::of_pod).map(fetch_log));
         }
         requests
     }

@@ -2,8 +2,6 @@
 //!
 //! They are kept as JSON, so that the bundle also shows fields that this version cannot decode.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::batch::v1::Job;
@@ -14,13 +12,10 @@ use kube::core::Request;
 use kube::{Client, Resource};
 use serde_json::Value;
 
-use super::archive::Entry;
+use super::archive::{Entry, TRANSFER_TIMEOUT};
 use crate::api::{OVNCentral, OVNChassis, OVNChassisNode};
 use crate::k8s::call_with_timeout;
 use crate::model::names::{APP_NAME, NAME_LABEL};
-
-/// Allows for the lists of a large cluster over a slow link.
-const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One list of objects.
 pub struct Query {
@@ -80,7 +75,7 @@ impl Query {
 
     async fn fetch_text(&self, client: &Client) -> Result<String> {
         let request = client.request_text(Request::new(&self.url).list(&self.params)?);
-        let text = match call_with_timeout(LIST_TIMEOUT, "cannot list", request).await {
+        let text = match call_with_timeout(TRANSFER_TIMEOUT, "cannot list", request).await {
             Err(error) if error.is_not_found() => return Ok("[]\n".to_owned()),
             result => result?,
         };

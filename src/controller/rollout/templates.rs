@@ -180,11 +180,9 @@ impl Rollout<'_> {
         if images(self.desired) == images(stable) {
             return None;
         }
-        let mut new_pods = self
-            .pods
-            .iter()
-            .filter(|pod| is_from(&PodView::from_pod(pod), self.desired));
-        let offered = new_pods.find_map(|pod| pods::ovn_version(pod))?;
+        let offered = self.pods.iter().find_map(|pod| {
+            pods::ovn_version(pod).filter(|_| is_from(&PodView::from_pod(pod), self.desired))
+        })?;
 
         let mut nodes = self.nodes.iter().filter(|node| !node.rolling.is_down);
         nodes.find_map(|node| {

@@ -26,6 +26,7 @@ use crate::model::conditions::chassis::{CONTROLLER_READY, OVS_READY};
 use crate::model::ids::SystemId;
 use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 use crate::ops::fail_point;
+use crate::ovn::indexed::NotSynced;
 
 /// The minimum time between status writes for a change that a client may be waiting for.
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(200);
@@ -197,7 +198,7 @@ impl Writer<'_> {
             let is_unused = ctx.chassis_nodes_with_id(&id).is_empty();
             let found = databases
                 .as_ref()
-                .and_then(|databases| find_rows(databases, &id));
+                .and_then(|databases| find_rows(databases, &id).ok());
             node.returned = found.unwrap_or(node.returned).filter(|_| is_unused);
         }
 
@@ -418,16 +419,17 @@ fn has_missing_pods(set: &DaemonSet) -> bool {
     })
 }
 
-/// Returns which rows a chassis has. The outer `None` means that a database cannot be read.
-fn find_rows(databases: &DatabaseClients, id: &SystemId) -> Option<Option<ReturnedRows>> {
-    if databases
-        .southbound
-        .read(|index| index.registered(id).is_some())?
-    {
-        return Some(Some(ReturnedRows::Registration));
+/// Returns which rows a chassis has, if any.
+fn find_rows(
+    databases: &DatabaseClients,
+    id: &SystemId,
+) -> Result<Option<ReturnedRows>, NotSynced> {
+    let southbound = &databases.southbound;
+    if southbound.try_read(|index| index.registered(id).is_some())? {
+        return Ok(Some(ReturnedRows::Registration));
     }
-    let has_rows = databases.northbound.read(|index| index.count(id) > 0)?;
-    Some(has_rows.then_some(ReturnedRows::GatewayRows))
+    let has_rows = databases.northbound.try_read(|index| index.count(id) > 0)?;
+    Ok(has_rows.then_some(ReturnedRows::GatewayRows))
 }
 
 fn count_drain_changes(old: &OVNChassisStatus, new: &OVNChassisStatus) -> usize {

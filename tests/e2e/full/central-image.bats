@@ -6,12 +6,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() {
-  deploy
-  set_roles 'node-a node-b node-c' 'node-a node-b'
-  create_topology
-  ensure_gateways node-a:30 node-b:20
-}
+setup_file() { deploy_with_gateways; }
 
 ovn_releases() {
   k get ocn -o json | jq -r '[.items[].status.versions.ovn[:5]] | join(" ")'

@@ -13,9 +13,7 @@ setup_file() {
 # run_block TEXT: runs the block that contains TEXT. The blocks share variables, including $node.
 run_block() {
   local block=$BATS_TEST_TMPDIR/block.bash
-  awk -v RS='```' -v text="$1" 'sub(/^bash\n/, "") && index($0, text)' \
-    "$REPO/docs/migrate.md" >"$block"
-  [ -s "$block" ] || fail "docs/migrate.md has no block that contains $1"
+  read_code_block docs/migrate.md bash "$1" >"$block"
   # With eval, bats would not report a failure inside the block.
   # shellcheck source=/dev/null
   source "$block"

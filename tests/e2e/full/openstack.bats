@@ -61,9 +61,7 @@ gateway_host() {
   agent=$(metadata_agent_pid)
   start_flows 'east-west:vm1>vm3' 'north-south:vm3>upstream'
 
-  k rollout restart "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller"
-  k rollout status "ds/$CHASSIS-ovs" --timeout=900s
-  k rollout status "ds/$CHASSIS-ovn-controller" --timeout=900s
+  replace_pods ovs ovn-controller
   eventually 300 'all nodes are ready' all_nodes_ready
   wait_for_phase node-a Active
   eventually 120 'node-a hosts the port again' output_is node-a gateway_host

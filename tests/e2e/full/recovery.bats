@@ -4,12 +4,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() {
-  deploy
-  set_roles 'node-a node-b node-c' 'node-a node-b'
-  create_topology
-  ensure_gateways node-a:30 node-b:20
-}
+setup_file() { deploy_with_gateways; }
 
 back_up_northbound() {
   ovsdb-client -t 30 backup "$(lab_sockets nb)" OVN_Northbound >"$BATS_TEST_TMPDIR/nb.db"
