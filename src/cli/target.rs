@@ -147,6 +147,9 @@ impl Cluster {
             Err(error @ KubeError::Forbidden { .. }) if self.target.namespace.is_none() => {
                 bail!("{error}. If you have access to only one namespace, specify it with -n")
             }
+            Err(error @ KubeError::NotFound { .. }) => {
+                bail!("{error}. ovn-chassis is not installed in this cluster; check your context")
+            }
             result => result?,
         };
 

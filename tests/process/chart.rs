@@ -197,6 +197,9 @@ fn rejects_invalid_values() {
             r"podLabels.app\.kubernetes\.io/name=a",
             &["app.kubernetes.io/name"],
         ),
+        // The controller would take this for the name of a module, and log nothing.
+        ("logLevel=verbose", &["/logLevel", "debug|trace"]),
+        ("resources.limit.memory=1Gi", &["/resources", "'limit'"]),
         ("image.digest=abc", &["/image/digest"]),
         (
             "image.pullPolicy=always",

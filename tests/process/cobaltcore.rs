@@ -383,7 +383,7 @@ fn crd_is_replaced_only_on_request() {
     assert_eq!(world.chassis_object()["spec"]["ovs"], json!({}));
 
     // The second migration.
-    run_documented(&world, "manifests/crds");
+    run_documented(&world, "templates/kept");
     wait_for_schema(&world, true);
     patch_spec(&world, spec);
     run_documented(&world, "helm upgrade --install");

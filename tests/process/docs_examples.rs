@@ -67,6 +67,7 @@ const REPLACEMENTS: [(&str, &str); 3] = [
 ];
 
 const PUBLISHED_CHART: &str = "oci://registry.example/charts/ovn-chassis";
+const CHART_ARCHIVE: &str = "ovn-chassis-0.1.0.tgz";
 const LOCAL_CHART: &str = "chart --set image.repository=registry.example/ovn-chassis";
 
 /// The only system binaries in `PATH`, so that a command meant for a node cannot run by accident.
@@ -105,7 +106,9 @@ pub fn prepare_home(world: &World) {
 
 /// Runs `script` in the home directory from [`prepare_home`] and returns its output.
 pub fn run_script(world: &World, script: &str) -> Result<String, CommandError> {
-    let script = script.replace(PUBLISHED_CHART, LOCAL_CHART);
+    let script = script
+        .replace(PUBLISHED_CHART, LOCAL_CHART)
+        .replace(CHART_ARCHIVE, LOCAL_CHART);
     let mut command = Command::new("/bin/bash");
     command
         .args(["-e", "-o", "pipefail", "-c", &script])
@@ -318,6 +321,12 @@ fn exceptions_are_still_needed() {
     for (from, _) in REPLACEMENTS {
         assert!(commands.contains(from), "no page uses {from:?}");
     }
+
+    let script = std::fs::read_to_string(repository_root().join("tests/lab/build-image")).unwrap();
+    assert!(
+        script.contains("-f Dockerfile ."),
+        "the lab does not build the Dockerfile"
+    );
 }
 
 #[test]

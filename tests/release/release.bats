@@ -25,16 +25,15 @@ as_user() {
     ip netns exec "$LAB_NETNS" bash -eo pipefail -c "$1")
 }
 
-# run_block PAGE TEXT: runs the shell block of a page that contains TEXT.
+# run_block PAGE LANGUAGE TEXT: runs the block of a page that contains TEXT.
 run_block() {
   local block
-  block=$(awk -v RS='```' -v text="$2" 'sub(/^sh\n/, "") && index($0, text)' "$REPO/$1")
-  [ -n "$block" ] || fail "$1 has no block that contains $2"
+  block=$(read_code_block "$@")
   as_user "${block//registry.example/$REGISTRY}"
 }
 
 @test "signatures and checksums verify as documented" {
-  run_block docs/install.md 'cosign verify'
+  run_block docs/install.md sh 'cosign verify'
 
   run as_user "cosign verify-blob --key cosign.pub --bundle SHA256SUMS.sigstore.json install.yaml"
   assert_matches 'another file does not verify' '^1 .*(signature|verif)' "$status ${lines[-1]}"
@@ -64,7 +63,7 @@ run_block() {
 @test "the README installs the release" {
   create-central
 
-  run_block README.md 'helm upgrade --install'
+  run_block README.md sh 'helm upgrade --install'
 
   assert_output 'the node runs the published image' "$IMAGE" chassis_field '{.status.installedImage}'
   as_user 'ovn-chassis status'
@@ -108,6 +107,16 @@ run_block() {
   set_roles node-a node-a
   assert_output 'the controller runs the published image' "$IMAGE" kubectl get deployment \
     -n ovn-chassis-system -o jsonpath='{.items[0].spec.template.spec.containers[0].image}'
+}
+
+@test "everything is removed as documented" {
+  run_block docs/install.md bash 'kubectl delete -f install.yaml'
+
+  assert_output 'no CRD, policy, role or namespace is left' '' as_user \
+    'kubectl get crd,validatingadmissionpolicy,clusterrole,namespace -o name | sed -n /chassis/p'
+  eventually 60 'no pod is left' output_is '' k get pods -o name
+  run as_user 'ovn-chassis status'
+  assert_matches 'the CLI says so' '^1 .*not installed' "$status ${lines[-1]}"
 }
 
 @test "pinning resolves tags, and changes nothing if one is missing" {
