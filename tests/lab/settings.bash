@@ -27,6 +27,8 @@ export LAB_TOOLS=$LAB_CACHE/tools
 export LAB_BIN=$LAB_TOOLS/bin
 # The unpacked guest kernel package.
 export LAB_KERNEL=$LAB_CACHE/kernel
+# What install-qemu unpacks.
+export LAB_QEMU=$LAB_CACHE/qemu
 # Signs node certificates in the tests. Its CRDs are in the directory `crds` next to the binary.
 export CERT_MANAGER_VERSION=1.21.3
 export LAB_CERT_MANAGER=$LAB_CACHE/cert-manager-$CERT_MANAGER_VERSION/cert-manager
@@ -99,6 +101,14 @@ lab_unpack_deb() (
 # lab_bootstrap ARGUMENT...: runs mmdebstrap. A snapshot mirror serves sid with an expired Release
 # file. The option stays in the result, and so also applies to apt-get in an image.
 lab_bootstrap() { mmdebstrap -q --aptopt='Acquire::Check-Valid-Until "false"' "$@"; }
+
+# lab_use_libraries ROOT BINARY: points a binary at the libraries that are unpacked in ROOT.
+lab_use_libraries() {
+  local libraries=$1/usr/lib/x86_64-linux-gnu
+  # Unlike a RUNPATH, an RPATH also applies to the libraries' own dependencies.
+  patchelf --set-interpreter "$libraries/ld-linux-x86-64.so.2" --force-rpath \
+    --set-rpath "$libraries:$1/lib/x86_64-linux-gnu" "$2"
+}
 
 lab_is_running() { [ -e "/run/netns/$LAB_NETNS" ]; }
 
