@@ -29,8 +29,7 @@ use self::validation::{
     DATAPATH_TYPE_UNCHANGED, HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, string_map,
 };
 use super::serialization::is_false;
-use crate::model::names::ObjectKey;
-use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER};
+use crate::model::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER, ObjectKey};
 
 /// The desired state of a set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 ///

@@ -9,7 +9,6 @@ mod objects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -36,7 +35,7 @@ use crate::ops::Shutdown;
 /// Where to look for a controller that has never written a status.
 const DEFAULT_CONTROLLER_NAMESPACE: &str = "ovn-chassis-system";
 const MAX_CONCURRENT_REQUESTS: usize = 16;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_PROGRESS_LINES: usize = 10;
 
 /// Flags of `support-bundle`.
 #[derive(Debug, Args)]
@@ -92,8 +91,8 @@ async fn collect(cluster: &Cluster, names: &[String], archive: &mut Archive) -> 
     archive.append("versions/cli.txt", version.as_bytes())?;
     let installation = Installation::find(cluster, archive).await;
 
-    if !installation.chassis.is_empty() {
-        archive.add(Entry::new("status.txt", Ok(installation.format_status())))?;
+    if let Some(status) = installation.format_status() {
+        archive.add(Entry::new("status.txt", Ok(status)))?;
     }
 
     let mut nodes = installation.daemon_pods_by_node();
@@ -109,14 +108,12 @@ async fn collect(cluster: &Cluster, names: &[String], archive: &mut Archive) -> 
     let mut entries = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
 
     eprintln!("Reading {}", format_count(total, "file"));
-    let mut done = 0;
-    let mut reported_at = Instant::now();
+    let mut done: usize = 0;
     while let Some(entry) = entries.next().await {
         archive.add(entry)?;
         done += 1;
-        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+        if done.is_multiple_of(total.div_ceil(MAX_PROGRESS_LINES)) {
             eprintln!("  {done} of {total}");
-            reported_at = Instant::now();
         }
     }
     Ok(())
@@ -124,10 +121,10 @@ async fn collect(cluster: &Cluster, names: &[String], archive: &mut Archive) -> 
 
 type PodsByNode<'a> = BTreeMap<&'a str, Vec<&'a Pod>>;
 
-/// The objects that tell what else to read. A list that fails is empty.
+/// The objects that tell what else to read. A list that fails is empty, or `None`.
 struct Installation {
     chassis: Vec<OVNChassis>,
-    chassis_nodes: Vec<OVNChassisNode>,
+    chassis_nodes: Option<Vec<OVNChassisNode>>,
     namespaces: BTreeSet<String>,
     pods: Vec<Pod>,
 }
@@ -135,6 +132,7 @@ struct Installation {
 impl Installation {
     async fn find(cluster: &Cluster, archive: &mut Archive) -> Self {
         let chassis = or_record(archive, "the OVNChassis", cluster.list_chassis().await);
+        let chassis = chassis.unwrap_or_default();
         let chassis_nodes = cluster.list_chassis_nodes(&chassis, &[]).await;
         let chassis_nodes = or_record(archive, "the OVNChassisNodes", chassis_nodes);
 
@@ -154,7 +152,7 @@ impl Installation {
         for namespace in &namespaces {
             let found = list(&cluster.api_in(namespace), &params).await;
             let what = format!("the pods in {namespace}");
-            pods.extend(or_record(archive, &what, found.map_err(Into::into)));
+            pods.extend(or_record(archive, &what, found.map_err(Into::into)).unwrap_or_default());
         }
         if let Some(name) = &cluster.target.chassis {
             // The controller's pods belong to no OVNChassis.
@@ -177,7 +175,7 @@ impl Installation {
     /// Has an entry for every chassis node, also for one without pods.
     fn daemon_pods_by_node(&self) -> PodsByNode<'_> {
         let mut nodes = PodsByNode::new();
-        for node in &self.chassis_nodes {
+        for node in self.chassis_nodes.iter().flatten() {
             nodes.entry(&node.spec.node_name).or_default();
         }
         for pod in self.daemon_pods() {
@@ -188,8 +186,11 @@ impl Installation {
         nodes
     }
 
-    fn format_status(&self) -> String {
-        status::format_wide_report(&self.chassis, &self.chassis_nodes, self.daemon_pods())
+    /// Returns `None` without an OVNChassis, or if its nodes are unknown.
+    fn format_status(&self) -> Option<String> {
+        let nodes = self.chassis_nodes.as_ref()?;
+        let report = || status::format_wide_report(&self.chassis, nodes, self.daemon_pods());
+        (!self.chassis.is_empty()).then(report)
     }
 
     /// Returns one request for each file, the most useful first.
@@ -232,12 +233,11 @@ fn choose_ovs_pod<'a>(pods: &[&'a Pod]) -> Option<&'a Pod> {
     best.map(|(pod, _)| pod)
 }
 
-/// Returns the objects, or none after recording the error.
-fn or_record<K>(archive: &mut Archive, what: &str, found: Result<Vec<K>>) -> Vec<K> {
-    found.unwrap_or_else(|error| {
-        archive.record_error(&format!("finding {what}"), &error);
-        Vec::new()
-    })
+/// Returns the objects, or `None` after recording the error.
+fn or_record<K>(archive: &mut Archive, what: &str, found: Result<Vec<K>>) -> Option<Vec<K>> {
+    found
+        .inspect_err(|error| archive.record_error(&format!("finding {what}"), error))
+        .ok()
 }
 
 async fn fetch_server_version(cluster: &Cluster) -> Entry {
