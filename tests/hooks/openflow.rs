@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use super::node::{Container, Node, Pod, VSWITCHD, kill_process, run, wait_until};
+use super::node::{Container, Node, Pod, VSWITCHD, appctl, kill_process, run, wait_until};
 use super::warm_restart::flag;
 
 const RULE: &str = "cookie=0x3e7,priority=900,ip,actions=mod_dl_dst:02:00:00:00:00:01,NORMAL";
@@ -54,6 +54,7 @@ fn start(node: &Node, pod: &Pod<'_>) -> Container {
     let vswitchd = pod.start(VSWITCHD);
     pod.wait_until_ready(VSWITCHD);
     node.wait_for_bridges();
+    assert!(appctl(node, &["ofproto/list"]).contains("br-ex"));
     wait_until("the restore ends", || {
         !node.path("run/openflow.pending").exists()
     });

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use test_support::timers::Timer;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, kill_process, wait_until};
+use super::node::{CONTROLLER, Container, Node, Pod, VSWITCHD, kill_process, wait_until};
 
 /// Long enough for a test to observe the flag.
 const SHORT_WATCHDOG: Timer = Timer::new("WATCHDOG_TIMEOUT", 4000);
@@ -66,22 +66,13 @@ fn fill_bridge(node: &Node) {
     assert!(added.success());
 }
 
-fn start_ovs(pod: &Pod<'_>, node: &Node, timers: &[Timer]) -> Vec<Container> {
-    let database = pod.start(OVSDB);
-    let datapath = pod.start_with_timers(VSWITCHD, timers);
-    node.configure("unix:/nonexistent");
-    pod.wait_until_ready(OVSDB);
-    pod.wait_until_ready(VSWITCHD);
-    vec![database, datapath]
-}
-
 #[test]
 fn watchdog_clears_flow_restore_wait() {
     let node = Node::new();
     let pod = node.pod("pod-a");
 
     // On a node's first start there are no flows to preserve.
-    let mut containers = start_ovs(&pod, &node, &[]);
+    let mut containers = pod.start_ovs();
     assert_eq!(flag(&node), "");
     assert_eq!(handover(&node, VSWITCHD), "");
     fill_bridge(&node);
@@ -131,7 +122,7 @@ fn watchdog_clears_flow_restore_wait() {
 fn stop_waits_for_flow_install() {
     let node = Node::new();
     let pod = node.pod("pod-a");
-    let mut containers = start_ovs(&pod, &node, &[]);
+    let mut containers = pod.start_ovs();
     fill_bridge(&node);
     let _controller = pod.start(CONTROLLER);
     wait_until("its start is recorded", || {
@@ -160,7 +151,7 @@ fn stop_waits_for_flow_install() {
 fn controller_start_keeps_old_flows() {
     let node = Node::new();
     let pod = node.pod("pod-a");
-    let mut ovs = start_ovs(&pod, &node, &[]);
+    let mut ovs = pod.start_ovs();
 
     // The first start of a node has nothing to wait for.
     assert_eq!(run_controller(&node, &pod), "");

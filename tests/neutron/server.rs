@@ -17,7 +17,7 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/neutron/run");
 /// Importing Neutron's Python modules is slow on a loaded machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Exceeds the script's own timeout for a request.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(155);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(155);
 /// See EXIT CODES in curl(1).
 const CURL_COULDNT_CONNECT: i32 = 7;
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -38,8 +38,12 @@ impl Neutron {
         let mariadb = start_service(&directory, "mariadb", &[]);
         let northbound = central.northbound.sockets();
         let southbound = central.southbound.sockets();
-        run_command(&directory, &["init", &northbound, &southbound])
-            .expect("failed to create Neutron's tables");
+        run_command(
+            &directory,
+            &["init", &northbound, &southbound],
+            STARTUP_TIMEOUT,
+        )
+        .expect("failed to create Neutron's tables");
 
         let port = scratch::free_port();
         let api = start_service(&directory, "api", &[&port.to_string()]);
@@ -128,7 +132,7 @@ impl Neutron {
 
     /// Returns the inconsistencies between Neutron and OVN that `neutron-ovn-db-sync-util` reports.
     pub fn inconsistencies(&self) -> BTreeSet<String> {
-        let output = run_command(&self.directory, &["inconsistencies"]).unwrap();
+        let output = run_command(&self.directory, &["inconsistencies"], STARTUP_TIMEOUT).unwrap();
         output.lines().map(str::to_owned).collect()
     }
 }
@@ -140,11 +144,12 @@ fn start_service(directory: &Path, service: &str, arguments: &[&str]) -> Daemon 
         .start()
 }
 
-fn run_command(directory: &Path, arguments: &[&str]) -> Result<String, CommandError> {
-    run(
-        Command::new(SCRIPT).arg(directory).args(arguments),
-        COMMAND_TIMEOUT,
-    )
+fn run_command(
+    directory: &Path,
+    arguments: &[&str],
+    timeout: Duration,
+) -> Result<String, CommandError> {
+    run(Command::new(SCRIPT).arg(directory).args(arguments), timeout)
 }
 
 fn try_request(
@@ -158,6 +163,7 @@ fn try_request(
     let response = run_command(
         directory,
         &["request", &port.to_string(), method, path, &body],
+        REQUEST_TIMEOUT,
     )?;
     if response.trim().is_empty() {
         return Ok(Value::Null);

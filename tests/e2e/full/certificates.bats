@@ -32,10 +32,7 @@ start_cert_manager() {
   kubectl apply --server-side -f "$(dirname "$LAB_CERT_MANAGER")/crds"
   eventually 60 'the CRDs are established' kubectl wait --for=condition=established \
     crd/issuers.cert-manager.io crd/certificaterequests.cert-manager.io
-  # bats waits for every process that holds descriptor 3 open.
-  ip netns exec "$LAB_NETNS" env KUBECONFIG="$LAB/pki/admin.kubeconfig" "$LAB_CERT_MANAGER" \
-    >"$LAB/log/cert-manager.log" 2>&1 </dev/null 3>&- &
-  defer kill $!
+  in_background cert-manager env KUBECONFIG="$LAB/pki/admin.kubeconfig" "$LAB_CERT_MANAGER"
 }
 
 create_issuer() {
