@@ -65,7 +65,7 @@ run_block() {
 
   run_block README.md sh 'helm upgrade --install'
 
-  assert_output 'the node runs the published image' "$IMAGE" chassis_field '{.status.installedImage}'
+  wait_for_installed_image "$IMAGE"
   as_user 'ovn-chassis status'
   for text in '^==== tokio ' 'Apache License' 'LESSER GENERAL PUBLIC' 'Name: Open Virtual Network'; do
     assert_output_matches 'the image has its license notices' "$text" k exec "$(pod_on node-a ovs)" \

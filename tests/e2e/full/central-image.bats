@@ -18,12 +18,11 @@ wait_for_image() {
   eventually 300 'the rollout is complete' \
     output_matches '^True RolloutComplete' chassis_condition RolloutReady
   wait_for_recovery
-  assert_output 'the installed image' "$1" chassis_field '{.status.installedImage}'
+  wait_for_installed_image "$1"
 }
 
 @test "nodes follow the image of the central under traffic" {
-  assert_output 'the nodes start with our image' "$LAB_IMAGE" \
-    chassis_field '{.status.installedImage}'
+  wait_for_installed_image "$LAB_IMAGE"
   start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
 
   report_installed_image "$COBALTCORE_IMAGE"
