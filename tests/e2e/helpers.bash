@@ -126,12 +126,6 @@ assert_job_completes() {
     k wait --for=condition=complete "job/$job" --timeout=5m
 }
 
-# wait_for_installed_image IMAGE: the status of the OVNChassis takes it from the Ready pods. Their
-# probes can succeed a minute after the agents have made the OVNChassis Ready.
-wait_for_installed_image() {
-  eventually 120 "the installed image is $1" output_is "$1" chassis_field '{.status.installedImage}'
-}
-
 # report_installed_image IMAGE: as the operator of the OVNCentral would.
 report_installed_image() {
   k patch ovncentral controlplane-ovn --subresource=status --type=merge \

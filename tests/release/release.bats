@@ -65,7 +65,9 @@ run_block() {
 
   run_block README.md sh 'helm upgrade --install'
 
-  wait_for_installed_image "$IMAGE"
+  # The field follows the pods' probes, which can succeed a minute after the OVNChassis is Ready.
+  eventually 120 'the node runs the published image' \
+    output_is "$IMAGE" chassis_field '{.status.installedImage}'
   as_user 'ovn-chassis status'
   for text in '^==== tokio ' 'Apache License' 'LESSER GENERAL PUBLIC' 'Name: Open Virtual Network'; do
     assert_output_matches 'the image has its license notices' "$text" k exec "$(pod_on node-a ovs)" \

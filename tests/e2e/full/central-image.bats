@@ -18,11 +18,12 @@ wait_for_image() {
   eventually 300 'the rollout is complete' \
     output_matches '^True RolloutComplete' chassis_condition RolloutReady
   wait_for_recovery
-  wait_for_installed_image "$1"
+  assert_output 'the installed image' "$1" chassis_field '{.status.installedImage}'
 }
 
 @test "nodes follow the image of the central under traffic" {
-  wait_for_installed_image "$LAB_IMAGE"
+  assert_output 'the nodes start with our image' "$LAB_IMAGE" \
+    chassis_field '{.status.installedImage}'
   start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
 
   report_installed_image "$COBALTCORE_IMAGE"
