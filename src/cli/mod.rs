@@ -19,6 +19,8 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::controller::operator::{Operator, OperatorArgs};
+use crate::controller::{ControllerArgs, NewOperator};
 use crate::model::versions::BUILD_VERSION;
 
 pub use output::{exit_code, printable};
@@ -72,7 +74,12 @@ pub enum Command {
     Agent(crate::agent::AgentArgs),
     /// Run the controller, which reconciles OVNChassis objects and their nodes.
     #[command(hide = true)]
-    Controller(crate::controller::ControllerArgs),
+    Controller {
+        #[command(flatten)]
+        controller: ControllerArgs,
+        #[command(flatten)]
+        operator: OperatorArgs,
+    },
     /// Run the entrypoint, preStop hook or readiness probe of a daemon's container.
     #[cfg(target_os = "linux")]
     #[command(hide = true)]
@@ -102,7 +109,10 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Hook(args) => return Ok(crate::hook::run(args)),
         #[cfg(target_os = "linux")]
         Command::Install(args) => crate::hook::install::run(&args)?,
-        Command::Controller(args) => block_on(crate::controller::run(args))?,
+        Command::Controller {
+            controller,
+            operator,
+        } => run_controller(controller, operator)?,
         Command::Drain(args) => block_on(drain::run(args))?,
         Command::Undrain(args) => block_on(undrain::run(args))?,
         Command::Park(args) => block_on(park::park(args))?,
@@ -115,6 +125,11 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Echo { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn run_controller(controller: ControllerArgs, operator: OperatorArgs) -> anyhow::Result<()> {
+    let operator: NewOperator = Box::new(|ctx| Box::new(Operator::new(operator, ctx)));
+    crate::controller::run(controller, operator)
 }
 
 fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {

@@ -41,12 +41,6 @@ pub struct ControllerArgs {
     /// How to verify the server certificates of the OVN databases.
     #[arg(long, value_enum, default_value_t = ServerVerification::Verify)]
     pub ovsdb_verify: ServerVerification,
-    /// API server host for the agents. Defaults to the address that the kubelet injects.
-    #[arg(long, requires = "agent_api_server_port")]
-    pub agent_api_server_host: Option<String>,
-    /// API server port for the agents.
-    #[arg(long, requires = "agent_api_server_host")]
-    pub agent_api_server_port: Option<u16>,
     /// Log output format.
     #[arg(long, default_value = "text")]
     pub log_format: LogFormat,

@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, ServiceAccount};
-use k8s_openapi::api::rbac::v1::RoleBinding;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -18,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use super::args::ControllerArgs;
 use super::databases::{DatabaseClients, DatabaseConfig, Listener, SouthboundFacts};
 use super::resources::ControllerImage;
-use crate::api::{CertificateRequest, OVNCentral, OVNChassis, OVNChassisNode};
+use crate::api::{OVNCentral, OVNChassis, OVNChassisNode};
 use crate::k8s::cache::UnreadableObject;
 use crate::k8s::{
     ApiServer, Cache, Events, IndexKey, KubeError, ObjectKey, Reconciler, Result, pods,
@@ -45,11 +43,7 @@ pub struct Context {
     pub jobs: Cache<Job>,
     pub pods: Cache<Pod>,
     pub config_maps: Cache<ConfigMap>,
-    pub daemon_sets: Cache<DaemonSet>,
-    pub service_accounts: Cache<ServiceAccount>,
-    pub role_bindings: Cache<RoleBinding>,
     pub centrals: Cache<OVNCentral>,
-    pub certificate_requests: Cache<CertificateRequest>,
     pub chassis_reconciler: Arc<Reconciler>,
     pub node_reconciler: Arc<Reconciler>,
     pub database_listener: Listener,
@@ -77,11 +71,9 @@ pub struct SharedState {
     pub certificate_expiries: BTreeMap<String, i64>,
     /// The names of the Secrets whose certificates are not passed on.
     pub held_certificates: BTreeSet<String>,
-    /// Set if cert-manager is not installed. No certificate is requested before this time.
-    pub cert_manager_retry_at: Option<Timestamp>,
     /// When the Southbound database became readable.
     pub southbound_since: Option<Timestamp>,
-    /// Whether a database change may affect what the disruption budget allows.
+    /// Whether a database change may affect a role or a rollout slot.
     pub depends_on_databases: bool,
 }
 
@@ -130,11 +122,7 @@ impl Context {
             self.centrals.unreadable(),
             self.pods.unreadable(),
             self.jobs.unreadable(),
-            self.daemon_sets.unreadable(),
             self.config_maps.unreadable(),
-            self.service_accounts.unreadable(),
-            self.role_bindings.unreadable(),
-            self.certificate_requests.unreadable(),
         ]
         .concat()
     }

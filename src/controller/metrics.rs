@@ -5,6 +5,7 @@ use prometheus_client::metrics::{
 };
 
 use super::context::{Context, Counters};
+use super::provisioners::Provisioners;
 use crate::api::{OVNChassis, OVNChassisNode, RolloutStatus};
 use crate::k8s::{ObjectKey, api_server::Requests};
 use crate::model::lists::truncate_text;
@@ -176,7 +177,7 @@ impl ControllerMetrics {
     }
 
     /// Recomputes all gauges from the caches.
-    pub(super) fn set_gauges(&self, ctx: &Context) {
+    pub(super) fn set_gauges(&self, ctx: &Context, provisioners: &Provisioners) {
         self.conditions.clear();
         self.nodes.clear();
         self.phase_start.clear();
@@ -195,7 +196,7 @@ impl ControllerMetrics {
 
         self.is_leader.set(ctx.api.claim.is_held().into());
 
-        for object in ctx.unreadable_objects() {
+        for object in provisioners.unreadable_objects(ctx) {
             with_labels(&self.unreadable_objects, &[("kind", &object.kind)]).inc();
         }
         for chassis in ctx.chassis.all() {

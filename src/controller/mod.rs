@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Node labels ─► chassis reconciler ─► OVNChassisNode.spec ─► node reconciler ─► OVN databases,
-//!                (budget, rollout)     (role, hold, handover) (facts, phase)     agent settings
+//!                (guard, roles)        (role, hold)           (facts, phase)     agent settings
 //!                        ▲                                           │
 //!                        └──────────── status.lifecycle.phase ◄──────────┘
 //! ```
@@ -20,8 +20,12 @@ mod drain;
 mod gateway;
 pub mod health;
 mod identity;
+mod membership;
 mod metrics;
 mod node;
+pub mod operator;
+pub mod provisioner;
+mod provisioners;
 pub mod resources;
 mod rollout;
 mod status;
@@ -45,6 +49,8 @@ use crate::ops::{self, Health, Metrics, Shutdown, format_error_chain};
 pub use args::ControllerArgs;
 use context::Context;
 pub use metrics::ControllerMetrics;
+use provisioner::Provisioner;
+use provisioners::Provisioners;
 use resources::ControllerImage;
 use triggers::cache;
 
@@ -54,8 +60,16 @@ const MAX_CONCURRENT_CHASSIS: u16 = 8;
 /// How long the tasks have to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Creates the operator, given the context that the changes in its caches are for.
+pub type NewOperator = Box<dyn FnOnce(&Weak<Context>) -> Box<dyn Provisioner>>;
+
 /// Runs the controller until it receives a termination signal or loses the Lease.
-pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
+pub fn run(args: ControllerArgs, operator: NewOperator) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
+    runtime.block_on(run_until_shutdown(args, operator))
+}
+
+async fn run_until_shutdown(args: ControllerArgs, operator: NewOperator) -> anyhow::Result<()> {
     ops::telemetry::init(args.log_format);
     let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
 
@@ -63,7 +77,7 @@ pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
     let claim = Claim::default();
     let lease = args.lease();
     let result = tokio::select! {
-        result = serve(args, &lease, &claim, &mut tasks) => result,
+        result = serve(args, operator, &lease, &claim, &mut tasks) => result,
         () = shutdown.requested() => Ok(()),
     };
     let result = result.inspect_err(|error| {
@@ -81,6 +95,7 @@ pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
 /// Starts all tasks and returns the error of the first one that exits.
 async fn serve(
     args: ControllerArgs,
+    operator: NewOperator,
     lease: &LeaseSettings,
     claim: &Claim,
     tasks: &mut JoinSet<anyhow::Error>,
@@ -98,12 +113,13 @@ async fn serve(
     let (events, publisher) = Events::new(client.clone(), &args.identity);
     let api = ApiServer::new(client.clone(), claim.clone(), metrics.requests.clone());
     let ctx = Arc::new_cyclic(|ctx| build_context(ctx, args, image, api, events, &metrics));
-    let scraped = ctx.clone();
-    registry.on_scrape(move || metrics.set_gauges(&scraped));
+    let provisioners = Arc::new(Provisioners::new(operator(&Arc::downgrade(&ctx))));
+    let scraped = (ctx.clone(), provisioners.clone());
+    registry.on_scrape(move || metrics.set_gauges(&scraped.0, &scraped.1));
 
     tasks.spawn(publisher.map_into());
-    tasks.spawn(watches::run(client, ctx.clone()).map_into());
-    tasks.spawn(reconcile_as_leader(ctx.clone()));
+    tasks.spawn(watches::run(client, ctx.clone(), provisioners.clone()).map_into());
+    tasks.spawn(reconcile_as_leader(ctx.clone(), provisioners));
 
     // Leader election has its own client, so that other requests cannot delay a renewal.
     let election = lease::run_election(connect().await?, lease.clone(), claim.clone());
@@ -143,21 +159,26 @@ async fn fetch_controller_image(
 }
 
 /// Runs the reconcilers once this process is the leader.
-async fn reconcile_as_leader(ctx: Arc<Context>) -> anyhow::Error {
+async fn reconcile_as_leader(ctx: Arc<Context>, provisioners: Arc<Provisioners>) -> anyhow::Error {
     ctx.api.claim.wait_until_held().await;
     ctx.leader_since.get_or_init(Instant::now);
 
+    let shared = Arc::new((ctx.clone(), provisioners));
     let chassis_reconciler = ctx.chassis_reconciler.run(
-        ctx.clone(),
+        shared.clone(),
         &ctx.chassis,
         MAX_CONCURRENT_CHASSIS,
-        |ctx, object, state| chassis::reconcile(ctx, object, state).boxed(),
+        |(ctx, provisioners), object, state| {
+            chassis::reconcile(ctx, provisioners, object, state).boxed()
+        },
     );
     let node_reconciler = ctx.node_reconciler.run(
-        ctx.clone(),
+        shared.clone(),
         &ctx.chassis_nodes,
         MAX_CONCURRENT_NODES,
-        |ctx, object, state| node::reconcile(ctx, object, state).boxed(),
+        |(ctx, provisioners), object, state| {
+            node::reconcile(ctx, provisioners, object, state).boxed()
+        },
     );
     tokio::select! {
         () = chassis_reconciler => {}
@@ -184,11 +205,7 @@ fn build_context(
             .with_trim(pods::trim)
             .with_index(triggers::index_pod),
         jobs: cache(ctx, triggers::job_changed),
-        certificate_requests: cache(ctx, triggers::certificate_request_changed),
         config_maps: cache(ctx, triggers::owned_object_changed),
-        daemon_sets: cache(ctx, triggers::owned_object_changed),
-        service_accounts: cache(ctx, triggers::owned_object_changed),
-        role_bindings: cache(ctx, triggers::owned_object_changed),
         centrals: cache(ctx, |ctx, _, _| triggers::enqueue_all_chassis(ctx)),
         database_listener: triggers::database_listener(ctx),
         counters: metrics.counters.clone(),

@@ -23,9 +23,10 @@ use crate::controller::drain::{job_sync, jobs, objects, orphan, phase, report, t
 use crate::controller::gateway::cached_cloud::CachedCloud;
 use crate::controller::gateway::plans::Source;
 use crate::controller::health;
-use crate::controller::identity::{certificates, hostname};
+use crate::controller::identity::hostname;
+use crate::controller::provisioner::Provisioner;
+use crate::controller::provisioners::Provisioners;
 use crate::controller::resources::node::with_settings;
-use crate::controller::status::acceptance;
 use crate::k8s::events::reference;
 use crate::k8s::nodes::{internal_ip, is_annotated};
 use crate::k8s::{KubeError, ObjectKey, Result, call, merge_patch};
@@ -63,6 +64,7 @@ enum Outcome {
 /// status and retried instead.
 pub async fn reconcile(
     ctx: &Context,
+    provisioners: &Provisioners,
     chassis_node: Arc<OVNChassisNode>,
     state: &mut NodeState,
 ) -> Result<Action> {
@@ -75,7 +77,7 @@ pub async fn reconcile(
         let Some(chassis_node) = ctx.chassis_nodes.get(&key) else {
             return Ok(Action::await_change());
         };
-        match reconcile_once(ctx, chassis_node, state).await {
+        match reconcile_once(ctx, provisioners, chassis_node, state).await {
             Ok(Outcome::Changed) | Err(KubeError::Conflict { .. }) => {}
             Ok(Outcome::Done(action)) => return Ok(action),
             Err(error) => return Err(error),
@@ -88,6 +90,7 @@ pub async fn reconcile(
 
 async fn reconcile_once(
     ctx: &Context,
+    provisioners: &Provisioners,
     chassis_node: Arc<OVNChassisNode>,
     state: &mut NodeState,
 ) -> Result<Outcome> {
@@ -97,9 +100,9 @@ async fn reconcile_once(
             .map(Outcome::Done);
     };
     // This also delays a deletion, because `deletionPolicy: Drain` may have been pruned.
-    if acceptance::suspension(&chassis).is_some() {
+    let Ok(provisioner) = provisioners.select(&chassis) else {
         return Ok(Outcome::Done(Action::await_change()));
-    }
+    };
     let is_cascade_orphan =
         chassis.has_orphan_finalizer() || (chassis.is_deleted() && !chassis_node.has_owner());
     if chassis.orphans_nodes() || is_cascade_orphan {
@@ -129,6 +132,7 @@ async fn reconcile_once(
     };
     let mut iteration = Iteration {
         ctx,
+        provisioner,
         observed: ObservedNode::read(ctx, chassis, chassis_node, state),
         state,
     };
@@ -161,6 +165,7 @@ fn find_owner(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<Arc<OVNCha
 /// One iteration of [`reconcile`]. Methods that return a `bool` report whether they wrote anything.
 struct Iteration<'a> {
     ctx: &'a Context,
+    provisioner: &'a dyn Provisioner,
     observed: ObservedNode,
     state: &'a mut NodeState,
 }
@@ -178,7 +183,7 @@ impl Iteration<'_> {
         if objects::sync_node_metadata(ctx, &self.observed).await?
             || self.clear_failure().await?
             || (!self.starts_failover() && self.sync_placement().await?)
-            || self.sync_certificate().await?
+            || self.sync_provisioner().await?
             || job_sync::sync(ctx, &self.observed).await?
         {
             return Ok(Outcome::Changed);
@@ -359,17 +364,19 @@ impl Iteration<'_> {
         Ok(())
     }
 
-    async fn sync_certificate(&mut self) -> Result<bool> {
+    async fn sync_provisioner(&mut self) -> Result<bool> {
         let observed = &mut self.observed;
-        let wait = certificates::sync(self.ctx, &observed.chassis, &observed.chassis_node).await?;
-        let Some(wait) = wait else {
+        let sync = self
+            .provisioner
+            .sync_node(self.ctx, &observed.chassis, &observed.chassis_node);
+        let Some(report) = sync.await? else {
             return Ok(true);
         };
 
-        if let Some(until) = wait.until {
-            observed.requeue(until.duration_since(observed.now).unsigned_abs());
+        if let Some(time) = report.requeue_at {
+            observed.requeue(time.duration_since(observed.now).unsigned_abs());
         }
-        observed.certificate_error = wait.message;
+        observed.provisioning_problem = report.problem;
         Ok(false)
     }
 

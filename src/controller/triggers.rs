@@ -8,15 +8,15 @@ use kube::ResourceExt;
 
 use super::context::{Context, SharedState};
 use super::databases::{Change, DatabaseClients, DatabaseConfig, Listener};
-use super::{drain, health, identity};
-use crate::api::{CertificateRequest, NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeStatus};
+use super::{drain, health};
+use crate::api::{NodePhase, OVNChassis, OVNChassisNode, OVNChassisNodeStatus};
 use crate::k8s::cache::CachedResource;
 use crate::k8s::{Cache, IndexKey, ObjectKey, nodes, pods};
 use crate::model::ids::SystemId;
 use crate::model::names;
 
 /// The old and the new version of an object. One is `None` if it was created or deleted.
-type Versions<'a, K> = [Option<&'a K>; 2];
+pub type Versions<'a, K> = [Option<&'a K>; 2];
 
 /// Returns a cache that calls `on_change` with the last known version of a changed object, and with
 /// its old and new versions.
@@ -76,6 +76,7 @@ pub fn enqueue_namespace(ctx: &Context, namespace: &str) {
         .enqueue(keys_in(&ctx.chassis_nodes, namespace));
 }
 
+/// Enqueues the OVNChassis that a generated object belongs to.
 pub fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, versions: Versions<K>) {
     let owners = versions.into_iter().flatten().filter_map(owning_chassis);
     ctx.chassis_reconciler.enqueue(owners);
@@ -84,15 +85,6 @@ pub fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, versions: Vers
 pub fn job_changed(ctx: &Context, job: &Job, _: Versions<Job>) {
     ctx.node_reconciler
         .enqueue(sibling_key(job, drain::jobs::node_name(job)));
-}
-
-pub fn certificate_request_changed(
-    ctx: &Context,
-    request: &CertificateRequest,
-    _: Versions<CertificateRequest>,
-) {
-    ctx.node_reconciler
-        .enqueue(identity::certificates::owner_key(request));
 }
 
 pub fn node_changed(ctx: &Context, node: &Node, versions: Versions<Node>) {

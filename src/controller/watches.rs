@@ -14,6 +14,7 @@ use kube::Client;
 use kube::runtime::watcher::Config;
 
 use super::context::Context;
+use super::provisioners::Provisioners;
 use super::triggers;
 use crate::k8s::pods;
 use crate::k8s::watch::OnMissingKind::{AssumeEmpty, Wait};
@@ -23,15 +24,21 @@ use crate::model::names::{MANAGED_BY, MANAGED_BY_LABEL};
 /// A page is held in memory as a whole, and a kubelet can make each of its pods 9 MB of JSON.
 const PODS_PER_PAGE: u32 = 10;
 
+/// Selects the objects that the controller has created.
+pub fn managed_objects() -> Config {
+    Config::default().labels(&format!("{MANAGED_BY_LABEL}={MANAGED_BY}"))
+}
+
 /// Runs all watches.
-pub async fn run(client: Client, ctx: Arc<Context>) -> Infallible {
+pub async fn run(client: Client, ctx: Arc<Context>, provisioners: Arc<Provisioners>) -> Infallible {
     let all = Config::default();
 
     let mut watches = Watches::new(client.clone());
     watches.add(&ctx.nodes, &all, Wait);
     watches.add(&ctx.chassis, &all, Wait);
     watches.add(&ctx.chassis_nodes, &all, Wait);
-    watches.when_synced(follow_namespaces(&client, &ctx)).await
+    let namespaces = follow_namespaces(&client, &ctx, &provisioners);
+    watches.when_synced(namespaces).await
 }
 
 /// Waits until the caches have synced for all namespaces that are in use.
@@ -46,7 +53,11 @@ pub async fn wait_for_sync(ctx: &Context) {
 }
 
 /// Starts and stops the watches of each namespace as it comes into use and goes out of use.
-async fn follow_namespaces(client: &Client, ctx: &Context) -> Infallible {
+async fn follow_namespaces(
+    client: &Client,
+    ctx: &Context,
+    provisioners: &Provisioners,
+) -> Infallible {
     let mut running: BTreeMap<String, BoxFuture<'_, Infallible>> = BTreeMap::new();
     loop {
         let namespaces = ctx.namespaces();
@@ -55,12 +66,12 @@ async fn follow_namespaces(client: &Client, ctx: &Context) -> Infallible {
             synced.retain(|namespace| namespaces.contains(namespace));
         });
         for (unused, _) in running.extract_if(.., |namespace, _| !namespaces.contains(namespace)) {
-            forget_namespace(ctx, &unused);
+            forget_namespace(ctx, provisioners, &unused);
         }
         for namespace in namespaces {
             running
                 .entry(namespace.clone())
-                .or_insert_with(|| watch_namespace(client, ctx, namespace).boxed());
+                .or_insert_with(|| watch_namespace(client, ctx, provisioners, namespace).boxed());
         }
 
         let has_watches = !running.is_empty();
@@ -73,9 +84,14 @@ async fn follow_namespaces(client: &Client, ctx: &Context) -> Infallible {
     }
 }
 
-async fn watch_namespace(client: &Client, ctx: &Context, namespace: String) -> Infallible {
+async fn watch_namespace(
+    client: &Client,
+    ctx: &Context,
+    provisioners: &Provisioners,
+    namespace: String,
+) -> Infallible {
     let all = Config::default();
-    let managed = Config::default().labels(&format!("{MANAGED_BY_LABEL}={MANAGED_BY}"));
+    let managed = managed_objects();
     let daemon_pods = Config::default()
         .labels(&pods::label_selector())
         .fields(pods::NO_MIRROR_PODS)
@@ -85,11 +101,10 @@ async fn watch_namespace(client: &Client, ctx: &Context, namespace: String) -> I
     watches.add_in(&namespace, &ctx.pods, &daemon_pods, Wait);
     watches.add_in(&namespace, &ctx.jobs, &managed, Wait);
     watches.add_in(&namespace, &ctx.config_maps, &managed, Wait);
-    watches.add_in(&namespace, &ctx.daemon_sets, &managed, Wait);
-    watches.add_in(&namespace, &ctx.service_accounts, &managed, Wait);
-    watches.add_in(&namespace, &ctx.role_bindings, &managed, Wait);
     watches.add_in(&namespace, &ctx.centrals, &all, AssumeEmpty);
-    watches.add_in(&namespace, &ctx.certificate_requests, &managed, AssumeEmpty);
+    for provisioner in provisioners.all() {
+        provisioner.watch(&namespace, &mut watches);
+    }
 
     let start_reconciling = async {
         ctx.synced_namespaces.send_modify(|synced| {
@@ -101,13 +116,12 @@ async fn watch_namespace(client: &Client, ctx: &Context, namespace: String) -> I
     watches.when_synced(start_reconciling).await
 }
 
-fn forget_namespace(ctx: &Context, namespace: &str) {
+fn forget_namespace(ctx: &Context, provisioners: &Provisioners, namespace: &str) {
     ctx.pods.forget(namespace);
     ctx.jobs.forget(namespace);
     ctx.config_maps.forget(namespace);
-    ctx.daemon_sets.forget(namespace);
-    ctx.service_accounts.forget(namespace);
-    ctx.role_bindings.forget(namespace);
     ctx.centrals.forget(namespace);
-    ctx.certificate_requests.forget(namespace);
+    for provisioner in provisioners.all() {
+        provisioner.forget(namespace);
+    }
 }

@@ -56,11 +56,15 @@ const CONTROLLER_ORDER: &[&str] = &[
     "drain",
     "rollout",
     "status",
+    "membership",
+    "provisioner",
+    "provisioners",
     "chassis",
     "node",
     "metrics",
     "triggers",
     "watches",
+    "operator",
 ];
 
 /// The modules of `src/agent`. Each may use only those before it.

@@ -6,15 +6,7 @@
 //! only once our Chassis rows have been found there. Any other address makes a new revision.
 
 use crate::api::SouthboundAddress;
-
-/// One element of the address in the spec.
-#[derive(Clone, Debug)]
-pub struct Entry {
-    /// Such as `ssl:ovn-sb:6642`.
-    pub written: String,
-    /// The same with each of its IP addresses. Empty if its name has none.
-    pub resolved: Vec<String>,
-}
+use crate::controller::central::Entry;
 
 /// Tells whether a server has our Chassis rows. `None` until it has been asked.
 pub type Findings<'a> = &'a dyn Fn(&str) -> Option<bool>;

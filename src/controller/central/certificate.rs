@@ -199,7 +199,7 @@ impl Certificate {
         // An unreadable copy may hold a better certificate, so this is not a first install.
         let is_copy_unknown =
             self.material.is_none() && matches!(copy, Err(SecretError::Unreadable { .. }));
-        let candidate = candidate.and_then(|material| validate(&source.secret, material));
+        let candidate = candidate.and_then(|material| secrets::validate(&source.secret, material));
         match &candidate {
             Ok(candidate) if !is_copy_unknown => self.consider(ctx, chassis, &source, candidate),
             _ => {
@@ -319,16 +319,6 @@ fn start_check(
         candidate: candidate.clone(),
         verdicts,
         _task: task,
-    }
-}
-
-fn validate(secret: &str, material: TlsMaterial) -> Result<TlsMaterial, SecretError> {
-    match material.check() {
-        Ok(()) => Ok(material),
-        Err(error) => Err(SecretError::Invalid {
-            name: secret.to_owned(),
-            cause: error.to_string(),
-        }),
     }
 }
 

@@ -33,16 +33,6 @@ pub enum CentralError {
         value: String,
         cause: ParseEndpointError,
     },
-    #[error(
-        "spec.nodeCertificates needs an ssl: address of the Southbound database for the nodes, \
-         not {address}"
-    )]
-    TlsRequired { address: String },
-    #[error(
-        "{field} is an ssl: address, but the nodes have no client certificate: set \
-         spec.nodeClientSecretName"
-    )]
-    NoNodeCertificate { field: String },
     #[error(transparent)]
     Unresolved(#[from] Unresolved),
     #[error(transparent)]
@@ -59,9 +49,7 @@ impl CentralError {
             Self::NotFound { .. } => CentralReason::CentralNotFound,
             Self::Upgrading { .. } => CentralReason::CentralUpgrading,
             Self::NotReady { .. } => CentralReason::CentralNotReady,
-            Self::InvalidAddress { .. }
-            | Self::TlsRequired { .. }
-            | Self::NoNodeCertificate { .. } => CentralReason::AddressInvalid,
+            Self::InvalidAddress { .. } => CentralReason::AddressInvalid,
             Self::Unresolved(_) => CentralReason::AddressNotResolved,
             Self::Secret(SecretError::NotFound { .. }) => CentralReason::ClientSecretPending,
             Self::Secret(SecretError::Unreadable { .. }) => CentralReason::ClientSecretReadError,
@@ -114,4 +102,11 @@ pub enum SecretError {
     },
     #[error("Secret {name}: {cause}")]
     Invalid { name: String, cause: String },
+}
+
+impl SecretError {
+    /// Returns the reason and the message of the `CentralReady` condition.
+    pub fn explain(&self) -> Explanation<CentralReason> {
+        CentralError::from(self.clone()).explain()
+    }
 }

@@ -1,44 +1,31 @@
-//! Determines the addresses and client certificates of the OVN databases, and connects to them.
+//! Determines the addresses of the OVN databases, and connects to them.
 
-mod address;
-mod candidates;
-mod certificate;
-mod dns;
-mod error;
+pub mod address;
+pub mod candidates;
+pub mod certificate;
+pub mod dns;
+pub mod error;
 mod rotation;
-mod secrets;
+pub mod secrets;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kube::ResourceExt;
 
-use self::address::Entry;
-use self::candidates::{Candidates, Search};
-use self::certificate::{Certificate, Consumer, Source};
 use self::dns::{Resolver, Unresolved};
-use self::error::{CentralError, NotReady, SecretError};
+use self::error::{CentralError, NotReady};
 use super::context::{CentralForNodes, Context, SharedState};
 use super::databases::{DatabaseConfig, Servers};
-use crate::api::{
-    CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis, SouthboundAddress,
-};
-use crate::k8s::{IndexKey, ObjectKey, earliest};
+use crate::api::{CentralEndpoints, ImageRef, OVNCentral, OVNCentralStatus, OVNChassis};
+use crate::k8s::{IndexKey, ObjectKey};
 use crate::model::conditions::Explanation;
-use crate::model::ids::SystemId;
-use crate::model::names::{COMPONENT_NODE_TLS, FORCE_REVISION_ANNOTATION};
 use crate::model::reason::CentralReason;
 use crate::model::remotes;
 use crate::model::service_names::canonical_service_name;
-use crate::ops::PolicyTimer;
-use crate::ovsdb::Endpoints;
 use crate::ovsdb::endpoint::Endpoint;
+use crate::ovsdb::{Endpoints, TlsMaterial};
 
-/// How often valid Secrets are read again. The controller has no RBAC permission to watch Secrets.
-const SECRET_POLL_INTERVAL: PolicyTimer =
-    PolicyTimer::new("SECRET_POLL_INTERVAL", Duration::from_secs(10));
-/// How often a missing or invalid Secret is read again.
-const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection may be down before `CentralReady` reports it.
 pub const OUTAGE_REPORT_THRESHOLD: Duration = Duration::from_secs(2);
 
@@ -47,12 +34,39 @@ pub const OUTAGE_REPORT_THRESHOLD: Duration = Duration::from_secs(2);
 pub struct Central {
     pub databases: DatabaseConfig,
     /// The Southbound address that the nodes connect to.
-    ovn_remote: Endpoints,
+    pub ovn_remote: Endpoints,
+    /// The same as it is written.
+    pub written_remote: Address,
     /// The elements of `ovn_remote` before and after their names were resolved.
-    entries: Vec<Entry>,
-    /// The Secret that the nodes mount, if they share a certificate. It is a copy of `node_source`.
-    pub node_secret: Option<String>,
-    node_source: Option<String>,
+    pub entries: Vec<Entry>,
+}
+
+/// One element of the address in the spec.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Such as `ssl:ovn-sb:6642`.
+    pub written: String,
+    /// The same with each of its IP addresses. Empty if its name has none.
+    pub resolved: Vec<String>,
+}
+
+/// The controller's client certificate, as a provisioner has read it.
+#[derive(Default)]
+pub struct Credentials {
+    /// The last usable certificate.
+    pub material: Option<TlsMaterial>,
+    /// Why a Secret cannot be used.
+    pub error: Option<Explanation<CentralReason>>,
+    /// Why the certificate in a valid Secret is not in use yet.
+    pub hold: Option<Explanation<CentralReason>>,
+}
+
+/// The result of [`Connection::connect`]. Both fields can be set.
+pub struct CentralStatus {
+    /// Set if the nodes may use the central.
+    pub central: Option<Central>,
+    /// Why `CentralReady` is False.
+    pub problem: Option<Explanation<CentralReason>>,
 }
 
 impl Central {
@@ -72,27 +86,13 @@ impl Central {
         }
         Ok(())
     }
-
-    /// Returns the sources of the controller's and of the nodes' certificate.
-    fn certificate_sources(&self) -> [Option<Source>; 2] {
-        let databases = [&self.databases.northbound, &self.databases.southbound]
-            .map(|servers| (servers.endpoints.clone(), servers.accepted_names.clone()));
-        let controller = self.databases.client_secret.clone().map(|secret| Source {
-            secret,
-            consumer: Consumer::Controller(databases),
-        });
-        let nodes = self.node_source.clone().map(|secret| Source {
-            secret,
-            consumer: Consumer::Nodes(self.ovn_remote.clone()),
-        });
-        [controller, nodes]
-    }
 }
 
 /// An unparsed address list, with the field that it came from for error messages.
-struct Address {
-    field: String,
-    value: String,
+#[derive(Clone, Debug)]
+pub struct Address {
+    pub field: String,
+    pub value: String,
 }
 
 impl Address {
@@ -163,40 +163,12 @@ fn resolve(
         client_secret: found.client_secret_name,
         namespace: ObjectKey::from_object(chassis).namespace,
     };
-    let ovn_remote = remote.parse()?;
-    let node_source = node_secret(chassis, &remote, config.client_secret.as_ref())?;
-    let copy = ObjectKey::from_object(chassis).resource_name(COMPONENT_NODE_TLS);
     Ok(Central {
         databases: config,
+        ovn_remote: remote.parse()?,
+        written_remote: remote,
         entries: Vec::new(),
-        ovn_remote,
-        node_secret: node_source.is_some().then_some(copy),
-        node_source,
     })
-}
-
-/// Returns the name of the Secret with the nodes' shared client certificate, if they need one.
-fn node_secret(
-    chassis: &OVNChassis,
-    remote: &Address,
-    controller_secret: Option<&String>,
-) -> Result<Option<String>, CentralError> {
-    let uses_tls = remotes::uses_tls(&remote.value);
-    let has_node_certificates = chassis.spec.node_certificates.is_some();
-    if has_node_certificates && !uses_tls {
-        let address = remote.value.clone();
-        return Err(CentralError::TlsRequired { address });
-    }
-    if has_node_certificates || !uses_tls {
-        return Ok(None);
-    }
-
-    let secret = chassis.spec.node_client_secret_name.as_ref();
-    let Some(secret) = secret.or(controller_secret) else {
-        let field = remote.field.clone();
-        return Err(CentralError::NoNodeCertificate { field });
-    };
-    Ok(Some(secret.clone()))
 }
 
 /// Adds the names to accept in the server certificates of a database (`nb` or `sb`).
@@ -343,109 +315,67 @@ fn desired_image(central: &OVNCentral) -> Option<String> {
 #[derive(Default)]
 pub struct Connection {
     pub dns: Resolver,
-    candidates: Candidates,
-    controller: Certificate,
-    nodes: Certificate,
-    /// The UID of the OVNChassis that the Secrets were last read for, and when.
-    secrets_read: Option<(Option<String>, Instant)>,
     down_since: Option<Instant>,
 }
 
 impl Connection {
-    /// Connects to the databases and publishes the result to the node reconciler.
+    /// Reads the addresses of the central, and resolves their DNS names.
+    pub fn find(&mut self, ctx: &Context, chassis: &OVNChassis) -> Result<Central, CentralError> {
+        let key = ObjectKey::from_object(chassis);
+        let access_error = ctx.centrals.access_error(&key.namespace);
+        let mut central = resolve(chassis, ctx.central_of(chassis).as_deref(), access_error)?;
+
+        let lists = [
+            &central.ovn_remote,
+            &central.databases.southbound.endpoints,
+            &central.databases.northbound.endpoints,
+        ];
+        self.dns.track(&lists, chassis, &ctx.chassis_reconciler);
+        central.resolve_names(&self.dns)?;
+        Ok(central)
+    }
+
+    /// Connects to the result of [`Self::find`], and tells the node reconciler how that went.
     ///
     /// The controller connects whenever it knows the addresses, because a failover must not wait
-    /// for the OVNCentral to be ready. Returns the central if the nodes may use it too, and any
-    /// problem to report. Both can be set.
-    pub async fn connect(
+    /// for the OVNCentral to be ready.
+    pub fn connect(
         &mut self,
         ctx: &Context,
         chassis: &OVNChassis,
-    ) -> (Option<Central>, Option<Explanation<CentralReason>>) {
+        found: Result<Central, CentralError>,
+        credentials: Credentials,
+    ) -> CentralStatus {
         let key = ObjectKey::from_object(chassis);
         let referenced = ctx.central_of(chassis);
         let referenced = referenced.as_deref();
-        let result = self.try_connect(ctx, chassis, referenced).await;
-        let result = referenced.map_or(Ok(()), check_ready).and(result);
+        let connected = found
+            .map_err(|error| error.explain())
+            .and_then(|central| try_connect(ctx, &key, central, &credentials));
+        let readiness = referenced.map_or(Ok(()), check_ready);
+        let result = readiness.map_err(|error| error.explain()).and(connected);
 
         let shared = ctx.shared_state(&key);
-        let for_nodes = self.central_for_nodes(chassis, &result, &shared);
+        let error = result.as_ref().err().cloned();
+        let for_nodes = central_for_nodes(chassis, error.as_ref(), &credentials, &shared);
         if for_nodes != shared.central {
             ctx.update_shared_state(&key, |shared| shared.central = for_nodes);
             ctx.enqueue_nodes(IndexKey::Owner(key));
         }
 
         let outage = self.track_outage(&shared);
-        if let Some(Err(upgrade)) = referenced.map(check_upgrade) {
-            return (result.ok(), Some(upgrade.explain()));
-        }
-        match result {
-            Ok(central) => {
-                let error = self.secret_error().cloned().map(CentralError::Secret);
-                let hold = self.nodes.hold.as_ref().or(self.controller.hold.as_ref());
-                let problem = error.map(|error| error.explain()).or(outage);
-                (Some(central), problem.or(hold.cloned()))
-            }
-            Err(error) => (None, Some(error.explain())),
+        let upgrade = referenced.and_then(|central| check_upgrade(central).err());
+        let upgrade = upgrade.map(|upgrade| upgrade.explain());
+        let problems = [upgrade, error, credentials.error, outage, credentials.hold];
+        CentralStatus {
+            central: result.ok(),
+            problem: problems.into_iter().flatten().next(),
         }
     }
 
-    /// Returns the Southbound address for the desired revision, given the `known` ones. `ids` are
-    /// the nodes that run, whose Chassis rows identify the database.
-    pub fn plan_address(
-        &mut self,
-        ctx: &Context,
-        chassis: &OVNChassis,
-        central: &Central,
-        known: &[SouthboundAddress],
-        ids: &BTreeSet<SystemId>,
-    ) -> SouthboundAddress {
-        // Without a running node, there is nothing to look for and nothing to protect.
-        let known = if ids.is_empty() { &[] } else { known };
-        let findings = |server: &str| self.candidates.has_our_rows(server);
-        let forced = chassis.annotations().get(FORCE_REVISION_ANNOTATION);
-        let rollout = chassis.status_or_default().rollout.as_ref();
-        let is_forced = rollout.is_some_and(|rollout| Some(&rollout.revision) == forced);
-        let plan = address::plan(known, &central.entries, &findings, is_forced);
-
-        let material = self.nodes.material.as_ref();
-        let search = Search {
-            ids,
-            material: material.or(self.controller.material.as_ref()).cloned(),
-            chassis: ObjectKey::from_object(chassis),
-            reconciler: &ctx.chassis_reconciler,
-        };
-        self.candidates.track(&plan.candidates, search);
-        plan.address
-    }
-
-    /// Describes the names and servers in the addresses that cannot be used.
-    pub fn warning(&self) -> Option<String> {
-        let warnings = [self.dns.warning(), self.candidates.warning()];
-        let warnings = Vec::from_iter(warnings.into_iter().flatten());
-        (!warnings.is_empty()).then(|| warnings.join("; "))
-    }
-
-    fn central_for_nodes(
-        &self,
-        chassis: &OVNChassis,
-        result: &Result<Central, CentralError>,
-        shared: &SharedState,
-    ) -> CentralForNodes {
-        let authority = match &self.controller.material {
-            Some(material) if chassis.spec.node_certificates.is_some() => {
-                Some(String::from_utf8_lossy(&material.ca).into_owned())
-            }
-            _ => None,
-        };
-        let databases = shared.databases.as_ref();
-        let southbound = databases.and_then(|databases| databases.southbound_facts());
-
-        CentralForNodes {
-            problem: result.as_ref().err().map(ToString::to_string),
-            authority,
-            southbound: southbound.unwrap_or_else(|| shared.central.southbound.clone()),
-        }
+    /// Returns when to requeue, so that an outage is reported in time.
+    pub fn requeue_after(&self) -> Option<Duration> {
+        self.down_since.map(|_| OUTAGE_REPORT_THRESHOLD)
     }
 
     /// Records whether a database is down, and returns a problem once it has been for long enough.
@@ -465,86 +395,46 @@ impl Connection {
         (since.elapsed() >= OUTAGE_REPORT_THRESHOLD)
             .then_some((CentralReason::DatabaseNotReachable, error))
     }
+}
 
-    async fn try_connect(
-        &mut self,
-        ctx: &Context,
-        chassis: &OVNChassis,
-        referenced: Option<&OVNCentral>,
-    ) -> Result<Central, CentralError> {
-        let key = &ObjectKey::from_object(chassis);
-        let access_error = ctx.centrals.access_error(&key.namespace);
-        let mut central = resolve(chassis, referenced, access_error)?;
-
-        let lists = [
-            &central.ovn_remote,
-            &central.databases.southbound.endpoints,
-            &central.databases.northbound.endpoints,
-        ];
-        self.dns.track(&lists, chassis, &ctx.chassis_reconciler);
-        central.resolve_names(&self.dns)?;
-
-        let [controller, nodes] = central.certificate_sources();
-        let has_new_source = self.controller.set_source(controller) | self.nodes.set_source(nodes);
-        let read_for = self.secrets_read.as_ref().map(|(uid, _)| uid);
-        if has_new_source || read_for != Some(&chassis.metadata.uid) {
-            self.sync_certificates(ctx, chassis).await;
-        }
-
-        // Once a certificate is in use, a broken Secret is only reported.
-        let material = self.controller.material.clone();
-        if let (Some(error), None) = (&self.controller.error, &material) {
-            return Err(error.clone().into());
-        }
-        ctx.connect(key, &central.databases, material)?;
-        match &self.nodes.error {
-            Some(error) if !self.nodes.is_copied => Err(error.clone().into()),
-            _ => Ok(central),
-        }
+fn try_connect(
+    ctx: &Context,
+    key: &ObjectKey,
+    central: Central,
+    credentials: &Credentials,
+) -> Result<Central, Explanation<CentralReason>> {
+    // Once a certificate is in use, a broken Secret is only reported.
+    let material = credentials.material.clone();
+    let lacks_certificate = central.databases.client_secret.is_some() && material.is_none();
+    if lacks_certificate && let Some(error) = &credentials.error {
+        return Err(error.clone());
     }
 
-    /// Reads the Secrets again if that is due. Returns the requeue delay.
-    pub async fn refresh(&mut self, ctx: &Context, chassis: &OVNChassis) -> Duration {
-        let max_delay = self.down_since.map(|_| OUTAGE_REPORT_THRESHOLD);
-        let has_verdicts = self.controller.has_verdicts() || self.nodes.has_verdicts();
-        if let Some((_, read_at)) = &self.secrets_read
-            && let Some(remaining) = self.poll_interval().checked_sub(read_at.elapsed())
-            && !has_verdicts
-        {
-            return earliest(remaining, max_delay);
-        }
-
-        if self.sync_certificates(ctx, chassis).await {
-            return Duration::ZERO;
-        }
-        earliest(self.poll_interval(), max_delay)
+    match ctx.connect(key, &central.databases, material) {
+        Ok(()) => Ok(central),
+        Err(error) => Err(CentralError::from(error).explain()),
     }
+}
 
-    fn secret_error(&self) -> Option<&SecretError> {
-        self.controller.error.as_ref().or(self.nodes.error.as_ref())
-    }
-
-    fn poll_interval(&self) -> Duration {
-        match self.secret_error() {
-            Some(_) => SECRET_RETRY_INTERVAL,
-            None => SECRET_POLL_INTERVAL.get(),
+fn central_for_nodes(
+    chassis: &OVNChassis,
+    error: Option<&Explanation<CentralReason>>,
+    credentials: &Credentials,
+    shared: &SharedState,
+) -> CentralForNodes {
+    let authority = match &credentials.material {
+        Some(material) if chassis.spec.node_certificates.is_some() => {
+            Some(String::from_utf8_lossy(&material.ca).into_owned())
         }
-    }
+        _ => None,
+    };
+    let databases = shared.databases.as_ref();
+    let southbound = databases.and_then(|databases| databases.southbound_facts());
 
-    /// Returns whether a certificate or its problem has changed.
-    async fn sync_certificates(&mut self, ctx: &Context, chassis: &OVNChassis) -> bool {
-        let (controller_changed, nodes_changed) = tokio::join!(
-            self.controller.sync(ctx, chassis),
-            self.nodes.sync(ctx, chassis)
-        );
-        self.secrets_read = Some((chassis.metadata.uid.clone(), Instant::now()));
-
-        let both = [&self.controller, &self.nodes];
-        ctx.update_shared_state(&ObjectKey::from_object(chassis), |shared| {
-            shared.certificate_expiries = both.iter().flat_map(|c| c.expiries.clone()).collect();
-            shared.held_certificates = both.iter().filter_map(|c| c.held_secret()).collect();
-        });
-        controller_changed || nodes_changed
+    CentralForNodes {
+        problem: error.map(|(_, message)| message.clone()),
+        authority,
+        southbound: southbound.unwrap_or_else(|| shared.central.southbound.clone()),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Reads Secrets with a client certificate, and writes the controller's copies of them.
 
+use std::time::Duration;
+
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -10,12 +12,26 @@ use crate::api::OVNChassis;
 use crate::controller::context::Context;
 use crate::controller::resources;
 use crate::k8s::{ObjectKey, Result};
-use crate::ops::format_error_chain;
+use crate::ops::{PolicyTimer, format_error_chain};
 use crate::ovsdb::TlsMaterial;
 
-const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
+/// How often valid Secrets are read again. The controller has no RBAC permission to watch Secrets.
+const SECRET_POLL_INTERVAL: PolicyTimer =
+    PolicyTimer::new("SECRET_POLL_INTERVAL", Duration::from_secs(10));
+/// How often a missing or invalid Secret is read again.
+const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub const SECRET_KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
-async fn fetch(
+/// Returns how long the result of reading a Secret stays valid.
+pub fn poll_interval(has_failed: bool) -> Duration {
+    match has_failed {
+        true => SECRET_RETRY_INTERVAL,
+        false => SECRET_POLL_INTERVAL.get(),
+    }
+}
+
+/// Reads a Secret in the namespace of the OVNChassis.
+pub async fn fetch(
     ctx: &Context,
     chassis: &OVNChassis,
     name: &str,
@@ -57,6 +73,17 @@ pub async fn fetch_source(
     match fetch(ctx, chassis, name).await? {
         Some(secret) => parse(&secret),
         None => Err(SecretError::NotFound { name: name.into() }),
+    }
+}
+
+/// Checks that the certificate from a Secret is usable now.
+pub fn validate(secret: &str, material: TlsMaterial) -> Result<TlsMaterial, SecretError> {
+    match material.check() {
+        Ok(()) => Ok(material),
+        Err(error) => Err(SecretError::Invalid {
+            name: secret.to_owned(),
+            cause: error.to_string(),
+        }),
     }
 }
 

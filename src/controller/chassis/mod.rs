@@ -1,9 +1,6 @@
-//! Reconciles one OVNChassis: which nodes belong to it, which role each may have now, and whose
-//! pods or settings are updated next.
+//! Reconciles one OVNChassis: which nodes belong to it, and which role each may have now.
 
-mod membership;
 mod ownership;
-mod revisions;
 mod specs;
 
 use std::sync::Arc;
@@ -12,17 +9,16 @@ use std::time::{Duration, Instant};
 use kube::runtime::controller::Action;
 use serde_json::json;
 
-use self::membership::Membership;
-use self::revisions::Revisions;
 use crate::api::{NodePhase, OVNChassis};
-use crate::controller::central::Connection;
+use crate::controller::central::{CentralStatus, Connection, Credentials};
 use crate::controller::context::Context;
 use crate::controller::gateway::unserved;
-use crate::controller::status::ChassisFacts;
-use crate::controller::status::{acceptance, output, suspension};
+use crate::controller::membership::Membership;
+use crate::controller::provisioner::ChassisProvisioner;
+use crate::controller::provisioners::Provisioners;
+use crate::controller::status::{ChassisFacts, DaemonReport, output, suspension};
 use crate::k8s::cache::ALL_NAMESPACES;
 use crate::k8s::{ObjectKey, Result, earliest, finalizers_with};
-use crate::model::reason::CentralReason;
 use crate::ops::{PolicyTimer, fail_point};
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
@@ -33,6 +29,8 @@ const MAX_DEBOUNCE_DELAY: Duration = Duration::from_millis(100);
 /// What the reconciler keeps between runs. A new leader can start without it.
 #[derive(Default)]
 pub struct State {
+    /// The UID of the OVNChassis, and its provisioner. One that is created again starts afresh.
+    provisioner: Option<(Option<String>, Box<dyn ChassisProvisioner>)>,
     central: Connection,
     output: output::State,
     unserved_ports: unserved::Tracker,
@@ -44,6 +42,7 @@ pub struct State {
 /// handled by one further run.
 pub async fn reconcile(
     ctx: &Context,
+    provisioners: &Provisioners,
     chassis: Arc<OVNChassis>,
     state: &mut State,
 ) -> Result<Action> {
@@ -52,7 +51,7 @@ pub async fn reconcile(
     }
 
     let started = Instant::now();
-    let result = reconcile_lifecycle(ctx, &chassis, state).await;
+    let result = reconcile_lifecycle(ctx, provisioners, &chassis, state).await;
     // The OVNChassis may have been deleted in the meantime.
     ctx.forget_deleted();
 
@@ -65,6 +64,7 @@ pub async fn reconcile(
 /// Handles the finalizer and suspensions before the nodes.
 async fn reconcile_lifecycle(
     ctx: &Context,
+    provisioners: &Provisioners,
     shared: &Arc<OVNChassis>,
     state: &mut State,
 ) -> Result<Action> {
@@ -78,125 +78,164 @@ async fn reconcile_lifecycle(
         return Ok(Action::requeue(RESYNC_INTERVAL.get()));
     }
 
-    if let Some(suspension) = acceptance::suspension(chassis) {
-        suspension::report(ctx, chassis, &suspension).await?;
-        return Ok(Action::requeue(RESYNC_INTERVAL.get()));
-    }
+    let provisioner = match provisioners.select(chassis) {
+        Ok(provisioner) => provisioner,
+        Err(suspension) => {
+            suspension::report(ctx, chassis, &suspension).await?;
+            return Ok(Action::requeue(RESYNC_INTERVAL.get()));
+        }
+    };
 
     if !chassis.is_deleted() && !chassis.is_managed() {
         set_finalizer(ctx, chassis, true).await?;
         fail_point("finalizer-set");
         return Ok(Action::requeue(Duration::ZERO));
     }
-    if ownership::is_orphaning(ctx, chassis) {
-        return finish_orphaning(ctx, chassis, state).await;
-    }
-    ownership::adopt_nodes(ctx, chassis).await?;
-    reconcile_nodes(ctx, shared, state).await
-}
 
-/// Handles `--cascade=orphan`, which overrides `spec.deletionPolicy`. No dependent is applied,
-/// because that would restore its owner reference.
-async fn finish_orphaning(
-    ctx: &Context,
-    chassis: &OVNChassis,
-    state: &mut State,
-) -> Result<Action> {
-    // The node reconciler needs the databases to restore gateway priorities.
-    state.central.connect(ctx, chassis).await;
-    if ownership::orphan_nodes(ctx, chassis).await? {
-        set_finalizer(ctx, chassis, false).await?;
-    }
-    Ok(Action::requeue(state.central.refresh(ctx, chassis).await))
-}
-
-async fn reconcile_nodes(
-    ctx: &Context,
-    chassis: &Arc<OVNChassis>,
-    state: &mut State,
-) -> Result<Action> {
-    let key = ObjectKey::from_object(&**chassis);
-    let (central, central_error) = state.central.connect(ctx, chassis).await;
-    let pods = ctx.pods_of(&key);
-
-    let mut membership = Membership::new(ctx, chassis, RESYNC_INTERVAL.get());
-    membership.read_members(&pods);
-    let owned_elsewhere = membership.find_new_nodes();
-    let waiting_for_southbound = membership.probe_southbound();
-
-    let known = membership.known_addresses();
-    let address = central.as_ref().map(|central| {
-        let ids = membership.running_ids();
-        state
-            .central
-            .plan_address(ctx, chassis, central, &known, &ids)
-    });
-    let addresses = Vec::from_iter(address.into_iter().chain(known));
-
-    let is_upgrading = matches!(central_error, Some((CentralReason::CentralUpgrading, _)));
-    let mut revisions = Revisions::plan(
-        &mut membership,
-        &pods,
-        central.as_ref(),
-        addresses,
-        is_upgrading,
-    );
-    if !chassis.orphans_nodes() && revisions.store(ctx, chassis).await? {
-        return Ok(Action::requeue(Duration::ZERO));
-    }
-
-    let written = specs::write(&mut membership, &revisions).await;
-    state.output.errors.chassis_nodes = output::rejection_message(written)?;
-    revisions.explain_delay(&membership.delays);
-    if let Some((change, nodes)) = specs::find_stall(&membership, &revisions) {
-        revisions.report_stall(chassis, change, &nodes);
-    }
-    // The node reconciles that were just triggered may be queued on this thread. Let them run
-    // before the rendering.
-    tokio::task::yield_now().await;
-
-    let chassis_nodes = ctx.chassis_nodes_of(&key);
-    let retained_records = membership.retained_records(&chassis_nodes);
-    let (gone, nodes) = chassis_nodes
-        .into_iter()
-        .partition(|node| node.phase() == NodePhase::Gone);
-    let unserved_ports = state.unserved_ports.update(
-        &membership.cloud,
-        membership.members.iter().map(|member| &member.assessed),
-        chassis.status_or_default().unserved_ports.as_ref(),
-        Instant::now(),
-    );
-    let facts = ChassisFacts {
-        central_error,
-        resolved_addresses: central.is_some().then(|| state.central.dns.addresses()),
-        address_warning: state.central.warning(),
-        client_secret: central
-            .as_ref()
-            .and_then(|central| central.databases.client_secret.clone()),
-        lease: Some(format!(
-            "{}/{}",
-            ctx.settings.lease_namespace, ctx.settings.lease_name
-        )),
-        node_list_error: ctx.nodes.access_error(ALL_NAMESPACES),
-        unreadable: membership.unreadable_objects(),
-        health: membership.health(),
-        unserved_ports,
-        rollout: Some(revisions.condition),
-        nodes,
-        gone,
-        retained_records,
-        pods,
-        owned_elsewhere,
-        waiting_for_southbound,
+    let uid = &chassis.metadata.uid;
+    state.provisioner.take_if(|(owner, _)| owner != uid);
+    let (_, provisioner) = state
+        .provisioner
+        .get_or_insert_with(|| (uid.clone(), provisioner.for_chassis()));
+    let mut run = Run {
+        ctx,
+        chassis: shared,
+        provisioners,
+        provisioner: &mut **provisioner,
+        central: &mut state.central,
+        output: &mut state.output,
+        unserved_ports: &mut state.unserved_ports,
     };
 
-    let daemon_sets = revisions.daemon_sets;
-    let output_delay = output::write(ctx, chassis, &facts, daemon_sets, &mut state.output).await?;
+    if ownership::is_orphaning(ctx, chassis) {
+        return run.finish_orphaning().await;
+    }
+    ownership::adopt_nodes(ctx, chassis).await?;
+    run.reconcile_nodes().await
+}
 
-    // This comes last, so that a slow response does not delay the status.
-    let central_delay = state.central.refresh(ctx, chassis).await;
-    membership.requeue_within(earliest(central_delay, output_delay));
-    Ok(Action::requeue(membership.requeue_after))
+/// One reconcile of an OVNChassis that the controller manages.
+struct Run<'a> {
+    ctx: &'a Context,
+    chassis: &'a Arc<OVNChassis>,
+    provisioners: &'a Provisioners,
+    provisioner: &'a mut dyn ChassisProvisioner,
+    central: &'a mut Connection,
+    output: &'a mut output::State,
+    unserved_ports: &'a mut unserved::Tracker,
+}
+
+impl Run<'_> {
+    /// Handles `--cascade=orphan`, which overrides `spec.deletionPolicy`. No dependent is applied,
+    /// because that would restore its owner reference.
+    async fn finish_orphaning(&mut self) -> Result<Action> {
+        // The node reconciler needs the databases to restore gateway priorities.
+        self.connect().await;
+        if ownership::orphan_nodes(self.ctx, self.chassis).await? {
+            set_finalizer(self.ctx, self.chassis, false).await?;
+        }
+        Ok(Action::requeue(self.refresh().await))
+    }
+
+    async fn reconcile_nodes(&mut self) -> Result<Action> {
+        let Self { ctx, chassis, .. } = *self;
+        let central = self.connect().await;
+        let membership = Membership::read(ctx, chassis);
+        let Some(plan) = self.provisioner.plan(&membership, &central).await? else {
+            return Ok(Action::requeue(Duration::ZERO));
+        };
+
+        let mut members = membership.members.iter();
+        let has_holds = members.any(|member| member.decision.hold.is_some());
+        ctx.update_shared_state(&membership.key, |shared| {
+            shared.depends_on_databases = has_holds || plan.depends_on_databases;
+        });
+
+        let written = specs::write(&membership, &plan).await;
+        let has_written = matches!(written, Ok(true));
+        self.output.errors.chassis_nodes = output::rejection_message(written)?;
+        // The node reconciles that were just triggered may be queued on this thread. Let them run
+        // before the rendering.
+        tokio::task::yield_now().await;
+
+        let facts = self.read_facts(&membership, central, plan.report);
+        let delays = [
+            has_written.then_some(Duration::ZERO),
+            membership.next_unpark(),
+            plan.requeue_after,
+            output::write(ctx, chassis, &facts, self.output).await?,
+            self.provisioner.apply(ctx, chassis, &facts.pods).await?,
+            // This comes last, so that a slow response does not delay the status.
+            Some(self.refresh().await),
+        ];
+        let delay = delays.into_iter().flatten().min();
+        Ok(Action::requeue(earliest(RESYNC_INTERVAL.get(), delay)))
+    }
+
+    async fn connect(&mut self) -> CentralStatus {
+        let Self { ctx, chassis, .. } = *self;
+        let found = self.central.find(ctx, chassis);
+        let credentials = match &found {
+            Ok(central) => {
+                self.provisioner
+                    .read_credentials(ctx, chassis, central)
+                    .await
+            }
+            Err(_) => Credentials::default(),
+        };
+        self.central.connect(ctx, chassis, found, credentials)
+    }
+
+    /// Reads the Secrets again if that is due. Returns when the central needs the next reconcile.
+    async fn refresh(&mut self) -> Duration {
+        let delay = self.provisioner.refresh_credentials(self.ctx, self.chassis);
+        earliest(delay.await, self.central.requeue_after())
+    }
+
+    /// Collects what the status is rendered from.
+    fn read_facts<'m>(
+        &mut self,
+        membership: &'m Membership<'_>,
+        status: CentralStatus,
+        daemons: DaemonReport,
+    ) -> ChassisFacts<'m> {
+        let ctx = self.ctx;
+        let chassis_nodes = ctx.chassis_nodes_of(&membership.key);
+        let retained_records = membership.retained_records(&chassis_nodes);
+        let (gone, nodes) = chassis_nodes
+            .into_iter()
+            .partition(|node| node.phase() == NodePhase::Gone);
+        let unserved_ports = self.unserved_ports.update(
+            &membership.cloud,
+            membership.members.iter().map(|member| &member.assessed),
+            self.chassis.status_or_default().unserved_ports.as_ref(),
+            Instant::now(),
+        );
+
+        let dns = &self.central.dns;
+        ChassisFacts {
+            central_error: status.problem,
+            resolved_addresses: status.central.is_some().then(|| dns.addresses()),
+            address_warning: dns.warning(),
+            client_secret: status
+                .central
+                .and_then(|central| central.databases.client_secret),
+            lease: Some(format!(
+                "{}/{}",
+                ctx.settings.lease_namespace, ctx.settings.lease_name
+            )),
+            node_list_error: ctx.nodes.access_error(ALL_NAMESPACES),
+            unreadable: membership.select_own(self.provisioners.unreadable_objects(ctx)),
+            health: membership.health(),
+            pods: membership.pods.clone(),
+            owned_elsewhere: membership.owned_elsewhere.clone(),
+            unserved_ports,
+            daemons,
+            nodes,
+            gone,
+            retained_records,
+        }
+    }
 }
 
 async fn set_finalizer(ctx: &Context, chassis: &OVNChassis, is_present: bool) -> Result<()> {

@@ -25,7 +25,7 @@ pub enum Cause {
 }
 
 /// The role that a node may have now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     pub role: Role,
     /// Set if `role` is higher than the selected one.

@@ -87,8 +87,8 @@ pub fn explain_hold(hold: &Hold) -> RoleHold {
     }
 }
 
-/// Explains why the guard holds a node, if it does. `selected` is the role that it should have.
-pub fn explain_verdict(verdict: Verdict, node: &AssessedNode, selected: Role) -> Option<RoleHold> {
+/// Explains why the guard holds a node, if it does.
+pub fn explain_verdict(verdict: Verdict, node: &AssessedNode) -> Option<RoleHold> {
     let (cause, correction) = match verdict.cause? {
         Cause::SelectorEdit => (
             "an edited selector no longer matches this node",
@@ -105,7 +105,7 @@ pub fn explain_verdict(verdict: Verdict, node: &AssessedNode, selected: Role) ->
     } else {
         format!("hosts {}", hosted.join(" and "))
     };
-    let role = match selected {
+    let role = match node.selected_role() {
         Role::None => ALLOW_LEAVING_CHASSIS,
         _ => ALLOW_LEAVING_GATEWAY,
     };

@@ -286,8 +286,8 @@ fn explain_settings(observed: &ObservedNode) -> PhaseExplanation {
         let node = &observed.chassis_node;
         let uplinks = health::awaited_uplinks(node, &node.spec, true);
         let uplinks = uplinks.filter(|_| observed.facts.role == Role::Gateway);
-        match (&observed.certificate_error, uplinks) {
-            (Some(error), _) => PhaseExplanation::new(Reason::CertificateNotSigned, error),
+        match (&observed.provisioning_problem, uplinks) {
+            (Some((reason, message)), _) => PhaseExplanation::new(*reason, message),
             (None, Some(cause)) => {
                 let message =
                     format!("it becomes a gateway once its declared uplinks are up: {cause}");
@@ -329,10 +329,9 @@ fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> PhaseExpl
              the node's gateway label and remove it again"
         );
         PhaseExplanation::new(Reason::GatewayRowsRecreated, message)
-    } else if matches!(
-        settings.reason,
-        Reason::TunnelAddressTaken | Reason::CertificateNotSigned
-    ) {
+    } else if observed.address_conflict.is_some()
+        || (observed.provisioning_problem.is_some() && observed.facts.is_applied)
+    {
         settings
     } else if backoff.removals() > 0 {
         PhaseExplanation::new(Reason::NorthboundConfirmed, removed)

@@ -1,7 +1,7 @@
 //! How a node gives up a role.
 //!
-//! [`guard`] and [`hold`] decide whether it may. [`phase`] then chooses each step from the facts in
-//! [`observation`], and [`transactions`] changes the databases. [`jobs`] and [`report`] show the
+//! [`guard`] and [`roles`] decide whether it may. [`phase`] then chooses each step from the facts
+//! in [`observation`], and [`transactions`] changes the databases. [`jobs`] and [`report`] show the
 //! progress.
 
 pub mod guard;
@@ -15,6 +15,7 @@ pub mod orphan;
 pub mod phase;
 pub mod record;
 pub mod report;
+pub mod roles;
 pub mod row_backoff;
 pub mod state;
 pub mod transactions;

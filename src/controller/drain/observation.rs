@@ -24,9 +24,11 @@ use crate::controller::health::Assessment;
 use crate::controller::identity::holders::{self, AddressConflict};
 use crate::controller::identity::system_id::IdentityError;
 use crate::k8s::{call, earliest, pods};
+use crate::model::conditions::Explanation;
 use crate::model::conditions::node::APPLIED;
 use crate::model::ids::{NodeName, SystemId};
 use crate::model::names::{JobKind, ObjectKey};
+use crate::model::reason::Reason;
 
 /// A snapshot of one node, taken at the start of a reconcile.
 pub struct ObservedNode {
@@ -56,8 +58,8 @@ pub struct ObservedNode {
     /// Why the databases cannot be read.
     pub database_error: Option<String>,
     pub address_conflict: Option<AddressConflict>,
-    /// Why the node's certificate is not signed.
-    pub certificate_error: Option<String>,
+    /// What the node lacks, according to whoever runs its daemons.
+    pub provisioning_problem: Option<Explanation<Reason>>,
     /// The node is waiting for the central or another gateway, so its timeout does not run.
     is_blocked: bool,
     /// The delay until the next reconcile, unless an event triggers one earlier.
@@ -112,7 +114,7 @@ impl ObservedNode {
             bindings: None,
             database_error,
             address_conflict: holders::find_address_conflict(ctx, &chassis_node),
-            certificate_error: None,
+            provisioning_problem: None,
             is_blocked: shared.central.problem.is_some() || are_databases_unusable,
             requeue_after: None,
             now,

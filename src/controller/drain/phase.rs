@@ -42,7 +42,7 @@ pub enum GatewayRows {
 /// The observed state of one node. `None` means "cannot be read now", never "absent".
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// `spec.role`: the role that the labels request, as far as the disruption budget allows.
+    /// `spec.role`: the role that the labels request, as far as [`super::roles`] allows.
     pub role: Role,
     /// The node must not host gateway traffic for now: see [`crate::controller::gateway::parking`].
     pub must_park: bool,

@@ -6,6 +6,8 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::cloud::{AssessedNode, Cloud};
+use super::plans::Source;
+use super::successors::FailoverPlan;
 use crate::api::{OVNChassis, OVNChassisNode};
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
@@ -86,6 +88,12 @@ impl<'a> CachedCloud<'a> {
         };
         let others = self.ctx.chassis.all().into_iter().filter(is_other);
         others.flat_map(|chassis| self.nodes_of(chassis)).collect()
+    }
+
+    /// Returns where a drain would move the ports of a chassis, or `None` if that is unknown.
+    pub fn predict_drain(&self, id: &SystemId) -> Option<FailoverPlan> {
+        let node = self.node(id)?;
+        Source::new(self, &node, id, self.now).predict_drain().ok()
     }
 
     fn nodes_of(&self, chassis: Arc<OVNChassis>) -> impl Iterator<Item = AssessedNode> {

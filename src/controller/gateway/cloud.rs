@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 
-use crate::api::{OVNChassis, OVNChassisNode};
+use crate::api::{OVNChassis, OVNChassisNode, Role};
 use crate::controller::health::Assessment;
 use crate::model::ids::SystemId;
 use crate::ovn::indexed::NotSynced;
@@ -24,6 +24,12 @@ pub struct AssessedNode {
 impl AssessedNode {
     pub fn name(&self) -> &str {
         &self.chassis_node.spec.node_name
+    }
+
+    /// The role that the selectors give the node.
+    pub fn selected_role(&self) -> Role {
+        let node = self.node.as_deref();
+        node.map_or(Role::None, |node| self.chassis.desired_role(node))
     }
 
     /// Formats a problem of the node as `NODE: CAUSE`.

@@ -4,6 +4,7 @@
 use k8s_openapi::ByteString;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::{Resource, ResourceExt};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::api::{
@@ -12,7 +13,7 @@ use crate::api::{
 };
 use crate::controller::context::Context;
 use crate::controller::resources::metadata;
-use crate::k8s::{ObjectKey, Result, call};
+use crate::k8s::{Cache, ObjectKey, Result, call};
 use crate::model::certificates::{Certificate, parse_request};
 use crate::model::ids::NodeName;
 
@@ -67,9 +68,17 @@ enum Next {
     Wait(Wait),
 }
 
+/// The CertificateRequests of all nodes.
+pub struct Requests {
+    pub cache: Cache<CertificateRequest>,
+    /// Set if cert-manager is not installed. No certificate is requested before this time.
+    pub retry_at: Mutex<Option<Timestamp>>,
+}
+
 /// Takes one step towards the node's certificate. Returns `None` if it changed something.
 pub async fn sync(
     ctx: &Context,
+    requests: &Requests,
     chassis: &OVNChassis,
     chassis_node: &OVNChassisNode,
 ) -> Result<Option<Wait>> {
@@ -91,9 +100,7 @@ pub async fn sync(
     let now = call::now();
     let owner = chassis_node.owner();
     let name = owner.certificate_request(&NodeName::new(&spec.node_name));
-    let existing = ctx
-        .certificate_requests
-        .get(&ObjectKey::new(&owner.namespace, &name));
+    let existing = requests.cache.get(&ObjectKey::new(&owner.namespace, &name));
     let delivered = certificate.signed.as_deref();
 
     match plan(csr, id, delivered, config, existing.as_deref(), now) {
@@ -104,7 +111,7 @@ pub async fn sync(
         }
         Next::Delete => {
             if let Some(existing) = existing {
-                ctx.api.delete(&ctx.certificate_requests, &existing).await?;
+                ctx.api.delete(&requests.cache, &existing).await?;
             }
         }
         Next::Create(spec) => {
@@ -117,7 +124,7 @@ pub async fn sync(
             // reconcile of that object.
             let owner_reference = chassis_node.controller_owner_ref(&());
             request.metadata.owner_references = Some(owner_reference.into_iter().collect());
-            return create_request(ctx, &owner, &request, now).await;
+            return create_request(ctx, requests, &request, now).await;
         }
     }
     Ok(None)
@@ -125,11 +132,11 @@ pub async fn sync(
 
 async fn create_request(
     ctx: &Context,
-    owner: &ObjectKey,
+    requests: &Requests,
     request: &CertificateRequest,
     now: Timestamp,
 ) -> Result<Option<Wait>> {
-    if let Some(until) = ctx.shared_state(owner).cert_manager_retry_at
+    if let Some(until) = *requests.retry_at.lock()
         && until > now
     {
         let cause = "cert-manager is not installed: install it, or unset spec.nodeCertificates";
@@ -138,12 +145,8 @@ async fn create_request(
 
     let retry_at = now + CREATE_RETRY_INTERVAL;
     match ctx.api.create(request).await {
-        Ok(created) => ctx.certificate_requests.put(created),
-        Err(error) if error.is_not_found() => {
-            ctx.update_shared_state(owner, |shared| {
-                shared.cert_manager_retry_at = Some(retry_at)
-            });
-        }
+        Ok(created) => requests.cache.put(created),
+        Err(error) if error.is_not_found() => *requests.retry_at.lock() = Some(retry_at),
         Err(error) if error.is_retryable() => return Err(error),
         Err(error) => return Ok(Some(Wait::cannot_request(&error.to_string(), retry_at))),
     }

@@ -1,17 +1,11 @@
-//! The disruption budget: decides which gateways may give up their role now, and whose pods or
-//! settings are updated next. Pure.
-//!
-//! The chassis reconciler calls [`plan`] and writes the decisions to the specs of the
-//! OVNChassisNodes. Each node then proceeds on its own (see [`crate::controller::drain::phase`]).
-//! A decision stands until the node's labels revert it, so a later reconcile never stops a node
-//! halfway.
+//! The disruption budget: decides whose pods or settings are updated next. Pure.
 
 use std::collections::BTreeSet;
 
 use super::pool::{self, Pool};
 use super::stage::{Change, Stage};
-use crate::api::{LastGateway, Role};
-use crate::controller::drain::hold::{Hold, check_evacuation, check_successors};
+use crate::controller::drain::hold::check_successors;
+use crate::controller::drain::roles::PortLookup;
 use crate::controller::gateway::successors::FailoverPlan;
 use crate::model::ids::SystemId;
 
@@ -20,18 +14,10 @@ use crate::model::ids::SystemId;
 pub struct Applicant {
     /// A node without a system-id has no gateway ports.
     pub id: Option<SystemId>,
-    /// The role that its labels select, as far as [`crate::controller::drain::guard`] allows.
-    pub desired_role: Role,
-    /// Its current `spec.role`.
-    pub role: Role,
-    /// The Node was deleted. It forwards no traffic, so there is nothing to protect.
-    pub is_deleted: bool,
     /// It cannot take over gateway ports until its own drain or traffic move has finished.
     pub is_busy: bool,
     /// Its gateway ports are moving back, or will once it has no rollout slot.
     pub is_returning: bool,
-    /// An administrator forces its drain, whatever that disconnects.
-    pub is_forced: bool,
     /// Moving its ports would cut their traffic, so it is updated without that.
     pub restarts_in_place: bool,
     /// It must not start a handover, because gateway ports are moving.
@@ -46,10 +32,6 @@ impl Applicant {
     fn moves_ports_first(&self) -> bool {
         self.rollout.must_park_first && !self.restarts_in_place
     }
-
-    fn gives_up_gateway_role(&self) -> bool {
-        self.role == Role::Gateway && self.desired_role < Role::Gateway && !self.is_deleted
-    }
 }
 
 /// A gateway of another OVNChassis that uses the same databases.
@@ -63,8 +45,6 @@ pub struct Neighbor {
 /// The limits that apply to the whole OVNChassis.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// `spec.drain.lastGateway`.
-    pub last_gateway: LastGateway,
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub max_unavailable: usize,
     /// See [`Pool::new`].
@@ -73,27 +53,22 @@ pub struct Limits {
 }
 
 /// What a node may do now.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    pub role: Role,
     /// Its gateway traffic must move to other gateways for its slot.
     pub must_park: bool,
     /// What it may update. A gateway does so once it is parked.
     pub slot: Option<Change>,
-    pub hold: Option<Hold>,
     /// It gets no slot until one of these chassis is no longer parked or cordoned.
     pub awaited_successors: BTreeSet<SystemId>,
 }
-
-/// Returns the possible successors for the gateway ports of a chassis, or `None` if unknown.
-pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<FailoverPlan>;
 
 /// Returns one decision per node. Earlier nodes use up the budget first.
 ///
 /// `lookup` is called only for the few gateways whose decision depends on it.
 pub fn plan(nodes: &[Applicant], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Decision> {
     let mut budget = Budget::new(nodes, limits, lookup);
-    let mut decisions: Vec<_> = nodes.iter().map(|node| budget.decide_role(node)).collect();
+    let mut decisions = vec![Decision::default(); nodes.len()];
 
     let mut queue: Vec<_> = nodes.iter().zip(&mut decisions).collect();
     queue.sort_by_cached_key(|(node, _)| (node.rollout.fitness, budget.rank(node)));
@@ -141,40 +116,11 @@ impl<'a> Budget<'a> {
         }
     }
 
-    fn decide_role(&mut self, node: &'a Applicant) -> Decision {
-        let hold = self.check_evacuation(node);
-        let role = match hold {
-            Some(_) => node.role,
-            None => node.desired_role,
-        };
-        if role < node.role {
-            self.busy.extend(&node.id);
-        }
-
-        Decision {
-            role,
-            must_park: false,
-            slot: None,
-            hold,
-            awaited_successors: BTreeSet::new(),
-        }
-    }
-
-    /// Holds a gateway whose ports cannot move to another one now.
-    fn check_evacuation(&self, node: &Applicant) -> Option<Hold> {
-        if !node.gives_up_gateway_role() {
-            return None;
-        }
-
-        let may_strand_ports = self.limits.last_gateway == LastGateway::Proceed || node.is_forced;
-        check_evacuation(self.gateway_ports(node), may_strand_ports, &self.busy)
-    }
-
     /// Orders the nodes of the same fitness. Gateways get settings first: they take longest, and
     /// they use every physical network. One that cannot move its ports is the last choice for the
     /// first node.
     fn rank(&self, node: &Applicant) -> Rank {
-        if node.rollout.settings != Stage::Waiting || node.role != Role::Gateway {
+        if node.rollout.settings != Stage::Waiting || !node.rollout.is_gateway {
             return Rank::Normal;
         }
         let picks_first_node = self.pool.is_starting(Change::Settings);

@@ -11,13 +11,11 @@ use crate::controller::gateway::cloud::AssessedNode;
 use crate::controller::gateway::gate::Survey;
 use crate::controller::gateway::parking;
 use crate::controller::health::is_daemon;
-use crate::k8s::nodes::is_annotated;
 use crate::k8s::pods::PodView;
 use crate::model::ids::SystemId;
-use crate::model::names::FORCE_DRAIN_ANNOTATION;
 
 /// A node that has an OVNChassisNode in this OVNChassis.
-pub struct Member {
+pub struct RolloutMember {
     pub assessed: AssessedNode,
     pub rolling: RollingNode,
     /// The system-id whose database rows belong to the node.
@@ -98,26 +96,12 @@ fn has_rested(node: &AssessedNode, now: Timestamp) -> bool {
     !will_rest || parking.is_some_and(|parking| parking.has_rested(now))
 }
 
-impl Member {
-    /// The role that the selectors give the node.
-    pub fn selected_role(&self) -> Role {
-        let node = self.assessed.node.as_deref();
-        node.map_or(Role::None, |node| self.assessed.chassis.desired_role(node))
-    }
-
-    /// `desired_role` is the verdict of [`crate::controller::drain::guard`].
-    pub fn applicant(&self, desired_role: Role, inputs: &RolloutInputs<'_>) -> budget::Applicant {
-        let AssessedNode {
-            chassis_node, node, ..
-        } = &self.assessed;
-        let spec = &chassis_node.spec;
-        let placement = &chassis_node.lifecycle().placement;
+impl RolloutMember {
+    /// `is_busy` is the result of [`crate::controller::drain::roles`].
+    pub fn applicant(&self, is_busy: bool, inputs: &RolloutInputs<'_>) -> budget::Applicant {
+        let placement = &self.assessed.chassis_node.lifecycle().placement;
         let rolling = &self.rolling;
-        let node = node.as_deref();
 
-        let is_in_transition = rolling.phase != NodePhase::Parked
-            && (placement.parking.is_some() || !rolling.phase.is_steady());
-        let is_losing_gateway_role = spec.gateway && spec.role < Role::Gateway;
         let may_return = placement.parking.as_ref().is_none_or(|parking| {
             let is_ending = matches!(
                 parking.cause,
@@ -129,12 +113,8 @@ impl Member {
 
         budget::Applicant {
             id: self.id.clone(),
-            desired_role,
-            role: spec.role,
-            is_deleted: node.is_none(),
-            is_busy: (is_in_transition && !rolling.is_blocked) || is_losing_gateway_role,
+            is_busy,
             is_returning: is_away && may_return && !rolling.is_blocked,
-            is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
             restarts_in_place: rolling.restarts_in_place,
             awaits_move: rolling.awaits_move,
             has_started: rolling.has_started(),

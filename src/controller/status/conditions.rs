@@ -22,9 +22,9 @@ impl ChassisFacts<'_> {
         pod_failures: &PodFailures,
         departed: &[DepartedNode],
     ) -> Vec<ConditionSpec> {
-        let ovs = self.daemons_ready(errors, pod_failures, node::OVS_READY);
-        let controller = self.daemons_ready(errors, pod_failures, node::CONTROLLER_READY);
-        let maintenance = self.maintenance_ready(errors, departed);
+        let ovs = self.daemons_ready(pod_failures, node::OVS_READY);
+        let controller = self.daemons_ready(pod_failures, node::CONTROLLER_READY);
+        let maintenance = self.maintenance_ready(pod_failures, departed);
 
         let mut conditions = vec![
             condition(chassis::CENTRAL_READY, self.central_ready()),
@@ -36,7 +36,7 @@ impl ChassisFacts<'_> {
             condition(chassis::GATEWAYS_READY, self.gateways_ready()),
             condition(chassis::MAINTENANCE_READY, maintenance),
         ];
-        let rollout = self.rollout.clone();
+        let rollout = self.daemons.rollout.clone();
         conditions.extend(rollout.map(|outcome| condition(chassis::ROLLOUT_READY, outcome)));
         conditions.push(condition(
             chassis::OBJECTS_READABLE,
@@ -107,8 +107,9 @@ impl ChassisFacts<'_> {
         if let Some(error) = &self.central_error {
             return Err(error.clone());
         }
-        let message = self.address_warning.clone().unwrap_or_default();
-        Ok((CentralReason::CentralResolved, message))
+        let warnings = [&self.address_warning, &self.daemons.address_warning];
+        let warnings: Vec<_> = warnings.into_iter().flatten().cloned().collect();
+        Ok((CentralReason::CentralResolved, warnings.join("; ")))
     }
 
     fn nodes_ready(&self, errors: &WriteErrors) -> Outcome {
@@ -185,12 +186,8 @@ impl ChassisFacts<'_> {
     }
 
     /// Aggregates the nodes' conditions of one type into the OVNChassis condition of that type.
-    fn daemons_ready(
-        &self,
-        errors: &WriteErrors,
-        pod_failures: &PodFailures,
-        type_: &str,
-    ) -> Outcome {
+    fn daemons_ready(&self, pod_failures: &PodFailures, type_: &str) -> Outcome {
+        let errors = &self.daemons.errors;
         if let Some(error) = errors.daemon_sets.get(type_) {
             return Err(("DaemonSetError", error.clone()));
         }
@@ -204,7 +201,7 @@ impl ChassisFacts<'_> {
             return Ok(("DaemonSetReady", total));
         }
 
-        let reason = if errors.pods.is_empty() {
+        let reason = if errors.pods.is_empty() && pod_failures.is_empty() {
             "DaemonSetProgressing"
         } else {
             "DaemonSetError"
@@ -260,7 +257,7 @@ impl ChassisFacts<'_> {
     /// the condition stays True for it.
     fn maintenance_ready(
         &self,
-        errors: &WriteErrors,
+        pod_failures: &PodFailures,
         departed: &[DepartedNode],
     ) -> Outcome<MaintenanceReason> {
         let mut states: Vec<_> = self
@@ -268,10 +265,10 @@ impl ChassisFacts<'_> {
             .iter()
             .filter_map(|node| maintenance_state(node, self.health_of(node)))
             .collect();
-        if !self.waiting_for_southbound.is_empty() {
+        if !self.daemons.waiting_for_southbound.is_empty() {
             let message = format!(
                 "the rollout of ovn-controller is waiting for the Southbound database: {}",
-                format_name_list(&self.waiting_for_southbound)
+                format_name_list(&self.daemons.waiting_for_southbound)
             );
             states.push((MaintenanceReason::Deferred, message));
         }
@@ -281,9 +278,12 @@ impl ChassisFacts<'_> {
         {
             states.push((MaintenanceReason::Deferred, message));
         }
+        let errors = &self.daemons.errors;
         let rejections = errors.rbac.iter().chain(errors.daemon_sets.values());
-        for message in rejections.chain(&errors.pods) {
-            states.push((MaintenanceReason::Error, message.clone()));
+        let pods = pod_failures.iter();
+        let pods = pods.map(|(node, cause)| format!("{node}: {cause}"));
+        for message in rejections.cloned().chain(pods).chain(errors.pods.clone()) {
+            states.push((MaintenanceReason::Error, message));
         }
 
         let worst = states.iter().map(|(reason, _)| *reason).max();

@@ -47,20 +47,29 @@ pub struct ChassisFacts<'a> {
     pub lease: Option<String>,
     /// IP addresses by DNS name. `None` keeps the stored ones.
     pub resolved_addresses: Option<BTreeMap<String, Vec<String>>>,
-    /// Why a part of a database address is not in use.
+    /// Which DNS names cannot be resolved.
     pub address_warning: Option<String>,
     /// Selected nodes that another OVNChassis owns.
     pub owned_elsewhere: Vec<String>,
     /// Why Nodes cannot be listed.
     pub node_list_error: Option<String>,
     pub unreadable: Vec<UnreadableObject>,
-    /// Nodes whose new ovn-controller is waiting for the Southbound database.
-    pub waiting_for_southbound: Vec<String>,
     /// By node name. A node that has only just got its OVNChassisNode has no entry.
     pub health: BTreeMap<&'a str, &'a Assessment>,
     pub unserved_ports: Option<UnservedPorts>,
+    pub daemons: DaemonReport,
+}
+
+/// What the provisioner has to say about the daemons.
+#[derive(Clone, Default)]
+pub struct DaemonReport {
     /// The condition `RolloutReady`.
     pub rollout: Option<Outcome<RolloutReason>>,
+    /// Nodes whose new ovn-controller is waiting for the Southbound database.
+    pub waiting_for_southbound: Vec<String>,
+    /// Which Southbound servers the nodes do not get.
+    pub address_warning: Option<String>,
+    pub errors: DaemonErrors,
 }
 
 /// Why objects cannot be written or created, as messages for the status.
@@ -68,6 +77,11 @@ pub struct ChassisFacts<'a> {
 pub struct WriteErrors {
     pub chassis_nodes: Option<String>,
     pub config_map: Option<String>,
+}
+
+/// Why the pods of the daemons cannot be created, as messages for the status.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DaemonErrors {
     /// By the type of the condition that reports the error.
     pub daemon_sets: BTreeMap<&'static str, String>,
     pub pods: Vec<String>,
@@ -128,17 +142,9 @@ pub fn render(
     let desired_nodes: Vec<_> = facts.desired_nodes().collect();
 
     let pod_failures = pod_failures::by_node(&facts.pods);
-    let errors = WriteErrors {
-        pods: pod_failures
-            .iter()
-            .map(|(node, cause)| format!("{node}: {cause}"))
-            .chain(errors.pods.clone())
-            .collect(),
-        ..errors.clone()
-    };
 
     let mut conditions = stored.conditions.clone();
-    let mut updates = facts.conditions(&errors, &pod_failures, &departed);
+    let mut updates = facts.conditions(errors, &pod_failures, &departed);
     match versions::summarize(&desired_nodes) {
         Some(condition) => updates.push(condition),
         None => conditions.retain(|condition| condition.type_ != chassis::VERSIONS_COMPATIBLE),

@@ -1,14 +1,11 @@
-//! Writes the output of an OVNChassis: the nodes ConfigMap, the status, the agents' ServiceAccount
-//! and the DaemonSets.
+//! Writes the output of an OVNChassis: the nodes ConfigMap and the status.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::acceptance::accepted_status;
 use super::{ChassisFacts, WriteErrors};
@@ -16,36 +13,29 @@ use crate::api::{OVNChassis, OVNChassisStatus, ReturnedRows, Role};
 use crate::controller::context::Context;
 use crate::controller::databases::DatabaseClients;
 use crate::controller::drain::record::DrainState;
-use crate::controller::resources::{config_map, rbac};
+use crate::controller::resources::config_map;
 use crate::controller::status;
 use crate::k8s::events::{reference, warning};
-use crate::k8s::{
-    Cache, IndexKey, KubeError, Namespaced, ObjectKey, Result, call, earliest, merge_patch,
-};
-use crate::model::conditions::chassis::{CONTROLLER_READY, OVS_READY};
+use crate::k8s::{IndexKey, ObjectKey, Result, call, earliest, merge_patch};
 use crate::model::ids::SystemId;
-use crate::model::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 use crate::ops::fail_point;
 use crate::ovn::indexed::NotSynced;
 
 /// The minimum time between status writes for a change that a client may be waiting for.
-const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(200);
+pub const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum delay of any other change, so that many of them share one write.
 const STATUS_BATCH_DELAY: Duration = Duration::from_secs(1);
-/// How often a rejected write is retried, and how often the Events of a DaemonSet are read.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a rejected write is retried.
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What [`write()`] keeps between reconciles.
 #[derive(Default)]
 pub struct State {
     /// Reported by the next status.
     pub errors: WriteErrors,
-    /// By kind and name.
-    applied: BTreeMap<String, AppliedObject>,
     last_write: Option<StatusWrite>,
     /// When the ConfigMap or the status became outdated.
     stale_since: Option<Instant>,
-    events_read_at: Option<Instant>,
 }
 
 impl State {
@@ -53,12 +43,6 @@ impl State {
     pub fn has_written_since(&self, time: Instant) -> bool {
         self.last_write.is_some_and(|write| write.started >= time)
     }
-}
-
-struct AppliedObject {
-    manifest: String,
-    /// The [`revision`] that applying the manifest produced.
-    revision: Value,
 }
 
 /// The timing of a write of the ConfigMap and the status.
@@ -69,13 +53,10 @@ struct StatusWrite {
 }
 
 /// Writes whatever has changed, and returns when to requeue the OVNChassis, if at all.
-///
-/// `daemon_sets` holds those of `ovs` and `ovn-controller`, if they are to be applied.
 pub async fn write(
     ctx: &Context,
     chassis: &OVNChassis,
     facts: &ChassisFacts<'_>,
-    daemon_sets: Option<[DaemonSet; 2]>,
     state: &mut State,
 ) -> Result<Option<Duration>> {
     let previous_errors = state.errors.clone();
@@ -88,23 +69,9 @@ pub async fn write(
     };
 
     let requeue_after = writer.write_status().await?;
-    if chassis.orphans_nodes() {
-        // Do not restore what the garbage collector deletes or orphans.
-        return Ok(requeue_after);
-    }
-
-    writer.apply_rbac().await?;
-    if let Some([ovs, controller]) = daemon_sets {
-        writer.apply_daemon_set(OVS_READY, ovs).await?;
-        writer
-            .apply_daemon_set(CONTROLLER_READY, controller)
-            .await?;
-    }
-    let pods_are_missing = writer.check_missing_pods().await;
-
     if state.errors != previous_errors {
         Ok(Some(earliest(MIN_STATUS_INTERVAL, requeue_after)))
-    } else if state.errors != WriteErrors::default() || pods_are_missing {
+    } else if state.errors != WriteErrors::default() {
         Ok(Some(earliest(RETRY_INTERVAL, requeue_after)))
     } else {
         Ok(requeue_after)
@@ -113,9 +80,9 @@ pub async fn write(
 
 /// Turns a rejection by the API server into a message for the status, so that it does not abort
 /// the reconcile. Other errors are passed on.
-pub fn rejection_message(result: Result<()>) -> Result<Option<String>> {
+pub fn rejection_message<T>(result: Result<T>) -> Result<Option<String>> {
     match result {
-        Ok(()) => Ok(None),
+        Ok(_) => Ok(None),
         Err(error) if error.is_rejection() => Ok(Some(error.to_string())),
         Err(error) => Err(error),
     }
@@ -130,10 +97,6 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn child_key(&self, suffix: &str) -> ObjectKey {
-        ObjectKey::new(&self.key.namespace, self.key.resource_name(suffix))
-    }
-
     /// Writes the ConfigMap and then the status, because a client that waits for the status may
     /// read the ConfigMap next. Returns when to try again if the write was postponed.
     async fn write_status(&mut self) -> Result<Option<Duration>> {
@@ -141,7 +104,8 @@ impl Writer<'_> {
         let current = self.chassis.status_or_default();
         let desired = self.desired_status();
         // A ConfigMap that has lost its owner counts as missing, so it is adopted again.
-        let live_map = ctx.config_maps.get(&self.child_key("nodes"));
+        let map_key = ObjectKey::new(&self.key.namespace, self.key.resource_name("nodes"));
+        let live_map = ctx.config_maps.get(&map_key);
         let live_map = live_map.filter(|map| !map.owner_references().is_empty());
 
         if desired == *current && !self.config_map_needs_write(live_map.as_deref()) {
@@ -157,7 +121,7 @@ impl Writer<'_> {
         let had_error = self.state.errors.config_map.is_some();
         self.state.errors.config_map = match self.write_config_map(live_map.as_deref()).await {
             Ok(message) => message,
-            Err(error) => rejection_message(Err(error))?,
+            Err(error) => rejection_message::<()>(Err(error))?,
         };
         if self.state.errors.config_map.is_some() != had_error {
             // The status must be rendered again to reflect this.
@@ -293,130 +257,6 @@ impl Writer<'_> {
                 .keys(&IndexKey::Node(name.into()))
                 .is_empty()
     }
-
-    /// Applies an object if its manifest or the live object has changed since the last apply.
-    async fn apply<K: Namespaced>(&mut self, cache: &Cache<K>, object: &K) -> Result<()> {
-        let key = format!("{} {}", K::kind(&()), object.name_any());
-        let manifest = json!(object).to_string();
-        if let Some(last) = self.state.applied.get(&key)
-            && let Some(live) = cache.get(&ObjectKey::from_object(object))
-            && last.manifest == manifest
-            && last.revision == revision(&*live)
-        {
-            return Ok(());
-        }
-
-        self.ctx.check_owner(self.chassis).await?;
-        let applied = self.ctx.api.apply(object).await?;
-        let last = AppliedObject {
-            manifest,
-            revision: revision(&applied),
-        };
-        self.state.applied.insert(key, last);
-        cache.put(applied);
-        fail_point("object-applied");
-        Ok(())
-    }
-
-    async fn apply_rbac(&mut self) -> Result<()> {
-        let ctx = self.ctx;
-        let account = rbac::agent_service_account(self.chassis);
-        let account_error = rejection_message(self.apply(&ctx.service_accounts, &account).await)?;
-        let binding = rbac::agent_role_binding(self.chassis);
-        let binding_error = rejection_message(self.apply(&ctx.role_bindings, &binding).await)?;
-
-        // The message may differ on each attempt. Keeping the first avoids status churn.
-        match account_error.or(binding_error) {
-            Some(message) => _ = self.state.errors.rbac.get_or_insert(message),
-            None => self.state.errors.rbac = None,
-        }
-        Ok(())
-    }
-
-    /// Applies a DaemonSet. A rejection is reported in the condition of type `condition`.
-    async fn apply_daemon_set(&mut self, condition: &'static str, set: DaemonSet) -> Result<()> {
-        let key = ObjectKey::from_object(&set);
-        let is_ours = self.ctx.daemon_sets.get(&key).is_some();
-
-        let message = match self.apply(&self.ctx.daemon_sets, &set).await {
-            Ok(()) => {
-                self.state.errors.daemon_sets.remove(condition);
-                return Ok(());
-            }
-            // The selector is immutable, so applying over another operator's DaemonSet fails.
-            Err(error @ KubeError::Invalid { .. }) if !is_ours => format!(
-                "{error}. If the DaemonSet belongs to another operator, stop that operator, run \
-                 kubectl -n {} delete daemonset {} --cascade=orphan, and then delete its pods \
-                 node by node. The new pods start once the old ones have terminated",
-                key.namespace, key.name
-            ),
-            Err(error) if error.is_rejection() => error.to_string(),
-            Err(error) => return Err(error),
-        };
-
-        // The message may differ on each attempt. Keeping the first avoids status churn.
-        let errors = &mut self.state.errors.daemon_sets;
-        errors.entry(condition).or_insert(message);
-        Ok(())
-    }
-
-    /// Returns whether pods are missing, and records why Kubernetes does not create them. Causes
-    /// such as a quota or an admission webhook appear only in the Events of the DaemonSet.
-    async fn check_missing_pods(&mut self) -> bool {
-        let incomplete: Vec<Arc<DaemonSet>> = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER]
-            .into_iter()
-            .filter_map(|component| self.ctx.daemon_sets.get(&self.child_key(component)))
-            .filter(|set| has_missing_pods(set))
-            .collect();
-        if incomplete.is_empty() {
-            self.state.errors.pods.clear();
-            return false;
-        }
-        let read_at = self.state.events_read_at;
-        if read_at.is_some_and(|time| time.elapsed() < RETRY_INTERVAL) {
-            return true;
-        }
-
-        let mut failures = Vec::new();
-        for set in &incomplete {
-            self.state.events_read_at = Some(Instant::now());
-            match self.fetch_create_failure(set).await {
-                Ok(failure) => failures.extend(failure),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot list the Events of a DaemonSet");
-                    return true;
-                }
-            }
-        }
-        self.state.errors.pods = failures;
-        true
-    }
-
-    /// Returns the latest `FailedCreate` message, unless a pod has been created since.
-    async fn fetch_create_failure(&self, set: &DaemonSet) -> Result<Option<String>> {
-        let key = ObjectKey::from_object(set);
-        let uid = set.uid().unwrap_or_default();
-        let selector = format!("involvedObject.uid={uid},reason=FailedCreate");
-        let events = self.ctx.api.list_events(&key, &selector).await?;
-
-        let pods = self.facts.pods.iter();
-        let last_pod_created = pods
-            .filter(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid))
-            .filter_map(|pod| pod.creation_timestamp())
-            .max();
-        let message = events
-            .into_iter()
-            .filter(|event| event.last_timestamp >= last_pod_created)
-            .max_by_key(|event| event.last_timestamp.clone())
-            .and_then(|event| event.message);
-        Ok(message.map(|message| format!("DaemonSet {}: {message}", key.name)))
-    }
-}
-
-fn has_missing_pods(set: &DaemonSet) -> bool {
-    set.status.as_ref().is_some_and(|status| {
-        status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled
-    })
 }
 
 /// Returns which rows a chassis has, if any.
@@ -438,15 +278,6 @@ fn count_drain_changes(old: &OVNChassisStatus, new: &OVNChassisStatus) -> usize 
     let removed = old.difference(&new).count();
     let added = new.difference(&old).count();
     removed.max(added)
-}
-
-/// A value that changes when an object is edited or recreated, but not when only its status does.
-fn revision<K: Namespaced>(object: &K) -> Value {
-    let meta = object.meta();
-    match meta.generation {
-        Some(generation) => json!([meta.uid, generation, meta.labels, meta.owner_references]),
-        None => json!(meta.resource_version),
-    }
 }
 
 /// Treats missing and empty data as equal, because the API server omits an empty map.

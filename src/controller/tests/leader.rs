@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use super::database::NETWORK;
 use super::invariants::Monitor;
 use super::world::{GATEWAYS, NODES, World, system_id};
-use crate::api::{Lifecycle, NodePhase};
+use crate::api::{LastGateway, Lifecycle, NodePhase};
 use crate::controller::drain::phase::{self, Facts, GatewayRows, Next, Work};
+use crate::controller::drain::roles;
 use crate::controller::gateway::cloud::{AssessedNode, Cloud};
 use crate::controller::gateway::gate::Survey;
 use crate::controller::gateway::placement::{self, Now, PlacementState};
@@ -15,7 +16,7 @@ use crate::controller::gateway::plans::Source;
 use crate::controller::health::tests::time;
 use crate::controller::health::{Evidence, assess};
 use crate::controller::rollout::budget::{self, Limits};
-use crate::controller::rollout::member::{Member, rolling_node};
+use crate::controller::rollout::member::{RolloutMember, rolling_node};
 use crate::controller::rollout::stage::{RolloutInputs, standby_revisions};
 use crate::model::ids::SystemId;
 use crate::ovn::indexed::NotSynced;
@@ -152,7 +153,7 @@ impl Leader {
         let members = nodes
             .into_iter()
             .enumerate()
-            .map(|(index, assessed)| Member {
+            .map(|(index, assessed)| RolloutMember {
                 rolling: rolling_node(&assessed, world.machines[index].pods.clone(), &survey, now),
                 id: Some(system_id(index)),
                 assessed,
@@ -164,36 +165,40 @@ impl Leader {
             southbound_available: true,
             ..RolloutInputs::default()
         };
-        let nodes = members
-            .iter()
-            .map(|member| member.applicant(member.selected_role(), &inputs));
+        let lookup = |id: &SystemId| {
+            let source = Source::new(&cloud, &cloud.node(id)?, id, now);
+            source.predict_drain().ok()
+        };
+        let requests = members.iter().map(|member| {
+            let node = &member.assessed;
+            roles::Request::new(node, member.id.clone(), node.selected_role())
+        });
+        let roles = roles::plan(&Vec::from_iter(requests), LastGateway::Proceed, &lookup);
+
+        let nodes = members.iter().zip(&roles);
+        let nodes = nodes.map(|(member, role)| member.applicant(role.is_busy, &inputs));
         let limits = Limits {
             max_unavailable: 8,
             ..budget::tests::limits()
         };
-        let decisions = budget::plan(&Vec::from_iter(nodes), &limits, &|id| {
-            let source = Source::new(&cloud, &cloud.node(id)?, id, now);
-            source.predict_drain().ok()
-        });
+        let decisions = budget::plan(&Vec::from_iter(nodes), &limits, &lookup);
 
         for (index, (member, decision)) in members.iter().zip(decisions).enumerate() {
+            let role = roles[index].role;
             let slot = member.desired_slot(&decision, &inputs, now);
             let old = &member.assessed.chassis_node.spec;
-            if (old.role, &old.rollout_slot) == (decision.role, &slot) {
+            if (old.role, &old.rollout_slot) == (role, &slot) {
                 continue;
             }
             let summary = slot.as_ref().map(|slot| (slot.park, &slot.grants));
             if index < GATEWAYS {
-                world.log(format_args!(
-                    "node {index}: {:?}, slot {summary:?}",
-                    decision.role
-                ));
+                world.log(format_args!("node {index}: {role:?}, slot {summary:?}"));
             }
 
             let machine = &mut world.machines[index];
             let was_granted = machine.is_granted();
             let spec = &mut Arc::make_mut(&mut machine.chassis_node).spec;
-            (spec.role, spec.rollout_slot) = (decision.role, slot);
+            (spec.role, spec.rollout_slot) = (role, slot);
             world.has_changed = true;
             if !was_granted && world.machines[index].is_granted() {
                 monitor.check_grant(world, index)?;

@@ -13,14 +13,14 @@ use proptest::sample::select;
 use serde_json::json;
 
 use crate::api::{NodePhase, OVNChassis, OVNChassisNode, RevisionState, RevisionStatus};
-use crate::api::{Role, RolloutStatus, SharedSettings};
+use crate::api::{RolloutStatus, SharedSettings};
 use crate::controller::gateway::cloud::AssessedNode;
 use crate::controller::gateway::gate::Survey;
 use crate::controller::health::tests::{self as health, pod, time};
 use crate::controller::health::{Evidence, assess};
 use crate::controller::resources::tests::chassis;
 use crate::controller::rollout::budget::{self, Limits};
-use crate::controller::rollout::member::{Member, rolling_node};
+use crate::controller::rollout::member::{RolloutMember, rolling_node};
 use crate::controller::rollout::settings::{self, Override};
 use crate::controller::rollout::stage::{Change, RolloutInputs, Target, standby_revisions};
 use crate::k8s::pods::PodView;
@@ -274,7 +274,7 @@ impl Cloud {
         }
     }
 
-    fn read_members(&self) -> Vec<Member> {
+    fn read_members(&self) -> Vec<RolloutMember> {
         let now = time(self.second);
         let members = self.machines.iter().map(|machine| {
             let assessed = AssessedNode {
@@ -287,7 +287,7 @@ impl Cloud {
                 }),
             };
             let survey = Survey::new([&assessed]);
-            Member {
+            RolloutMember {
                 rolling: rolling_node(&assessed, machine.pods.clone(), &survey, now),
                 id: None,
                 assessed,
@@ -300,7 +300,7 @@ impl Cloud {
         let mut members = self.read_members();
         let desired = settings_named(&self.settings);
         let name = desired.revision();
-        let nodes = Vec::from_iter(members.iter().map(Member::recipient));
+        let nodes = Vec::from_iter(members.iter().map(RolloutMember::recipient));
         let rollout = settings::Rollout::new(&desired, &name, &nodes, Override::None);
         let status = rollout.advance(self.status.as_ref());
         let updates = rollout.plan(&status);
@@ -324,7 +324,7 @@ impl Cloud {
         };
         let nodes = members
             .iter()
-            .map(|member| member.applicant(Role::Chassis, &inputs));
+            .map(|member| member.applicant(false, &inputs));
         let decisions = budget::plan(&Vec::from_iter(nodes), &limits, &budget::tests::no_ports);
 
         for (index, (member, decision)) in members.iter().zip(decisions).enumerate() {

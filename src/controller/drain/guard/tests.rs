@@ -116,7 +116,7 @@ fn hold_says_what_is_in_use(#[case] role: Role, #[case] status: Value, #[case] u
     confirm(&mut node, "gateway");
     let verdicts = plan(&[Candidate::new(&node, time(0))], 0);
 
-    let hold = explain_verdict(verdicts[0], &node, Role::None).unwrap();
+    let hold = explain_verdict(verdicts[0], &node).unwrap();
     assert!(hold.message.contains(usage), "{}", hold.message);
 }
 

@@ -2,13 +2,12 @@ use rstest::rstest;
 
 use super::Stage::{Failed, Overdue, Proven, Relapsed, Unproven, Updating, Waiting};
 use super::*;
+use crate::api::Role;
 use crate::controller::rollout::stage::Fitness::{self, Broken, Healthy, Unsettled};
 
-/// A healthy node that has the role its labels select.
+/// A healthy node with this role.
 pub fn node(role: Role) -> Applicant {
     Applicant {
-        desired_role: role,
-        role,
         is_healthy: true,
         rollout: pool::Progress {
             is_gateway: role == Role::Gateway,
@@ -21,7 +20,6 @@ pub fn node(role: Role) -> Applicant {
 
 pub fn limits() -> Limits {
     Limits {
-        last_gateway: LastGateway::Proceed,
         max_unavailable: 4,
         trusted: Vec::new(),
         neighbors: Vec::new(),
@@ -33,20 +31,15 @@ fn with_pods(mut node: Applicant, stage: Stage) -> Applicant {
     node
 }
 
-fn unlabeled_gateway(id: &str) -> Applicant {
+fn gateway(id: &str) -> Applicant {
     Applicant {
         id: Some(id.into()),
-        desired_role: Role::Chassis,
         ..node(Role::Gateway)
     }
 }
 
 pub fn no_ports(_: &SystemId) -> Option<FailoverPlan> {
     Some(FailoverPlan::default())
-}
-
-fn unknown_ports(_: &SystemId) -> Option<FailoverPlan> {
-    None
 }
 
 /// One port with these successors. Without any, the port is stranded.
@@ -69,64 +62,14 @@ fn mutual_successors(id: &SystemId) -> Option<FailoverPlan> {
     port_with(vec![other.into()])
 }
 
-fn planned_roles(nodes: &[Applicant], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Role> {
-    let decisions = plan(nodes, limits, lookup);
-    decisions.iter().map(|decision| decision.role).collect()
-}
-
-#[rstest]
-#[case::proceed(LastGateway::Proceed, false, false, Role::Chassis)]
-#[case::hold(LastGateway::Hold, false, false, Role::Gateway)]
-#[case::deleted(LastGateway::Hold, true, false, Role::Chassis)]
-#[case::forced(LastGateway::Hold, false, true, Role::Chassis)]
-fn follows_last_gateway_policy(
-    #[case] last_gateway: LastGateway,
-    #[case] is_deleted: bool,
-    #[case] is_forced: bool,
-    #[case] expected: Role,
-) {
-    let node = Applicant {
-        is_deleted,
-        is_forced,
-        ..unlabeled_gateway("a")
-    };
-    let limits = Limits {
-        last_gateway,
-        ..limits()
-    };
-    assert_eq!(planned_roles(&[node], &limits, &unknown_ports), [expected]);
-}
-
-#[test]
-fn drains_mutual_successors_in_order() {
-    let mut nodes = ["a", "b"].map(unlabeled_gateway);
-    let decisions = plan(&nodes, &limits(), &mutual_successors);
-    assert_eq!(decisions[0].role, Role::Chassis);
-    assert_eq!(decisions[1].role, Role::Gateway);
-    let hold = Hold::Successors(vec!["port".into()], ["a".into()].into());
-    assert_eq!(decisions[1].hold, Some(hold));
-
-    nodes[0].role = Role::Chassis;
-    nodes[0].is_busy = true;
-    let roles = planned_roles(&nodes, &limits(), &mutual_successors);
-    assert_eq!(roles, [Role::Chassis, Role::Gateway]);
-
-    // Once the first is evacuated, the second has no successor to wait for.
-    let roles = planned_roles(&nodes, &limits(), &no_ports);
-    assert_eq!(roles, [Role::Chassis, Role::Chassis]);
-}
-
 #[test]
 fn rollout_waits_for_busy_successor() {
-    let waiting = Applicant {
-        desired_role: Role::Gateway,
-        ..with_pods(unlabeled_gateway("b"), Waiting)
+    let waiting = with_pods(gateway("b"), Waiting);
+    let draining = Applicant {
+        is_busy: true,
+        ..gateway("a")
     };
-    let draining = unlabeled_gateway("a");
-    let rolling = Applicant {
-        desired_role: Role::Gateway,
-        ..with_pods(draining.clone(), Updating)
-    };
+    let rolling = with_pods(gateway("a"), Updating);
 
     for successor in [draining, rolling] {
         let decisions = plan(&[successor, waiting.clone()], &limits(), &mutual_successors);

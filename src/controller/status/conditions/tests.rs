@@ -146,16 +146,13 @@ fn reports_write_errors() {
     };
     assert_condition(&facts, &errors, "!NodesReady=NodesError");
 
-    let errors = WriteErrors {
-        daemon_sets: [(chassis::CONTROLLER_READY, forbidden())].into(),
-        ..WriteErrors::default()
-    };
+    let errors = WriteErrors::default();
+    let mut facts = healthy_facts();
+    facts.daemons.errors.daemon_sets = [(chassis::CONTROLLER_READY, forbidden())].into();
     assert_condition(&facts, &errors, "!ControllerReady=DaemonSetError");
 
-    let errors = WriteErrors {
-        pods: vec![forbidden()],
-        ..WriteErrors::default()
-    };
+    let mut facts = healthy_facts();
+    facts.daemons.errors.pods = vec![forbidden()];
     assert_condition(&facts, &errors, "!MaintenanceReady=MaintenanceError");
 }
 
@@ -176,7 +173,7 @@ fn rollout_names_unready_node() {
     controller.status = "False".into();
     controller.message = "not connected".into();
 
-    let outcome = facts_with(node).maintenance_ready(&WriteErrors::default(), &[]);
+    let outcome = facts_with(node).maintenance_ready(&PodFailures::new(), &[]);
     let (_, message) = outcome.unwrap();
     assert_eq!(message, "a: the new pods are not ready yet: not connected");
 }

@@ -3,20 +3,18 @@
 //! A change of that status is stored before anything acts on it, so a new leader never repeats a
 //! failed revision.
 
-use std::sync::Arc;
-
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::membership::Membership;
+use super::credentials::NodeSecret;
+use super::fleet::Fleet;
 use crate::api::{
     OVNCentral, OVNChassis, PodRollout, RevisionState, RolloutFailure, RolloutStatus,
     SharedSettings, SouthboundAddress, UpdateStrategyType,
 };
-use crate::controller::central::Central;
 use crate::controller::context::Context;
+use crate::controller::membership::Membership;
 use crate::controller::resources::node::shared_settings;
 use crate::controller::resources::{RenderContext, daemon_sets};
 use crate::controller::rollout::settings::{self, Override};
@@ -32,7 +30,8 @@ use crate::model::names::{
 };
 use crate::model::reason::RolloutReason;
 
-const COMPONENTS: [&str; 2] = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER];
+/// The two DaemonSets.
+pub const COMPONENTS: [&str; 2] = [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER];
 
 /// The revisions of an OVNChassis during one reconcile.
 pub struct Revisions {
@@ -51,16 +50,20 @@ pub struct Revisions {
 impl Revisions {
     /// Decides on the revisions, and records each member's next [`Update`].
     ///
+    /// `live` holds the templates that the DaemonSets have now.
     /// `addresses` starts with the desired Southbound address, followed by the known ones. While
     /// `holds_new_images`, a template with an image that is not in use yet is not applied.
     pub fn plan(
-        membership: &mut Membership<'_>,
-        pods: &[Arc<Pod>],
-        central: Option<&Central>,
+        fleet: &mut Fleet<'_>,
+        node_secret: &NodeSecret,
+        live: Templates,
+        api_server: Option<(String, u16)>,
         addresses: Vec<SouthboundAddress>,
         holds_new_images: bool,
     ) -> Self {
-        let Membership { ctx, chassis, .. } = *membership;
+        let Membership {
+            ctx, chassis, pods, ..
+        } = fleet.membership;
         let now = call::now();
         let stored = chassis.status_or_default().rollout.as_ref();
         let mut pod_status = stored.map(|status| status.pods.clone()).unwrap_or_default();
@@ -69,13 +72,7 @@ impl Revisions {
             pod_status.central_image = Some(image.to_owned());
         }
 
-        let live_sets = COMPONENTS.map(|component| {
-            let name = membership.key.resource_name(component);
-            let key = ObjectKey::new(&membership.key.namespace, name);
-            ctx.daemon_sets.get(&key)
-        });
-        let live = templates::from_sets(live_sets.iter().flatten().map(Arc::as_ref));
-        let mut sets = render_daemon_sets(membership, central, &pod_status, &live);
+        let mut sets = render_daemon_sets(fleet, node_secret, api_server, &pod_status, &live);
         let desired_templates = templates::from_sets(sets.iter().flatten());
         let is_held = holds_new_images
             && templates::has_new_image(
@@ -85,7 +82,7 @@ impl Revisions {
             );
 
         let pod_request = read_override(chassis, &templates::revision(&desired_templates));
-        let mut nodes: Vec<_> = membership.recipients().collect();
+        let mut nodes: Vec<_> = fleet.recipients().collect();
         if sets.is_some() && !is_held {
             let rollout = templates::Rollout {
                 desired: &desired_templates,
@@ -125,14 +122,14 @@ impl Revisions {
             &desired_templates,
         );
 
-        for (member, update) in membership.members.iter_mut().zip(updates) {
+        for (member, update) in fleet.members.iter_mut().zip(updates) {
             member.rolling.update = update;
         }
         if is_held || status.pods.failure.is_some() {
             let stable = templates::stable(&status.pods);
             sets = sets.and_then(|sets| with_templates(sets, &stable));
             // Kubernetes is about to delete these standbys, so they must not get a grant.
-            for member in &mut membership.members {
+            for member in &mut fleet.members {
                 for pod in &mut member.rolling.pods {
                     pod.running &= stable.is_empty() || templates::is_from(pod, &stable);
                 }
@@ -272,45 +269,50 @@ fn addresses_in_use(
 /// Renders the DaemonSets. Without a central, they keep the Secret that they have. They are not
 /// created without one, because their pods would need a rollout as soon as the Secret is known.
 fn render_daemon_sets(
-    membership: &Membership<'_>,
-    central: Option<&Central>,
+    fleet: &Fleet<'_>,
+    node_secret: &NodeSecret,
+    api_server: Option<(String, u16)>,
     pod_status: &PodRollout,
     live: &Templates,
 ) -> Option<[DaemonSet; 2]> {
-    let ctx = membership.ctx;
+    let Membership { ctx, chassis, .. } = fleet.membership;
     let live_template = live.get(COMPONENT_OVN_CONTROLLER);
-    let node_client_secret = match central {
-        Some(central) if central.node_secret.is_some() => central.node_secret.clone(),
-        Some(_) if !is_tls_in_use(membership) => None,
-        Some(_) => live_template.and_then(daemon_sets::client_secret),
-        None => daemon_sets::client_secret(live_template?),
+    let node_client_secret = match node_secret {
+        NodeSecret::Shared(name) => Some(name.clone()),
+        NodeSecret::Unneeded if !is_tls_in_use(fleet) => None,
+        NodeSecret::Unneeded => live_template.and_then(daemon_sets::client_secret),
+        NodeSecret::Unknown => daemon_sets::client_secret(live_template?),
     };
-    let nodes: Vec<_> = membership.rolling_nodes().collect();
+    let nodes: Vec<_> = fleet.rolling_nodes().collect();
     let blocked_standbys =
         COMPONENTS.map(|name| (name, stage::count_blocked_standbys(&nodes, name)));
-    let api_server_host = ctx.settings.agent_api_server_host.clone();
 
     let context = RenderContext {
         image: ctx.image.clone(),
         central_image: pod_status.central_image.clone(),
         node_client_secret,
-        max_handovers: membership.max_unavailable(),
+        max_handovers: fleet.max_unavailable(),
         blocked_standbys: blocked_standbys.into(),
-        api_server: api_server_host.zip(ctx.settings.agent_api_server_port),
+        api_server,
     };
     let mut sets = [
-        daemon_sets::ovs_daemon_set(membership.chassis, &context),
-        daemon_sets::ovn_controller_daemon_set(membership.chassis, &context),
+        daemon_sets::ovs_daemon_set(chassis, &context),
+        daemon_sets::ovn_controller_daemon_set(chassis, &context),
     ];
     sets.iter_mut().for_each(templates::annotate);
     Some(sets)
 }
 
 /// Whether a node has an `ssl:` address or may return to one, so that it needs its certificate.
-fn is_tls_in_use(membership: &Membership<'_>) -> bool {
-    let rollout = membership.chassis.status_or_default().rollout.as_ref();
+fn is_tls_in_use(fleet: &Fleet<'_>) -> bool {
+    let rollout = fleet
+        .membership
+        .chassis
+        .status_or_default()
+        .rollout
+        .as_ref();
     let stable = rollout.map(|rollout| &rollout.stable_settings);
-    let members = membership.members.iter();
+    let members = fleet.members.iter();
     members
         .map(|member| &member.assessed.chassis_node.spec.settings)
         .chain(stable)
