@@ -174,9 +174,9 @@ async fn drain_node(
     name: String,
 ) -> Result<()> {
     let mut view = runner.cluster.fetch_view(&name).await?;
-    let is_gateway = view.role() == Role::Gateway;
+    let has_gateway_role = view.role() == Role::Gateway;
 
-    if is_gateway && !args.force && drains.borrow().affects(&view) {
+    if has_gateway_role && !args.force && drains.borrow().affects(&view) {
         print_progress(&name, "waiting for the successors of its gateway ports");
         while drains.borrow().affects(&view) {
             if runner.has_failed() {
@@ -198,7 +198,7 @@ async fn drain_node(
         check_disruptions(std::slice::from_ref(&view), args)?;
     }
 
-    if is_gateway {
+    if has_gateway_role {
         drains.borrow_mut().start(&view);
     }
     for step in steps {

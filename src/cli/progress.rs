@@ -171,9 +171,10 @@ fn is_reached(goal: Goal, view: &NodeView, lifecycle: &Lifecycle) -> bool {
             };
             // The OVNChassisNode holds the result, and its update may arrive after the record's.
             let is_evacuated = record.gateway_evacuated && lifecycle.gateway_evacuated;
-            let was_never_gateway = phase <= NodePhase::Active;
-            let is_gateway = record.gateway || spec.gateway || spec.role == Role::Gateway;
-            !is_gateway && (is_evacuated || was_never_gateway)
+            let was_never_gateway = phase.is_in_service();
+            let is_or_becomes_gateway =
+                record.gateway || spec.gateway || spec.role == Role::Gateway;
+            !is_or_becomes_gateway && (is_evacuated || was_never_gateway)
         }
         Goal::Gone => false,
         Goal::Ready(role) => {

@@ -242,7 +242,7 @@ impl Iteration<'_> {
     async fn sync_spec(&self) -> Result<bool> {
         let observed = &self.observed;
         let chassis_node = &observed.chassis_node;
-        if observed.phase >= NodePhase::Stopping {
+        if observed.phase.is_shutting_down() {
             return Ok(false);
         }
 
@@ -269,7 +269,7 @@ impl Iteration<'_> {
         }
 
         let mut spec = with_settings(&observed.chassis, spec);
-        let is_first_announcement = spec.gateway && !observed.facts.is_gateway;
+        let is_first_announcement = spec.gateway && !observed.facts.is_announced;
         if is_first_announcement
             && health::awaited_uplinks(chassis_node, &spec, observed.facts.is_applied).is_some()
         {

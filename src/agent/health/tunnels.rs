@@ -30,7 +30,7 @@ pub(super) struct Tunnels {
     down_since: Option<Instant>,
     /// A session has been up since there have been enough of them.
     was_up: bool,
-    is_gateway: bool,
+    has_gateway_rows: bool,
 }
 
 impl Tunnels {
@@ -62,7 +62,7 @@ impl Tunnels {
             };
             return None;
         }
-        self.is_gateway = chassis_node.lifecycle().placement.has_gateway_rows;
+        self.has_gateway_rows = chassis_node.lifecycle().placement.has_gateway_rows;
 
         let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
         if total - unknown < MIN_SESSIONS {
@@ -83,7 +83,7 @@ impl Tunnels {
                 gateways are running";
             return Verdict::new(false, NodeReason::BFDSessionsDown, message);
         }
-        if self.is_gateway && self.was_up && self.down_since.is_some() {
+        if self.has_gateway_rows && self.was_up && self.down_since.is_some() {
             return Verdict::new(
                 true,
                 NodeReason::BFDSessionsLost,

@@ -83,7 +83,7 @@ fn collect_signals(findings: &Findings<'_>, database: &LocalDatabase, links: &Li
         is_ovs_running: probes.vswitchd.is_ok(),
         is_controller_running: probes.ovn_controller.is_ok(),
         is_connected: probes.ovn_controller.as_deref() == Ok("connected"),
-        is_gateway: Setting::Gateway.find(database).is_some(),
+        has_gateway_flag: Setting::Gateway.find(database).is_some(),
         networks,
         has_bfd_session: links.bfd_sessions.contains_key("up"),
         rules: probes.openflow.and_then(|counts| counts.rules),

@@ -53,7 +53,7 @@ pub struct Signals {
     pub is_controller_running: bool,
     /// `ovn-controller` is connected to the Southbound database.
     pub is_connected: bool,
-    pub is_gateway: bool,
+    pub has_gateway_flag: bool,
     /// The mapped physical networks, by name.
     pub networks: BTreeMap<String, Network>,
     pub has_bfd_session: bool,

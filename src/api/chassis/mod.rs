@@ -3,6 +3,7 @@
 pub mod daemons;
 pub mod databases;
 pub mod networks;
+mod phase;
 pub mod revision;
 pub mod rollout;
 pub mod selectors;

@@ -97,21 +97,21 @@ pub enum Role {
     Gateway,
 }
 
+impl Role {
+    /// Whether a node with this role keeps its gateway rows, if it has any. The host of an external
+    /// port has them without being a gateway, whereas a former gateway loses them.
+    pub fn keeps_rows(self, is_or_was_gateway: bool) -> bool {
+        match self {
+            Self::Gateway => true,
+            Self::Chassis => !is_or_was_gateway,
+            Self::None => false,
+        }
+    }
+}
+
 /// The phase of a node in its lifecycle.
-// Phases are compared, so the order of the variants matters.
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Serialize,
-    Deserialize,
-    JsonSchema,
-    Display,
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display,
 )]
 pub enum NodePhase {
     /// The agent has not applied the node's initial settings yet.
@@ -139,21 +139,6 @@ pub enum NodePhase {
     Deregistering,
     /// The databases no longer refer to the node. Its OVNChassisNode can be deleted.
     Gone,
-}
-
-impl NodePhase {
-    /// Whether the node is neither parked nor in the middle of a drain or traffic move.
-    pub fn is_steady(self) -> bool {
-        matches!(self, Self::Pending | Self::Active | Self::Evacuated)
-    }
-
-    /// Whether the node's gateway assignments are being removed.
-    pub fn is_evacuating(self) -> bool {
-        matches!(
-            self,
-            Self::MovingTraffic | Self::ClearingFlag | Self::RemovingRows
-        )
-    }
 }
 
 /// A node that was deregistered.

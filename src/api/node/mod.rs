@@ -222,16 +222,13 @@ impl OVNChassisNode {
     /// that role, as the host of an external port may.
     pub fn is_candidate(&self) -> bool {
         let has_rows = self.lifecycle().placement.has_gateway_rows;
-        self.spec.gateway || (has_rows && self.phase() < NodePhase::ClearingFlag)
+        self.spec.gateway || (has_rows && !self.phase().forbids_gateway_flag())
     }
 
     /// Whether its gateway rows, if it has any, stay. Otherwise a drain removes them.
     pub fn keeps_rows(&self) -> bool {
-        match self.spec.role {
-            Role::Gateway => true,
-            Role::Chassis => !self.spec.gateway && self.phase() < NodePhase::ClearingFlag,
-            Role::None => false,
-        }
+        let is_or_was_gateway = self.spec.gateway || self.phase().forbids_gateway_flag();
+        self.spec.role.keeps_rows(is_or_was_gateway)
     }
 
     /// Whether the node hosts gateway ports or soon may, and is not being drained.

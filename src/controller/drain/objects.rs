@@ -77,7 +77,7 @@ pub async fn sync_node_metadata(ctx: &Context, observed: &ObservedNode) -> Resul
     let Some(node) = &observed.node else {
         return Ok(false);
     };
-    if observed.phase >= NodePhase::Stopping {
+    if observed.phase.is_shutting_down() {
         return release_node(ctx, chassis_node).await;
     }
 

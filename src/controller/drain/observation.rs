@@ -214,7 +214,7 @@ impl ObservedNode {
 
         // The node was a gateway before this controller adopted it, and never had the gateway
         // label. Its traffic has to move first, too.
-        let is_adopted_gateway = self.phase <= NodePhase::Active
+        let is_adopted_gateway = self.phase.is_in_service()
             && chassis_node.has_gateway_flag()
             && self.facts.gateway_rows == GatewayRows::Present;
         let is_reported_gateway = entry.is_some_and(|entry| entry.gateway);
@@ -222,7 +222,7 @@ impl ObservedNode {
         let facts = &mut self.facts;
         facts.role = spec.role;
         facts.pods = self.pods.len();
-        facts.is_gateway = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
+        facts.is_announced = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
             is_applied(chassis_node) || (is_clearing_flag && has_cleared_flag(chassis_node));
         facts.is_status_current = is_record_current(chassis_node, entry);

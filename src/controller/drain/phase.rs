@@ -48,7 +48,7 @@ pub struct Facts {
     pub must_park: bool,
     /// The node is a gateway according to its spec or the OVNChassis status, or it leaves and was
     /// a gateway before this controller adopted it.
-    pub is_gateway: bool,
+    pub is_announced: bool,
     /// The agent has applied the settings of this phase (see [`announces_gateway`]).
     pub is_applied: bool,
     /// The node leaves and is no longer waited for: its Node is deleted, or its agent does not
@@ -119,12 +119,11 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
 
     let leaves = facts.role == Role::None;
     let stays_gateway = facts.role == Role::Gateway;
-    // The host of an external port has gateway rows without the gateway role.
-    let keeps_rows = stays_gateway || (facts.role == Role::Chassis && !facts.is_gateway);
+    let keeps_rows = facts.role.keeps_rows(facts.is_announced);
     let keeps_traffic = keeps_rows && !facts.must_park;
 
     match phase {
-        Pending | Active if facts.is_gateway && !keeps_traffic => Enter(MovingTraffic),
+        Pending | Active if facts.is_announced && !keeps_traffic => Enter(MovingTraffic),
         Pending | Active if facts.must_park && facts.gateway_rows == Present => {
             Enter(MovingTraffic)
         }
@@ -209,19 +208,10 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
 ///
 /// The reconciler writes the settings before it calls [`next`]. From `Stopping` on it writes none.
 pub fn announces_gateway(phase: Phase, facts: &Facts) -> bool {
-    match phase {
-        // Only `ClearingFlag` removes the flag. It is set again only after the status has cleared
-        // `gatewayEvacuated`.
-        Phase::Pending
-        | Phase::Active
-        | Phase::MovingTraffic
-        | Phase::Parked
-        | Phase::Returning => {
-            facts.is_gateway || (facts.role == Role::Gateway && !facts.is_reported_evacuated)
-        }
-        Phase::ClearingFlag | Phase::RemovingRows | Phase::Evacuated => false,
-        Phase::Stopping | Phase::Deregistering | Phase::Gone => false,
-    }
+    // Only `ClearingFlag` removes the flag. It is set again only after the status has cleared
+    // `gatewayEvacuated`.
+    let becomes_gateway = facts.role == Role::Gateway && !facts.is_reported_evacuated;
+    !phase.forbids_gateway_flag() && (facts.is_announced || becomes_gateway)
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
     // A host of external ports moves its traffic without being a gateway, and must not become one.
     let is_evacuating =
         phase.is_evacuating() && (node.spec.gateway || phase != NodePhase::MovingTraffic);
-    let is_gateway = (node.spec.gateway && node.has_gateway_flag()) || is_evacuating;
+    let is_announced = (node.spec.gateway && node.has_gateway_flag()) || is_evacuating;
     let was_gateway = stored.is_some_and(|record| record.gateway);
     let gateway_evacuated = node.lifecycle().gateway_evacuated;
     let status = node.status.as_ref();
@@ -46,7 +46,7 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
         name: node.spec.node_name.clone(),
         system_id: node.spec.system_id.clone(),
         // This stays true until the evacuation is confirmed, so both fields change in one write.
-        gateway: !gateway_evacuated && (is_gateway || was_gateway),
+        gateway: !gateway_evacuated && (is_announced || was_gateway),
         config_hash: applied_hash.map(|hash| truncate_text(hash, MAX_HASH_BYTES)),
         gateway_evacuated,
         leaving: node.spec.role == Role::None,

@@ -59,7 +59,8 @@ pub fn entering(observed: &ObservedNode, next: NodePhase, pins: &[String]) -> Tr
         reason: Some(messages::default_reason(next, observed).as_str().to_owned()),
         message: None,
         remaining_bindings: None,
-        gateway_evacuated: next == Evacuated || (previous.gateway_evacuated && next > Evacuated),
+        gateway_evacuated: next == Evacuated
+            || (previous.gateway_evacuated && next.is_shutting_down()),
         placement: observed.placement.status.clone(),
         ..previous.clone()
     };
@@ -147,7 +148,7 @@ pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
 fn stranding_plan(observed: &ObservedNode, next: NodePhase) -> Option<FailoverPlan> {
     let gives_up_ports = match next {
         ClearingFlag => true,
-        RemovingRows => observed.phase <= Active,
+        RemovingRows => observed.phase.is_in_service(),
         Evacuated => observed.facts.is_lost,
         _ => false,
     };
@@ -222,13 +223,11 @@ pub fn waiting(
     if let Some(ports) = explanation.ports {
         lifecycle.ports = ports;
     }
-    lifecycle.remaining_bindings = match observed.bindings {
-        _ if observed.phase == Returning => None,
-        Some(bindings) if (MovingTraffic..=Evacuated).contains(&observed.phase) => {
-            Some(i32::try_from(bindings).unwrap_or(i32::MAX))
-        }
-        _ => None,
+    let bindings = match observed.phase {
+        MovingTraffic | Parked | ClearingFlag | RemovingRows | Evacuated => observed.bindings,
+        Pending | Active | Returning | Stopping | Deregistering | Gone => None,
     };
+    lifecycle.remaining_bindings = bindings.map(|count| count.try_into().unwrap_or(i32::MAX));
     lifecycle
         .last_transition_time
         .get_or_insert(Time(observed.now));

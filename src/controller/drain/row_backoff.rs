@@ -60,7 +60,7 @@ impl RowBackoff {
     /// Returns the time until the next removal is allowed, or `None` if it is allowed now.
     pub fn remaining_delay(&self, phase: NodePhase, now: Instant) -> Option<Duration> {
         let elapsed = now.saturating_duration_since(self.last_removal?);
-        let delay = if self.is_exhausted() && phase >= NodePhase::RemovingRows {
+        let delay = if self.is_exhausted() && phase.forbids_gateway_rows() {
             BACKOFF_RESET_PERIOD
         } else if phase == NodePhase::Evacuated {
             REMOVAL_BACKOFF.build().take(self.removals).last()?

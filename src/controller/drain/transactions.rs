@@ -129,8 +129,7 @@ pub async fn restore_orphan_priority(
     let Some(id) = holders::owned_system_id(ctx, chassis_node) else {
         return Ok(());
     };
-    let phase = chassis_node.phase();
-    let may_be_lowered = (NodePhase::MovingTraffic..=NodePhase::RemovingRows).contains(&phase);
+    let may_be_lowered = chassis_node.phase().may_be_lowered();
 
     let Some(databases) = ctx.databases(&chassis_node.owner()) else {
         if may_be_lowered {

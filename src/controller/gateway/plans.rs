@@ -316,7 +316,7 @@ fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availa
         _ if is_losing_role || is_updating == Some(true) => Availability::Busy,
         // If another client recreates its rows, they are removed again.
         NodePhase::Evacuated => Availability::LastResort,
-        phase if phase >= NodePhase::ClearingFlag => Availability::Busy,
+        phase if phase.forbids_gateway_flag() => Availability::Busy,
         _ if is_updating.is_some() || is_out_of_service(node) => Availability::LastResort,
         NodePhase::Returning if placement.port_move == Some(MoveState::Blocked) => {
             Availability::Available

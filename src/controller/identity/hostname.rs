@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
-use crate::api::{NodePhase, OVNChassisNode, SharedSettings};
+use crate::api::{OVNChassisNode, SharedSettings};
 use crate::model::ids::is_hostname;
 use crate::model::lists::truncate_text;
 use crate::model::names::HOSTNAME_ANNOTATION;
@@ -30,7 +30,7 @@ pub fn configured(settings: &SharedSettings, node: &Node) -> Option<String> {
 /// row follows the node and not its spec, because the agent may have reverted the revision.
 pub fn to_register(chassis_node: &OVNChassisNode) -> Option<&str> {
     let may_use_rbac = chassis_node.spec.certificate.is_some();
-    let is_stopping = chassis_node.phase() >= NodePhase::Stopping;
+    let is_stopping = chassis_node.phase().is_shutting_down();
     if !may_use_rbac || !chassis_node.has_current_settings() || is_stopping {
         return None;
     }

@@ -120,7 +120,7 @@ impl<'a> Budget<'a> {
     /// they use every physical network. One that cannot move its ports is the last choice for the
     /// first node.
     fn rank(&self, node: &Applicant) -> Rank {
-        if node.rollout.settings != Stage::Waiting || !node.rollout.is_gateway {
+        if node.rollout.settings != Stage::Waiting || !node.rollout.has_gateway_role {
             return Rank::Normal;
         }
         let picks_first_node = self.pool.is_starting(Change::Settings);

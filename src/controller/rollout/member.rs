@@ -41,7 +41,7 @@ pub fn rolling_node(
     let baseline = prior_failures.filter(|prior| !prior.iter().any(|failure| is_daemon(failure)));
     let is_new_failure = |failure| baseline.is_some_and(|prior| !prior.contains(failure));
 
-    let is_gateway = chassis_node.is_candidate();
+    let is_candidate = chassis_node.is_candidate();
     let parked_for_rollout = slot.is_some_and(|slot| slot.park);
     let has_moved = parked_for_rollout && phase == NodePhase::Parked;
 
@@ -49,7 +49,7 @@ pub fn rolling_node(
         name: node.name().to_owned(),
         pods,
         phase,
-        is_gateway,
+        is_candidate,
         parked_for_rollout,
         has_rested: !parked_for_rollout || has_rested(node, now),
         ovs: health.ovs,
@@ -64,7 +64,7 @@ pub fn rolling_node(
         reported_by: chassis_node.reported_by().cloned(),
         granted: slot.map(|slot| slot.grants.clone()).unwrap_or_default(),
         granted_revision: slot.and_then(|slot| slot.pod_revision.clone()),
-        restarts_in_place: is_gateway && !has_moved && survey.find_obstacle(node).is_some(),
+        restarts_in_place: is_candidate && !has_moved && survey.find_obstacle(node).is_some(),
         is_blocked: chassis_node.lifecycle().placement.port_move == Some(MoveState::Blocked),
         // A node that does not follow anyway loses nothing by a handover, which may be the cure.
         awaits_move: survey.is_moving && health.follows.is_yes(),
@@ -138,7 +138,7 @@ impl RolloutMember {
             pods: rolling.pod_stage(inputs),
             settings: rolling.settings_stage(rolling.update),
             fitness: rolling.fitness_for_slot(),
-            is_gateway: self.assessed.chassis_node.spec.role == Role::Gateway,
+            has_gateway_role: self.assessed.chassis_node.spec.role == Role::Gateway,
             must_park_first: rolling.needs_parking(),
         }
     }

@@ -18,7 +18,7 @@ pub struct Progress {
     pub settings: Stage,
     /// Its fitness when it got its slot, or now if it has none.
     pub fitness: Fitness,
-    pub is_gateway: bool,
+    pub has_gateway_role: bool,
     /// Its gateway traffic must move before it is updated.
     pub must_park_first: bool,
 }
@@ -45,7 +45,7 @@ impl Progress {
 
     /// Whether no other gateway may be updated at the same time.
     fn is_exclusive(&self) -> bool {
-        self.is_gateway || self.must_park_first
+        self.has_gateway_role || self.must_park_first
     }
 }
 
@@ -74,7 +74,7 @@ impl Results {
                 Stage::Failed => results.failed += 1,
                 Stage::Overdue if node.fitness != Fitness::Healthy => results.unproven += 1,
                 // The next gateway may be the last one that works.
-                Stage::Overdue if node.is_gateway => results.failed += 1,
+                Stage::Overdue if node.has_gateway_role => results.failed += 1,
                 Stage::Overdue | Stage::Relapsed => results.doubtful += 1,
                 Stage::Unproven => results.unproven += 1,
             }

@@ -287,7 +287,7 @@ impl<'a> Rollout<'a> {
         let has_desired = spec.settings == *self.desired;
         let is_forced = has_desired && (spec.skip_verification || node.has_verified(self.name));
 
-        if node.rolling.phase >= NodePhase::Stopping {
+        if node.rolling.phase.is_shutting_down() {
             Update::None
         } else if self.request == Override::Force && !is_forced {
             Update::Apply(Target::Forced)

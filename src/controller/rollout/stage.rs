@@ -138,7 +138,7 @@ pub struct RollingNode {
     pub pods: Vec<PodView>,
     pub phase: NodePhase,
     /// It may host gateway ports.
-    pub is_gateway: bool,
+    pub is_candidate: bool,
     /// It holds a rollout slot, for which its gateway traffic has moved or is moving.
     pub parked_for_rollout: bool,
     /// It is not parked for its slot, or has been healthy long enough to be unparked.
@@ -342,7 +342,7 @@ impl RollingNode {
         let for_pods = !self.has_settings_slot && self.has_standby(COMPONENT_OVS);
         let for_settings = !self.has_slot()
             && matches!(self.update, Update::Outdated { affects_traffic, .. } if affects_traffic);
-        self.is_gateway && (in_progress || for_pods || for_settings)
+        self.is_candidate && (in_progress || for_pods || for_settings)
     }
 
     /// Whether it is up, and its agent reports no failure at all.

@@ -233,7 +233,7 @@ impl Leader {
         let northbound = &world.databases.northbound.index;
         let mut facts = Facts {
             role: chassis_node.spec.role,
-            is_gateway: chassis_node.spec.gateway,
+            is_announced: chassis_node.spec.gateway,
             is_applied: world.machines[index].can_report(),
             is_status_current: true,
             is_confirmed: state.is_confirmed,
@@ -247,12 +247,12 @@ impl Leader {
         facts.add_placement(&placement);
 
         let phase = chassis_node.phase();
-        let is_gateway = phase::announces_gateway(phase, &facts);
+        let is_announced = phase::announces_gateway(phase, &facts);
         // The status of the OVNChassis keeps a node a gateway until it is evacuated.
-        facts.is_gateway |= phase.is_evacuating() && !chassis_node.keeps_rows();
-        if is_gateway != chassis_node.spec.gateway {
+        facts.is_announced |= phase.is_evacuating() && !chassis_node.keeps_rows();
+        if is_announced != chassis_node.spec.gateway {
             let machine = &mut world.machines[index];
-            Arc::make_mut(&mut machine.chassis_node).spec.gateway = is_gateway;
+            Arc::make_mut(&mut machine.chassis_node).spec.gateway = is_announced;
             world.has_changed = true;
             return Ok(());
         }

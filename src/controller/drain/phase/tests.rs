@@ -80,7 +80,7 @@ impl Model {
             Phase::Stopping if self.phase == Phase::Evacuated => {
                 assert!(facts.is_status_current, "a client may wait for the result");
             }
-            Phase::Stopping if self.phase <= Phase::Active => {
+            Phase::Stopping if self.phase.is_in_service() => {
                 assert_eq!(
                     facts.gateway_rows,
                     GatewayRows::Absent,
@@ -103,7 +103,7 @@ impl Model {
 
     fn observe(&mut self) {
         let facts = &mut self.facts;
-        facts.is_gateway = self.flag_in_spec || self.flag_on_node;
+        facts.is_announced = self.flag_in_spec || self.flag_on_node;
         facts.is_applied = self.flag_in_spec == self.flag_on_node && facts.pods > 0;
 
         let is_returning = self.phase == Phase::Returning;
@@ -127,9 +127,10 @@ impl Model {
     fn run_other_components(&mut self) {
         let facts = &mut self.facts;
         facts.is_status_current = true;
-        facts.is_reported_evacuated = self.phase >= Phase::Evacuated;
+        facts.is_reported_evacuated =
+            self.phase == Phase::Evacuated || self.phase.is_shutting_down();
 
-        if self.phase < Phase::Stopping && !facts.is_lost {
+        if !self.phase.is_shutting_down() && !facts.is_lost {
             facts.pods = 2;
             facts.registration_rows = Some(2);
             self.flag_on_node = self.flag_in_spec;

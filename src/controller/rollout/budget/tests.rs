@@ -10,7 +10,7 @@ pub fn node(role: Role) -> Applicant {
     Applicant {
         is_healthy: true,
         rollout: pool::Progress {
-            is_gateway: role == Role::Gateway,
+            has_gateway_role: role == Role::Gateway,
             must_park_first: role == Role::Gateway,
             ..pool::Progress::default()
         },

@@ -62,7 +62,7 @@ fn with_controller_standby(ovs_pods: Vec<PodView>, granted: &[&str]) -> RollingN
 
 fn gateway(node: RollingNode, phase: NodePhase, parked_for_rollout: bool) -> RollingNode {
     RollingNode {
-        is_gateway: true,
+        is_candidate: true,
         phase,
         parked_for_rollout,
         ..node
