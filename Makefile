@@ -6,7 +6,7 @@ ARGS ?= get nodes
 FILES ?= tests/e2e/smoke.bats tests/e2e/full/*.bats
 
 TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
-# Every target enables the same features, so that the crate is compiled only once.
+# Every target enables the same features, so that each crate is compiled only once.
 CARGO_TEST := cargo test --locked --features integration
 INTEGRATION := tools ovsdb hooks agent process
 # Benchmarks run the binary of the lab's image, so that they need no build of their own.
@@ -48,7 +48,7 @@ chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds,
 	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::selected_sequences
 
 model: ## Check gateway placement against random histories in virtual time (N=5000 histories)
-	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib controller::tests::
+	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib -- tests::ports_stay tests::rollouts:: tests::scenarios::
 
 fuzz: ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 seconds each)
 	FUZZ_SECONDS=$(or $(DURATION),300) $(CARGO_TEST) --lib \

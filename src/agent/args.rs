@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ovn_chassis_api::names::DEFAULT_DATABASE_DIRECTORY;
+
 use crate::host::lock::PodUid;
-use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 use crate::ovs::rundir::RunDirs;
 
 /// Applies this node's settings to its Open vSwitch database and reports the node's status.

@@ -33,15 +33,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use metrics::AgentMetrics;
+use ovn_chassis_runtime::k8s::connect;
+use ovn_chassis_runtime::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
 
 use crate::host::changes::Changes;
 use crate::host::claim::Claim;
 use crate::host::daemon::Daemon;
 use crate::host::lock::{LockError, StateDir};
 use crate::host::pod::Node;
-use crate::k8s::connect;
-use crate::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
-use metrics::AgentMetrics;
 
 pub use args::AgentArgs;
 

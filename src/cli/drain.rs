@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
+use ovn_chassis_api::{GatewayPorts, NodePhase, Role};
+use ovn_chassis_runtime::k8s::call::now;
 use tokio::time::{Instant, sleep};
 
 use super::output::{CommandError, print_line};
@@ -14,8 +16,6 @@ use super::progress::Goal;
 use super::runner::{Runner, print_progress};
 use super::target::NodeArgs;
 use super::view::NodeView;
-use crate::api::{GatewayPorts, NodePhase, Role};
-use crate::k8s::call::now;
 
 /// The controller reports a change of a gateway's ports within a few seconds.
 const PORT_REPORT_DELAY: Duration = Duration::from_secs(10);

@@ -18,10 +18,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-
-use crate::controller::operator::{Operator, OperatorArgs};
-use crate::controller::{ControllerArgs, NewOperator};
-use crate::model::versions::BUILD_VERSION;
+use ovn_chassis_api::versions::BUILD_VERSION;
+use ovn_chassis_controller::{ControllerArgs, NewOperator};
+use ovn_chassis_operator::{Operator, OperatorArgs};
 
 pub use output::{exit_code, printable};
 
@@ -129,7 +128,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 
 fn run_controller(controller: ControllerArgs, operator: OperatorArgs) -> anyhow::Result<()> {
     let operator: NewOperator = Box::new(|ctx| Box::new(Operator::new(operator, ctx)));
-    crate::controller::run(controller, operator)
+    ovn_chassis_controller::run(controller, operator)
 }
 
 fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
@@ -153,7 +152,7 @@ fn completion_script(shell: clap_complete::Shell) -> Vec<u8> {
 /// Returns the CustomResourceDefinitions as a YAML stream.
 fn crd_yaml() -> anyhow::Result<String> {
     let mut yaml = String::new();
-    for crd in crate::api::crds() {
+    for crd in ovn_chassis_api::crds() {
         yaml.push_str("---\n");
         yaml.push_str(&serde_saphyr::to_string(&crd)?);
     }

@@ -3,21 +3,20 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use serde_json::{Value, json};
-
 use kube::ResourceExt;
+use ovn_chassis_api::GatewayPorts;
+use ovn_chassis_api::conditions::chassis::VERSIONS_COMPATIBLE;
+use ovn_chassis_api::lists::{format_count, format_name_list};
+use ovn_chassis_api::names::{
+    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
+    DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL,
+};
+use ovn_chassis_api::reason::NodeReason;
+use serde_json::{Value, json};
 
 use super::output::CommandError;
 use super::progress::Goal;
 use super::view::{Labels, NodeView};
-use crate::api::GatewayPorts;
-use crate::model::conditions::chassis::VERSIONS_COMPATIBLE;
-use crate::model::lists::{format_count, format_name_list};
-use crate::model::names::{
-    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
-    DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL,
-};
-use crate::model::reason::NodeReason;
 
 /// One step of a drain: remove labels, then wait for a goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -328,9 +327,9 @@ pub fn restore_patch(view: &NodeView, add_gateway: bool) -> anyhow::Result<Value
 #[cfg(test)]
 mod tests {
     use kube::ResourceExt;
+    use ovn_chassis_controller::fixtures;
 
     use super::*;
-    use crate::controller::health;
 
     fn gateway() -> NodeView {
         NodeView::labeled(&["n", "g"])
@@ -358,7 +357,7 @@ mod tests {
     fn removes_labels_of_edited_selector() {
         let mut view = gateway();
         let recorded = view.selectors().to_json();
-        view.annotate(crate::model::names::SELECTORS_ANNOTATION, &recorded);
+        view.annotate(ovn_chassis_api::names::SELECTORS_ANNOTATION, &recorded);
         view.chassis.spec.node_selector = [("typo".to_owned(), "true".to_owned())].into();
 
         let steps = [step(Goal::Evacuated, &["g"]), step(Goal::Gone, &["n"])];
@@ -425,7 +424,7 @@ mod tests {
             {"count": 2, "ports": ["p0", "p1"]},
             {"next": "b", "count": 1, "ports": ["p2"]},
         ]);
-        let conditions = |changes| json!(health::tests::node(changes, &[]).conditions());
+        let conditions = |changes| json!(fixtures::node(changes, &[]).conditions());
         let mut view = gateway().with_status(json!({
             "conditions": conditions(&[]),
             "workloads": 3,
@@ -490,9 +489,9 @@ mod tests {
 
     #[test]
     fn fuzz_annotations() {
-        use crate::api::OVNChassisNodeSpec;
-        use crate::model::ids::{SystemId, is_hostname};
-        use crate::model::names::SELECTORS_ANNOTATION;
+        use ovn_chassis_api::OVNChassisNodeSpec;
+        use ovn_chassis_api::ids::{SystemId, is_hostname};
+        use ovn_chassis_api::names::SELECTORS_ANNOTATION;
 
         let seeds = [
             r#"{"chassis":{"n":"true"},"gateway":{"g":"true","zone":"1"}}"#,

@@ -1,13 +1,13 @@
 //! Decides whether a node has reached the goal of a command, or never will. Pure.
 
 use anyhow::{Result, bail};
+use ovn_chassis_api::conditions::node::UPLINKS_READY;
+use ovn_chassis_api::lists::format_count;
+use ovn_chassis_api::reason::Reason;
+use ovn_chassis_api::{DrainFailure, Lifecycle, NodePhase, OVNChassisNode, ParkingCause, Role};
 
 use super::output::CommandError;
 use super::view::NodeView;
-use crate::api::{DrainFailure, Lifecycle, NodePhase, OVNChassisNode, ParkingCause, Role};
-use crate::model::conditions::node::UPLINKS_READY;
-use crate::model::lists::format_count;
-use crate::model::reason::Reason;
 
 /// The state that a command waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,22 +12,22 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
+use ovn_chassis_api::conditions::chassis::{
+    CENTRAL_READY, GATEWAYS_READY, MAINTENANCE_READY, NODES_READY, OBJECTS_READABLE, ROLLOUT_READY,
+    SPEC_ACCEPTED,
+};
+use ovn_chassis_api::lists::{format_count, format_name_list};
+use ovn_chassis_api::reason::{MissingNodesReason, Reason, RolloutReason};
+use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role, UnservedPort};
+use ovn_chassis_controller::health;
+use ovn_chassis_runtime::k8s::pods::PodView;
+use ovn_chassis_runtime::k8s::{ObjectKey, lease, pods};
 use serde::Serialize;
 
 use super::output::{format_table, printable};
 use super::progress::format_drain;
 use super::target::{Cluster, Target, list};
 use super::view::assess_node;
-use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role, UnservedPort};
-use crate::controller::health;
-use crate::k8s::pods::PodView;
-use crate::k8s::{ObjectKey, lease, pods};
-use crate::model::conditions::chassis::{
-    CENTRAL_READY, GATEWAYS_READY, MAINTENANCE_READY, NODES_READY, OBJECTS_READABLE, ROLLOUT_READY,
-    SPEC_ACCEPTED,
-};
-use crate::model::lists::{format_count, format_name_list};
-use crate::model::reason::{MissingNodesReason, Reason, RolloutReason};
 
 /// How long `--watch` collects related changes before it prints them.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -396,12 +396,12 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use ovn_chassis_api::names::{COMPONENT_LABEL, COMPONENT_OVS};
     use rstest::rstest;
     use serde_json::{Value, json};
 
     use super::*;
     use crate::cli::view::NodeView;
-    use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 
     fn condition(type_: &str, status: &str) -> Value {
         json!({

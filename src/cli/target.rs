@@ -9,15 +9,17 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::SignedDuration;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
+use ovn_chassis_api::conditions::chassis::SPEC_ACCEPTED;
+use ovn_chassis_api::names::DRAINED_LABELS_ANNOTATION;
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, Role};
+use ovn_chassis_runtime::k8s::cache::CachedResource;
+use ovn_chassis_runtime::k8s::{
+    Decoded, KubeError, Namespaced, ObjectKey, call_with_timeout, connect_to,
+};
 use serde_json::{Value, json};
 
 use super::output::{CommandError, print_line};
 use super::view::NodeView;
-use crate::api::{OVNChassis, OVNChassisNode, Role};
-use crate::k8s::cache::CachedResource;
-use crate::k8s::{Decoded, KubeError, Namespaced, ObjectKey, call_with_timeout, connect_to};
-use crate::model::conditions::chassis::SPEC_ACCEPTED;
-use crate::model::names::DRAINED_LABELS_ANNOTATION;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -5,17 +5,16 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-
-use crate::api::{
+use ovn_chassis_api::names::{DRAINED_LABELS_ANNOTATION, PARK_ANNOTATION};
+use ovn_chassis_api::{
     DeletionPolicy, DepartedNode, Lifecycle, NodeRecord, OVNChassis, OVNChassisNode, Role,
     Selectors,
 };
-use crate::controller::health::{Assessment, Evidence, assess};
-use crate::k8s::ObjectKey;
-use crate::k8s::call::now;
-use crate::k8s::nodes::{is_annotated, is_cordoned};
-use crate::k8s::pods::PodView;
-use crate::model::names::{DRAINED_LABELS_ANNOTATION, PARK_ANNOTATION};
+use ovn_chassis_controller::health::{Assessment, Evidence, assess};
+use ovn_chassis_runtime::k8s::ObjectKey;
+use ovn_chassis_runtime::k8s::call::now;
+use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
+use ovn_chassis_runtime::k8s::pods::PodView;
 
 /// Labels, or an equality-based selector.
 pub type Labels = BTreeMap<String, String>;

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_runtime::ops::PolicyTimer;
 use tokio::time::timeout;
 
 use super::changes::Changes;
@@ -15,7 +16,6 @@ use super::daemon::Daemon;
 use super::lock::{
     LOCK_POLL_INTERVAL, LockError, PodUid, StateDir, poll, read_uid, try_lock, write_uid,
 };
-use crate::ops::PolicyTimer;
 
 /// How long a holder without a running process keeps the claim. The kubelet restarts a crashed
 /// container within a second or two the first time, and a standby that was never granted must not

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
+use ovn_chassis_api::names::DEFAULT_DATABASE_DIRECTORY;
 
 /// A longer chain of symbolic links counts as a loop.
 const MAX_SYMLINKS: usize = 8;

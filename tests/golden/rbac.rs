@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ovn_chassis::controller::resources::rbac::AGENT_CLUSTER_ROLE;
+use ovn_chassis_operator::resources::rbac::AGENT_CLUSTER_ROLE;
 use serde_json::{Value, json};
 
 use crate::{KEPT_TEMPLATES, assert_golden, elements, find_files, read, strings};

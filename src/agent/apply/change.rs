@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::{DatapathType, OVNChassisNodeSpec};
+
 use super::desired::DesiredSettings;
 use super::setting::{CMS_OPTIONS, Setting};
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::uplinks::plan::desired_bridges;
-use crate::api::{DatapathType, OVNChassisNodeSpec};
 use crate::ovs::vsctl::DatabaseChange;
 
 /// Returns the change that brings the database to the desired settings. It is empty if nothing
@@ -121,14 +122,15 @@ pub fn find_wrong_datapaths(spec: &OVNChassisNodeSpec, database: &LocalDatabase)
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::agent::apply::desired::MANAGED_KEYS;
-    use crate::agent::decide::tests::{self, desired, pairs};
-    use crate::api::BridgeMapping;
-    use crate::api::SharedSettings;
+    use ovn_chassis_api::BridgeMapping;
+    use ovn_chassis_api::SharedSettings;
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
     use proptest::sample::select;
+
+    use super::*;
+    use crate::agent::apply::desired::MANAGED_KEYS;
+    use crate::agent::decide::tests::{self, desired, pairs};
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {

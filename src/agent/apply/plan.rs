@@ -1,5 +1,10 @@
 //! Plans the settings of the local database and computes the `Applied` condition. Pure.
 
+use ovn_chassis_api::lists::format_count;
+use ovn_chassis_api::names::OVERWRITE_ANNOTATION;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{OVNChassisNodeSpec, Role};
+
 use super::change::{find_overrides, find_wrong_datapaths, plan_bridges, plan_change};
 use super::desired::{
     DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, has_chassis_settings,
@@ -12,10 +17,6 @@ use super::setting::Setting;
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
-use crate::api::{OVNChassisNodeSpec, Role};
-use crate::model::lists::format_count;
-use crate::model::names::OVERWRITE_ANNOTATION;
-use crate::model::reason::NodeReason;
 use crate::ovs::vsctl::{DatabaseChange, UplinkChange};
 
 /// The inputs of [`plan_settings`].

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use ovn_chassis_api::ProbeStatus;
+
 use crate::agent::apply::history::ApplyHistory;
 use crate::agent::apply::plan::{SettingsInputs, SettingsPlan, plan_settings};
 use crate::agent::certificate::plan::CertificateStatus;
@@ -15,7 +17,6 @@ use crate::agent::uplinks::devices::UplinkInputs;
 use crate::agent::uplinks::plan::{UplinkPlan, plan_uplinks};
 use crate::agent::verification::observation::{Findings, condense};
 use crate::agent::verification::trial::{Observation, Verifier};
-use crate::api::ProbeStatus;
 
 /// The inputs of [`super::decide`]: the state of the node, and that of each feature.
 #[derive(Debug, Default)]

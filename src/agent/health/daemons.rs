@@ -1,11 +1,12 @@
 //! Computes the `OVSReady` and `ControllerReady` conditions. Pure.
 
+use ovn_chassis_api::lists::format_name_list;
+use ovn_chassis_api::reason::NodeReason;
+
 use crate::agent::apply::record::Record;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
 use crate::host::warm_restart::Phase;
-use crate::model::lists::format_name_list;
-use crate::model::reason::NodeReason;
 
 pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict {
     let Some(database) = snapshot.database() else {

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_api::conditions::node::{self};
+use ovn_chassis_api::lists::format_name_list;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec, Role};
+
 use super::uplink::{UplinkQuery, UplinkState};
 use crate::agent::apply::setting::Setting;
 use crate::agent::observe::database::{LocalDatabase, parse_bridge_mappings};
 use crate::agent::observe::host::Address;
 use crate::agent::observe::links::Links;
 use crate::agent::verdict::Verdict;
-use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
-use crate::model::conditions::node::{self};
-use crate::model::lists::format_name_list;
-use crate::model::reason::NodeReason;
 
 /// A failure is reported immediately, and any other change once it has lasted this long. This
 /// limits the status updates that a flapping link causes.

@@ -9,12 +9,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_api::conditions::node;
+use ovn_chassis_api::hash::sha256_hex;
+use ovn_chassis_api::reason::NodeReason;
+
 use crate::agent::observe::links::UNKNOWN_BFD_STATE;
 use crate::agent::verdict::Verdict;
-use crate::api::OVNChassisNode;
-use crate::model::conditions::node;
-use crate::model::hash::sha256_hex;
-use crate::model::reason::NodeReason;
 
 /// With fewer sessions, a failure of this node cannot be told from a failure of its peer.
 const MIN_SESSIONS: usize = 2;

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::conditions::{ConditionSpec, node};
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::versions::{OvnVersion, is_downgrade};
+
 use crate::agent::observe::snapshot::Snapshot;
-use crate::model::conditions::{ConditionSpec, node};
-use crate::model::reason::NodeReason;
-use crate::model::versions::{OvnVersion, is_downgrade};
 
 const VERSION_PIN: &str = "ovn-match-northd-version";
 

@@ -4,6 +4,10 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use ovn_chassis_api::versions::parse_version_output;
+use ovn_chassis_ovsdb::endpoint::Endpoint;
+use ovn_chassis_ovsdb::{Client, Endpoints, Operation, Outcome, View};
+use ovn_chassis_runtime::ops::PolicyTimer;
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::watch;
@@ -15,13 +19,9 @@ use super::workloads::Workloads;
 use crate::host::daemon::Daemon;
 use crate::host::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::host::pod::Node;
-use crate::model::versions::parse_version_output;
-use crate::ops::PolicyTimer;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
-use crate::ovsdb::endpoint::Endpoint;
-use crate::ovsdb::{Client, Endpoints, Operation, Outcome, View};
 
 /// Timeout for one request to a daemon.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

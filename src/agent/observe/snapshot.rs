@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
+use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_ovsdb::ValueError;
+
 use super::database::LocalDatabase;
 use super::links::Links;
 use super::probe::Probes;
 use crate::agent::verdict::Verdict;
-use crate::api::OVNChassisNode;
 use crate::host::warm_restart::Phase;
-use crate::model::reason::NodeReason;
-use crate::ovsdb::ValueError;
 
 /// The reason why the local database cannot be read.
 #[derive(Debug, thiserror::Error)]

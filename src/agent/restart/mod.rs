@@ -6,6 +6,8 @@ mod plan;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_ovsdb::{Client, View};
+use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use tokio::sync::watch;
 
 use self::plan::{Completion, History, RestartState, check_controller, check_flow_restore_wait};
@@ -15,9 +17,7 @@ use crate::host::claim::Claim;
 use crate::host::daemon::Daemon;
 use crate::host::pod::Node;
 use crate::host::warm_restart::{Handover, Phase, uptime};
-use crate::ops::one_thread::sleep_until;
 use crate::ovs::{appctl, datapath};
-use crate::ovsdb::{Client, View};
 
 /// Poll interval during a restart.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

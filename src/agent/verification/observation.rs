@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::ProbeStatus;
+use ovn_chassis_api::reason::NodeReason;
+
 use super::trial::{Network, Observation, Progress, Signals};
 use crate::agent::apply::plan::SettingsPlan;
 use crate::agent::apply::setting::Setting;
@@ -11,9 +14,7 @@ use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::links::Links;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::uplinks::plan::{UplinkProblem, UplinkProblemKind};
-use crate::api::ProbeStatus;
 use crate::host::warm_restart::Phase;
-use crate::model::reason::NodeReason;
 
 /// What the other features have found under the settings in the snapshot.
 pub struct Findings<'a> {

@@ -22,9 +22,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use super::signals::{Network, Observation, Progress, Signals};
+use ovn_chassis_api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
+use ovn_chassis_runtime::ops::PolicyTimer;
+
 use super::signals::{Symptom, SymptomKind, format_changes, may_cause};
-use crate::api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
-use crate::ops::PolicyTimer;
 
 /// How long a revision must run without a symptom. It exceeds `ovn-ofctrl-wait-before-clear`.
 const VERIFICATION_PERIOD: PolicyTimer =

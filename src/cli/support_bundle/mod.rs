@@ -17,6 +17,13 @@ use futures::{FutureExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::ListParams;
+use ovn_chassis_api::lists::format_count;
+use ovn_chassis_api::names::INSTANCE_LABEL;
+use ovn_chassis_api::versions::BUILD_VERSION;
+use ovn_chassis_api::{OVNChassis, OVNChassisNode};
+use ovn_chassis_runtime::k8s::call;
+use ovn_chassis_runtime::k8s::pods::{self, PodView};
+use ovn_chassis_runtime::ops::Shutdown;
 
 use self::archive::{Archive, Entry};
 use self::containers::{Log, fetch_node_state};
@@ -24,13 +31,6 @@ use self::objects::Query;
 use super::output::{CommandError, print_line, printable};
 use super::status;
 use super::target::{Cluster, Target, list};
-use crate::api::{OVNChassis, OVNChassisNode};
-use crate::k8s::call;
-use crate::k8s::pods::{self, PodView};
-use crate::model::lists::format_count;
-use crate::model::names::INSTANCE_LABEL;
-use crate::model::versions::BUILD_VERSION;
-use crate::ops::Shutdown;
 
 /// Where to look for a controller that has never written a status.
 const DEFAULT_CONTROLLER_NAMESPACE: &str = "ovn-chassis-system";
