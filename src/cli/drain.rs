@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
+use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{GatewayPorts, NodePhase, Role};
 use ovn_chassis_runtime::k8s::call::now;
 use tokio::time::{Instant, sleep};
@@ -149,6 +150,17 @@ fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only
 fn check_disruptions(views: &[NodeView], args: &DrainArgs) -> Result<(), CommandError> {
     let mut lines = Vec::new();
     for view in views {
+        if !args.force {
+            view.check_identity()?;
+        }
+        let is_unseen = view
+            .chassis_node
+            .iter()
+            .any(|node| node.reason() == Some(Reason::PodsNotSelected));
+        if is_unseen && !args.gateway_only && !args.force {
+            let message = view.lifecycle().message.unwrap_or_default();
+            return Err(CommandError::Rejected(message));
+        }
         for disruption in describe_disruptions(view, args.gateway_only) {
             lines.push(format!("node/{}: {disruption}", view.name));
         }
@@ -250,6 +262,9 @@ fn format_evacuated(view: &NodeView) -> String {
 
 fn format_drained(view: &NodeView) -> String {
     let spec = &view.chassis.spec;
+    if spec.external_pods.is_some() {
+        return "drained".to_owned();
+    }
     let mut bridges = vec!["br-int".to_owned()];
     bridges.extend(spec.bridge_mappings.iter().map(|m| m.bridge.to_string()));
 

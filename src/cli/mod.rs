@@ -127,8 +127,9 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 }
 
 fn run_controller(controller: ControllerArgs, operator: OperatorArgs) -> anyhow::Result<()> {
+    let is_enabled = !operator.no_operator;
     let operator: NewOperator = Box::new(|ctx| Box::new(Operator::new(operator, ctx)));
-    ovn_chassis_controller::run(controller, operator)
+    ovn_chassis_controller::run(controller, is_enabled.then_some(operator))
 }
 
 fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {

@@ -53,6 +53,9 @@ async fn park_node(runner: &Runner, mut view: NodeView, force: bool) -> Result<(
         return Ok(());
     }
 
+    if !force {
+        view.check_identity()?;
+    }
     let patch = annotation_patch(Some(if force { PARK_FORCED } else { "true" }));
     runner.patch_node(&mut view, patch, "parking").await?;
     runner.wait_for(&mut view, Goal::Parked, force).await?;

@@ -37,7 +37,7 @@ impl Manifest {
 
 /// Reads all installed objects whose kind ends with `kind_suffix`.
 fn read_manifests(kind_suffix: &str) -> Vec<Manifest> {
-    let mut files = find_files("manifests", "yaml");
+    let mut files = find_files("manifests/base", "yaml");
     files.extend(find_files(KEPT_TEMPLATES, "yaml"));
     files.sort();
 

@@ -26,6 +26,7 @@ const CONTROLLER_ORDER: &[&str] = &[
     "status",
     "membership",
     "provisioner",
+    "external",
     "provisioners",
     "chassis",
     "node",
@@ -37,6 +38,7 @@ const CONTROLLER_ORDER: &[&str] = &[
 
 /// The modules of `src/agent`. Each may use only those before it.
 const AGENT_ORDER: &[&str] = &[
+    "mode",
     "args",
     "state_file",
     "verdict",

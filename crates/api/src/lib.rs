@@ -28,6 +28,7 @@ pub mod versions;
 
 pub use chassis::daemons::*;
 pub use chassis::databases::*;
+pub use chassis::external_pods::*;
 pub use chassis::networks::*;
 pub use chassis::revision::*;
 pub use chassis::rollout::*;

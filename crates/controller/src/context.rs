@@ -33,15 +33,16 @@ pub struct Context {
     pub counters: Counters,
     /// When this process became the leader and started reconciling.
     pub leader_since: OnceLock<Instant>,
-    /// Notified when [`Self::namespaces`] may have changed.
-    pub namespaces_changed: Notify,
-    /// The namespaces for which all caches have synced. `None` until the cluster-wide ones have.
-    pub synced_namespaces: watch::Sender<Option<BTreeSet<String>>>,
+    /// Notified when [`Self::scopes`] may have changed.
+    pub scopes_changed: Notify,
+    /// The scopes whose caches have synced. `None` until the cluster-wide ones have.
+    pub synced_scopes: watch::Sender<Option<BTreeSet<Scope>>>,
     pub nodes: Cache<Node>,
     pub chassis: Cache<OVNChassis>,
     pub chassis_nodes: Cache<OVNChassisNode>,
     pub jobs: Cache<Job>,
-    pub pods: Cache<Pod>,
+    /// The synced cache of each [`Scope::Pods`].
+    pub pods: Mutex<BTreeMap<Scope, Arc<Cache<Pod>>>>,
     pub config_maps: Cache<ConfigMap>,
     pub centrals: Cache<OVNCentral>,
     pub chassis_reconciler: Arc<Reconciler>,
@@ -50,6 +51,21 @@ pub struct Context {
     /// Held while assigning a system-id, because two nodes may claim the same one.
     pub id_lock: tokio::sync::Mutex<()>,
     pub shared_states: Mutex<BTreeMap<ObjectKey, Arc<SharedState>>>,
+}
+
+/// A part of the cluster that is watched for as long as it is in use.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// The objects other than pods in a namespace.
+    Namespace(String),
+    /// The pods of an OVNChassis, and their label selector.
+    Pods(ObjectKey, String),
+}
+
+impl Scope {
+    fn pods_of(chassis: &OVNChassis) -> Self {
+        Self::Pods(ObjectKey::from_object(chassis), chassis.pod_selector())
+    }
 }
 
 /// The metrics that the reconcilers update.
@@ -97,30 +113,40 @@ impl Context {
             .get(&ObjectKey::new(chassis.namespace()?, name))
     }
 
-    /// Returns the namespaces that have an OVNChassis or an OVNChassisNode.
-    pub fn namespaces(&self) -> BTreeSet<String> {
+    /// Returns the namespaces that have an OVNChassis or an OVNChassisNode, and the pods of each
+    /// OVNChassis.
+    pub fn scopes(&self) -> BTreeSet<Scope> {
         let chassis = self.chassis.all();
         let nodes = self.chassis_nodes.all();
         let of_chassis = chassis.iter().filter_map(|chassis| chassis.namespace());
         let of_nodes = nodes.iter().filter_map(|node| node.namespace());
-        of_chassis.chain(of_nodes).collect()
+        let namespaces = of_chassis.chain(of_nodes).map(Scope::Namespace);
+        let pods = chassis.iter().map(|chassis| Scope::pods_of(chassis));
+        namespaces.chain(pods).collect()
     }
 
-    /// Whether the objects in a namespace may be reconciled. Until its caches have synced, an
+    /// Whether an OVNChassis and its nodes may be reconciled. Until the caches have synced, an
     /// object that has not been listed yet would look deleted.
-    pub fn is_synced(&self, namespace: &str) -> bool {
-        let synced = self.synced_namespaces.borrow();
-        synced.as_ref().is_some_and(|all| all.contains(namespace))
+    pub fn is_synced(&self, chassis: &ObjectKey) -> bool {
+        let namespace = Scope::Namespace(chassis.namespace.clone());
+        let pods = self
+            .chassis
+            .get(chassis)
+            .map(|found| Scope::pods_of(&found));
+        let synced = self.synced_scopes.borrow();
+        let mut needed = pods.iter().chain([&namespace]);
+        needed.all(|scope| synced.as_ref().is_some_and(|all| all.contains(scope)))
     }
 
     /// Returns the objects in all caches that have unreadable fields.
     pub fn unreadable_objects(&self) -> Vec<UnreadableObject> {
+        let pods: Vec<_> = self.pods.lock().values().cloned().collect();
         [
             self.chassis.unreadable(),
             self.chassis_nodes.unreadable(),
             self.nodes.unreadable(),
             self.centrals.unreadable(),
-            self.pods.unreadable(),
+            pods.iter().flat_map(|cache| cache.unreadable()).collect(),
             self.jobs.unreadable(),
             self.config_maps.unreadable(),
         ]
@@ -238,20 +264,24 @@ impl Context {
             .get(&ObjectKey::new("", &chassis_node.spec.node_name))
     }
 
-    /// Returns the DaemonSet pods on a node that are in the namespace of its OVNChassisNode.
-    pub fn pods_on(&self, chassis_node: &OVNChassisNode) -> Vec<Arc<Pod>> {
-        let mut pods = self
-            .pods
-            .find(&IndexKey::Node(chassis_node.spec.node_name.clone()));
-        pods.retain(|pod| pod.metadata.namespace == chassis_node.metadata.namespace);
-        pods
+    /// Returns the pods of an OVNChassis on one node that have not terminated. `None` while they are
+    /// being listed, as after an edit of their selector.
+    pub fn pods_on(&self, chassis: &OVNChassis, node: &str) -> Option<Vec<Arc<Pod>>> {
+        let mut pods = self.pod_cache(chassis)?.find(&IndexKey::Node(node.into()));
+        pods.retain(|pod| !pods::is_terminated(pod));
+        Some(pods)
     }
 
-    /// Returns the DaemonSet pods of an OVNChassis that have not terminated.
-    pub fn pods_of(&self, chassis: &ObjectKey) -> Vec<Arc<Pod>> {
-        let mut pods = self.pods.find(&IndexKey::Owner(chassis.clone()));
+    /// Like [`Self::pods_on`], for all nodes. The pods are sorted by name.
+    pub fn pods_of(&self, chassis: &OVNChassis) -> Option<Vec<Arc<Pod>>> {
+        let mut pods = self.pod_cache(chassis)?.all();
         pods.retain(|pod| !pods::is_terminated(pod));
-        pods
+        pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        Some(pods)
+    }
+
+    fn pod_cache(&self, chassis: &OVNChassis) -> Option<Arc<Cache<Pod>>> {
+        self.pods.lock().get(&Scope::pods_of(chassis)).cloned()
     }
 
     /// Patches the spec of an OVNChassisNode.

@@ -79,7 +79,7 @@ pub fn evidence(chassis_node: &OVNChassisNode, now: i64) -> Evidence<'_> {
     Evidence {
         chassis_node,
         is_node_deleted: false,
-        pods: &[],
+        pods: Some(&[]),
         southbound_since: Some(time(0)),
         now: time(now),
     }

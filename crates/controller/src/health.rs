@@ -40,8 +40,8 @@ const SILENT: &str = "its agent has stopped reporting: check that the node runs 
 pub struct Evidence<'a> {
     pub chassis_node: &'a OVNChassisNode,
     pub is_node_deleted: bool,
-    /// Its pods of the two DaemonSets.
-    pub pods: &'a [PodView],
+    /// The pods of its daemons and its agent. `None` if they cannot be read.
+    pub pods: Option<&'a [PodView]>,
     /// When the Southbound database became readable. No daemon can be ready without it, so their
     /// failures age only from then on.
     pub southbound_since: Option<Timestamp>,
@@ -179,7 +179,9 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
         ovs == DaemonState::Ready || tunnels.is_some_and(|c| !NodeReason::NotObserved.matches(c));
 
     let silence = evidence.find_silence();
-    let unready_pod = pods::unreachable_agent(evidence.pods, evidence.now);
+    let unready_pod = evidence
+        .pods
+        .and_then(|pods| pods::unreachable_agent(node, pods, evidence.now));
     // Heartbeats prove that the report is current, even if it is why the pod is not ready.
     let has_heartbeats = node.lifecycle().placement.has_gateway_rows && has_run;
     let doubt = silence.or(unready_pod.as_deref().filter(|_| !has_heartbeats));
@@ -220,6 +222,10 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
 }
 
 impl<'a> Evidence<'a> {
+    fn pods(&self) -> &'a [PodView] {
+        self.pods.unwrap_or_default()
+    }
+
     fn find_silence(&self) -> Option<&'static str> {
         if self.is_node_deleted {
             return Some("the Node is deleted");
@@ -338,7 +344,7 @@ impl<'a> Evidence<'a> {
         if let Some(failure) = self.daemon_failures().next() {
             return Some(quote(failure));
         }
-        if pods::are_restarting(self.pods, self.now) || self.has_starting_pod() {
+        if pods::are_restarting(self.pods(), self.now) || self.has_starting_pod() {
             return Some("its pods are restarting".to_owned());
         }
         self.is_in_handover()
@@ -349,8 +355,8 @@ impl<'a> Evidence<'a> {
     /// than its agent's last report is trusted.
     fn has_starting_pod(&self) -> bool {
         let is_recent = |created| self.age(created) < RESTART_GRACE_PERIOD.get();
-        self.pods.iter().any(|pod| {
-            let is_first = pods::older_than(self.pods, pod).next().is_none();
+        self.pods().iter().any(|pod| {
+            let is_first = pods::older_than(self.pods(), pod).next().is_none();
             !pod.ready && is_first && pod.created.is_some_and(is_recent)
         })
     }
@@ -371,9 +377,10 @@ impl<'a> Evidence<'a> {
             return !node.has_current_settings() || state == Some(RevisionState::Verifying);
         }
         let is_taking_over = |pod: &PodView| {
-            slot.grants.contains(&pod.uid) && pods::older_than(self.pods, pod).next().is_some()
+            slot.grants.contains(&pod.uid) && pods::older_than(self.pods(), pod).next().is_some()
         };
-        self.pods.iter().any(is_taking_over) || !pods::has_live_pod(self.pods, node.reported_by())
+        self.pods().iter().any(is_taking_over)
+            || !pods::has_live_pod(self.pods(), node.reported_by())
     }
 }
 

@@ -8,7 +8,10 @@
 //!                        └──────────── status.lifecycle.phase ◄──────────┘
 //! ```
 //!
-//! This file starts the two reconcilers. `watches` fills their caches, and `triggers` decides
+//! To follow a drain, start with [`drain`]. The controller does not run the daemons: that is up to
+//! a [`provisioner`].
+//!
+//! This file starts the two reconcilers. [`watches`] fills their caches, and [`triggers`] decides
 //! which changes enqueue them. See `docs/architecture.md` for the other modules.
 
 // Bad input must never cause a panic.
@@ -25,11 +28,12 @@ mod chassis;
 pub mod context;
 mod databases;
 pub mod drain;
+mod external;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
 pub mod gateway;
 pub mod health;
-mod identity;
+pub mod identity;
 pub mod membership;
 mod metrics;
 mod node;
@@ -49,7 +53,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client};
 use ovn_chassis_runtime::k8s::call::with_retries;
 use ovn_chassis_runtime::k8s::lease::{self, Claim, LeaseSettings};
-use ovn_chassis_runtime::k8s::{ApiServer, Decoded, Events, call, connect, nodes, pods};
+use ovn_chassis_runtime::k8s::{ApiServer, Decoded, Events, call, connect, nodes};
 use ovn_chassis_runtime::ops::{self, Health, Metrics, Shutdown, format_error_chain};
 use tokio::task::JoinSet;
 
@@ -70,13 +74,17 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Creates the operator, given the context that the changes in its caches are for.
 pub type NewOperator = Box<dyn FnOnce(&Weak<Context>) -> Box<dyn Provisioner>>;
 
-/// Runs the controller until it receives a termination signal or loses the Lease.
-pub fn run(args: ControllerArgs, operator: NewOperator) -> anyhow::Result<()> {
+/// Runs the controller until it receives a termination signal or loses the Lease. Without an
+/// operator, it manages only the OVNChassis that have `spec.externalPods`.
+pub fn run(args: ControllerArgs, operator: Option<NewOperator>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
     runtime.block_on(run_until_shutdown(args, operator))
 }
 
-async fn run_until_shutdown(args: ControllerArgs, operator: NewOperator) -> anyhow::Result<()> {
+async fn run_until_shutdown(
+    args: ControllerArgs,
+    operator: Option<NewOperator>,
+) -> anyhow::Result<()> {
     ops::telemetry::init(args.log_format);
     let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
 
@@ -102,7 +110,7 @@ async fn run_until_shutdown(args: ControllerArgs, operator: NewOperator) -> anyh
 /// Starts all tasks and returns the error of the first one that exits.
 async fn serve(
     args: ControllerArgs,
-    operator: NewOperator,
+    operator: Option<NewOperator>,
     lease: &LeaseSettings,
     claim: &Claim,
     tasks: &mut JoinSet<anyhow::Error>,
@@ -120,7 +128,8 @@ async fn serve(
     let (events, publisher) = Events::new(client.clone(), &args.identity);
     let api = ApiServer::new(client.clone(), claim.clone(), metrics.requests.clone());
     let ctx = Arc::new_cyclic(|ctx| build_context(ctx, args, image, api, events, &metrics));
-    let provisioners = Arc::new(Provisioners::new(operator(&Arc::downgrade(&ctx))));
+    let operator = operator.map(|new| new(&Arc::downgrade(&ctx)));
+    let provisioners = Arc::new(Provisioners::new(operator));
     let scraped = (ctx.clone(), provisioners.clone());
     registry.on_scrape(move || metrics.set_gauges(&scraped.0, &scraped.1));
 
@@ -208,9 +217,6 @@ fn build_context(
         chassis: cache(ctx, triggers::chassis_changed),
         chassis_nodes: cache(ctx, triggers::chassis_node_changed)
             .with_index(triggers::index_chassis_node),
-        pods: cache(ctx, triggers::pod_changed)
-            .with_trim(pods::trim)
-            .with_index(triggers::index_pod),
         jobs: cache(ctx, triggers::job_changed),
         config_maps: cache(ctx, triggers::owned_object_changed),
         centrals: cache(ctx, |ctx, _, _| triggers::enqueue_all_chassis(ctx)),
@@ -221,8 +227,9 @@ fn build_context(
         api,
         events,
         leader_since: Default::default(),
-        namespaces_changed: Default::default(),
-        synced_namespaces: Default::default(),
+        pods: Default::default(),
+        scopes_changed: Default::default(),
+        synced_scopes: Default::default(),
         chassis_reconciler: Default::default(),
         node_reconciler: Default::default(),
         id_lock: Default::default(),

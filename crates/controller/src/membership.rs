@@ -52,7 +52,7 @@ pub struct Membership<'a> {
 
 impl<'a> Membership<'a> {
     /// Reads the nodes of an OVNChassis, and decides their roles.
-    pub fn read(ctx: &'a Context, chassis: &'a Arc<OVNChassis>) -> Self {
+    pub fn read(ctx: &'a Context, chassis: &'a Arc<OVNChassis>, pods: Vec<Arc<Pod>>) -> Self {
         let key = ObjectKey::from_object(&**chassis);
         let now = call::now();
         let databases = ctx.databases(&key);
@@ -65,7 +65,7 @@ impl<'a> Membership<'a> {
             ctx,
             chassis,
             cloud: CachedCloud::new(ctx, key.clone(), now),
-            pods: ctx.pods_of(&key),
+            pods,
             key,
             members: Vec::new(),
             new_nodes: Vec::new(),
@@ -128,7 +128,9 @@ impl<'a> Membership<'a> {
             let chassis = self.chassis.clone();
 
             self.members.push(Member {
-                assessed: self.cloud.assess_with_pods(chassis, chassis_node, &pods),
+                assessed: self
+                    .cloud
+                    .assess_with_pods(chassis, chassis_node, Some(&pods)),
                 pods,
                 id,
                 verdict: Verdict::default(),

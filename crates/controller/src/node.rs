@@ -69,7 +69,7 @@ pub async fn reconcile(
     state: &mut NodeState,
 ) -> Result<Action> {
     let key = ObjectKey::from_object(&*chassis_node);
-    if !ctx.is_synced(&key.namespace) {
+    if !ctx.is_synced(&chassis_node.owner()) {
         return Ok(Action::await_change());
     }
 
@@ -133,7 +133,7 @@ async fn reconcile_once(
     let mut iteration = Iteration {
         ctx,
         provisioner,
-        observed: ObservedNode::read(ctx, chassis, chassis_node, state),
+        observed: ObservedNode::read(ctx, chassis, chassis_node, provisioner.missing_id(), state),
         state,
     };
     let result = iteration.run(id_guard).await;
@@ -377,6 +377,9 @@ impl Iteration<'_> {
             observed.requeue(time.duration_since(observed.now).unsigned_abs());
         }
         observed.provisioning_problem = report.problem;
+        if report.may_have_unseen_pods {
+            observed.facts.pods = None;
+        }
         Ok(false)
     }
 

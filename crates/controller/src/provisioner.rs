@@ -3,6 +3,8 @@
 //! The controller decides the role of each node, and drains it. It leaves pods, settings and
 //! certificates to a provisioner. That returns its fields as data, so the controller stays the only
 //! writer of the OVNChassis status and changes a node's role and rollout slot in one patch.
+//!
+//! There are two: `external` for sidecar mode, and the operator in its own crate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use ovn_chassis_runtime::k8s::watch::Watches;
 
 use super::central::{Central, CentralStatus, Credentials};
 use super::context::Context;
+use super::identity::system_id::MissingId;
 use super::membership::Membership;
 use super::status::DaemonReport;
 
@@ -42,6 +45,9 @@ pub trait Provisioner: Send + Sync {
 
     /// Returns its part of the chassis reconciler, for one OVNChassis.
     fn for_chassis(&self) -> Box<dyn ChassisProvisioner>;
+
+    /// What happens to a node without a system-id.
+    fn missing_id(&self) -> MissingId;
 
     /// Takes its next step for one node. Returns `None` if that has changed an object.
     async fn sync_node(
@@ -137,4 +143,7 @@ pub struct NodeReport {
     pub problem: Option<Explanation<Reason>>,
     /// When to reconcile the node again, even without an event.
     pub requeue_at: Option<Timestamp>,
+    /// ovn-controller may run in a pod that the controller does not see, so the node must not be
+    /// deregistered.
+    pub may_have_unseen_pods: bool,
 }

@@ -1,19 +1,20 @@
-//! Chooses the provisioner of an OVNChassis.
+//! Chooses the provisioner of an OVNChassis, and with it the mode.
 
 use ovn_chassis_api::OVNChassis;
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
 
 use super::context::Context;
+use super::external::External;
 use super::provisioner::Provisioner;
 use super::status::acceptance::{self, Suspension};
 
 /// The provisioners of this process.
 pub struct Provisioners {
-    operator: Box<dyn Provisioner>,
+    operator: Option<Box<dyn Provisioner>>,
 }
 
 impl Provisioners {
-    pub fn new(operator: Box<dyn Provisioner>) -> Self {
+    pub fn new(operator: Option<Box<dyn Provisioner>>) -> Self {
         Self { operator }
     }
 
@@ -26,11 +27,15 @@ impl Provisioners {
         if let Some(suspension) = acceptance::suspension(chassis) {
             return Err(suspension);
         }
-        Ok(&*self.operator)
+        match chassis.spec.external_pods {
+            Some(_) => Ok(&External),
+            None => self.operator.as_deref().ok_or(Suspension::OperatorDisabled),
+        }
     }
 
     pub fn all(&self) -> impl Iterator<Item = &dyn Provisioner> {
-        [&*self.operator].into_iter()
+        let external: &dyn Provisioner = &External;
+        self.operator.as_deref().into_iter().chain([external])
     }
 
     /// Returns the objects with unreadable fields in their caches and in those of `ctx`.

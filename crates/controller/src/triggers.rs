@@ -40,12 +40,6 @@ pub fn index_chassis_node(node: &OVNChassisNode) -> Vec<IndexKey> {
     ]
 }
 
-pub fn index_pod(pod: &Pod) -> Vec<IndexKey> {
-    let node = pods::node_name(pod).map(|name| IndexKey::Node(name.into()));
-    let owner = owning_chassis(pod).map(IndexKey::Owner);
-    node.into_iter().chain(owner).collect()
-}
-
 /// Returns the key for `name` in the namespace of `object`.
 fn sibling_key(object: &impl ResourceExt, name: Option<&str>) -> Option<ObjectKey> {
     Some(ObjectKey::new(object.namespace()?, name?))
@@ -127,16 +121,10 @@ pub fn chassis_changed(ctx: &Context, chassis: &OVNChassis, versions: Versions<O
             ctx.enqueue_nodes(IndexKey::Owner(key.clone()));
             enqueue_all_chassis(ctx);
             ctx.forget_deleted();
+            ctx.scopes_changed.notify_one();
         }
     }
     ctx.chassis_reconciler.enqueue([key]);
-    notify_if_created_or_deleted(ctx, versions);
-}
-
-fn notify_if_created_or_deleted<K>(ctx: &Context, versions: Versions<K>) {
-    if versions.iter().any(Option::is_none) {
-        ctx.namespaces_changed.notify_one();
-    }
 }
 
 fn has_same_desired_state(old: &OVNChassis, new: &OVNChassis) -> bool {
@@ -168,7 +156,9 @@ pub fn chassis_node_changed(
     if !matches!(versions, [Some(old), Some(new)] if is_heartbeat(old, new)) {
         ctx.chassis_reconciler.enqueue([node.owner()]);
     }
-    notify_if_created_or_deleted(ctx, versions);
+    if versions.iter().any(Option::is_none) {
+        ctx.scopes_changed.notify_one();
+    }
 }
 
 /// Whether nothing but the heartbeat has changed.
@@ -204,10 +194,20 @@ fn enqueue_peers(ctx: &Context, node: &OVNChassisNode) {
     }
 }
 
-pub fn pod_changed(ctx: &Context, pod: &Pod, _: Versions<Pod>) {
-    ctx.node_reconciler
-        .enqueue(sibling_key(pod, pods::node_name(pod)));
-    ctx.chassis_reconciler.enqueue(owning_chassis(pod));
+/// Returns a cache for the pods of an OVNChassis.
+pub fn pod_cache(ctx: &Arc<Context>, chassis: ObjectKey) -> Cache<Pod> {
+    let ctx = Arc::downgrade(ctx);
+    let cache = Cache::new(move |old: Option<&Pod>, new| {
+        if let (Some(ctx), Some(pod)) = (ctx.upgrade(), new.or(old)) {
+            ctx.node_reconciler
+                .enqueue(sibling_key(pod, pods::node_name(pod)));
+            ctx.chassis_reconciler.enqueue([chassis.clone()]);
+        }
+    });
+    cache.with_trim(pods::trim).with_index(|pod| {
+        let node = pods::node_name(pod);
+        Vec::from_iter(node.map(|name| IndexKey::Node(name.into())))
+    })
 }
 
 /// Returns a listener that forwards a database change to each OVNChassis that uses the database.

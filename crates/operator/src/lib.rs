@@ -35,6 +35,7 @@ use ovn_chassis_api::reason::{CentralReason, Reason};
 use ovn_chassis_api::{CertificateRequest, OVNChassis, OVNChassisNode, SouthboundAddress};
 use ovn_chassis_controller::central::{Central, CentralStatus, Credentials};
 use ovn_chassis_controller::context::Context;
+use ovn_chassis_controller::identity::system_id::MissingId;
 use ovn_chassis_controller::membership::Membership;
 use ovn_chassis_controller::provisioner::{ChassisProvisioner, NodeReport, Plan, Provisioner};
 use ovn_chassis_controller::status::DaemonReport;
@@ -123,6 +124,10 @@ impl Provisioner for Operator {
         })
     }
 
+    fn missing_id(&self) -> MissingId {
+        MissingId::Assign
+    }
+
     async fn sync_node(
         &self,
         ctx: &Context,
@@ -135,6 +140,7 @@ impl Provisioner for Operator {
                 .message
                 .map(|text| (Reason::CertificateNotSigned, text)),
             requeue_at: wait.until,
+            may_have_unseen_pods: false,
         }))
     }
 }

@@ -17,6 +17,14 @@ pub fn plan_change(
     spec: &OVNChassisNodeSpec,
     database: &LocalDatabase,
 ) -> DatabaseChange {
+    DatabaseChange {
+        bridges: plan_bridges(spec, database),
+        ..plan_keys(desired, database)
+    }
+}
+
+/// Like [`plan_change`], without the bridges.
+pub fn plan_keys(desired: &DesiredSettings, database: &LocalDatabase) -> DatabaseChange {
     let mut change = DatabaseChange::default();
     let old_options = database.external_ids.get(CMS_OPTIONS);
     let mut options = old_options.cloned();
@@ -45,8 +53,6 @@ pub fn plan_change(
             change.add.insert(CMS_OPTIONS.to_owned(), options);
         }
     }
-
-    change.bridges = plan_bridges(spec, database);
     change
 }
 

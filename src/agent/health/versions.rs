@@ -82,7 +82,7 @@ impl<'a> OvnVersions<'a> {
         if OvnVersion::parse(own)?.release < OvnVersion::parse(northd)?.release {
             let message = format!(
                 "ovn-controller {own} is older than northd {northd} and may not understand its \
-                 logical flows: set spec.image to an image with OVN {northd}"
+                 logical flows: use an image with OVN {northd}"
             );
             return Some((NodeReason::OlderThanNorthd, message));
         }

@@ -2,6 +2,7 @@
 
 pub mod daemons;
 pub mod databases;
+pub mod external_pods;
 pub mod networks;
 mod phase;
 pub mod revision;
@@ -23,14 +24,19 @@ use serde_with::skip_serializing_none;
 
 use self::daemons::{ControllerSettings, ImageRef, OvsSettings};
 use self::databases::{CentralEndpoints, CentralRef, NodeCertificates};
+use self::external_pods::ExternalPods;
 use self::networks::{BridgeMapping, EncapType};
 use self::status::{NodeRecord, OVNChassisStatus, Role};
 use self::validation::{
     CMS_OPTION_SYNTAX, CMS_OPTIONS_UNIQUE, CMS_OPTIONS_UNRESERVED, DATABASE_DIRECTORY_UNCHANGED,
-    DATAPATH_TYPE_UNCHANGED, HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, string_map,
+    DATAPATH_TYPE_UNCHANGED, HOSTNAME_TEMPLATE, LABELS, OBJECT_NAME, OWN_PODS, OWN_SETTINGS,
+    needs_operator, string_map,
 };
 use super::serialization::is_false;
-use crate::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER, ObjectKey};
+use crate::names::{
+    APP_NAME, COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_DATABASE_DIRECTORY,
+    FINALIZER, INSTANCE_LABEL, NAME_LABEL, ObjectKey,
+};
 
 /// The desired state of a set of nodes that run Open vSwitch and ovn-controller as OVN chassis.
 ///
@@ -84,6 +90,46 @@ use crate::names::{DEFAULT_DATABASE_DIRECTORY, FINALIZER, ObjectKey};
     (!has(self.centralRef) || self.centralRef.name == oldSelf.centralRef.name)")
     .message("spec.centralRef cannot be changed: drain the nodes, delete this OVNChassis and \
         create one with the other reference"))]
+#[x_kube(validation = Rule::new("has(self.externalPods) == has(oldSelf.externalPods)")
+    .message("spec.externalPods cannot be added or removed, because that changes who runs the \
+        daemons: create another OVNChassis instead"))]
+#[x_kube(validation = Rule::new("!has(self.externalPods) || self.deletionPolicy != 'Drain'")
+    .message("spec.deletionPolicy cannot be Drain with spec.externalPods, because the controller \
+        cannot stop your pods: drain the nodes before you delete the OVNChassis"))]
+#[x_kube(validation = needs_operator("image", "has(self.image)", OWN_PODS))]
+#[x_kube(validation = needs_operator("tolerations",
+    "has(self.tolerations) && size(self.tolerations) > 0", OWN_PODS))]
+#[x_kube(validation = needs_operator("seLinuxType", "has(self.seLinuxType)", OWN_PODS))]
+#[x_kube(validation = needs_operator("updateStrategy", "has(self.updateStrategy)", OWN_PODS))]
+#[x_kube(validation = needs_operator("controller", "has(self.controller)", OWN_PODS))]
+#[x_kube(validation = needs_operator("nodeClientSecretName",
+    "has(self.nodeClientSecretName)", OWN_PODS))]
+#[x_kube(validation = needs_operator("nodeCertificates", "has(self.nodeCertificates)", OWN_PODS))]
+#[x_kube(validation = needs_operator("ovs", "has(self.ovs)", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("encapCIDRs",
+    "has(self.encapCIDRs) && size(self.encapCIDRs) > 0", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("availabilityZones",
+    "has(self.availabilityZones) && size(self.availabilityZones) > 0", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("cmsOptions",
+    "has(self.cmsOptions) && size(self.cmsOptions) > 0", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("hostnameTemplate",
+    "has(self.hostnameTemplate)", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("encapType", "self.encapType != 'geneve'", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("datapathType",
+    "self.datapathType != 'system'", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("remoteProbeIntervalMs",
+    "self.remoteProbeIntervalMs != 60000", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("generateChassisMACs",
+    "has(self.generateChassisMACs) && self.generateChassisMACs", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("gateway.cmsOptions",
+    "has(self.gateway) && has(self.gateway.cmsOptions) && size(self.gateway.cmsOptions) > 0",
+    OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("bridgeMappings[].interface",
+    "has(self.bridgeMappings) && self.bridgeMappings.exists(m, has(m.interface))", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("central.southboundForNodes",
+    "has(self.central) && has(self.central.southboundForNodes)", OWN_SETTINGS))]
+#[x_kube(validation = needs_operator("centralRef.southboundForNodes",
+    "has(self.centralRef) && has(self.centralRef.southboundForNodes)", OWN_SETTINGS))]
 pub struct OVNChassisSpec {
     /// Reference to the OVNCentral, in the same namespace, whose databases the chassis register
     /// with. Exactly one of `centralRef` and `central` must be set. The name is immutable.
@@ -108,6 +154,11 @@ pub struct OVNChassisSpec {
 
     /// Selects the chassis that act as gateways. If unset, there are no gateways.
     pub gateway: Option<GatewayRole>,
+
+    /// Selects sidecar mode: you run Open vSwitch, ovn-controller and the agent in your own
+    /// DaemonSets, and ovn-chassis changes nothing on a node but `enable-chassis-as-gw`. The fields
+    /// for pods and node settings must then be unset. It cannot be added or removed later.
+    pub external_pods: Option<ExternalPods>,
 
     /// Container image that provides Open vSwitch and OVN. Defaults to the image that the
     /// OVNCentral has last reported as installed, or else to the ovn-chassis image. A default is
@@ -140,7 +191,7 @@ pub struct OVNChassisSpec {
     pub tolerations: Vec<Toleration>,
 
     /// Maps physical networks to bridges (`external_ids:ovn-bridge-mappings`). Missing bridges are
-    /// created.
+    /// created. With `externalPods`, this only lists the networks whose failure moves gateway ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.all(m, self.exists_one(n, n.physicalNetwork == \
@@ -328,6 +379,18 @@ impl OVNChassis {
         match &self.spec.gateway {
             Some(gateway) if selects(&gateway.node_selector, node) => Role::Gateway,
             _ => Role::Chassis,
+        }
+    }
+
+    /// The label selector of the pods that run the daemons and the agent.
+    pub fn pod_selector(&self) -> String {
+        match &self.spec.external_pods {
+            Some(external) => external.selector.to_query(),
+            None => format!(
+                "{NAME_LABEL}={APP_NAME},{INSTANCE_LABEL}={},\
+                 {COMPONENT_LABEL} in ({COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER})",
+                self.name_any()
+            ),
         }
     }
 

@@ -24,14 +24,29 @@ macro_rules! label_name {
         "[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"
     };
 }
-/// The keys and values of a selector are valid for labels. Others would silently match no node.
+/// The pattern of a label key. Its prefix is a DNS subdomain.
+macro_rules! label_key {
+    () => {
+        concat!("([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?", label_name!())
+    };
+}
+/// The keys and values of a selector are valid for labels. Others would silently match no node, and
+/// the API server would reject them in a request for pods.
 pub const LABELS: &str = concat!(
-    "self.all(k, k.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?",
-    label_name!(),
+    "self.all(k, k.indexOf('/') <= 253 && k.matches('^",
+    label_key!(),
     "$') && self[k].matches('^(",
     label_name!(),
     ")?$'))",
 );
+/// A string is a valid label key.
+pub const LABEL_KEY: &str = concat!(
+    "self.indexOf('/') <= 253 && self.matches('^",
+    label_key!(),
+    "$')"
+);
+/// Each item is a label value that is not empty.
+pub const LABEL_VALUE_LIST: &str = concat!("self.all(v, v.matches('^", label_name!(), "$'))");
 
 /// The keys of a map can be passed to ovs-vsctl without quoting.
 pub const SETTING_KEYS: &str = "self.all(k, k.matches('^[A-Za-z0-9_.-]{1,128}$'))";
@@ -48,8 +63,8 @@ pub const CMS_OPTIONS_UNIQUE: &str =
 
 /// The keys of a map are valid keys of labels or annotations.
 pub const METADATA_KEYS: &str = concat!(
-    "self.all(k, k.indexOf('/') <= 253 && k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?",
-    label_name!(),
+    "self.all(k, k.indexOf('/') <= 253 && k.matches('^",
+    label_key!(),
     "$'))",
 );
 /// The values of a map are valid label values.
@@ -100,3 +115,18 @@ pub fn string_map<const MAX_LENGTH: usize>(_: &mut schemars::SchemaGenerator) ->
         "additionalProperties": { "type": "string", "maxLength": MAX_LENGTH },
     })
 }
+
+/// Builds the rule that rejects a field in sidecar mode. `is_set` is a CEL expression about the
+/// spec, and `instead` says who is responsible for what the field would do.
+pub fn needs_operator(field: &str, is_set: &str, instead: &str) -> kube::core::Rule {
+    let message =
+        format!("spec.{field} has no effect with spec.externalPods: remove it. {instead}");
+    kube::core::Rule::new(format!("!has(self.externalPods) || !({is_set})"))
+        .message(message.as_str())
+}
+
+/// Why the fields for the pods have no effect in sidecar mode.
+pub const OWN_PODS: &str = "Your own DaemonSets define the pods";
+/// Why the fields for Open vSwitch and OVN have no effect in sidecar mode.
+pub const OWN_SETTINGS: &str = "The agent changes only enable-chassis-as-gw, so configure this \
+    where you configure the rest of the node";

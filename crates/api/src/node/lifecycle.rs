@@ -37,6 +37,10 @@ pub struct Lifecycle {
     pub barrier: Option<i64>,
     #[serde(flatten)]
     pub placement: PlacementStatus,
+    /// The hash of `spec.externalPods` of the OVNChassis, if that selects the node's
+    /// `ovn-controller`, or did when the node lost its label. Otherwise the node is not
+    /// deregistered.
+    pub pod_selection: Option<String>,
     /// Time of the last phase change.
     pub last_transition_time: Option<Time>,
     /// Whether both databases confirmed that the node has no gateway assignments. Reset when the

@@ -102,6 +102,9 @@ pub struct OVNChassisNodeSpec {
     pub chassis_name: String,
     /// Name of the Node.
     pub node_name: String,
+    /// Whether the OVNChassis has `spec.externalPods`.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub external: bool,
     /// The system-id under which the node registers. Unset until the agent has reported whether the
     /// node already has one.
     #[serde(rename = "systemID")]
@@ -265,6 +268,14 @@ impl OVNChassisNode {
     /// The settings in the node's local database. `None` before the agent's first report.
     pub fn observed(&self) -> Option<&ObservedSettings> {
         self.status.as_ref()?.observed.as_ref()
+    }
+
+    /// Whether the node may run a chassis other than that of `spec.systemID`, whose ports nothing
+    /// moves. Only external daemons can: ours start with the system-id that they are given.
+    pub fn may_run_unknown_chassis(&self) -> bool {
+        let reported = self.observed().and_then(|found| found.system_id.as_ref());
+        let has_changed = reported.is_some_and(|id| self.spec.system_id.as_ref() != Some(id));
+        self.spec.external && (self.spec.system_id.is_none() || has_changed)
     }
 
     /// Whether the agent found `enable-chassis-as-gw` on the node.

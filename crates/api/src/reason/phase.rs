@@ -11,12 +11,14 @@ pub enum Reason {
     WaitingForAgent,
     /// Another node uses this node's system-id.
     DuplicateSystemID,
-    /// The node's existing system-id is malformed.
+    /// The node's existing system-id is malformed, or it has none and must not be given one.
     InvalidSystemID,
     /// Another host is registered under the node's existing system-id.
     ForeignSystemID,
     /// Another chassis has the node's tunnel address.
     TunnelAddressTaken,
+    /// `spec.externalPods` does not select the pod of the node's ovn-controller.
+    PodsNotSelected,
     /// The agent has not applied the latest settings yet.
     SettingsChanged,
     /// The issuer has not signed the node's certificate yet.
@@ -79,9 +81,8 @@ impl Reason {
         use Reason::*;
         match self {
             WaitingForAgent | DuplicateSystemID | InvalidSystemID | ForeignSystemID
-            | TunnelAddressTaken | SettingsChanged | UpToDate | NorthboundConfirmed => {
-                MaintenanceReason::Idle
-            }
+            | TunnelAddressTaken | PodsNotSelected | SettingsChanged | UpToDate
+            | NorthboundConfirmed => MaintenanceReason::Idle,
             CertificateNotSigned | WaitingForUplinks | GatewayFailed | HoldDown | MoveBlocked
             | Parked | PortsNotMovable | LastGateway | SuccessorBusy | DepartureHeld
             | DatabaseNotSynced | PodsTerminating => MaintenanceReason::Deferred,

@@ -46,7 +46,7 @@ pub async fn reconcile(
     chassis: Arc<OVNChassis>,
     state: &mut State,
 ) -> Result<Action> {
-    if !ctx.is_synced(&ObjectKey::from_object(&*chassis).namespace) {
+    if !ctx.is_synced(&ObjectKey::from_object(&*chassis)) {
         return Ok(Action::await_change());
     }
 
@@ -140,7 +140,11 @@ impl Run<'_> {
     async fn reconcile_nodes(&mut self) -> Result<Action> {
         let Self { ctx, chassis, .. } = *self;
         let central = self.connect().await;
-        let membership = Membership::read(ctx, chassis);
+        let Some(pods) = ctx.pods_of(chassis) else {
+            // The selector has just been edited. The end of the new list enqueues the OVNChassis.
+            return Ok(Action::await_change());
+        };
+        let membership = Membership::read(ctx, chassis, pods);
         let Some(plan) = self.provisioner.plan(&membership, &central).await? else {
             return Ok(Action::requeue(Duration::ZERO));
         };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{format_count, format_name_list};
 use ovn_chassis_api::names::{
-    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
+    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY, FORCE_DRAIN_ANNOTATION,
 };
 use ovn_chassis_api::{HoldReason, MAX_LISTED_PORTS, Role, RoleHold};
 
@@ -19,6 +19,8 @@ use crate::gateway::successors::{FailoverPlan, format_waiting};
 pub enum Hold {
     /// These ports would be left without a gateway. Empty while the ports are unknown.
     LastGateway(Vec<String>),
+    /// The ports are unknown, because the node's system-id is.
+    Unidentified,
     /// These ports can only move to these chassis, which are busy.
     Successors(Vec<String>, BTreeSet<SystemId>),
 }
@@ -76,6 +78,14 @@ pub fn explain_hold(hold: &Hold) -> RoleHold {
                 "{problem}; add a gateway to them, or set spec.drain.lastGateway to Proceed"
             );
             (HoldReason::LastGateway, message, ports)
+        }
+        Hold::Unidentified => {
+            let message = format!(
+                "its gateway ports cannot be moved, because its system-id is not accepted or has \
+                 changed; correct that, or set the annotation {FORCE_DRAIN_ANNOTATION}=true on the \
+                 Node to drain it without moving them"
+            );
+            (HoldReason::LastGateway, message, &Vec::new())
         }
         Hold::Successors(ports, successors) => {
             let waiting = format_waiting(ports, successors);

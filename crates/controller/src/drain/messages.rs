@@ -124,7 +124,10 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
             format!("the Northbound database confirmed; waiting for the Southbound: {pending}")
         }
         Evacuated => return explain_evacuated(observed, &state.row_backoff),
-        Stopping => format_list("waiting for the node's pods to terminate", &observed.pods),
+        Stopping => match &observed.provisioning_problem {
+            Some((reason, message)) => return PhaseExplanation::new(*reason, message),
+            None => format_list("waiting for the node's pods to terminate", &observed.pods),
+        },
         RemovingRows | Deregistering | Gone => join(&[database_error, &last_error]),
     };
     PhaseExplanation::new(reason, message)

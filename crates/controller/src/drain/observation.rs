@@ -13,7 +13,7 @@ use ovn_chassis_api::ids::{NodeName, SystemId};
 use ovn_chassis_api::names::{JobKind, ObjectKey};
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role};
-use ovn_chassis_runtime::k8s::{call, earliest, pods};
+use ovn_chassis_runtime::k8s::{call, earliest};
 
 use super::jobs::{self, Jobs};
 use super::phase::{Facts, GatewayRows};
@@ -28,7 +28,7 @@ use crate::gateway::placement::{self, Now, Placement, PlacementState};
 use crate::gateway::port_move::PortStatus;
 use crate::health::Assessment;
 use crate::identity::holders::{self, AddressConflict};
-use crate::identity::system_id::IdentityError;
+use crate::identity::system_id::{IdentityError, MissingId};
 
 /// A snapshot of one node, taken at the start of a reconcile.
 pub struct ObservedNode {
@@ -40,7 +40,7 @@ pub struct ObservedNode {
     /// `None` once the Node is deleted.
     pub node: Option<Arc<Node>>,
     pub jobs: Jobs,
-    /// The names of the DaemonSet pods that are still on the node.
+    /// The names of the pods of the daemons and the agent that are still on the node.
     pub pods: Vec<String>,
     pub now: Timestamp,
     pub phase: NodePhase,
@@ -72,6 +72,7 @@ impl ObservedNode {
         ctx: &Context,
         chassis: Arc<OVNChassis>,
         chassis_node: Arc<OVNChassisNode>,
+        missing_id: MissingId,
         state: &mut NodeState,
     ) -> Self {
         let now = call::now();
@@ -81,12 +82,7 @@ impl ObservedNode {
         let node = assessed.node.clone();
         let node_name = &chassis_node.spec.node_name;
 
-        let pods = ctx
-            .pods_on(&chassis_node)
-            .iter()
-            .filter(|pod| !pods::is_terminated(pod))
-            .map(|pod| pod.name_any())
-            .collect();
+        let pods = ctx.pods_on(&chassis, node_name);
         let database_error = match &shared.databases {
             Some(_) => shared.central.problem.clone(),
             None => Some(ADDRESSES_UNKNOWN.to_owned()),
@@ -100,13 +96,16 @@ impl ObservedNode {
         };
 
         let mut observation = Self {
-            facts: Facts::default(),
+            facts: Facts {
+                pods: pods.as_ref().map(Vec::len),
+                ..Facts::default()
+            },
             name: NodeName::new(node_name),
             jobs: find_jobs(ctx, &chassis_node),
-            pods,
+            pods: pods.iter().flatten().map(|pod| pod.name_any()).collect(),
             phase: chassis_node.phase(),
             phase_age: state.phase.sync(&chassis_node, now),
-            identity: holders::resolve_system_id(ctx, &chassis_node, node.as_deref()),
+            identity: holders::resolve_system_id(ctx, &chassis_node, node.as_deref(), missing_id),
             id: holders::owned_system_id(ctx, &chassis_node),
             databases: shared.databases.clone(),
             health: assessed.health.clone(),
@@ -221,7 +220,6 @@ impl ObservedNode {
 
         let facts = &mut self.facts;
         facts.role = spec.role;
-        facts.pods = self.pods.len();
         facts.is_announced = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
             is_applied(chassis_node) || (is_clearing_flag && has_cleared_flag(chassis_node));

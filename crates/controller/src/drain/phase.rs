@@ -59,8 +59,9 @@ pub struct Facts {
     pub is_status_current: bool,
     /// The OVNChassis status (still) reports the node as evacuated.
     pub is_reported_evacuated: bool,
-    /// The number of DaemonSet pods that are still on the node.
-    pub pods: usize,
+    /// The number of pods of the daemons and the agent that are still on the node.
+    /// `None` while that is unknown.
+    pub pods: Option<usize>,
     /// The Northbound rows that make the chassis a gateway.
     pub gateway_rows: GatewayRows,
     /// A transaction in this phase has confirmed that no row is left: in the Southbound database
@@ -188,11 +189,11 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
         Evacuated => Wait("a change"),
 
         Stopping | Deregistering if !leaves => Enter(Pending),
-        Stopping if facts.pods > 0 => Wait("the node's pods to terminate"),
+        Stopping if facts.pods != Some(0) => Wait("the node's pods to terminate"),
         Stopping if !facts.is_status_current => Wait("the status to show that the node leaves"),
         Stopping => Enter(Deregistering),
 
-        Deregistering if facts.pods > 0 => Enter(Stopping),
+        Deregistering if facts.pods != Some(0) => Enter(Stopping),
         Deregistering => match (facts.gateway_rows, facts.registration_rows) {
             (GatewayRows::Unknown, _) => NORTHBOUND,
             (Present, _) => Do(Work::RemoveGatewayRows),

@@ -18,8 +18,10 @@ use crate::gateway::successors::FailoverPlan;
 /// A node, and the role that it asks for.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// A node without a system-id has no gateway ports.
+    /// A node without a system-id has no gateway ports that could be moved.
     id: Option<SystemId>,
+    /// It may have gateway ports under another system-id.
+    is_unidentified: bool,
     /// The role that its labels select, as far as [`super::guard`] allows.
     desired_role: Role,
     /// Its current `spec.role`.
@@ -48,6 +50,7 @@ impl Request {
 
         Self {
             id,
+            is_unidentified: chassis_node.may_run_unknown_chassis(),
             desired_role,
             role: spec.role,
             is_deleted: node.is_none(),
@@ -90,7 +93,10 @@ pub fn plan(nodes: &[Request], last_gateway: LastGateway, lookup: PortLookup<'_>
                 .as_ref()
                 .map_or(Some(FailoverPlan::default()), lookup);
             let may_strand_ports = last_gateway == LastGateway::Proceed || node.is_forced;
-            hold = check_evacuation(ports, may_strand_ports, &busy);
+            hold = match node.is_unidentified && !node.is_forced {
+                true => Some(Hold::Unidentified),
+                false => check_evacuation(ports, may_strand_ports, &busy),
+            };
         }
 
         let role = match hold {
@@ -155,6 +161,19 @@ mod tests {
             ..unlabeled_gateway("a")
         };
         assert_eq!(plan(&[node], last_gateway, &|_| None)[0].role, expected);
+    }
+
+    #[rstest]
+    #[case::held(false, Role::Gateway)]
+    #[case::forced(true, Role::Chassis)]
+    fn unknown_chassis_is_not_evacuated(#[case] is_forced: bool, #[case] expected: Role) {
+        let node = Request {
+            id: None,
+            is_unidentified: true,
+            is_forced,
+            ..unlabeled_gateway("a")
+        };
+        assert_eq!(planned_roles(&[node], &|_| None), [expected]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
 use ovn_chassis_ovn::southbound::ChassisIndex;
 use ovn_chassis_runtime::k8s::ObjectKey;
-use ovn_chassis_runtime::k8s::pods::{self, PodView};
+use ovn_chassis_runtime::k8s::pods::PodView;
 
 use super::cloud::{AssessedNode, Cloud};
 use super::plans::Source;
@@ -50,10 +50,9 @@ impl<'a> CachedCloud<'a> {
         chassis: Arc<OVNChassis>,
         chassis_node: Arc<OVNChassisNode>,
     ) -> AssessedNode {
-        let pods = self.ctx.pods_on(&chassis_node);
-        let pods = pods.iter().filter(|pod| !pods::is_terminated(pod));
-        let pods: Vec<_> = pods.map(|pod| PodView::from_pod(pod)).collect();
-        self.assess_with_pods(chassis, chassis_node, &pods)
+        let pods = self.ctx.pods_on(&chassis, &chassis_node.spec.node_name);
+        let pods = pods.map(|pods| Vec::from_iter(pods.iter().map(|pod| PodView::from_pod(pod))));
+        self.assess_with_pods(chassis, chassis_node, pods.as_deref())
     }
 
     /// Like [`Self::assess`], for a caller that has read the node's pods.
@@ -61,7 +60,7 @@ impl<'a> CachedCloud<'a> {
         &self,
         chassis: Arc<OVNChassis>,
         chassis_node: Arc<OVNChassisNode>,
-        pods: &[PodView],
+        pods: Option<&[PodView]>,
     ) -> AssessedNode {
         let node = self.ctx.node_of(&chassis_node);
         let health = assess(Evidence {

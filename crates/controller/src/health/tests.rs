@@ -108,7 +108,7 @@ fn pod_readiness_stands_in_for_heartbeats(#[case] has_rows: bool, #[case] expect
     let lifecycle = node.status.as_mut().unwrap().lifecycle.as_mut().unwrap();
     lifecycle.placement.has_gateway_rows = has_rows;
     let evidence = Evidence {
-        pods: &[pod("p", false, -100)],
+        pods: Some(&[pod("p", false, -100)]),
         ..evidence(&node, 30)
     };
     assert_eq!(summarize(evidence), expected);
@@ -141,7 +141,7 @@ fn handover_begins_with_the_grant(#[case] grants: &[&str], #[case] now: i64, #[c
         ..RolloutSlot::default()
     });
     let evidence = Evidence {
-        pods: &[pod("old", true, 0), pod("new", false, 1)],
+        pods: Some(&[pod("old", true, 0), pod("new", false, 1)]),
         ..evidence(&node, now)
     };
     assert_eq!(summarize(evidence), result);
@@ -154,7 +154,7 @@ fn slow_pod_is_a_restart(#[case] now: i64, #[case] expected: &str) {
     let mut node = node(&[], &[]);
     node.status.as_mut().unwrap().lifecycle = None;
     let evidence = Evidence {
-        pods: &[pod("p", false, 0)],
+        pods: Some(&[pod("p", false, 0)]),
         ..evidence(&node, now)
     };
     assert_eq!(summarize(evidence), expected);
@@ -168,7 +168,7 @@ fn deleted_pod_is_a_restart() {
         ..pod("p", true, 0)
     };
     let evidence = Evidence {
-        pods: &[terminating],
+        pods: Some(&[terminating]),
         ..evidence(&node, 0)
     };
     assert_eq!(summarize(evidence), "yes restarting");

@@ -8,7 +8,7 @@ use ovn_chassis_api::{OVNChassisNode, Role};
 use ovn_chassis_runtime::k8s::nodes::system_uuid;
 
 use super::hostname;
-use super::system_id::{self, Holder, IdentityError};
+use super::system_id::{self, Holder, IdentityError, MissingId};
 use crate::context::Context;
 
 /// A tunnel address with which another chassis is already registered.
@@ -47,6 +47,7 @@ pub fn resolve_system_id(
     ctx: &Context,
     chassis_node: &OVNChassisNode,
     node: Option<&Node>,
+    missing_id: MissingId,
 ) -> Result<SystemId, IdentityError> {
     if let Some(id) = &chassis_node.spec.system_id {
         return Ok(SystemId::new(id));
@@ -56,7 +57,7 @@ pub fn resolve_system_id(
         return Err(IdentityError::AgentNotReported);
     };
 
-    system_id::choose_system_id(node, chassis_node.observed(), |id| {
+    system_id::choose_system_id(node, chassis_node.observed(), missing_id, |id| {
         find_holder(ctx, chassis_node, node, id)
     })
 }

@@ -24,11 +24,25 @@ pub enum Holder {
     Unknown,
 }
 
+/// What happens to a node whose database has no system-id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissingId {
+    /// It gets its previous one, or a new one. Its agent writes that to the database.
+    Assign,
+    /// Somebody else has to write one to the database.
+    Await,
+}
+
 /// Why a node cannot be assigned a system-id yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     #[error("the node's agent has not reported yet")]
     AgentNotReported,
+    #[error(
+        "node {node} has no system-id: set external_ids:system-id in its Open_vSwitch table before \
+         ovn-controller starts, and keep it the same across restarts"
+    )]
+    Missing { node: String },
     #[error("Open_vSwitch.external_ids of node {node}: {cause}; correct or remove it")]
     Invalid {
         node: String,
@@ -68,7 +82,7 @@ impl IdentityError {
     pub fn reason(&self) -> Reason {
         match self {
             Self::AgentNotReported => Reason::WaitingForAgent,
-            Self::Invalid { .. } => Reason::InvalidSystemID,
+            Self::Missing { .. } | Self::Invalid { .. } => Reason::InvalidSystemID,
             Self::Duplicate { .. } => Reason::DuplicateSystemID,
             Self::SouthboundNotSynced => Reason::DatabaseNotSynced,
             Self::Foreign { .. } => Reason::ForeignSystemID,
@@ -87,16 +101,21 @@ impl IdentityError {
 pub fn choose_system_id(
     node: &Node,
     observed: Option<&ObservedSettings>,
+    missing_id: MissingId,
     find_holder: impl Fn(&SystemId) -> Holder,
 ) -> Result<SystemId, IdentityError> {
     let annotated = annotation(node, SYSTEM_ID_ANNOTATION).filter(|id| SystemId::parse(id).is_ok());
+    let annotated = annotated.filter(|_| missing_id == MissingId::Assign);
     let reported = observed.and_then(|observed| observed.system_id.as_deref());
     let Some(claimed) = annotated.or(reported) else {
         // Only the agent can confirm that the node has no existing system-id.
-        if observed.is_none() {
-            return Err(IdentityError::AgentNotReported);
-        }
-        return Ok(SystemId::from_node_uid(&node.uid().unwrap_or_default()));
+        return match (observed, missing_id) {
+            (None, _) => Err(IdentityError::AgentNotReported),
+            (_, MissingId::Assign) => Ok(SystemId::from_node_uid(&node.uid().unwrap_or_default())),
+            (_, MissingId::Await) => Err(IdentityError::Missing {
+                node: node.name_any(),
+            }),
+        };
     };
 
     let is_confirmed = annotation(node, ADOPT_ANNOTATION) == Some(claimed);
@@ -188,7 +207,9 @@ mod tests {
             ..ObservedSettings::default()
         });
 
-        let actual = choose_system_id(&node, observed.as_ref(), |id| holder(id, host));
+        let actual = choose_system_id(&node, observed.as_ref(), MissingId::Assign, |id| {
+            holder(id, host)
+        });
         assert_eq!(actual.map_err(|error| error.reason()), expected);
     }
 

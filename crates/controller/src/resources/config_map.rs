@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use ovn_chassis_api::names::ObjectKey;
+use kube::ResourceExt;
+use ovn_chassis_api::names::{MANAGED_BY, MANAGED_BY_LABEL, ObjectKey};
 use ovn_chassis_api::{OVNChassis, OVNChassisNodeSpec, Role};
 
 use super::metadata;
@@ -50,6 +51,16 @@ pub fn nodes_config_map<'a>(
         data: Some(data),
         ..ConfigMap::default()
     })
+}
+
+/// Whether the controller may take over an existing ConfigMap. It must hold only node entries, and
+/// in sidecar mode it must be ours: somebody else's pods may configure their nodes from it.
+pub fn is_adoptable(chassis: &OVNChassis, existing: &ConfigMap) -> bool {
+    let manager = existing.labels().get(MANAGED_BY_LABEL);
+    let is_ours = manager.is_some_and(|name| name == MANAGED_BY);
+    let may_inherit = is_ours || chassis.spec.external_pods.is_none();
+    let mut entries = existing.data.iter().flatten();
+    entries.all(|(_, value)| may_inherit && value.starts_with("SYSTEM_ID="))
 }
 
 /// Keeps the entries of `live` for nodes whose system-id we do not know yet. `is_expected` reports
@@ -153,5 +164,27 @@ mod tests {
         for word in ["controlplane-chassis-nodes", "11000 nodes", "1048576"] {
             assert!(error.contains(word), "{error}");
         }
+    }
+
+    #[test]
+    fn sidecar_mode_adopts_no_foreign_entries() {
+        let existing = ConfigMap {
+            data: Some(
+                [(
+                    "a".to_owned(),
+                    "SYSTEM_ID=1
+"
+                    .to_owned(),
+                )]
+                .into(),
+            ),
+            ..ConfigMap::default()
+        };
+        let pods = serde_json::json!({"externalPods": {"selector": {"matchLabels": {"a": "b"}}}});
+        let sidecar = crate::fixtures::chassis(pods);
+
+        assert!(is_adoptable(&OVNChassis::default(), &existing));
+        assert!(!is_adoptable(&sidecar, &existing));
+        assert!(is_adoptable(&sidecar, &ConfigMap::default()));
     }
 }

@@ -54,6 +54,7 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     });
 
     let mut spec = OVNChassisNodeSpec {
+        external: chassis.spec.external_pods.is_some(),
         datapath_type: chassis.spec.datapath_type,
         certificate,
         ..spec

@@ -14,6 +14,8 @@ pub enum Suspension {
     UnsupportedField(&'static str),
     /// This version cannot decode these fields of the spec.
     UnreadableSpec(String),
+    /// The spec needs the operator, and the controller runs without it.
+    OperatorDisabled,
 }
 
 impl Suspension {
@@ -33,6 +35,13 @@ impl Suspension {
                     "this version of ovn-chassis cannot read {fields}. Nodes keep their settings; \
                      drains and rollouts are suspended. Correct the spec, or upgrade ovn-chassis"
                 ),
+            ),
+            Self::OperatorDisabled => (
+                "OperatorDisabled",
+                "this OVNChassis needs the operator to run its daemons, but the controller is \
+                 installed without it. Set the chart value operator.enabled=true or, to use your \
+                 own DaemonSets, create an OVNChassis with spec.externalPods"
+                    .to_owned(),
             ),
         };
         ConditionSpec {

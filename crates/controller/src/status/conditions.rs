@@ -141,6 +141,7 @@ impl ChassisFacts<'_> {
             Reason::DuplicateSystemID,
             Reason::InvalidSystemID,
             Reason::TunnelAddressTaken,
+            Reason::PodsNotSelected,
         ] {
             if let Some(node) = self.nodes.iter().find(|node| node.reason() == Some(reason)) {
                 let message = node.lifecycle().message.clone().unwrap_or_default();

@@ -218,12 +218,11 @@ impl Writer<'_> {
 
         if live.is_none() {
             // A ConfigMap without our label may come from a backup or from a previous operator.
-            // It is adopted if it holds only node entries.
             let existing = api.get::<ConfigMap>(&key).await?.unwrap_or_default();
-            let mut entries = existing.data.iter().flatten();
-            if entries.any(|(_, value)| !value.starts_with("SYSTEM_ID=")) {
+            if !config_map::is_adoptable(self.chassis, &existing) {
                 return Ok(Some(format!(
-                    "ConfigMap {key} exists and is not managed by ovn-chassis: rename or delete it"
+                    "ConfigMap {key} exists and is not managed by ovn-chassis: rename or delete it, \
+                     or give the OVNChassis another name"
                 )));
             }
             let adopted = self.with_inherited_entries(desired.clone(), &existing);

@@ -44,7 +44,7 @@ impl View<'_> {
             health: assess(Evidence {
                 chassis_node: &machine.chassis_node,
                 is_node_deleted: false,
-                pods: &machine.pods,
+                pods: Some(&machine.pods),
                 southbound_since: Some(time(self.started_at)),
                 now: self.world.now(),
             }),

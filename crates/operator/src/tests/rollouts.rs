@@ -281,7 +281,7 @@ impl Cloud {
                 chassis_node: Arc::new(machine.chassis_node.clone()),
                 node: Some(Arc::default()),
                 health: assess(Evidence {
-                    pods: &machine.pods,
+                    pods: Some(&machine.pods),
                     ..evidence(&machine.chassis_node, self.second)
                 }),
             };

@@ -1,4 +1,4 @@
-//! Pure functions that interpret the pods of the two DaemonSets.
+//! Pure functions that interpret the pods of the daemons and of the agent.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,10 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use ovn_chassis_api::OVNChassisNode;
 use ovn_chassis_api::names::{
-    APP_NAME, COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS,
-    DEFAULT_CONTAINER_ANNOTATION, NAME_LABEL, TEMPLATE_HASH_ANNOTATION, VERSION_CONTAINER,
+    COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_CONTAINER_ANNOTATION,
+    TEMPLATE_HASH_ANNOTATION, VERSION_CONTAINER,
 };
 use ovn_chassis_api::versions::parse_version_output;
 
@@ -30,6 +31,7 @@ const CRASH_LOOP_THRESHOLD_SECONDS: i64 = 60;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodView {
     pub uid: String,
+    /// The component of one of our DaemonSets. For any other pod, the UID of its owner.
     pub component: String,
     /// All containers are running, so the image has been pulled. A standby counts as running.
     pub running: bool,
@@ -48,9 +50,14 @@ pub struct PodView {
 impl PodView {
     pub fn from_pod(pod: &Pod) -> Self {
         let template = pod.annotations().get(TEMPLATE_HASH_ANNOTATION);
+        let owner = pod.owner_references().first();
+        let component = match owner {
+            Some(owner) if !is_daemon_pod(pod) => owner.uid.clone(),
+            _ => label(pod, COMPONENT_LABEL).to_owned(),
+        };
         Self {
             uid: pod.uid().unwrap_or_default(),
-            component: label(pod, COMPONENT_LABEL).to_owned(),
+            component,
             running: all_containers_running(pod),
             ready: is_ready(pod),
             unready: Unready::from_pod(pod),
@@ -65,12 +72,6 @@ impl PodView {
     pub fn is_ovs(&self) -> bool {
         self.component == COMPONENT_OVS
     }
-}
-
-/// Returns the label selector for the pods of the two DaemonSets.
-pub fn label_selector() -> String {
-    let components = format!("{COMPONENT_OVS},{COMPONENT_OVN_CONTROLLER}");
-    format!("{NAME_LABEL}={APP_NAME},{COMPONENT_LABEL} in ({components})")
 }
 
 /// Whether a pod with our name label belongs to one of the two DaemonSets.
@@ -100,6 +101,12 @@ pub fn trim(pod: &mut Pod) {
         node_name,
         ..PodSpec::default()
     });
+}
+
+/// Returns the names of the pod's containers, without its init containers.
+pub fn container_names(pod: &Pod) -> impl Iterator<Item = &str> {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    containers.map(|container| container.name.as_str())
 }
 
 /// Returns the node that the pod is bound to.
@@ -172,7 +179,8 @@ fn label<'a>(pod: &'a Pod, key: &str) -> &'a str {
     pod.labels().get(key).map_or("", String::as_str)
 }
 
-fn is_terminating(pod: &Pod) -> bool {
+/// Whether the pod has a deletion timestamp.
+pub fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
@@ -237,14 +245,28 @@ impl Unready {
 }
 
 /// Returns a message if the agent's pods among those of one node are all unready for longer than
-/// their grace period.
+/// their grace period, or if an agent in an external pod is gone.
 ///
 /// Most agents only report changes, so the last report of a powered-off node would otherwise be
 /// trusted forever.
-pub fn unreachable_agent(pods: &[PodView], now: Timestamp) -> Option<String> {
+pub fn unreachable_agent(
+    node: &OVNChassisNode,
+    pods: &[PodView],
+    now: Timestamp,
+) -> Option<String> {
+    // Nothing but its own report shows which external pod has the agent.
+    let runs_agent = |pod: &&PodView| match node.spec.external {
+        true => node.reported_by() == Some(&pod.uid),
+        false => pod.is_ovs(),
+    };
+    if node.spec.external && !pods.iter().any(|pod| runs_agent(&pod)) {
+        let message = "no agent reports from a pod that spec.externalPods.selector matches: check \
+            that the agent runs, and that the selector includes its pod";
+        return Some(message.to_owned());
+    }
+
     let mut latest = None;
-    // Only the OVS pod runs an agent.
-    for pod in pods.iter().filter(|pod| pod.is_ovs()) {
+    for pod in pods.iter().filter(runs_agent) {
         latest = latest.max(Some(pod.unready.as_ref()?));
     }
     let Unready { pod, since, .. } = latest.filter(|unready| unready.grace_until <= now)?;

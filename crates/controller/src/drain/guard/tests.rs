@@ -40,7 +40,7 @@ fn node(chassis: &OVNChassis, role: Role, keys: &[&str], status: Value) -> Asses
     let health = assess(Evidence {
         chassis_node: &chassis_node,
         is_node_deleted: false,
-        pods: &[],
+        pods: Some(&[]),
         southbound_since: None,
         now: time(0),
     });

@@ -50,7 +50,11 @@ impl Model {
                 self.facts.is_confirmed = self.phase == Phase::RemovingRows;
             }
             Next::Do(Work::DeleteRegistration) => {
-                assert_eq!(self.facts.pods, 0, "ovn-controller would register again");
+                assert_eq!(
+                    self.facts.pods,
+                    Some(0),
+                    "ovn-controller would register again"
+                );
                 self.facts.registration_rows = Some(0);
                 self.facts.is_confirmed = true;
             }
@@ -87,7 +91,7 @@ impl Model {
                     "ports must move before the pods terminate"
                 );
             }
-            Phase::Deregistering => assert!(facts.pods == 0 && facts.is_status_current),
+            Phase::Deregistering => assert!(facts.pods == Some(0) && facts.is_status_current),
             Phase::Gone => {
                 assert_eq!(facts.gateway_rows, GatewayRows::Absent);
                 assert_eq!(facts.registration_rows, Some(0));
@@ -104,7 +108,7 @@ impl Model {
     fn observe(&mut self) {
         let facts = &mut self.facts;
         facts.is_announced = self.flag_in_spec || self.flag_on_node;
-        facts.is_applied = self.flag_in_spec == self.flag_on_node && facts.pods > 0;
+        facts.is_applied = self.flag_in_spec == self.flag_on_node && facts.pods > Some(0);
 
         let is_returning = self.phase == Phase::Returning;
         let has_rows = facts.gateway_rows != GatewayRows::Absent;
@@ -131,11 +135,11 @@ impl Model {
             self.phase == Phase::Evacuated || self.phase.is_shutting_down();
 
         if !self.phase.is_shutting_down() && !facts.is_lost {
-            facts.pods = 2;
+            facts.pods = Some(2);
             facts.registration_rows = Some(2);
             self.flag_on_node = self.flag_in_spec;
         } else {
-            facts.pods = 0;
+            facts.pods = Some(0);
             self.flag_on_node = false;
         }
 
@@ -252,7 +256,7 @@ fn removal_waits_for_northbound() {
     let mut model = Model::new(Role::Chassis);
     model.facts.gateway_rows = GatewayRows::Unknown;
     model.settle_as(Role::None);
-    assert_eq!(model.facts.pods, 2);
+    assert_eq!(model.facts.pods, Some(2));
     assert_eq!(model.facts.registration_rows, Some(2));
 
     model.facts.gateway_rows = GatewayRows::Absent;
@@ -265,6 +269,7 @@ fn rows_in_backoff_do_not_block() {
         role: Role::None,
         gateway_rows: GatewayRows::BackingOff,
         ports: PortStatus::Vacated,
+        pods: Some(0),
         registration_rows: Some(0),
         is_confirmed: true,
         is_status_current: true,
@@ -311,7 +316,7 @@ fn converges_after_random_changes() {
                 1 => model.facts.must_park = random.below(2) == 0,
                 2 if model.phase != Phase::Gone => model.facts.gateway_rows = GatewayRows::Present,
                 3 if matches!(model.phase, Phase::Stopping | Phase::Deregistering) => {
-                    model.facts.pods = 1;
+                    model.facts.pods = Some(1);
                 }
                 _ => model.reconcile(),
             }

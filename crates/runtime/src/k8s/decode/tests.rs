@@ -163,9 +163,10 @@ fn fuzz_objects() {
 
         let Decoded::<Pod>(pod) = serde_json::from_str(text).unwrap();
         pods::start_failure(&pod);
-        pods::unreachable_agent(&[pods::PodView::from_pod(&pod)], time.parse().unwrap());
 
         let Decoded::<OVNChassisNode>(node) = serde_json::from_str(text).unwrap();
+        let views = [pods::PodView::from_pod(&pod)];
+        pods::unreachable_agent(&node, &views, time.parse().unwrap());
         let status = node.status.unwrap_or_default();
         status.describe_workloads();
         let _ = parse_request(&status.certificate_request.unwrap_or_default(), "a");

@@ -16,6 +16,7 @@ fn agent(name: &str, ready: &str, second: i64) -> Pod {
 fn messages(pods: &[Pod]) -> Vec<String> {
     let views: Vec<_> = pods.iter().map(PodView::from_pod).collect();
     Vec::from_iter(unreachable_agent(
+        &OVNChassisNode::default(),
         &views,
         Timestamp::from_second(100).unwrap(),
     ))
