@@ -15,9 +15,9 @@ RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
 	$(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
-.PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos model fuzz \
-	bench bench-packet-loss bench-memory scale lint golden release pin packages tools image lab-up \
-	lab-down lab-kubectl
+.PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
+	model fuzz bench bench-packet-loss bench-memory scale lint golden release pin packages tools \
+	image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -25,10 +25,13 @@ help: ## List the targets
 demo: ## Drain a gateway under traffic on a three-node cluster (KEEP=1 leaves it running)
 	@tests/lab/demo
 
-test: ## Run the unit and integration tests, and a short test on real nodes
-	@tests/run unit $(INTEGRATION) smoke
+test: ## Run the unit and integration tests
+	@tests/run unit $(INTEGRATION)
 
-test-full: ## Also run the other tests on real nodes, other versions, Neutron and a release
+test-smoke: ## Run the short test on real nodes
+	@tests/run smoke
+
+test-full: ## Run these, the other tests on real nodes, other versions, Neutron and a release
 	@tests/run unit $(INTEGRATION) smoke cert-manager chaos neutron e2e ovn-26.03 kubernetes-1.32 \
 		release
 
