@@ -583,3 +583,27 @@ pub enum DeletionPolicy {
     Orphan,
     Drain,
 }
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[rstest]
+    #[case("true", "true", Role::Gateway)]
+    #[case("true", "false", Role::Chassis)]
+    #[case("", "true", Role::None)]
+    fn other_label_values_remove_roles(
+        #[case] chassis: &str,
+        #[case] gateway: &str,
+        #[case] expected: Role,
+    ) {
+        let spec =
+            json!({"nodeSelector": {"n": "true"}, "gateway": {"nodeSelector": {"g": "true"}}});
+        let owner = OVNChassis::new("c", from_value(spec).unwrap());
+        let node = json!({"metadata": {"labels": {"n": chassis, "g": gateway}}});
+        assert_eq!(owner.desired_role(&from_value(node).unwrap()), expected);
+    }
+}

@@ -1,3 +1,4 @@
+use rstest::rstest;
 use serde_json::{Value, json};
 
 use super::*;
@@ -60,4 +61,35 @@ fn waits_for_complete_status() {
 fn forbidden_differs_from_missing() {
     assert_eq!(reason(None, None), "CentralNotFound");
     assert_eq!(reason(None, Some("forbidden".into())), "CentralReadError");
+}
+
+/// The address of a new relay is published before its pods run.
+#[rstest]
+#[case("BackupReady", "CentralResolved")]
+#[case("RelayReady", "CentralNotReady")]
+fn only_failures_that_affect_the_addresses_count(#[case] failing: &str, #[case] expected: &str) {
+    let conditions = ["Ready", "EndpointsReady", "RelayReady", "BackupReady"].map(|type_| {
+        let is_failing = type_ == "Ready" || type_ == failing;
+        let status = if is_failing { "False" } else { "True" };
+        json!({"type": type_, "status": status, "reason": "Test", "message": failing})
+    });
+    let mut central = ready_central();
+    central["status"]["conditions"] = json!(conditions);
+    assert_eq!(reason(Some(central), None), expected);
+}
+
+#[rstest]
+#[case("", "southbound")]
+#[case("ssl:127.0.0.1", "127.0.0.1")]
+#[case("nonsense", "nonsense")]
+#[case("ssl:127.0.0.1:99999", "99999")]
+fn names_an_invalid_address(#[case] address: &str, #[case] expected: &str) {
+    let mut central = ready_central();
+    central["status"]["southbound"]["internalDbAddress"] = json!(address);
+    let central = serde_json::from_value(central).unwrap();
+
+    let error = resolve(&chassis(json!({})), Some(&central), None).err();
+    let message = error.unwrap().to_string();
+    assert!(message.contains("OVNCentral controlplane-ovn"), "{message}");
+    assert!(message.contains(expected), "{message}");
 }

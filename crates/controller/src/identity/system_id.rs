@@ -213,6 +213,20 @@ mod tests {
         assert_eq!(actual.map_err(|error| error.reason()), expected);
     }
 
+    #[rstest]
+    #[case::invalid(Some("a,b c"), "a,b c")]
+    #[case::missing(None, "set external_ids:system-id")]
+    fn explains_an_unusable_id(#[case] reported: Option<&str>, #[case] expected: &str) {
+        let observed = ObservedSettings {
+            system_id: reported.map(str::to_owned),
+            ..ObservedSettings::default()
+        };
+        let node = Node::default();
+        let result = choose_system_id(&node, Some(&observed), MissingId::Await, |_| Holder::Unused);
+        let message = result.unwrap_err().to_string();
+        assert!(message.contains(expected), "{message}");
+    }
+
     #[test]
     fn hostname_domain_is_optional() {
         assert!(is_same_host("a.example", "a"));

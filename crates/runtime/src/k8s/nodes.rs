@@ -66,3 +66,22 @@ pub fn trim(node: &mut Node) {
         status.conditions = None;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[rstest]
+    #[case("ToBeDeletedByClusterAutoscaler", true)]
+    #[case("karpenter.sh/disrupted", true)]
+    #[case("DeletionCandidateOfClusterAutoscaler", false)]
+    fn deletion_taint_counts_as_cordon(#[case] key: &str, #[case] expected: bool) {
+        let taints = json!([{"key": key, "effect": "NoSchedule"}]);
+        let mut node = from_value(json!({"spec": {"taints": taints}})).unwrap();
+        trim(&mut node);
+        assert_eq!(is_cordoned(&node), expected);
+    }
+}
