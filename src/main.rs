@@ -4,8 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
-use ovn_chassis::cli;
-use ovn_chassis_runtime::ops;
+use ovn_chassis::{cli, ops};
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]

@@ -47,5 +47,4 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-      - run: |
-          if [ "$TARGET" = test ]; then .ci/run; else .ci/run "$TARGET"; fi
+      - run: .ci/run "$TARGET"

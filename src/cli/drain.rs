@@ -6,9 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use ovn_chassis_api::reason::Reason;
-use ovn_chassis_api::{GatewayPorts, NodePhase, Role};
-use ovn_chassis_runtime::k8s::call::now;
 use tokio::time::{Instant, sleep};
 
 use super::output::{CommandError, print_line};
@@ -17,6 +14,8 @@ use super::progress::Goal;
 use super::runner::{Runner, print_progress};
 use super::target::NodeArgs;
 use super::view::NodeView;
+use crate::api::{GatewayPorts, NodePhase, Role};
+use crate::k8s::call::now;
 
 /// The controller reports a change of a gateway's ports within a few seconds.
 const PORT_REPORT_DELAY: Duration = Duration::from_secs(10);
@@ -150,17 +149,6 @@ fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only
 fn check_disruptions(views: &[NodeView], args: &DrainArgs) -> Result<(), CommandError> {
     let mut lines = Vec::new();
     for view in views {
-        if !args.force {
-            view.check_identity()?;
-        }
-        let is_unseen = view
-            .chassis_node
-            .iter()
-            .any(|node| node.reason() == Some(Reason::PodsNotSelected));
-        if is_unseen && !args.gateway_only && !args.force {
-            let message = view.lifecycle().message.unwrap_or_default();
-            return Err(CommandError::Rejected(message));
-        }
         for disruption in describe_disruptions(view, args.gateway_only) {
             lines.push(format!("node/{}: {disruption}", view.name));
         }
@@ -186,9 +174,9 @@ async fn drain_node(
     name: String,
 ) -> Result<()> {
     let mut view = runner.cluster.fetch_view(&name).await?;
-    let has_gateway_role = view.role() == Role::Gateway;
+    let is_gateway = view.role() == Role::Gateway;
 
-    if has_gateway_role && !args.force && drains.borrow().affects(&view) {
+    if is_gateway && !args.force && drains.borrow().affects(&view) {
         print_progress(&name, "waiting for the successors of its gateway ports");
         while drains.borrow().affects(&view) {
             if runner.has_failed() {
@@ -210,7 +198,7 @@ async fn drain_node(
         check_disruptions(std::slice::from_ref(&view), args)?;
     }
 
-    if has_gateway_role {
+    if is_gateway {
         drains.borrow_mut().start(&view);
     }
     for step in steps {
@@ -262,9 +250,6 @@ fn format_evacuated(view: &NodeView) -> String {
 
 fn format_drained(view: &NodeView) -> String {
     let spec = &view.chassis.spec;
-    if spec.external_pods.is_some() {
-        return "drained".to_owned();
-    }
     let mut bridges = vec!["br-int".to_owned()];
     bridges.extend(spec.bridge_mappings.iter().map(|m| m.bridge.to_string()));
 

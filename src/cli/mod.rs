@@ -18,9 +18,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-use ovn_chassis_api::versions::BUILD_VERSION;
-use ovn_chassis_controller::{ControllerArgs, NewOperator};
-use ovn_chassis_operator::{Operator, OperatorArgs};
+
+use crate::model::versions::BUILD_VERSION;
 
 pub use output::{exit_code, printable};
 
@@ -73,12 +72,7 @@ pub enum Command {
     Agent(crate::agent::AgentArgs),
     /// Run the controller, which reconciles OVNChassis objects and their nodes.
     #[command(hide = true)]
-    Controller {
-        #[command(flatten)]
-        controller: ControllerArgs,
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    Controller(crate::controller::ControllerArgs),
     /// Run the entrypoint, preStop hook or readiness probe of a daemon's container.
     #[cfg(target_os = "linux")]
     #[command(hide = true)]
@@ -108,10 +102,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Hook(args) => return Ok(crate::hook::run(args)),
         #[cfg(target_os = "linux")]
         Command::Install(args) => crate::hook::install::run(&args)?,
-        Command::Controller {
-            controller,
-            operator,
-        } => run_controller(controller, operator)?,
+        Command::Controller(args) => block_on(crate::controller::run(args))?,
         Command::Drain(args) => block_on(drain::run(args))?,
         Command::Undrain(args) => block_on(undrain::run(args))?,
         Command::Park(args) => block_on(park::park(args))?,
@@ -124,12 +115,6 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Echo { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn run_controller(controller: ControllerArgs, operator: OperatorArgs) -> anyhow::Result<()> {
-    let is_enabled = !operator.no_operator;
-    let operator: NewOperator = Box::new(|ctx| Box::new(Operator::new(operator, ctx)));
-    ovn_chassis_controller::run(controller, is_enabled.then_some(operator))
 }
 
 fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
@@ -153,7 +138,7 @@ fn completion_script(shell: clap_complete::Shell) -> Vec<u8> {
 /// Returns the CustomResourceDefinitions as a YAML stream.
 fn crd_yaml() -> anyhow::Result<String> {
     let mut yaml = String::new();
-    for crd in ovn_chassis_api::crds() {
+    for crd in crate::api::crds() {
         yaml.push_str("---\n");
         yaml.push_str(&serde_saphyr::to_string(&crd)?);
     }

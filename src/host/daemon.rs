@@ -157,7 +157,6 @@ mod tests {
             ovs: "/run/openvswitch".into(),
             ovn: "/run/ovn".into(),
             database: "/var/lib/openvswitch".into(),
-            is_external: false,
         };
 
         for daemon in Daemon::ALL {

@@ -4,7 +4,6 @@ pub mod backoff;
 mod borrowed;
 pub mod change;
 pub mod desired;
-pub mod gateway_flag;
 pub mod history;
 pub mod hostname;
 pub mod plan;

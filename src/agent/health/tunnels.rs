@@ -9,13 +9,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ovn_chassis_api::OVNChassisNode;
-use ovn_chassis_api::conditions::node;
-use ovn_chassis_api::hash::sha256_hex;
-use ovn_chassis_api::reason::NodeReason;
-
 use crate::agent::observe::links::UNKNOWN_BFD_STATE;
 use crate::agent::verdict::Verdict;
+use crate::api::OVNChassisNode;
+use crate::model::conditions::node;
+use crate::model::hash::sha256_hex;
+use crate::model::reason::NodeReason;
 
 /// With fewer sessions, a failure of this node cannot be told from a failure of its peer.
 const MIN_SESSIONS: usize = 2;
@@ -31,7 +30,7 @@ pub(super) struct Tunnels {
     down_since: Option<Instant>,
     /// A session has been up since there have been enough of them.
     was_up: bool,
-    has_gateway_rows: bool,
+    is_gateway: bool,
 }
 
 impl Tunnels {
@@ -63,7 +62,7 @@ impl Tunnels {
             };
             return None;
         }
-        self.has_gateway_rows = chassis_node.lifecycle().placement.has_gateway_rows;
+        self.is_gateway = chassis_node.lifecycle().placement.has_gateway_rows;
 
         let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
         if total - unknown < MIN_SESSIONS {
@@ -84,7 +83,7 @@ impl Tunnels {
                 gateways are running";
             return Verdict::new(false, NodeReason::BFDSessionsDown, message);
         }
-        if self.has_gateway_rows && self.was_up && self.down_since.is_some() {
+        if self.is_gateway && self.was_up && self.down_since.is_some() {
             return Verdict::new(
                 true,
                 NodeReason::BFDSessionsLost,

@@ -1,4 +1,0 @@
-//! Which Southbound servers the nodes connect to.
-
-pub mod address;
-pub mod candidates;

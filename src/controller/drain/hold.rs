@@ -1,0 +1,123 @@
+//! Why a node keeps a role that it is no longer selected for: its gateway ports cannot move, or
+//! [`super::guard`] holds it. Pure.
+
+use std::collections::BTreeSet;
+
+use super::guard::{Cause, Verdict, list_hosted};
+use crate::api::{HoldReason, MAX_LISTED_PORTS, Role, RoleHold};
+use crate::controller::gateway::cloud::AssessedNode;
+use crate::controller::gateway::successors::{FailoverPlan, format_waiting};
+use crate::model::ids::SystemId;
+use crate::model::lists::{format_count, format_name_list};
+use crate::model::names::{ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY};
+
+/// Why a gateway cannot give up its role now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// These ports would be left without a gateway. Empty while the ports are unknown.
+    LastGateway(Vec<String>),
+    /// These ports can only move to these chassis, which are busy.
+    Successors(Vec<String>, BTreeSet<SystemId>),
+}
+
+/// Holds a gateway whose ports cannot move to another one now. `ports` is `None` while they are
+/// unknown, and `busy` are the chassis that cannot take over any.
+pub fn check_evacuation(
+    ports: Option<FailoverPlan>,
+    may_strand_ports: bool,
+    busy: &BTreeSet<&SystemId>,
+) -> Option<Hold> {
+    let Some(ports) = ports else {
+        return (!may_strand_ports).then(|| Hold::LastGateway(Vec::new()));
+    };
+    let stranded = ports.stranded_names();
+    if !stranded.is_empty() && !may_strand_ports {
+        return Some(Hold::LastGateway(stranded));
+    }
+    check_successors(&ports, busy)
+}
+
+/// Holds a gateway if some of its ports have only `busy` successors.
+pub fn check_successors(ports: &FailoverPlan, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
+    let mut blocked_ports = Vec::new();
+    let mut awaited = BTreeSet::new();
+    for (port, successors) in &ports.successors {
+        if successors.iter().all(|id| busy.contains(id)) {
+            blocked_ports.push(port.clone());
+            awaited.extend(successors.iter().cloned());
+        }
+    }
+
+    if blocked_ports.is_empty() {
+        return None;
+    }
+    Some(Hold::Successors(blocked_ports, awaited))
+}
+
+/// Explains why the ports of a gateway cannot move.
+pub fn explain_hold(hold: &Hold) -> RoleHold {
+    let (reason, message, ports) = match hold {
+        Hold::LastGateway(ports) => {
+            let problem = if ports.is_empty() {
+                "whether ports would be left without a gateway is not known until both databases \
+                 can be read"
+                    .to_owned()
+            } else {
+                let number = format_count(ports.len(), "port");
+                format!(
+                    "{number} would be left without a gateway: {}",
+                    format_name_list(ports)
+                )
+            };
+            let message = format!(
+                "{problem}; add a gateway to them, or set spec.drain.lastGateway to Proceed"
+            );
+            (HoldReason::LastGateway, message, ports)
+        }
+        Hold::Successors(ports, successors) => {
+            let waiting = format_waiting(ports, successors);
+            let message = format!("waiting until other chassis have taken over {waiting}");
+            (HoldReason::SuccessorBusy, message, ports)
+        }
+    };
+    RoleHold {
+        reason,
+        message,
+        ports: ports.iter().take(MAX_LISTED_PORTS).cloned().collect(),
+    }
+}
+
+/// Explains why the guard holds a node, if it does. `selected` is the role that it should have.
+pub fn explain_verdict(verdict: Verdict, node: &AssessedNode, selected: Role) -> Option<RoleHold> {
+    let (cause, correction) = match verdict.cause? {
+        Cause::SelectorEdit => (
+            "an edited selector no longer matches this node",
+            "Correct spec.nodeSelector or spec.gateway.nodeSelector, or label the node",
+        ),
+        Cause::MassDeparture => (
+            "several nodes in use lost their labels within an hour",
+            "Restore the labels",
+        ),
+    };
+    let hosted = list_hosted(node);
+    let usage = if verdict.role == Role::Gateway || hosted.is_empty() {
+        "is a gateway".to_owned()
+    } else {
+        format!("hosts {}", hosted.join(" and "))
+    };
+    let role = match selected {
+        Role::None => ALLOW_LEAVING_CHASSIS,
+        _ => ALLOW_LEAVING_GATEWAY,
+    };
+
+    let message = format!(
+        "{cause}. It stays because it {usage}. {correction}, or confirm with: kubectl annotate \
+         --overwrite node {} {ALLOW_LEAVING_ANNOTATION}={role}",
+        node.name()
+    );
+    Some(RoleHold {
+        reason: HoldReason::DepartureHeld,
+        message,
+        ports: Vec::new(),
+    })
+}

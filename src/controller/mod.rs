@@ -1,0 +1,210 @@
+//! The controller translates Node labels into settings, moves gateway traffic, deletes chassis
+//! registrations and reports status.
+//!
+//! ```text
+//! Node labels ─► chassis reconciler ─► OVNChassisNode.spec ─► node reconciler ─► OVN databases,
+//!                (budget, rollout)     (role, hold, handover) (facts, phase)     agent settings
+//!                        ▲                                           │
+//!                        └──────────── status.lifecycle.phase ◄──────────┘
+//! ```
+//!
+//! This module starts the two reconcilers. `watches` fills their caches, and `triggers` decides
+//! which changes enqueue them. See `docs/architecture.md` for the other modules.
+
+mod args;
+mod central;
+mod chassis;
+mod context;
+mod databases;
+mod drain;
+mod gateway;
+pub mod health;
+mod identity;
+mod metrics;
+mod node;
+pub mod resources;
+mod rollout;
+mod status;
+mod triggers;
+mod watches;
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow};
+use futures::FutureExt;
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, Client};
+use tokio::task::JoinSet;
+
+use crate::k8s::call::with_retries;
+use crate::k8s::lease::{self, Claim, LeaseSettings};
+use crate::k8s::{ApiServer, Decoded, Events, call, connect, nodes, pods};
+use crate::ops::{self, Health, Metrics, Shutdown, format_error_chain};
+
+pub use args::ControllerArgs;
+use context::Context;
+pub use metrics::ControllerMetrics;
+use resources::ControllerImage;
+use triggers::cache;
+
+/// Reconciles mostly wait for I/O, so these limits exceed the number of CPUs.
+const MAX_CONCURRENT_NODES: u16 = 64;
+const MAX_CONCURRENT_CHASSIS: u16 = 8;
+/// How long the tasks have to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs the controller until it receives a termination signal or loses the Lease.
+pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
+    ops::telemetry::init(args.log_format);
+    let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
+
+    let mut tasks = JoinSet::new();
+    let claim = Claim::default();
+    let lease = args.lease();
+    let result = tokio::select! {
+        result = serve(args, &lease, &claim, &mut tasks) => result,
+        () = shutdown.requested() => Ok(()),
+    };
+    let result = result.inspect_err(|error| {
+        ops::telemetry::write_termination_log(&format_error_chain(error.as_ref()))
+    });
+
+    tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.shutdown())
+        .await
+        .context("the tasks did not stop")?;
+    // All writers have stopped, so the next leader can take over immediately.
+    lease::release(connect().await?, &lease, &claim).await;
+    result
+}
+
+/// Starts all tasks and returns the error of the first one that exits.
+async fn serve(
+    args: ControllerArgs,
+    lease: &LeaseSettings,
+    claim: &Claim,
+    tasks: &mut JoinSet<anyhow::Error>,
+) -> anyhow::Result<()> {
+    let health = Health::default();
+    let registry = Metrics::default();
+    let metrics = ControllerMetrics::register(&registry);
+    health.set_not_ready("watches", "waiting for caches to sync");
+    let listener = ops::http::bind(args.metrics_addr).await?;
+    tasks.spawn(ops::http::serve(listener, health.clone(), registry.clone()).map_into());
+
+    let client = connect().await?;
+    let image = fetch_controller_image(&client, &args).await?;
+
+    let (events, publisher) = Events::new(client.clone(), &args.identity);
+    let api = ApiServer::new(client.clone(), claim.clone(), metrics.requests.clone());
+    let ctx = Arc::new_cyclic(|ctx| build_context(ctx, args, image, api, events, &metrics));
+    let scraped = ctx.clone();
+    registry.on_scrape(move || metrics.set_gauges(&scraped));
+
+    tasks.spawn(publisher.map_into());
+    tasks.spawn(watches::run(client, ctx.clone()).map_into());
+    tasks.spawn(reconcile_as_leader(ctx.clone()));
+
+    // Leader election has its own client, so that other requests cannot delay a renewal.
+    let election = lease::run_election(connect().await?, lease.clone(), claim.clone());
+    tasks.spawn(async move {
+        // A replica that cannot read its objects must leave the Lease to one that can.
+        watches::wait_for_sync(&ctx).await;
+        health.set_ready("watches");
+        election.await
+    });
+
+    let first_exit = tasks.join_next().await.context("no task is running")?;
+    Err(first_exit.context("a task panicked")?)
+}
+
+/// Reads the image and its pull settings from the controller's pod. `--image` overrides the image.
+async fn fetch_controller_image(
+    client: &Client,
+    args: &ControllerArgs,
+) -> anyhow::Result<ControllerImage> {
+    let mut image = None;
+    if let Ok(name) = std::env::var("POD_NAME") {
+        let api: Api<Decoded<Pod>> = Api::namespaced(client.clone(), &args.lease_namespace);
+        let what = format!("get Pod {}/{name}", args.lease_namespace);
+        let Decoded(pod) = with_retries(|| call(&what, api.get(&name))).await?;
+        image = pod.spec.and_then(ControllerImage::from_pod);
+    }
+    if let Some(reference) = &args.image {
+        image
+            .get_or_insert_default()
+            .reference
+            .clone_from(reference);
+    }
+    image.context(
+        "cannot determine the controller's image: pass --image, or set POD_NAME and POD_NAMESPACE \
+         and name the container \"controller\"",
+    )
+}
+
+/// Runs the reconcilers once this process is the leader.
+async fn reconcile_as_leader(ctx: Arc<Context>) -> anyhow::Error {
+    ctx.api.claim.wait_until_held().await;
+    ctx.leader_since.get_or_init(Instant::now);
+
+    let chassis_reconciler = ctx.chassis_reconciler.run(
+        ctx.clone(),
+        &ctx.chassis,
+        MAX_CONCURRENT_CHASSIS,
+        |ctx, object, state| chassis::reconcile(ctx, object, state).boxed(),
+    );
+    let node_reconciler = ctx.node_reconciler.run(
+        ctx.clone(),
+        &ctx.chassis_nodes,
+        MAX_CONCURRENT_NODES,
+        |ctx, object, state| node::reconcile(ctx, object, state).boxed(),
+    );
+    tokio::select! {
+        () = chassis_reconciler => {}
+        () = node_reconciler => {}
+    }
+    anyhow!("a reconciler exited")
+}
+
+/// Creates the context, wiring each cache to its index and its trigger.
+fn build_context(
+    ctx: &Weak<Context>,
+    settings: ControllerArgs,
+    image: ControllerImage,
+    api: ApiServer,
+    events: Events,
+    metrics: &ControllerMetrics,
+) -> Context {
+    Context {
+        nodes: cache(ctx, triggers::node_changed).with_trim(nodes::trim),
+        chassis: cache(ctx, triggers::chassis_changed),
+        chassis_nodes: cache(ctx, triggers::chassis_node_changed)
+            .with_index(triggers::index_chassis_node),
+        pods: cache(ctx, triggers::pod_changed)
+            .with_trim(pods::trim)
+            .with_index(triggers::index_pod),
+        jobs: cache(ctx, triggers::job_changed),
+        certificate_requests: cache(ctx, triggers::certificate_request_changed),
+        config_maps: cache(ctx, triggers::owned_object_changed),
+        daemon_sets: cache(ctx, triggers::owned_object_changed),
+        service_accounts: cache(ctx, triggers::owned_object_changed),
+        role_bindings: cache(ctx, triggers::owned_object_changed),
+        centrals: cache(ctx, |ctx, _, _| triggers::enqueue_all_chassis(ctx)),
+        database_listener: triggers::database_listener(ctx),
+        counters: metrics.counters.clone(),
+        settings,
+        image,
+        api,
+        events,
+        leader_since: Default::default(),
+        namespaces_changed: Default::default(),
+        synced_namespaces: Default::default(),
+        chassis_reconciler: Default::default(),
+        node_reconciler: Default::default(),
+        id_lock: Default::default(),
+        shared_states: Default::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests;
