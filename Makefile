@@ -6,7 +6,7 @@ ARGS ?= get nodes
 FILES ?= tests/e2e/smoke.bats tests/e2e/full/*.bats
 
 TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
-# Every target enables the same features, so that the crate is compiled only once.
+# Every target enables the same features, so that each crate is compiled only once.
 CARGO_TEST := cargo test --locked --features integration
 INTEGRATION := tools ovsdb hooks agent process
 # Benchmarks run the binary of the lab's image, so that they need no build of their own.
@@ -15,9 +15,9 @@ RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
 	$(CARGO_TEST) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
-.PHONY: help demo test test-full test-unit test-integration test-e2e test-neutron chaos model fuzz \
-	bench bench-packet-loss bench-memory scale lint golden release pin packages tools image lab-up \
-	lab-down lab-kubectl
+.PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
+	model fuzz bench bench-packet-loss bench-memory scale lint golden release pin packages tools \
+	image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -25,10 +25,13 @@ help: ## List the targets
 demo: ## Drain a gateway under traffic on a three-node cluster (KEEP=1 leaves it running)
 	@tests/lab/demo
 
-test: ## Run the unit and integration tests, and a short test on real nodes
-	@tests/run unit $(INTEGRATION) smoke
+test: ## Run the unit and integration tests
+	@tests/run unit $(INTEGRATION)
 
-test-full: ## Also run the other tests on real nodes, other versions, Neutron and a release
+test-smoke: ## Run the short test on real nodes
+	@tests/run smoke
+
+test-full: ## Run these, the other tests on real nodes, other versions, Neutron and a release
 	@tests/run unit $(INTEGRATION) smoke cert-manager chaos neutron e2e ovn-26.03 kubernetes-1.32 \
 		release
 
@@ -48,7 +51,7 @@ chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds,
 	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::selected_sequences
 
 model: ## Check gateway placement against random histories in virtual time (N=5000 histories)
-	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib controller::tests::
+	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib -- tests::ports_stay tests::rollouts:: tests::scenarios::
 
 fuzz: ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 seconds each)
 	FUZZ_SECONDS=$(or $(DURATION),300) $(CARGO_TEST) --lib \

@@ -1,3 +1,9 @@
+operator:
+  # Lets the controller run Open vSwitch and ovn-controller. If false, it manages only OVNChassis
+  # with spec.externalPods, may write no DaemonSets, RoleBindings or ServiceAccounts, and has no
+  # access to Secrets (see docs/sidecar.md).
+  enabled: true
+
 # Image of the controller and of all pods that it creates. A digest takes precedence over the tag,
 # which defaults to the chart's appVersion. Changing these values or imagePullSecrets starts a
 # rollout on all nodes.
@@ -47,7 +53,7 @@ networkPolicy:
 
 # Allows the controller to read and copy the client certificate Secrets in any namespace. If
 # false, bind the ClusterRole ovn-chassis-secrets in the namespace of every OVNChassis yourself (see
-# docs/security.md).
+# docs/security.md). Has no effect without the operator.
 readAllSecrets: true
 
 # Creates a PodMonitor for the controller and the agents, alerting rules and a Grafana dashboard.

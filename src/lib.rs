@@ -7,9 +7,9 @@
 //! 3. *Act*: run the steps of the plan, each with a timeout.
 //! 4. *Report*: update status and conditions, and publish events.
 //!
-//! The modules form layers, and each may only use the layers before it: [`model`], [`api`],
-//! [`ovsdb`], [`ovn`] and [`ovs`], [`k8s`] and [`ops`], [`host`], [`hook`], [`agent`] and
-//! [`controller`], [`cli`]. `tests/layers` enforces this.
+//! This crate has what runs on a node, and the CLI. Each module may use only those before it:
+//! [`ovs`], [`host`], [`hook`] and [`agent`], [`cli`]. The controller and the optional operator are
+//! crates of their own.
 //!
 //! The modules that run on a node need Linux. The others also compile for macOS.
 
@@ -23,17 +23,10 @@
 
 #[cfg(target_os = "linux")]
 pub mod agent;
-pub mod api;
 pub mod cli;
-pub mod controller;
 #[cfg(target_os = "linux")]
 pub mod hook;
 #[cfg(target_os = "linux")]
 pub mod host;
-pub mod k8s;
-pub mod model;
-pub mod ops;
-pub mod ovn;
 #[cfg(target_os = "linux")]
 pub mod ovs;
-pub mod ovsdb;

@@ -4,7 +4,8 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
-use ovn_chassis::{cli, ops};
+use ovn_chassis::cli;
+use ovn_chassis_runtime::ops;
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]

@@ -44,6 +44,7 @@ tests:
   - {alertname: OVNChassisDatabaseUnreachable, eval_time: 33m}
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRowsReturned, eval_time: 80m}
+  - {alertname: OVNChassisPodsNotSelected, eval_time: 80m}
   - {alertname: OVNChassisControllerDown, eval_time: 80m}
 - name: only a nearly full conntrack table alerts
   interval: 1m
@@ -162,6 +163,7 @@ tests:
   - {series: 'ovn_chassis_controller_database_connected{namespace="n", chassis="c", database="OVN_Northbound"}', values: 0x90}
   - {series: 'ovn_chassis_controller_certificate_expiry_timestamp_seconds{namespace="n", secret="s"}', values: 91200x90}
   - {series: 'ovn_chassis_controller_returned_chassis', values: 2x90}
+  - {series: 'ovn_chassis_controller_nodes{phase="Active", reason="PodsNotSelected"}', values: 1x90}
   alert_rule_test:
   - alertname: OVNChassisSuspended
     eval_time: 10m
@@ -230,6 +232,13 @@ tests:
       exp_annotations:
         summary: The certificate in Secret n/s expires in 1d 0h 0m 0s
         runbook: docs/troubleshooting.md#a-certificate-is-expiring
+  - alertname: OVNChassisPodsNotSelected
+    eval_time: 80m
+    exp_alerts:
+    - exp_labels: {severity: warning}
+      exp_annotations:
+        summary: spec.externalPods selects no ovn-controller on some nodes, so a drain would not deregister them
+        runbook: docs/sidecar.md#if-something-is-wrong
   - alertname: OVNChassisRowsReturned
     eval_time: 80m
     exp_alerts:

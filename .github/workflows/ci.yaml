@@ -47,4 +47,5 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-      - run: .ci/run "$TARGET"
+      - run: |
+          if [ "$TARGET" = test ]; then .ci/run; else .ci/run "$TARGET"; fi

@@ -7,9 +7,9 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ovn_chassis::model::ids::SystemId;
-use ovn_chassis::ovn::northbound::{self, GatewayIndex};
-use ovn_chassis::ovn::southbound::ChassisIndex;
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_ovn::northbound::{self, GatewayIndex};
+use ovn_chassis_ovn::southbound::ChassisIndex;
 use test_support::ovsdb::{NORTHBOUND, SOUTHBOUND, Server, Transport};
 use test_support::pki::CertificateAuthority;
 

@@ -3,11 +3,11 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use ovn_chassis::model::ids::SystemId;
-use ovn_chassis::ovn::indexed::{Index, Indexed};
-use ovn_chassis::ovn::northbound::{GatewayIndex, commit_evacuation};
-use ovn_chassis::ovn::southbound::{ChassisIndex, commit_chassis_del};
-use ovn_chassis::ovsdb::{Client, ServerVerification, Settings, TlsMaterial};
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_ovn::indexed::{Index, Indexed};
+use ovn_chassis_ovn::northbound::{GatewayIndex, commit_evacuation};
+use ovn_chassis_ovn::southbound::{ChassisIndex, commit_chassis_del};
+use ovn_chassis_ovsdb::{Client, ServerVerification, Settings, TlsMaterial};
 use serde_json::{Value, json};
 use test_support::ovsdb::{Database, NORTHBOUND, SOUTHBOUND};
 use test_support::pki::TlsFiles;

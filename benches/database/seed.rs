@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use ovn_chassis::ovsdb::{Atom, Client, Datum, Operation, Outcome, Row, Settings, Uuid};
+use ovn_chassis_ovsdb::{Atom, Client, Datum, Operation, Outcome, Row, Settings, Uuid};
 use test_support::ovsdb::{Database, SOUTHBOUND, Server};
 
 use crate::TIMEOUT;

@@ -127,6 +127,13 @@ groups:
     annotations:
       summary: "{{ $value }} nodes are waiting for cert-manager to sign their certificates"
       runbook: docs/troubleshooting.md#a-certificate-is-expiring
+  - alert: OVNChassisPodsNotSelected
+    expr: max(ovn_chassis_controller_nodes{reason="PodsNotSelected"}) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: spec.externalPods selects no ovn-controller on some nodes, so a drain would not deregister them
+      runbook: docs/sidecar.md#if-something-is-wrong
   - alert: OVNChassisRowsReturned
     expr: max(ovn_chassis_controller_returned_chassis) > 0
     for: 5m

@@ -64,16 +64,17 @@ spec:
       - name: controller
         # The controller copies the image, pull policy and pull Secrets from its own Pod to all pods
         # that it creates.
-        {{- with .Values.image }}
-        image: {{ .repository }}{{ if .digest }}@{{ .digest }}{{ else }}:{{ .tag | default $.Chart.AppVersion }}{{ end }}
-        imagePullPolicy: {{ .pullPolicy }}
-        {{- end }}
+        image: {{ include "ovn-chassis.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
         command: [ovn-chassis]
         args:
         - controller
         - --lease-namespace=$(POD_NAMESPACE)
         - --identity=$(POD_NAME)
         - "--metrics-addr=[::]:8080"
+        {{- if not .Values.operator.enabled }}
+        - --no-operator
+        {{- end }}
         {{- if ne .Values.ovsdbVerify "name" }}
         - --ovsdb-verify={{ .Values.ovsdbVerify }}
         {{- end }}

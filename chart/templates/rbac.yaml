@@ -37,25 +37,10 @@ rules:
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list, watch, patch]
-# Manage the resources generated for each OVNChassis.
-- apiGroups: [apps]
-  resources: [daemonsets]
-  verbs: [get, list, watch, create, patch, update, delete]
+# Write the ConfigMap CHASSIS-nodes.
 - apiGroups: [""]
-  resources: [configmaps, serviceaccounts]
+  resources: [configmaps]
   verbs: [get, list, watch, create, patch, update, delete]
-- apiGroups: [rbac.authorization.k8s.io]
-  resources: [rolebindings]
-  verbs: [get, list, watch, create, patch, update, delete]
-# Request per-node certificates (spec.nodeCertificates) from cert-manager.
-- apiGroups: [cert-manager.io]
-  resources: [certificaterequests]
-  verbs: [get, list, watch, create, delete]
-# The only role that the controller's RoleBindings may grant.
-- apiGroups: [rbac.authorization.k8s.io]
-  resources: [clusterroles]
-  resourceNames: [ovn-chassis-agent]
-  verbs: [bind]
 # Manage the maintenance Jobs and their status. The finalizers permission lets a Job own the pod
 # that logs the cause of its failure.
 - apiGroups: [batch]
@@ -74,10 +59,31 @@ rules:
 - apiGroups: [events.k8s.io, ""]
   resources: [events]
   verbs: [create, patch]
+{{- if .Values.operator.enabled }}
+# Run the daemons and the agents.
+- apiGroups: [apps]
+  resources: [daemonsets]
+  verbs: [get, list, watch, create, patch, update, delete]
+- apiGroups: [""]
+  resources: [serviceaccounts]
+  verbs: [get, list, watch, create, patch, update, delete]
+- apiGroups: [rbac.authorization.k8s.io]
+  resources: [rolebindings]
+  verbs: [get, list, watch, create, patch, update, delete]
+# Request per-node certificates (spec.nodeCertificates) from cert-manager.
+- apiGroups: [cert-manager.io]
+  resources: [certificaterequests]
+  verbs: [get, list, watch, create, delete]
+# The only role that the controller's RoleBindings may grant.
+- apiGroups: [rbac.authorization.k8s.io]
+  resources: [clusterroles]
+  resourceNames: [ovn-chassis-agent]
+  verbs: [bind]
 # Only Events report why a pod cannot be created.
 - apiGroups: [""]
   resources: [events]
   verbs: [list]
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -87,6 +93,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ovn-chassis-controller}
 subjects:
 - {kind: ServiceAccount, name: ovn-chassis-controller, namespace: {{ .Release.Namespace }}}
+{{- if .Values.operator.enabled }}
 ---
 # Read the databases' client certificates, and keep copies of those in use. The names depend on the
 # OVNChassis, so resourceNames cannot be used. This is a separate role so that it can be bound per
@@ -149,6 +156,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ovn-chassis-secrets}
 subjects:
 - {kind: ServiceAccount, name: ovn-chassis-controller, namespace: {{ .Release.Namespace }}}
+{{- end }}
 {{- end }}
 ---
 # Leader election.

@@ -38,25 +38,10 @@ rules:
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list, watch, patch]
-# Manage the resources generated for each OVNChassis.
-- apiGroups: [apps]
-  resources: [daemonsets]
-  verbs: [get, list, watch, create, patch, update, delete]
+# Write the ConfigMap CHASSIS-nodes.
 - apiGroups: [""]
-  resources: [configmaps, serviceaccounts]
+  resources: [configmaps]
   verbs: [get, list, watch, create, patch, update, delete]
-- apiGroups: [rbac.authorization.k8s.io]
-  resources: [rolebindings]
-  verbs: [get, list, watch, create, patch, update, delete]
-# Request per-node certificates (spec.nodeCertificates) from cert-manager.
-- apiGroups: [cert-manager.io]
-  resources: [certificaterequests]
-  verbs: [get, list, watch, create, delete]
-# The only role that the controller's RoleBindings may grant.
-- apiGroups: [rbac.authorization.k8s.io]
-  resources: [clusterroles]
-  resourceNames: [ovn-chassis-agent]
-  verbs: [bind]
 # Manage the maintenance Jobs and their status. The finalizers permission lets a Job own the pod
 # that logs the cause of its failure.
 - apiGroups: [batch]
@@ -75,6 +60,25 @@ rules:
 - apiGroups: [events.k8s.io, ""]
   resources: [events]
   verbs: [create, patch]
+# Run the daemons and the agents.
+- apiGroups: [apps]
+  resources: [daemonsets]
+  verbs: [get, list, watch, create, patch, update, delete]
+- apiGroups: [""]
+  resources: [serviceaccounts]
+  verbs: [get, list, watch, create, patch, update, delete]
+- apiGroups: [rbac.authorization.k8s.io]
+  resources: [rolebindings]
+  verbs: [get, list, watch, create, patch, update, delete]
+# Request per-node certificates (spec.nodeCertificates) from cert-manager.
+- apiGroups: [cert-manager.io]
+  resources: [certificaterequests]
+  verbs: [get, list, watch, create, delete]
+# The only role that the controller's RoleBindings may grant.
+- apiGroups: [rbac.authorization.k8s.io]
+  resources: [clusterroles]
+  resourceNames: [ovn-chassis-agent]
+  verbs: [bind]
 # Only Events report why a pod cannot be created.
 - apiGroups: [""]
   resources: [events]

@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ovn_chassis_api::names::DEFAULT_DATABASE_DIRECTORY;
+
+use super::mode::Mode;
 use crate::host::lock::PodUid;
-use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
 use crate::ovs::rundir::RunDirs;
 
 /// Applies this node's settings to its Open vSwitch database and reports the node's status.
@@ -14,6 +16,10 @@ use crate::ovs::rundir::RunDirs;
 /// SIGTERM.
 #[derive(Debug, Clone, clap::Args)]
 pub struct AgentArgs {
+    /// Run beside daemons that others start and configure (spec.externalPods), and change only
+    /// enable-chassis-as-gw
+    #[arg(long)]
+    external: bool,
     /// Name of this Node, which is also the name of its OVNChassisNode
     #[arg(long, env = "NODE_NAME", value_name = "NAME")]
     pub(super) node_name: String,
@@ -71,6 +77,13 @@ pub struct AgentArgs {
 }
 
 impl AgentArgs {
+    pub(super) fn mode(&self) -> Mode {
+        match self.external {
+            true => Mode::External,
+            false => Mode::Managed,
+        }
+    }
+
     pub(super) fn dirs(&self) -> RunDirs {
         let database = self
             .db_dir
@@ -80,6 +93,7 @@ impl AgentArgs {
             ovs: self.ovs_rundir.clone(),
             ovn: self.ovn_rundir.clone(),
             database,
+            is_external: !self.mode().owns_daemons(),
         }
     }
 

@@ -5,12 +5,12 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
 use tokio::sync::watch;
 
 use super::gateway_probe::history::{ProbeResult, ProbeResults};
-use crate::api::OVNChassisNode;
 use crate::host::daemon::Daemon;
-use crate::k8s::{Cache, ObjectKey};
 use crate::ovs::rundir::RunDirs;
 
 /// How long `ovn-controller` must keep responding, and how long one response may take.

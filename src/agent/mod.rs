@@ -9,6 +9,7 @@
 //!
 //! The agent connects only to the node's own database. While the API server is unreachable, it
 //! works from its cache. It reverts shared settings that break the node, see `verification`.
+//! Beside external daemons, it writes only the gateway flag, see `mode`.
 
 mod apply;
 mod args;
@@ -18,6 +19,7 @@ mod decide;
 mod gateway_probe;
 mod health;
 pub mod metrics;
+mod mode;
 mod observe;
 mod reconcile;
 mod report;
@@ -33,15 +35,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use metrics::AgentMetrics;
+use ovn_chassis_runtime::k8s::connect;
+use ovn_chassis_runtime::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
 
 use crate::host::changes::Changes;
 use crate::host::claim::Claim;
-use crate::host::daemon::Daemon;
 use crate::host::lock::{LockError, StateDir};
 use crate::host::pod::Node;
-use crate::k8s::connect;
-use crate::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
-use metrics::AgentMetrics;
 
 pub use args::AgentArgs;
 
@@ -67,11 +68,9 @@ async fn run_forever(args: &AgentArgs) -> anyhow::Result<Infallible> {
     };
     // Shows other pods that this one has a running process.
     let _alive = node.state_dir.join(&args.pod_uid)?;
-    let claim = Claim::new(
-        node.state_dir.clone(),
-        Daemon::OvsdbServer,
-        args.pod_uid.clone(),
-    );
+    let claim = args
+        .mode()
+        .claim(node.state_dir.clone(), args.pod_uid.clone());
     let changes = Changes::watch(&node.state_dir);
     let health = Health::default();
     let metrics = Metrics::default();

@@ -10,23 +10,23 @@ use backon::BackoffBuilder;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource};
+use ovn_chassis_api::conditions::{ConditionSpec, set_condition};
+use ovn_chassis_api::lists::truncate_text;
+use ovn_chassis_api::names::AGENT_FIELD_MANAGER;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{
+    MAX_STATUS_NAME_LENGTH, MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus,
+};
+use ovn_chassis_runtime::k8s::call::{BACKOFF, now};
+use ovn_chassis_runtime::k8s::{Cache, Decoded, ObjectKey, Result, call};
+use ovn_chassis_runtime::ops::one_thread::sleep_until;
+use ovn_chassis_runtime::ops::{PolicyTimer, format_error_chain};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::decide::Report;
 use super::metrics::{AgentMetrics, count_outcome};
-use crate::api::{
-    MAX_STATUS_NAME_LENGTH, MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus,
-};
 use crate::host::lock::PodUid;
-use crate::k8s::call::{BACKOFF, now};
-use crate::k8s::{Cache, Decoded, ObjectKey, Result, call};
-use crate::model::conditions::{ConditionSpec, set_condition};
-use crate::model::lists::truncate_text;
-use crate::model::names::AGENT_FIELD_MANAGER;
-use crate::model::reason::NodeReason;
-use crate::ops::one_thread::sleep_until;
-use crate::ops::{PolicyTimer, format_error_chain};
 
 const HEARTBEAT_INTERVAL: PolicyTimer =
     PolicyTimer::new("HEARTBEAT_INTERVAL", Duration::from_secs(10));
@@ -217,10 +217,11 @@ fn truncate_strings(value: &mut Value, max_bytes: usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::Lifecycle;
     use k8s_openapi::jiff::Timestamp;
+    use ovn_chassis_api::Lifecycle;
     use rstest::rstest;
+
+    use super::*;
 
     fn at(second: i64) -> Time {
         Time(Timestamp::from_second(second).unwrap())

@@ -1,7 +1,7 @@
 //! The outcome of one check of the node. Pure.
 
-use crate::model::conditions::ConditionSpec;
-use crate::model::reason::NodeReason;
+use ovn_chassis_api::conditions::ConditionSpec;
+use ovn_chassis_api::reason::NodeReason;
 
 /// A condition without its type.
 pub struct Verdict {

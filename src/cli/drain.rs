@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
+use ovn_chassis_api::reason::Reason;
+use ovn_chassis_api::{GatewayPorts, NodePhase, Role};
+use ovn_chassis_runtime::k8s::call::now;
 use tokio::time::{Instant, sleep};
 
 use super::output::{CommandError, print_line};
@@ -14,8 +17,6 @@ use super::progress::Goal;
 use super::runner::{Runner, print_progress};
 use super::target::NodeArgs;
 use super::view::NodeView;
-use crate::api::{GatewayPorts, NodePhase, Role};
-use crate::k8s::call::now;
 
 /// The controller reports a change of a gateway's ports within a few seconds.
 const PORT_REPORT_DELAY: Duration = Duration::from_secs(10);
@@ -149,6 +150,17 @@ fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only
 fn check_disruptions(views: &[NodeView], args: &DrainArgs) -> Result<(), CommandError> {
     let mut lines = Vec::new();
     for view in views {
+        if !args.force {
+            view.check_identity()?;
+        }
+        let is_unseen = view
+            .chassis_node
+            .iter()
+            .any(|node| node.reason() == Some(Reason::PodsNotSelected));
+        if is_unseen && !args.gateway_only && !args.force {
+            let message = view.lifecycle().message.unwrap_or_default();
+            return Err(CommandError::Rejected(message));
+        }
         for disruption in describe_disruptions(view, args.gateway_only) {
             lines.push(format!("node/{}: {disruption}", view.name));
         }
@@ -174,9 +186,9 @@ async fn drain_node(
     name: String,
 ) -> Result<()> {
     let mut view = runner.cluster.fetch_view(&name).await?;
-    let is_gateway = view.role() == Role::Gateway;
+    let has_gateway_role = view.role() == Role::Gateway;
 
-    if is_gateway && !args.force && drains.borrow().affects(&view) {
+    if has_gateway_role && !args.force && drains.borrow().affects(&view) {
         print_progress(&name, "waiting for the successors of its gateway ports");
         while drains.borrow().affects(&view) {
             if runner.has_failed() {
@@ -198,7 +210,7 @@ async fn drain_node(
         check_disruptions(std::slice::from_ref(&view), args)?;
     }
 
-    if is_gateway {
+    if has_gateway_role {
         drains.borrow_mut().start(&view);
     }
     for step in steps {
@@ -250,6 +262,9 @@ fn format_evacuated(view: &NodeView) -> String {
 
 fn format_drained(view: &NodeView) -> String {
     let spec = &view.chassis.spec;
+    if spec.external_pods.is_some() {
+        return "drained".to_owned();
+    }
     let mut bridges = vec!["br-int".to_owned()];
     bridges.extend(spec.bridge_mappings.iter().map(|m| m.bridge.to_string()));
 

@@ -18,8 +18,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-
-use crate::model::versions::BUILD_VERSION;
+use ovn_chassis_api::versions::BUILD_VERSION;
+use ovn_chassis_controller::{ControllerArgs, NewOperator};
+use ovn_chassis_operator::{Operator, OperatorArgs};
 
 pub use output::{exit_code, printable};
 
@@ -72,7 +73,12 @@ pub enum Command {
     Agent(crate::agent::AgentArgs),
     /// Run the controller, which reconciles OVNChassis objects and their nodes.
     #[command(hide = true)]
-    Controller(crate::controller::ControllerArgs),
+    Controller {
+        #[command(flatten)]
+        controller: ControllerArgs,
+        #[command(flatten)]
+        operator: OperatorArgs,
+    },
     /// Run the entrypoint, preStop hook or readiness probe of a daemon's container.
     #[cfg(target_os = "linux")]
     #[command(hide = true)]
@@ -102,7 +108,10 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Hook(args) => return Ok(crate::hook::run(args)),
         #[cfg(target_os = "linux")]
         Command::Install(args) => crate::hook::install::run(&args)?,
-        Command::Controller(args) => block_on(crate::controller::run(args))?,
+        Command::Controller {
+            controller,
+            operator,
+        } => run_controller(controller, operator)?,
         Command::Drain(args) => block_on(drain::run(args))?,
         Command::Undrain(args) => block_on(undrain::run(args))?,
         Command::Park(args) => block_on(park::park(args))?,
@@ -115,6 +124,12 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Echo { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn run_controller(controller: ControllerArgs, operator: OperatorArgs) -> anyhow::Result<()> {
+    let is_enabled = !operator.no_operator;
+    let operator: NewOperator = Box::new(|ctx| Box::new(Operator::new(operator, ctx)));
+    ovn_chassis_controller::run(controller, is_enabled.then_some(operator))
 }
 
 fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
@@ -138,7 +153,7 @@ fn completion_script(shell: clap_complete::Shell) -> Vec<u8> {
 /// Returns the CustomResourceDefinitions as a YAML stream.
 fn crd_yaml() -> anyhow::Result<String> {
     let mut yaml = String::new();
-    for crd in crate::api::crds() {
+    for crd in ovn_chassis_api::crds() {
         yaml.push_str("---\n");
         yaml.push_str(&serde_saphyr::to_string(&crd)?);
     }

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 use serde_json::{Value, json};
 
 use super::output::print_line;
@@ -9,7 +10,6 @@ use super::progress::Goal;
 use super::runner::Runner;
 use super::target::NodeArgs;
 use super::view::NodeView;
-use crate::model::names::{PARK_ANNOTATION, PARK_FORCED};
 
 /// Flags of `park`.
 #[derive(Debug, Args)]
@@ -53,6 +53,9 @@ async fn park_node(runner: &Runner, mut view: NodeView, force: bool) -> Result<(
         return Ok(());
     }
 
+    if !force {
+        view.check_identity()?;
+    }
     let patch = annotation_patch(Some(if force { PARK_FORCED } else { "true" }));
     runner.patch_node(&mut view, patch, "parking").await?;
     runner.wait_for(&mut view, Goal::Parked, force).await?;

@@ -3,21 +3,20 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use serde_json::{Value, json};
-
 use kube::ResourceExt;
+use ovn_chassis_api::conditions::chassis::VERSIONS_COMPATIBLE;
+use ovn_chassis_api::lists::{format_count, format_name_list};
+use ovn_chassis_api::names::{
+    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
+    DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL,
+};
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{GatewayPorts, Role};
+use serde_json::{Value, json};
 
 use super::output::CommandError;
 use super::progress::Goal;
 use super::view::{Labels, NodeView};
-use crate::api::GatewayPorts;
-use crate::model::conditions::chassis::VERSIONS_COMPATIBLE;
-use crate::model::lists::{format_count, format_name_list};
-use crate::model::names::{
-    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
-    DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL,
-};
-use crate::model::reason::NodeReason;
 
 /// One step of a drain: remove labels, then wait for a goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +93,7 @@ pub fn plan_drain(
     let mut labels = labels_to_remove(view, chassis_selector, chassis_key);
     let is_chassis = !labels.is_empty() || view.is_member();
     if is_chassis && !gateway_only {
-        if view.is_down() {
+        if view.is_down() || view.check_identity().is_err() {
             // The controller waits for the agent of a gateway, but not of a node that is leaving.
             labels.extend(steps.drain(..).flat_map(|step| step.labels));
         }
@@ -214,10 +213,25 @@ fn find_obstacle(view: &NodeView) -> Option<String> {
     if let Some(cause) = view.health()?.lasting_cause() {
         return Some(format!("the node may not release them: {cause}"));
     }
+    if view.chassis.spec.external_pods.is_some() && !has_gateway_step(view) {
+        let name = &view.name;
+        return Some(format!(
+            "its pods stop as soon as it loses the chassis label, so first run ovn-chassis park \
+             {name}"
+        ));
+    }
     let mut conditions = view.chassis.status_or_default().conditions.iter();
     let pause = conditions
         .find(|c| c.type_ == VERSIONS_COMPATIBLE && NodeReason::PausedByVersionPin.matches(c))?;
     Some(pause.message.clone())
+}
+
+/// Whether a drain can take the gateway role from the node before it takes the chassis role.
+fn has_gateway_step(view: &NodeView) -> bool {
+    let selectors = view.selectors();
+    let mut keys = selectors.gateway.keys();
+    let is_gateway = view.role() == Role::Gateway || view.is_recorded_as_gateway();
+    is_gateway && keys.any(|key| !selectors.chassis.contains_key(key))
 }
 
 /// Whether the node's agent has yet to report how many virtual machines it has.
@@ -262,7 +276,9 @@ pub fn plan_removal(view: &NodeView, step: &Step, force: bool) -> LabelRemoval {
         (DRAINED_LABELS_ANNOTATION, json!(saved).to_string()),
         (ALLOW_LEAVING_ANNOTATION, role.to_owned()),
     ]);
-    if force {
+    // Once the node shuts down, the annotation would confirm that ovn-controller has stopped.
+    let phase = view.lifecycle().phase.unwrap_or_default();
+    if force && !phase.is_shutting_down() {
         annotations.insert(FORCE_DRAIN_ANNOTATION, "true".to_owned());
     }
     let nulls: BTreeMap<_, _> = removed.keys().map(|key| (key, Value::Null)).collect();
@@ -328,9 +344,9 @@ pub fn restore_patch(view: &NodeView, add_gateway: bool) -> anyhow::Result<Value
 #[cfg(test)]
 mod tests {
     use kube::ResourceExt;
+    use ovn_chassis_controller::fixtures;
 
     use super::*;
-    use crate::controller::health;
 
     fn gateway() -> NodeView {
         NodeView::labeled(&["n", "g"])
@@ -358,7 +374,7 @@ mod tests {
     fn removes_labels_of_edited_selector() {
         let mut view = gateway();
         let recorded = view.selectors().to_json();
-        view.annotate(crate::model::names::SELECTORS_ANNOTATION, &recorded);
+        view.annotate(ovn_chassis_api::names::SELECTORS_ANNOTATION, &recorded);
         view.chassis.spec.node_selector = [("typo".to_owned(), "true".to_owned())].into();
 
         let steps = [step(Goal::Evacuated, &["g"]), step(Goal::Gone, &["n"])];
@@ -388,6 +404,56 @@ mod tests {
 
         let expected = [step(Goal::Evacuated, &[]), step(Goal::Gone, &["n"])];
         assert_eq!(plan_drain(&view, &[], false).unwrap(), expected);
+    }
+
+    fn in_sidecar_mode(mut view: NodeView) -> NodeView {
+        let pods = json!({"selector": {"matchLabels": {"app": "ovn"}}});
+        view.chassis.spec.external_pods = serde_json::from_value(pods).unwrap();
+        let spec = &mut view.chassis_node.as_mut().unwrap().spec;
+        spec.external = true;
+        spec.system_id = Some("id".to_owned());
+        view
+    }
+
+    #[test]
+    fn external_pods_must_not_stop_before_the_ports_have_moved() {
+        let disruptions = |labels: &[&str], gateway_label: &str| {
+            let ports = json!([{"next": "b", "count": 1, "ports": ["p"]}]);
+            let mut status = json!(fixtures::node(&[], &[]).status);
+            status["lifecycle"] = json!({"gatewayPorts": ports});
+            let mut view = in_sidecar_mode(NodeView::labeled(labels).with_status(status));
+            let gateway = view.chassis.spec.gateway.as_mut().unwrap();
+            gateway.node_selector = [(gateway_label.to_owned(), "true".to_owned())].into();
+            describe_disruptions(&view, false).concat()
+        };
+
+        assert_eq!(disruptions(&["n", "g"], "g"), "");
+        assert!(disruptions(&["n"], "g").contains("first run ovn-chassis park a"));
+        assert!(disruptions(&["n"], "n").contains("first run ovn-chassis park a"));
+    }
+
+    #[test]
+    fn changed_system_id_leaves_nothing_to_evacuate() {
+        let reporting = |id: &str| {
+            let status = json!({"observed": {"systemID": id, "gateway": true}});
+            in_sidecar_mode(gateway().with_status(status))
+        };
+        reporting("id").check_identity().unwrap();
+        reporting("other").check_identity().unwrap_err();
+
+        let steps = plan_drain(&reporting("other"), &[], false).unwrap();
+        assert_eq!(steps, [step(Goal::Gone, &["n", "g"])]);
+    }
+
+    #[test]
+    fn repeated_force_does_not_confirm_that_the_daemons_have_stopped() {
+        let is_annotated = |phase: &str| {
+            let view = gateway().with_status(json!({"lifecycle": {"phase": phase}}));
+            let patch = plan_removal(&view, &step(Goal::Gone, &[]), true).patch;
+            patch["annotations"][FORCE_DRAIN_ANNOTATION] == "true"
+        };
+        assert!(is_annotated("Active"));
+        assert!(!is_annotated("Stopping"));
     }
 
     #[test]
@@ -425,7 +491,7 @@ mod tests {
             {"count": 2, "ports": ["p0", "p1"]},
             {"next": "b", "count": 1, "ports": ["p2"]},
         ]);
-        let conditions = |changes| json!(health::tests::node(changes, &[]).conditions());
+        let conditions = |changes| json!(fixtures::node(changes, &[]).conditions());
         let mut view = gateway().with_status(json!({
             "conditions": conditions(&[]),
             "workloads": 3,
@@ -490,9 +556,9 @@ mod tests {
 
     #[test]
     fn fuzz_annotations() {
-        use crate::api::OVNChassisNodeSpec;
-        use crate::model::ids::{SystemId, is_hostname};
-        use crate::model::names::SELECTORS_ANNOTATION;
+        use ovn_chassis_api::OVNChassisNodeSpec;
+        use ovn_chassis_api::ids::{SystemId, is_hostname};
+        use ovn_chassis_api::names::SELECTORS_ANNOTATION;
 
         let seeds = [
             r#"{"chassis":{"n":"true"},"gateway":{"g":"true","zone":"1"}}"#,

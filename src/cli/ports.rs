@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 use clap::Args;
+use ovn_chassis_api::lists::format_name_list;
 
 use super::output::{format_table, print_line, printable};
 use super::target::{Cluster, Target};
-use crate::model::lists::format_name_list;
 
 const NONE: &str = "<none>";
 

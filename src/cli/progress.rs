@@ -1,13 +1,13 @@
 //! Decides whether a node has reached the goal of a command, or never will. Pure.
 
 use anyhow::{Result, bail};
+use ovn_chassis_api::conditions::node::UPLINKS_READY;
+use ovn_chassis_api::lists::format_count;
+use ovn_chassis_api::reason::Reason;
+use ovn_chassis_api::{DrainFailure, Lifecycle, NodePhase, OVNChassisNode, ParkingCause, Role};
 
 use super::output::CommandError;
 use super::view::NodeView;
-use crate::api::{DrainFailure, Lifecycle, NodePhase, OVNChassisNode, ParkingCause, Role};
-use crate::model::conditions::node::UPLINKS_READY;
-use crate::model::lists::format_count;
-use crate::model::reason::Reason;
 
 /// The state that a command waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,9 +171,10 @@ fn is_reached(goal: Goal, view: &NodeView, lifecycle: &Lifecycle) -> bool {
             };
             // The OVNChassisNode holds the result, and its update may arrive after the record's.
             let is_evacuated = record.gateway_evacuated && lifecycle.gateway_evacuated;
-            let was_never_gateway = phase <= NodePhase::Active;
-            let is_gateway = record.gateway || spec.gateway || spec.role == Role::Gateway;
-            !is_gateway && (is_evacuated || was_never_gateway)
+            let was_never_gateway = phase.is_in_service();
+            let is_or_becomes_gateway =
+                record.gateway || spec.gateway || spec.role == Role::Gateway;
+            !is_or_becomes_gateway && (is_evacuated || was_never_gateway)
         }
         Goal::Gone => false,
         Goal::Ready(role) => {

@@ -12,15 +12,15 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, watch_object};
 use kube::{Api, ResourceExt};
+use ovn_chassis_runtime::k8s::cache::CachedResource;
+use ovn_chassis_runtime::k8s::{Decoded, KubeError};
+use ovn_chassis_runtime::ops::{Shutdown, format_error_chain};
 use serde_json::Value;
 
 use super::output::{CommandError, print_line};
 use super::progress::{self, Goal, Progress};
 use super::target::{Cluster, NodeArgs};
 use super::view::NodeView;
-use crate::k8s::cache::CachedResource;
-use crate::k8s::{Decoded, KubeError};
-use crate::ops::{Shutdown, format_error_chain};
 
 /// Tracks a command that changes nodes.
 pub struct Runner {

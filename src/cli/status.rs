@@ -1,6 +1,6 @@
 //! `ovn-chassis status`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
@@ -9,25 +9,23 @@ use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
-use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
+use ovn_chassis_api::conditions::chassis::{
+    CENTRAL_READY, GATEWAYS_READY, MAINTENANCE_READY, NODES_READY, OBJECTS_READABLE, ROLLOUT_READY,
+    SPEC_ACCEPTED,
+};
+use ovn_chassis_api::lists::{format_count, format_name_list};
+use ovn_chassis_api::reason::{MissingNodesReason, Reason, RolloutReason};
+use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role, UnservedPort};
+use ovn_chassis_controller::health;
+use ovn_chassis_runtime::k8s::pods::PodView;
+use ovn_chassis_runtime::k8s::{ObjectKey, lease, pods};
 use serde::Serialize;
 
 use super::output::{format_table, printable};
 use super::progress::format_drain;
-use super::target::{Cluster, Target, list};
+use super::target::{Cluster, Target};
 use super::view::assess_node;
-use crate::api::{NodePhase, OVNChassis, OVNChassisNode, Role, UnservedPort};
-use crate::controller::health;
-use crate::k8s::pods::PodView;
-use crate::k8s::{ObjectKey, lease, pods};
-use crate::model::conditions::chassis::{
-    CENTRAL_READY, GATEWAYS_READY, MAINTENANCE_READY, NODES_READY, OBJECTS_READABLE, ROLLOUT_READY,
-    SPEC_ACCEPTED,
-};
-use crate::model::lists::{format_count, format_name_list};
-use crate::model::reason::{MissingNodesReason, Reason, RolloutReason};
 
 /// How long `--watch` collects related changes before it prints them.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -90,7 +88,7 @@ struct Row {
 }
 
 impl Row {
-    fn new(node: &OVNChassisNode, pods: &[PodView]) -> Self {
+    fn new(node: &OVNChassisNode, pods: Option<&[PodView]>) -> Self {
         let health = assess_node(node, pods);
         let status = node.status.clone().unwrap_or_default();
         let versions = status.versions.unwrap_or_default();
@@ -185,13 +183,16 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     }
 }
 
+/// The pods of the daemons and the agents, by OVNChassis. One whose pods cannot be read is absent.
+pub type PodsByChassis = BTreeMap<ObjectKey, Vec<Pod>>;
+
 /// Returns what `status -o wide` prints, without colors.
-pub fn format_wide_report<'a>(
+pub fn format_wide_report(
     chassis: &[OVNChassis],
     nodes: &[OVNChassisNode],
-    daemon_pods: impl IntoIterator<Item = &'a Pod>,
+    pods: &PodsByChassis,
 ) -> String {
-    format_report(chassis, &build_rows(nodes, daemon_pods), &COLUMNS, false).join("\n") + "\n"
+    format_report(chassis, &build_rows(nodes, pods), &COLUMNS, false).join("\n") + "\n"
 }
 
 async fn fetch_rows(
@@ -200,27 +201,26 @@ async fn fetch_rows(
     names: &[String],
 ) -> Result<Vec<Row>> {
     let nodes = cluster.list_chassis_nodes(chassis, names).await?;
-    let params = ListParams::default()
-        .labels(&pods::label_selector())
-        .fields(pods::NO_MIRROR_PODS);
-
-    let mut all_pods = Vec::new();
-    for namespace in BTreeSet::from_iter(chassis.iter().map(ResourceExt::namespace)) {
-        let api = cluster.api_in::<Pod>(namespace.as_deref().unwrap_or_default());
+    let mut pods = PodsByChassis::new();
+    for chassis in chassis {
         // A user who may not list pods still sees the agents' last reports.
-        all_pods.extend(list(&api, &params).await.unwrap_or_default());
+        if let Ok(found) = cluster.list_pods(chassis).await {
+            pods.insert(ObjectKey::from_object(chassis), found);
+        }
     }
-    Ok(build_rows(&nodes, &all_pods))
+    Ok(build_rows(&nodes, &pods))
 }
 
-fn build_rows<'a>(
-    nodes: &[OVNChassisNode],
-    daemon_pods: impl IntoIterator<Item = &'a Pod>,
-) -> Vec<Row> {
-    let mut pods_by_node = pods::group_by_node(daemon_pods);
+fn build_rows(nodes: &[OVNChassisNode], pods: &PodsByChassis) -> Vec<Row> {
+    let by_chassis = pods
+        .iter()
+        .map(|(key, pods)| (key, pods::group_by_node(pods)));
+    let mut by_chassis: BTreeMap<_, _> = by_chassis.collect();
     let rows = nodes.iter().map(|node| {
-        let pods = pods_by_node.remove(node.spec.node_name.as_str());
-        Row::new(node, &pods.unwrap_or_default())
+        let name = node.spec.node_name.as_str();
+        let by_node = by_chassis.get_mut(&node.owner());
+        let pods = by_node.map(|by_node| by_node.remove(name).unwrap_or_default());
+        Row::new(node, pods.as_deref())
     });
     rows.collect()
 }
@@ -307,11 +307,9 @@ fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
 fn hint(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::WaitingForAgent => {
-            "if this persists, see the events of the node's ovs pod (kubectl describe pod)"
+            "if this persists, see the events of the agent's pod (kubectl describe pod)"
         }
-        Reason::SettingsChanged => {
-            "if this persists, check the logs of the agent container in the node's ovs pod"
-        }
+        Reason::SettingsChanged => "if this persists, check the logs of the node's agent container",
         Reason::MovingTraffic | Reason::RollingGateway | Reason::MovingGateways => {
             "if this persists, check that the other gateways are up and their tunnels work"
         }
@@ -396,12 +394,12 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use ovn_chassis_api::names::{COMPONENT_LABEL, COMPONENT_OVS};
     use rstest::rstest;
     use serde_json::{Value, json};
 
     use super::*;
     use crate::cli::view::NodeView;
-    use crate::model::names::{COMPONENT_LABEL, COMPONENT_OVS};
 
     fn condition(type_: &str, status: &str) -> Value {
         json!({
@@ -427,11 +425,11 @@ mod tests {
 
     #[test]
     fn shows_problems_with_hints() {
-        let healthy = Row::new(&chassis_node("True", Reason::UpToDate), &[]);
+        let healthy = Row::new(&chassis_node("True", Reason::UpToDate), None);
         assert!(healthy.ready);
         assert!(healthy.problems.is_empty(), "{healthy:?}");
 
-        let broken = Row::new(&chassis_node("False", Reason::DatabaseNotSynced), &[]);
+        let broken = Row::new(&chassis_node("False", Reason::DatabaseNotSynced), None);
         assert!(!broken.ready);
         let hint = "Active; check the database's Raft cluster";
         assert_eq!(broken.problems, ["Stopped: start it", hint]);
@@ -471,7 +469,7 @@ mod tests {
             },
         });
         let pod = PodView::from_pod(&serde_json::from_value(pod).unwrap());
-        let row = Row::new(&chassis_node("True", Reason::UpToDate), &[pod]);
+        let row = Row::new(&chassis_node("True", Reason::UpToDate), Some(&[pod]));
         assert!(!row.ready);
         let problem = "pod p has not been ready since 2026-01-01T00:00:00Z";
         assert_eq!(row.problems, [problem]);

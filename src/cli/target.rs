@@ -5,19 +5,22 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::SignedDuration;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
+use ovn_chassis_api::conditions::chassis::SPEC_ACCEPTED;
+use ovn_chassis_api::names::DRAINED_LABELS_ANNOTATION;
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, Role};
+use ovn_chassis_runtime::k8s::cache::CachedResource;
+use ovn_chassis_runtime::k8s::pods::NO_MIRROR_PODS;
+use ovn_chassis_runtime::k8s::{
+    Decoded, KubeError, Namespaced, ObjectKey, call_with_timeout, connect_to,
+};
 use serde_json::{Value, json};
 
 use super::output::{CommandError, print_line};
 use super::view::NodeView;
-use crate::api::{OVNChassis, OVNChassisNode, Role};
-use crate::k8s::cache::CachedResource;
-use crate::k8s::{Decoded, KubeError, Namespaced, ObjectKey, call_with_timeout, connect_to};
-use crate::model::conditions::chassis::SPEC_ACCEPTED;
-use crate::model::names::DRAINED_LABELS_ANNOTATION;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -171,6 +174,15 @@ impl Cluster {
             );
         }
         Ok(all)
+    }
+
+    /// Lists the pods of the daemons and the agents of an OVNChassis.
+    pub async fn list_pods(&self, chassis: &OVNChassis) -> Result<Vec<Pod>> {
+        let params = ListParams::default()
+            .labels(&chassis.pod_selector())
+            .fields(NO_MIRROR_PODS);
+        let api = self.api_in(&chassis.namespace().unwrap_or_default());
+        Ok(list(&api, &params).await?)
     }
 
     /// Lists the OVNChassisNodes of `chassis`, sorted by name. If `names` is not empty, returns

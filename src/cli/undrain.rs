@@ -1,6 +1,7 @@
 //! `ovn-chassis undrain`.
 
 use clap::Args;
+use ovn_chassis_api::Role;
 
 use super::output::print_line;
 use super::plan::restore_patch;
@@ -8,7 +9,6 @@ use super::progress::Goal;
 use super::runner::Runner;
 use super::target::NodeArgs;
 use super::view::NodeView;
-use crate::api::Role;
 
 /// Flags of `undrain`.
 #[derive(Debug, Args)]
@@ -85,10 +85,10 @@ fn format_result(view: &NodeView, was_gateway: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ovn_chassis_api::names::PARK_ANNOTATION;
     use serde_json::json;
 
     use super::*;
-    use crate::model::names::PARK_ANNOTATION;
 
     #[test]
     fn result_mentions_parking() {

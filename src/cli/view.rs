@@ -5,23 +5,24 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-
-use crate::api::{
+use ovn_chassis_api::names::{DRAINED_LABELS_ANNOTATION, PARK_ANNOTATION};
+use ovn_chassis_api::{
     DeletionPolicy, DepartedNode, Lifecycle, NodeRecord, OVNChassis, OVNChassisNode, Role,
     Selectors,
 };
-use crate::controller::health::{Assessment, Evidence, assess};
-use crate::k8s::ObjectKey;
-use crate::k8s::call::now;
-use crate::k8s::nodes::{is_annotated, is_cordoned};
-use crate::k8s::pods::PodView;
-use crate::model::names::{DRAINED_LABELS_ANNOTATION, PARK_ANNOTATION};
+use ovn_chassis_controller::health::{Assessment, Evidence, assess};
+use ovn_chassis_runtime::k8s::ObjectKey;
+use ovn_chassis_runtime::k8s::call::now;
+use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
+use ovn_chassis_runtime::k8s::pods::PodView;
+
+use super::output::CommandError;
 
 /// Labels, or an equality-based selector.
 pub type Labels = BTreeMap<String, String>;
 
 /// Assesses a node as the controller does. Without `pods`, their readiness is not considered.
-pub fn assess_node(chassis_node: &OVNChassisNode, pods: &[PodView]) -> Assessment {
+pub fn assess_node(chassis_node: &OVNChassisNode, pods: Option<&[PodView]>) -> Assessment {
     assess(Evidence {
         chassis_node,
         is_node_deleted: false,
@@ -134,7 +135,7 @@ impl NodeView {
 
     /// The health of the node, if it has an OVNChassisNode.
     pub fn health(&self) -> Option<Assessment> {
-        Some(assess_node(self.chassis_node.as_ref()?, &[]))
+        Some(assess_node(self.chassis_node.as_ref()?, None))
     }
 
     /// Whether the node has the gateway role, or gateway rows without it.
@@ -142,6 +143,19 @@ impl NodeView {
         let mut chassis_node = self.chassis_node.iter();
         let is_host = self.role() == Role::Chassis && !self.is_recorded_as_gateway();
         self.role() == Role::Gateway || (is_host && chassis_node.any(|node| node.can_be_parked()))
+    }
+
+    /// Fails if the controller would not find the node's gateway ports.
+    pub fn check_identity(&self) -> Result<(), CommandError> {
+        let mut chassis_node = self.chassis_node.iter();
+        if !chassis_node.any(|node| node.may_run_unknown_chassis()) {
+            return Ok(());
+        }
+        Err(CommandError::Rejected(format!(
+            "node/{}: its gateway ports would not be moved, because its system-id is not accepted \
+             or has changed. Correct what ovn-chassis status shows, or use --force",
+            self.name
+        )))
     }
 
     /// Whether the agent is silent, or the Node's `Ready` condition is False or Unknown.

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ovn_chassis_api::versions::{is_downgrade, parse_version_output};
 use tokio::process::Command;
 use tokio::time::sleep;
 
@@ -13,7 +14,6 @@ use super::takeover::{BLOCKER_POLL_INTERVAL, report_blocker};
 use crate::host::daemon::Daemon;
 use crate::host::lock::{LockError, read_state, replace_state};
 use crate::host::pod::Node;
-use crate::model::versions::{is_downgrade, parse_version_output};
 use crate::ovs::run::run as run_tool;
 
 const DAEMON: Daemon = Daemon::OvnController;

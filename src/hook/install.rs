@@ -8,8 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-
-use crate::ops::{LogFormat, telemetry};
+use ovn_chassis_runtime::ops::{LogFormat, telemetry};
 
 /// Embedded because the volume is mounted over the image's own copy.
 const PRE_STOP_SCRIPT: &str = include_str!("../../hooks/pre-stop");

@@ -27,7 +27,7 @@ mod tunnels;
 
 use std::process::ExitCode;
 
-use crate::ops::one_thread;
+use ovn_chassis_runtime::ops::one_thread;
 
 /// Commands that run inside the daemons' containers.
 #[derive(Debug, Clone, clap::Args)]

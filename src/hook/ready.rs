@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use futures::future::try_join_all;
+use ovn_chassis_runtime::ops::format_error_chain;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
 use crate::host::pod::Pod;
-use crate::ops::format_error_chain;
 use crate::ovs::run::run as run_tool;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);

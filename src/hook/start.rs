@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
+use ovn_chassis_runtime::ops::{PolicyTimer, Shutdown};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +21,6 @@ use crate::host::daemon::Daemon;
 use crate::host::foreign::remove_stale_files;
 use crate::host::pod::Pod;
 use crate::host::warm_restart::uptime;
-use crate::ops::{PolicyTimer, Shutdown};
 use crate::ovs::datapath::{is_configured, uses_kernel_datapath};
 use crate::ovs::run::run as run_tool;
 use crate::ovs::rundir::RunDirs;

@@ -1,5 +1,6 @@
 //! Graceful shutdown of a daemon, used by the preStop hook and by the entrypoint on SIGTERM.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -7,9 +8,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::migration::{export_if_requested, prepare_export};
 use crate::host::daemon::Daemon;
-use crate::host::lock::{LockError, poll};
-use crate::host::pod::Pod;
+use crate::host::foreign::{find_foreign, find_lock_owner};
+use crate::host::lock::{LOCK_POLL_INTERVAL, LockError, PodUid, poll};
+use crate::host::pod::{Node, Pod};
 use crate::ovs::appctl;
+use crate::ovs::rundir::RunDirs;
 
 /// Leaves the rest of the pod's 60-second grace period for SIGTERM and the agent, which exits last.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(40);
@@ -31,15 +34,30 @@ pub struct PreStopArgs {
     #[arg(long, hide = true, default_value_t = HOOK_TIMEOUT.as_secs(), value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     timeout: u64,
+    /// Stop a daemon that was not started by `hook start`. It must run with --pidfile
+    #[arg(long)]
+    external: bool,
+    /// This pod's metadata.uid
+    #[arg(long, env = "POD_UID", value_name = "UID")]
+    #[arg(required_unless_present = "external")]
+    pod_uid: Option<PodUid>,
     #[command(flatten)]
-    pod: Pod,
+    node: Node,
 }
 
 /// Runs the preStop hook.
 pub(super) async fn run(args: PreStopArgs) -> anyhow::Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(args.timeout);
+    let timeout = Duration::from_secs(args.timeout);
+    let deadline = Instant::now() + timeout;
     let daemon = args.daemon;
-    let pod = &args.pod;
+    let Some(uid) = args.pod_uid.filter(|_| !args.external) else {
+        return stop_external(&args.node.dirs, daemon, timeout).await;
+    };
+    let pod = &Pod {
+        node: args.node,
+        certificate_dir: None,
+        uid,
+    };
     let state_dir = &pod.node.state_dir;
     let claim = pod.claim(daemon);
 
@@ -151,12 +169,16 @@ async fn prepare_stop(pod: &Pod, daemon: Daemon, timeout: Duration) -> Result<()
     Ok(())
 }
 
-async fn prepare_ovsdb_server_stop(pod: &Pod, timeout: Duration) -> Result<(), LockError> {
-    // The other hook handles a hung ovs-vswitchd. Without this limit, no time would be left to stop
-    // ovsdb-server.
-    let vswitchd_timeout = timeout
+/// How long the hook of `ovsdb-server` waits for `ovs-vswitchd`. The other hook handles one that
+/// hangs. Without this limit, no time would be left to stop `ovsdb-server`.
+fn vswitchd_timeout(timeout: Duration) -> Duration {
+    timeout
         .saturating_sub(OVSDB_SERVER_STOP_PERIOD)
-        .max(timeout.mul_f64(0.6));
+        .max(timeout.mul_f64(0.6))
+}
+
+async fn prepare_ovsdb_server_stop(pod: &Pod, timeout: Duration) -> Result<(), LockError> {
+    let vswitchd_timeout = vswitchd_timeout(timeout);
     if !wait_for_exit(pod, Daemon::OvsVswitchd, vswitchd_timeout).await? {
         let seconds = vswitchd_timeout.as_secs_f64();
         tracing::warn!("ovs-vswitchd did not exit within {seconds:.0} s; stopping ovsdb-server");
@@ -223,4 +245,84 @@ async fn wait_for_exit(pod: &Pod, daemon: Daemon, limit: Duration) -> Result<boo
         Ok(result) => result.map(|()| true),
         Err(_) => Ok(false),
     }
+}
+
+/// Stops a daemon that somebody else's entrypoint started. Only the lock on its pidfile shows that
+/// it runs.
+///
+/// This does not set `flow-restore-wait`: without our entrypoint, nothing would be sure to clear it.
+async fn stop_external(dirs: &RunDirs, daemon: Daemon, timeout: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + timeout;
+    let shared = dirs.with_shared_run_directory();
+    let is_shared = find_foreign(daemon, dirs).await?.is_none();
+    let dirs = if is_shared { &shared } else { dirs };
+
+    let Some(owner) = find_lock_owner(&daemon.pid_file(dirs))? else {
+        if let Some(found) = find_foreign(daemon, dirs).await? {
+            bail!("{found} has no pidfile in its run directory: start it with --pidfile");
+        }
+        tracing::info!("{daemon}: not running; nothing to stop");
+        return Ok(());
+    };
+    let Some(pid) = owner.pid.filter(|pid| is_in_this_container(*pid)) else {
+        tracing::info!("{daemon}: runs in another container; nothing to stop");
+        return Ok(());
+    };
+
+    let vswitchd = Daemon::OvsVswitchd.pid_file(dirs);
+    if daemon == Daemon::OvsdbServer
+        && !wait_for_unlock(&vswitchd, None, vswitchd_timeout(timeout)).await?
+    {
+        tracing::warn!("ovs-vswitchd is still running; stopping ovsdb-server");
+    }
+
+    loop {
+        let socket = daemon.control_socket(dirs);
+        let call_timeout = EXIT_CALL_TIMEOUT.min(remaining(deadline));
+        let reply =
+            appctl::send_command(&socket, "exit", exit_arguments(daemon), call_timeout).await;
+        let (retry_interval, last_attempt) = match reply {
+            // The exit of PID 1 would kill this hook, which the kubelet reports as a failure.
+            Ok(_) if pid == 1 => return Ok(()),
+            Ok(_) => (
+                EXIT_RETRY_INTERVAL,
+                "it accepted the exit command".to_owned(),
+            ),
+            Err(error) => (CONNECT_RETRY_INTERVAL, error.to_string()),
+        };
+
+        let limit = retry_interval.min(remaining(deadline));
+        if wait_for_unlock(&daemon.pid_file(dirs), Some(pid), limit).await? {
+            tracing::info!("{daemon}: stopped");
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let seconds = timeout.as_secs();
+            bail!("{daemon} is still running after {seconds} s ({last_attempt})");
+        }
+    }
+}
+
+/// Whether a process is in our cgroup. With `hostPID`, the daemons of the next pod are visible too.
+fn is_in_this_container(pid: i32) -> bool {
+    let cgroup = |process: &str| std::fs::read(format!("/proc/{process}/cgroup")).ok();
+    cgroup(&pid.to_string()) == cgroup("self")
+}
+
+/// Waits until the process `pid`, or any if that is `None`, no longer holds the lock on a pidfile.
+/// Returns `false` on timeout.
+async fn wait_for_unlock(
+    pid_file: &Path,
+    pid: Option<i32>,
+    limit: Duration,
+) -> anyhow::Result<bool> {
+    let deadline = Instant::now() + limit;
+    while find_lock_owner(pid_file)?.is_some_and(|owner| pid.is_none() || owner.pid == pid) {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        tracing::trace!("{} is still locked", pid_file.display());
+        tokio::time::sleep(LOCK_POLL_INTERVAL).await;
+    }
+    Ok(true)
 }

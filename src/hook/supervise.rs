@@ -10,6 +10,8 @@ use anyhow::Context;
 use futures::StreamExt;
 use nix::errno::Errno;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
+use ovn_chassis_runtime::ops::Shutdown;
+use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use signal_hook::consts::{SIGCHLD, SIGTERM};
 use signal_hook_tokio::Signals;
 use tokio::process::Child;
@@ -21,8 +23,6 @@ use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
 use crate::host::lock::LOCK_POLL_INTERVAL;
 use crate::host::pod::Pod;
-use crate::ops::Shutdown;
-use crate::ops::one_thread::sleep_until;
 
 /// How long a daemon may take to stop after SIGTERM. A preStop hook that timed out leaves 20
 /// seconds of the grace period, and the agent needs some of them.

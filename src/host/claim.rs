@@ -8,6 +8,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_runtime::ops::PolicyTimer;
 use tokio::time::timeout;
 
 use super::changes::Changes;
@@ -15,7 +16,6 @@ use super::daemon::Daemon;
 use super::lock::{
     LOCK_POLL_INTERVAL, LockError, PodUid, StateDir, poll, read_uid, try_lock, write_uid,
 };
-use crate::ops::PolicyTimer;
 
 /// How long a holder without a running process keeps the claim. The kubelet restarts a crashed
 /// container within a second or two the first time, and a standby that was never granted must not
@@ -29,7 +29,8 @@ const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone)]
 pub struct Claim {
     state_dir: StateDir,
-    daemon: Daemon,
+    /// `None` for the claim of an agent that has no daemons.
+    daemon: Option<Daemon>,
     pod: PodUid,
 }
 
@@ -44,13 +45,30 @@ impl Claim {
     pub fn new(state_dir: StateDir, daemon: Daemon, pod: PodUid) -> Self {
         Self {
             state_dir,
-            daemon,
+            daemon: Some(daemon),
             pod,
         }
     }
 
+    /// Returns `pod`'s handle to the claim that decides which agent acts beside external daemons.
+    /// It is free as soon as its holder has no process left.
+    pub fn for_agent(state_dir: StateDir, pod: PodUid) -> Self {
+        Self {
+            state_dir,
+            daemon: None,
+            pod,
+        }
+    }
+
+    fn is_stopping(&self) -> Result<bool, LockError> {
+        match self.daemon {
+            Some(daemon) => self.state_dir.is_stopping(daemon, &self.pod),
+            None => Ok(false),
+        }
+    }
+
     fn path(&self) -> PathBuf {
-        let name = self.daemon.claim_name();
+        let name = self.daemon.map_or("agent", Daemon::claim_name);
         self.state_dir.file(format!("{name}.claim"))
     }
 
@@ -86,7 +104,7 @@ impl Claim {
         let mut orphan = None;
         let mut logged_holder = None;
 
-        while !self.state_dir.is_stopping(self.daemon, &self.pod)? {
+        while !self.is_stopping()? {
             let holder = self.try_take(&mut orphan, Instant::now())?;
             if holder.as_ref() == Some(&self.pod) {
                 tracing::info!("this pod ({}) holds the claim", self.pod);
@@ -136,7 +154,7 @@ impl Claim {
                 holder: holder.clone(),
                 since,
             });
-            if now.duration_since(since) < ORPHAN_GRACE_PERIOD.get() {
+            if self.daemon.is_some() && now.duration_since(since) < ORPHAN_GRACE_PERIOD.get() {
                 return Ok(Some(holder));
             }
         }

@@ -157,6 +157,7 @@ mod tests {
             ovs: "/run/openvswitch".into(),
             ovn: "/run/ovn".into(),
             database: "/var/lib/openvswitch".into(),
+            is_external: false,
         };
 
         for daemon in Daemon::ALL {

@@ -36,7 +36,7 @@ const LISTENING_FLAGS: &str = "00010000";
 #[derive(Debug, Clone, Copy)]
 pub struct Owner {
     /// `None` if unknown, usually because the process is in another PID namespace.
-    pid: Option<i32>,
+    pub pid: Option<i32>,
 }
 
 /// A pidfile, socket or database that reveals a foreign process.
@@ -145,7 +145,7 @@ pub async fn find_listener(socket: &Path) -> Option<Owner> {
 }
 
 /// Returns the process that holds a record lock on `path`, if there is one.
-fn find_lock_owner(path: &Path) -> anyhow::Result<Option<Owner>> {
+pub(crate) fn find_lock_owner(path: &Path) -> anyhow::Result<Option<Owner>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file.with_context(|| format!("cannot open {}", path.display()))?,

@@ -14,13 +14,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
+use ovn_chassis_runtime::ops::PolicyTimer;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::changes::Changes;
 use super::daemon::Daemon;
 use super::lock::{LockError, poll, read_state, replace_state, try_lock};
 use super::pod::Node;
-use crate::ops::PolicyTimer;
 use crate::ovs::datapath;
 
 /// How long `flow-restore-wait` may stay set.

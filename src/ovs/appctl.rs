@@ -6,13 +6,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use ovn_chassis_ovsdb::frame::{FrameReader, Message, request};
+use ovn_chassis_ovsdb::operation::{check_results, transact_params};
+use ovn_chassis_ovsdb::{Operation, Outcome};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-
-use crate::ovsdb::frame::{FrameReader, Message, request};
-use crate::ovsdb::operation::{check_results, transact_params};
-use crate::ovsdb::{Operation, Outcome};
 
 /// The largest reply is that of `bfd/show`, at about 700 bytes per tunnel. This fits 20,000
 /// tunnels.

@@ -5,13 +5,13 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use ovn_chassis_ovsdb::{Client, ClientError, Condition, Datum, Mutation, Operation, Outcome, Row};
 use tokio::process::Command;
 
 use super::appctl::{AppctlError, transact};
 use super::run::{RunError, run};
 use super::rundir::RunDirs;
 use super::vsctl::vsctl;
-use crate::ovsdb::{Client, ClientError, Condition, Datum, Mutation, Operation, Outcome, Row};
 
 /// The bridge that `ovn-controller` programs, unless `external_ids:ovn-bridge` names another one.
 pub const INTEGRATION_BRIDGE: &str = "br-int";

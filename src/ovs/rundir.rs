@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::model::names::DEFAULT_DATABASE_DIRECTORY;
+use ovn_chassis_api::names::DEFAULT_DATABASE_DIRECTORY;
 
 /// A longer chain of symbolic links counts as a loop.
 const MAX_SYMLINKS: usize = 8;
@@ -35,12 +35,19 @@ pub struct RunDirs {
         value_name = "DIR"
     )]
     pub database: PathBuf,
+    /// Whether `ovsdb-server` is somebody else's, and so has no private socket.
+    #[arg(skip)]
+    pub is_external: bool,
 }
 
 impl RunDirs {
     /// The private socket of our `ovsdb-server`. All of our clients use it, so that they never
-    /// touch the database of another Open vSwitch on the same host.
+    /// touch the database of another Open vSwitch on the same host. For an external database, this
+    /// is [`Self::public_db_socket`].
     pub fn db_socket(&self) -> PathBuf {
+        if self.is_external {
+            return self.public_db_socket();
+        }
         self.ovs.join("ovn-chassis-db.sock")
     }
 

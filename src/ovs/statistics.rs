@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use ovn_chassis_ovsdb::{Atom, Condition, Datum, Operation, Outcome, Row};
+
 use super::appctl::{AppctlError, send_command, transact};
-use crate::ovsdb::{Atom, Condition, Datum, Operation, Outcome, Row};
 
 /// The statistics of one datapath, as described in ovs-dpctl(8).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use ovn_chassis_ovsdb::{Condition, Datum, Mutation, Operation};
+
 use super::appctl::{AppctlError, send_command, transact};
-use crate::ovsdb::{Condition, Datum, Mutation, Operation};
 
 /// A healthy local daemon replies well within this time.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -94,7 +94,7 @@ impl Fixture {
         }
         spec["configHash"] = json!("");
         let text = spec.to_string();
-        spec["configHash"] = json!(ovn_chassis::model::hash::sha256_hex(&text, 16));
+        spec["configHash"] = json!(ovn_chassis_api::hash::sha256_hex(&text, 16));
 
         if kube
             .get(OVN_CHASSIS_NODE, &self.world.namespace, NODE)

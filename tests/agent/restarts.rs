@@ -43,24 +43,24 @@ fn ofctl(fixture: &Fixture, args: &[&str]) -> String {
 
 #[test]
 fn clears_flow_restore_wait() {
-    let fixture = Fixture::applied("agent-flag");
+    assert_completes_warm_restart(&Fixture::applied("agent-flag"));
+}
+
+fn assert_completes_warm_restart(fixture: &Fixture) {
     let pod = fixture.pod_uid();
     let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
     let _controller = fixture.start_ovn_controller();
-    wait_for_log(
-        &fixture,
-        "ovn-controller startup completed (FlowsInstalled)",
-    );
+    wait_for_log(fixture, "ovn-controller startup completed (FlowsInstalled)");
     let offset = fixture.agent_log().len();
     fixture.stop_vswitchd(&pod, vswitchd);
     let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
     wait_for_log_after(
-        &fixture,
+        fixture,
         "flow-restore-wait completed (FlowsInstalled)",
         offset,
     );
     fixture.wait_condition("OVSReady", "True/Running");
-    assert!(ofctl(&fixture, &["dump-flows", "br-int", "table=0"]).contains("duration="));
+    assert!(ofctl(fixture, &["dump-flows", "br-int", "table=0"]).contains("duration="));
     assert!(
         !vswitchd
             .log()
@@ -168,4 +168,18 @@ fn not_ready_until_flows_installed() {
     ofctl(&fixture, &["del-flows", "br-int"]);
     ofctl(&fixture, &["add-flow", "br-int", "priority=0,actions=drop"]);
     fixture.wait_condition("ControllerReady", "True/Connected");
+}
+
+/// Users may combine sidecar mode with our entrypoints.
+#[test]
+fn external_agent_clears_flow_restore_wait() {
+    let mut fixture = Fixture::applied("agent-external-flag");
+    let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
+    agent.kill();
+    agent.command.arguments.push("--external".into());
+    agent.respawn();
+    fixture.wait_condition("Applied", "False/InvalidSettings");
+    fixture.patch_spec(serde_json::json!({"external": true}));
+    fixture.wait_applied();
+    assert_completes_warm_restart(&fixture);
 }

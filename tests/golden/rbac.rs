@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ovn_chassis::controller::resources::rbac::AGENT_CLUSTER_ROLE;
+use ovn_chassis_operator::resources::rbac::AGENT_CLUSTER_ROLE;
 use serde_json::{Value, json};
 
 use crate::{KEPT_TEMPLATES, assert_golden, elements, find_files, read, strings};
@@ -37,7 +37,7 @@ impl Manifest {
 
 /// Reads all installed objects whose kind ends with `kind_suffix`.
 fn read_manifests(kind_suffix: &str) -> Vec<Manifest> {
-    let mut files = find_files("manifests", "yaml");
+    let mut files = find_files("manifests/base", "yaml");
     files.extend(find_files(KEPT_TEMPLATES, "yaml"));
     files.sort();
 

@@ -2,12 +2,12 @@
 //! the conditions.
 
 use ovn_chassis::agent::metrics::AgentMetrics;
-use ovn_chassis::controller::ControllerMetrics;
-use ovn_chassis::model::reason::{
+use ovn_chassis_api::reason::{
     CentralReason, MaintenanceReason, MissingNodesReason, NodeReason, Reason, RolloutReason,
 };
-use ovn_chassis::ops::Metrics;
-use ovn_chassis::ops::metrics::MetricInfo;
+use ovn_chassis_controller::ControllerMetrics;
+use ovn_chassis_runtime::ops::Metrics;
+use ovn_chassis_runtime::ops::metrics::MetricInfo;
 use serde_json::Value;
 use strum::VariantNames;
 
@@ -130,7 +130,7 @@ fn fields_page() {
     let mut page =
         "# Fields\n\nGenerated from the Rust types. `kubectl explain` shows the same text.\n"
             .to_owned();
-    for crd in ovn_chassis::api::crds() {
+    for crd in ovn_chassis_api::crds() {
         let names = &crd.spec.names;
         let version = &crd.spec.versions[0];
         page.push_str(&format!(

@@ -2,12 +2,11 @@
 
 use insta::assert_snapshot;
 use k8s_openapi::api::batch::v1::Job;
-use ovn_chassis::api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
-use ovn_chassis::controller::resources::{
-    ControllerImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
-};
-use ovn_chassis::model::ids::NodeName;
-use ovn_chassis::model::names::JobKind;
+use ovn_chassis_api::ids::NodeName;
+use ovn_chassis_api::names::JobKind;
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
+use ovn_chassis_controller::resources::{ControllerImage, config_map, jobs, node};
+use ovn_chassis_operator::resources::{RenderContext, daemon_sets, rbac};
 use serde::Serialize;
 
 use crate::read;

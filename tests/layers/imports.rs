@@ -1,12 +1,8 @@
-//! Extracts the import graph of `src`, with a text-based parser that relies on rustfmt's layout.
+//! Extracts the import graph of a crate, with a text-based parser that relies on rustfmt's layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, mem};
-
-pub fn source_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
-}
 
 /// Lists the Rust files below `directory`, recursively, except out-of-line test modules.
 pub fn rust_files(directory: &Path) -> Vec<PathBuf> {
@@ -98,20 +94,20 @@ impl Module {
     }
 }
 
-/// Modules by their path, such as `ovn::northbound`.
+/// Modules by their path, such as `drain::phase`.
 pub struct ModuleTree(BTreeMap<String, Module>);
 
 impl ModuleTree {
-    /// Reads the given top-level modules and their descendants.
-    pub fn read<'a>(top_level: impl Iterator<Item = &'a str>) -> Self {
-        let root = source_dir();
+    /// Reads the modules of the crate whose sources are in `root`. The root has an empty path.
+    pub fn read(root: &Path) -> Self {
         let mut modules = BTreeMap::new();
-        for file in top_level.flat_map(|name| rust_files(&root.join(name))) {
-            let relative = file.strip_prefix(&root).unwrap().to_str().unwrap();
+        for file in rust_files(root) {
+            let relative = file.strip_prefix(root).unwrap().to_str().unwrap();
             let path = relative
                 .trim_end_matches(".rs")
                 .trim_end_matches("/mod")
                 .replace('/', "::");
+            let path = if path == "lib" { String::new() } else { path };
             modules.insert(path, Module::read(&file));
         }
         Self(modules)

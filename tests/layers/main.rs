@@ -1,49 +1,18 @@
-//! Checks the architecture of `src`: layering, absence of import cycles, and pure decision code.
+//! Checks what the compiler does not: the order of the modules within a crate, the absence of import
+//! cycles, and that decision code is pure.
 
 mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use imports::{ModuleTree, read_without_tests, rust_files, source_dir};
+use imports::{ModuleTree, read_without_tests, rust_files};
+use test_support::repository_root;
 
-/// Each top-level module, with the other top-level modules that it may use.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("model", &[]),
-    ("api", &["model"]),
-    ("ovsdb", &[]),
-    ("ovn", &["model", "ovsdb"]),
-    ("ovs", &["model", "ovsdb"]),
-    ("k8s", &["model", "api"]),
-    ("ops", &["model"]),
-    ("host", &["model", "ovs", "ops"]),
-    ("hook", &["model", "ovs", "ops", "host"]),
-    (
-        "agent",
-        &["model", "api", "ovsdb", "ovs", "k8s", "ops", "host"],
-    ),
-    (
-        "controller",
-        &["model", "api", "ovsdb", "ovn", "k8s", "ops"],
-    ),
-    (
-        "cli",
-        &[
-            "model",
-            "api",
-            "ovsdb",
-            "ovn",
-            "ovs",
-            "k8s",
-            "ops",
-            "hook",
-            "agent",
-            "controller",
-        ],
-    ),
-];
+/// The modules of `src`. Each may use only those before it.
+const ROOT_ORDER: &[&str] = &["ovs", "host", "hook", "agent", "cli", "main"];
 
-/// The modules of `src/controller`. Each may use only those before it.
+/// The modules of the controller. Each may use only those before it.
 const CONTROLLER_ORDER: &[&str] = &[
     "args",
     "health",
@@ -54,17 +23,22 @@ const CONTROLLER_ORDER: &[&str] = &[
     "gateway",
     "identity",
     "drain",
-    "rollout",
     "status",
+    "membership",
+    "provisioner",
+    "external",
+    "provisioners",
     "chassis",
     "node",
     "metrics",
     "triggers",
     "watches",
+    "fixtures",
 ];
 
 /// The modules of `src/agent`. Each may use only those before it.
 const AGENT_ORDER: &[&str] = &[
+    "mode",
     "args",
     "state_file",
     "verdict",
@@ -98,12 +72,22 @@ const IMPURE_PATTERNS: &[&str] = &[
     "context::",
 ];
 
-fn read_modules() -> ModuleTree {
-    ModuleTree::read(LAYERS.iter().map(|(layer, _)| *layer))
+/// Returns the source directory of each crate.
+fn source_dirs() -> Vec<PathBuf> {
+    let crates = std::fs::read_dir(repository_root().join("crates")).unwrap();
+    let crates = crates.map(|entry| entry.unwrap().path().join("src"));
+    crates.chain([repository_root().join("src")]).collect()
 }
 
-fn layer_of(module: &str) -> &str {
-    module.split("::").next().unwrap()
+fn source_files() -> Vec<PathBuf> {
+    source_dirs()
+        .iter()
+        .flat_map(|dir| rust_files(dir))
+        .collect()
+}
+
+fn read_modules(directory: &str) -> ModuleTree {
+    ModuleTree::read(&repository_root().join(directory))
 }
 
 /// Whether the comment at the top of the file contains the sentence "Pure."
@@ -114,7 +98,7 @@ fn is_declared_pure(file: &Path) -> bool {
 }
 
 fn pure_files() -> Vec<PathBuf> {
-    let mut files = rust_files(&source_dir());
+    let mut files = source_files();
     files.retain(|file| is_declared_pure(file));
     files
 }
@@ -122,44 +106,47 @@ fn pure_files() -> Vec<PathBuf> {
 /// The other tests would pass vacuously if the parser found nothing.
 #[test]
 fn parser_finds_known_imports() {
-    let modules = read_modules();
+    let modules = read_modules("crates/controller/src");
     let imports = modules.imports();
-    for expected in [
-        "controller::drain::phase",
-        "api::node",
-        "model::names",
-        "k8s::patch",
-    ] {
+    for expected in ["drain::phase", "context", "provisioner"] {
         assert!(
-            imports["controller::node"].contains(expected),
+            imports["node"].contains(expected),
             "the import of {expected} was not found"
         );
     }
 }
 
+/// The CLI shares its crate with the code for the nodes, so Cargo cannot enforce this.
 #[test]
-fn layers_use_only_lower_layers() {
-    for (module, imports) in read_modules().imports() {
-        let (layer, allowed) = LAYERS
-            .iter()
-            .find(|(layer, _)| *layer == layer_of(module))
-            .unwrap();
-        for import in &imports {
-            let used = layer_of(import);
-            assert!(
-                used == *layer || allowed.contains(&used),
-                "{module} must not use {used}"
-            );
+fn nodes_do_not_use_the_central() {
+    for module in ["ovs", "host", "hook", "agent"] {
+        let mut forbidden = vec!["_controller::", "_operator::", "_ovn::"];
+        if module != "agent" {
+            forbidden.push("_runtime::k8s");
+        }
+        for file in rust_files(&repository_root().join("src").join(module)) {
+            let source = read_without_tests(&file);
+            for suffix in &forbidden {
+                let path = format!("ovn_chassis{suffix}");
+                assert!(!source.contains(&path), "{} uses {path}", file.display());
+            }
         }
     }
 }
 
 #[test]
 fn features_use_only_earlier_ones() {
-    let modules = read_modules();
-    for (prefix, order) in [("controller::", CONTROLLER_ORDER), ("agent::", AGENT_ORDER)] {
+    for (directory, prefix, order) in [
+        ("src", "", ROOT_ORDER),
+        ("src", "agent::", AGENT_ORDER),
+        ("crates/controller/src", "", CONTROLLER_ORDER),
+    ] {
+        let modules = read_modules(directory);
         let position = |module: &str| {
-            let feature = module.strip_prefix(prefix)?.split("::").next()?;
+            let path = module
+                .strip_prefix(prefix)
+                .filter(|path| !path.is_empty())?;
+            let feature = path.split("::").next()?;
             let position = order.iter().position(|name| *name == feature);
             Some(position.unwrap_or_else(|| panic!("add {prefix}{feature} to its order")))
         };
@@ -191,7 +178,9 @@ fn assert_acyclic(imports: &BTreeMap<&str, BTreeSet<String>>) {
 
 #[test]
 fn no_cycles_between_files() {
-    assert_acyclic(&read_modules().imports());
+    for directory in source_dirs() {
+        assert_acyclic(&ModuleTree::read(&directory).imports());
+    }
 }
 
 /// Returns the module's ancestors and the module itself: `a`, `a::b`, `a::b::c`.
@@ -202,7 +191,12 @@ fn lineage(module: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn no_cycles_between_folders() {
-    let modules = read_modules();
+    for directory in source_dirs() {
+        assert_acyclic(&folder_imports(&ModuleTree::read(&directory)));
+    }
+}
+
+fn folder_imports(modules: &ModuleTree) -> BTreeMap<&str, BTreeSet<String>> {
     let mut folders: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for (module, imports) in modules.imports() {
         for import in &imports {
@@ -213,7 +207,7 @@ fn no_cycles_between_folders() {
             }
         }
     }
-    assert_acyclic(&folders);
+    folders
 }
 
 #[test]
@@ -233,10 +227,10 @@ fn decision_code_is_pure() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Collects the first argument of each call of `constructor` in the files under `directory`.
-fn timer_names(directory: &Path, constructor: &str) -> BTreeSet<String> {
+/// Collects the first argument of each call of `constructor` in these files.
+fn timer_names(files: Vec<PathBuf>, constructor: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for file in rust_files(directory) {
+    for file in files {
         let source = std::fs::read_to_string(file).unwrap();
         for call in source.split(&format!(" {constructor}::new(")).skip(1) {
             names.extend(call.split('"').nth(1).map(str::to_owned));
@@ -248,8 +242,8 @@ fn timer_names(directory: &Path, constructor: &str) -> BTreeSet<String> {
 /// A misspelled timer would keep its default, and a timer that no test sets can be a constant.
 #[test]
 fn tests_set_exactly_the_policy_timers() {
-    let defined = timer_names(&source_dir(), "PolicyTimer");
-    let set = timer_names(&source_dir().with_file_name("tests"), "Timer");
+    let defined = timer_names(source_files(), "PolicyTimer");
+    let set = timer_names(rust_files(&repository_root().join("tests")), "Timer");
     assert!(defined.contains("UNPARK_DELAY"), "{defined:?}");
     assert_eq!(set, defined);
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{
+use ovn_chassis_ovsdb::{
     Client, Condition, Datum, Endpoints, MonitorRequest, Operation, Replica, Row, Settings, Uuid,
     View,
 };

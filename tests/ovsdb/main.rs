@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{
+use ovn_chassis_ovsdb::{
     Client, ConnectionError, Credentials, MonitorRequest, Operation, Row, Settings, Status,
     TlsMaterial,
 };

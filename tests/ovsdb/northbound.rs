@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use ovn_chassis::model::ids::SystemId;
-use ovn_chassis::ovn::OvnError;
-use ovn_chassis::ovn::indexed::Indexed;
-use ovn_chassis::ovn::northbound::{
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_ovn::OvnError;
+use ovn_chassis_ovn::indexed::Indexed;
+use ovn_chassis_ovn::northbound::{
     Candidate, GatewayIndex, GatewayView, commit_evacuation, commit_steps, fetch_pins,
     plan_lowering, plan_restoration,
 };
-use ovn_chassis::ovsdb::{Atom, Client, Datum, Row};
+use ovn_chassis_ovsdb::{Atom, Client, Datum, Row};
 use serde_json::Value;
 use test_support::ovsdb::{NORTHBOUND, Server, Transport};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{
+use ovn_chassis_ovsdb::{
     Client, ClientError, ConnectionError, MonitorRequest, Operation, Settings, TransactError,
 };
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ovn_chassis::ovn::OvnError;
-use ovn_chassis::ovn::southbound::commit_chassis_del;
-use ovn_chassis::ovsdb::{
+use ovn_chassis_ovn::OvnError;
+use ovn_chassis_ovn::southbound::commit_chassis_del;
+use ovn_chassis_ovsdb::{
     Client, ClientError, Operation, ServerVerification, Settings, Status, View,
 };
 use test_support::ovsdb::{Cluster, NORTHBOUND, SOUTHBOUND, Server, Transport};

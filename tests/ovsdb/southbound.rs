@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ovn_chassis::ovn::OvnError;
-use ovn_chassis::ovn::indexed::Indexed;
-use ovn_chassis::ovn::southbound::{ChassisIndex, commit_chassis_del};
-use ovn_chassis::ovsdb::{Atom, Client, Operation, Row, Uuid};
+use ovn_chassis_ovn::OvnError;
+use ovn_chassis_ovn::indexed::Indexed;
+use ovn_chassis_ovn::southbound::{ChassisIndex, commit_chassis_del};
+use ovn_chassis_ovsdb::{Atom, Client, Operation, Row, Uuid};
 use test_support::ovsdb::{SOUTHBOUND, Server, Transport};
 
 use super::{TIMEOUT, settings, wait_for_connection};

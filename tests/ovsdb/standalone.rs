@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{
+use ovn_chassis_ovsdb::{
     Client, ClientError, Condition, ConnectionError, Datum, MonitorRequest, Mutation, Operation,
     Replica, Row, ServerErrorKind, Status,
 };

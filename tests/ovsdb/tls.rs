@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ovn_chassis::ovsdb::{Client, ConnectionError, ServerVerification, TlsMaterial};
+use ovn_chassis_ovsdb::{Client, ConnectionError, ServerVerification, TlsMaterial};
 use test_support::ovsdb::{NORTHBOUND, Server, Transport};
 use test_support::pki::{CertificateAuthority, Identity};
 use tokio::sync::watch;

@@ -5,8 +5,8 @@
 
 use serde_json::{Value, json};
 
-use ovn_chassis::api::OVNChassis;
-use ovn_chassis::controller::resources::rbac;
+use ovn_chassis_api::OVNChassis;
+use ovn_chassis_operator::resources::rbac;
 use test_support::control_plane::PooledControlPlane;
 use test_support::kube_api::{
     KubeApi, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, ROLE_BINDING, RequestError,

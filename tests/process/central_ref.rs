@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, OVN_CENTRAL, OVN_CHASSIS};
 use test_support::poll_until;
-use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::world::{DEFAULT_TIMEOUT, World};
 
 fn publish_status(world: &World, status: Value) {
     world
@@ -87,37 +87,6 @@ fn nodes_use_published_addresses_and_image() {
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
     world.node(NODE).wait_external_id("ovn-remote", listener);
-}
-
-/// Publishes CobaltCore's conditions, of which `failing` and therefore `Ready` are False.
-fn publish_failure(world: &World, failing: &str) {
-    let conditions = ["Ready", "EndpointsReady", "RelayReady", "BackupReady"].map(|type_| {
-        let is_failing = type_ == "Ready" || type_ == failing;
-        let status = if is_failing { "False" } else { "True" };
-        json!({"type": type_, "status": status, "reason": "Test", "message": failing})
-    });
-    publish_status(world, json!({"conditions": conditions}));
-}
-
-#[test]
-fn failed_backup_does_not_block_nodes() {
-    const NODE: &str = "backup-a";
-    let mut world = World::new("backup", Topology::default().without_northd());
-    publish_failure(&world, "BackupReady");
-    world.create_chassis(json!({}));
-    world.add_node(NODE, true, true);
-    world.start_controller(&[], &[]);
-    world.start_agent(NODE);
-    world.wait_condition("CentralReady", "True", "CentralResolved");
-    world.wait_gateway(NODE);
-
-    world.seed_gateway_ports("lr0", 1, &[(&world.recorded_system_id(NODE), 1)]);
-    world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated(NODE);
-
-    // A new relay's address is published before its pods run.
-    publish_failure(&world, "RelayReady");
-    world.wait_condition_message("CentralReady", "False", "CentralNotReady", &["RelayReady"]);
 }
 
 #[test]

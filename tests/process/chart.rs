@@ -16,7 +16,7 @@ use test_support::scratch::ScratchDir;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
 use test_support::{binaries, poll_until, poll_until_true};
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart");
+pub const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart");
 const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests");
 const ALERT_RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart/files/alerts.yaml");
 const ALERT_TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/alerts.yaml");
@@ -27,7 +27,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a `helm` subcommand on the release `ovn-chassis` as an administrator.
-fn helm(
+pub fn helm(
     control_plane: &ControlPlane,
     subcommand: &str,
     args: &[&str],

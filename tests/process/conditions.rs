@@ -8,7 +8,7 @@ use test_support::central::Topology;
 use test_support::control_plane::base64;
 use test_support::kube_api::{CONFIG_MAP, JOB, OVN_CENTRAL, SECRET};
 use test_support::poll_until;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 const NODE: &str = "node-a";
 const CENTRAL: &str = "central";
@@ -81,27 +81,6 @@ fn reports_unready_central() {
 
     world.write_central_status(false);
     wait_for_central_error(&world, &["OVNCentral central is not Ready"]);
-
-    world.write_central_status(true);
-    assert_recovers(world);
-}
-
-#[test]
-fn reports_invalid_addresses() {
-    let world = world_without_agent("bad-address");
-
-    patch_central_status(&world, json!({"southbound": null}));
-    wait_for_central_error(&world, &[CENTRAL, "southbound"]);
-
-    for (address, expected) in [
-        ("ssl:127.0.0.1", "127.0.0.1"),
-        ("nonsense", "nonsense"),
-        ("ssl:127.0.0.1:99999", "99999"),
-    ] {
-        let status = json!({"southbound": {"internalDbAddress": address}});
-        patch_central_status(&world, status);
-        wait_for_central_error(&world, &[CENTRAL, expected]);
-    }
 
     world.write_central_status(true);
     assert_recovers(world);
@@ -209,18 +188,4 @@ fn config_map_edits_are_reverted() {
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["leaving"].is_null(), "{record}");
     assert!(world.job("evacuate", NODE).is_none());
-}
-
-#[test]
-fn other_label_values_remove_roles() {
-    let world = world_with_gateway("label-values");
-    let id = world.recorded_system_id(NODE);
-    world.central.seed_chassis(&[&id]);
-
-    world.label(NODE, &[(GATEWAY_LABEL, Some("false"))]);
-    world.wait_evacuated(NODE);
-
-    world.label(NODE, &[(CHASSIS_LABEL, Some(""))]);
-    world.wait_removed(NODE);
-    assert!(world.central.chassis_names().is_empty());
 }

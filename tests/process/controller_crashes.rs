@@ -188,9 +188,11 @@ fn run_node_lifecycle(fail_point: &str) -> bool {
 
 #[test]
 fn recovers_from_every_fail_point() {
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controller");
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates");
     let mut fail_points = BTreeSet::new();
-    collect_fail_points(&sources, &mut fail_points);
+    for name in ["controller", "operator"] {
+        collect_fail_points(&sources.join(name).join("src"), &mut fail_points);
+    }
     assert!(fail_points.len() >= 5, "found only {fail_points:?}");
 
     let mut missed = Vec::new();

@@ -151,26 +151,6 @@ fn cordon_moves_traffic_and_back() {
 }
 
 #[test]
-fn deletion_taint_counts_as_cordon() {
-    let drain = json!({"onCordon": "MoveGateways"});
-    let (mut world, [a, _]) = gateway_pair("taint", ["taint-a", "taint-b"], drain);
-    make_healthy(&mut world, "taint-a");
-    let set_taint = |key: &str| {
-        let taints = json!([{"key": key, "effect": "NoSchedule"}]);
-        world
-            .kube
-            .merge(NODE, "", "taint-a", json!({"spec": {"taints": taints}}));
-    };
-
-    for key in ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"] {
-        set_taint(key);
-        wait_lowered(&world, &a);
-        set_taint("DeletionCandidateOfClusterAutoscaler");
-        wait_restored(&world, &a, &[9]);
-    }
-}
-
-#[test]
 fn cordoned_successor_gets_no_ports() {
     let drain = json!({"onCordon": "MoveGateways"});
     let (mut world, [a, b]) = gateway_pair("cordon-both", ["both-a", "both-b"], drain);

@@ -33,7 +33,11 @@ const PAGES: [&str; 8] = [
 ];
 
 /// Pages whose commands run in the test module of the same name.
-const TESTED_SEPARATELY: [&str; 2] = ["docs/cobaltcore.md", "docs/maintenance.md"];
+const TESTED_SEPARATELY: [&str; 3] = [
+    "docs/cobaltcore.md",
+    "docs/maintenance.md",
+    "docs/sidecar.md",
+];
 
 /// Prefixes of the lines that cannot run in this test.
 const SKIPPED_PREFIXES: [&str; 7] = [
@@ -190,7 +194,7 @@ fn sync_pod(world: &World, node: &str, pod: Option<String>) -> Option<String> {
 }
 
 /// Turns a code block into a script that can run here, filling in upper-case `placeholders`.
-fn adapt_block(block: &str, placeholders: &[(&str, &str)]) -> String {
+pub fn adapt_block(block: &str, placeholders: &[(&str, &str)]) -> String {
     let lines: Vec<_> = block
         .lines()
         .filter(|line| {
@@ -222,7 +226,12 @@ fn run_pages(world: &World, placeholders: &[(&str, &str)]) -> String {
     let mut outputs = Vec::new();
     let mut errors = Vec::new();
     for page in PAGES {
-        for block in read_code_blocks(page, "sh") {
+        let mut blocks = read_code_blocks(page, "sh");
+        if page == "README.md" {
+            // It shows a drain before it shows how to install the operator.
+            blocks.reverse();
+        }
+        for block in blocks {
             match run_script(world, &adapt_block(&block, placeholders)) {
                 Ok(output) => outputs.push(output),
                 Err(error) => errors.push(format!("{page}: {error}")),
@@ -299,7 +308,7 @@ fn commands_run_in_order() {
         &world,
         "get podmonitor,prometheusrule -A -l release=kube-prometheus-stack -o name",
     );
-    assert_eq!(monitors.lines().count(), 2, "{monitors}");
+    assert_eq!(monitors.lines().count(), 3, "{monitors}");
     // Exits with a non-zero status if the answer is no.
     kubectl(
         &world,

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use ovn_chassis::api::OVNChassis;
-use ovn_chassis::controller::resources::rbac;
+use ovn_chassis_api::OVNChassis;
+use ovn_chassis_operator::resources::rbac;
 use test_support::central::Topology;
 use test_support::kube_api::{
     self, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SERVICE_ACCOUNT,

@@ -1,6 +1,6 @@
 //! Ports move only between nodes that are known to work, and the status shows those that are down.
 //!
-//! The model test in `src/controller/tests` covers combinations. These tests cover what it leaves
+//! The model test in `crates/operator/src/tests` covers combinations. These tests cover what it leaves
 //! out: the API, the agent's heartbeats, the commands and the messages.
 
 use serde_json::{Value, json};

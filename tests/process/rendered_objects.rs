@@ -5,12 +5,11 @@ use k8s_openapi::api::batch::v1::Job;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use ovn_chassis::api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, RolloutSlot};
-use ovn_chassis::controller::resources::{
-    ControllerImage, RenderContext, config_map, daemon_sets, jobs, node, rbac,
-};
-use ovn_chassis::model::ids::NodeName;
-use ovn_chassis::model::names::JobKind;
+use ovn_chassis_api::ids::NodeName;
+use ovn_chassis_api::names::JobKind;
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, RolloutSlot};
+use ovn_chassis_controller::resources::{ControllerImage, config_map, jobs, node};
+use ovn_chassis_operator::resources::{RenderContext, daemon_sets, rbac};
 use test_support::control_plane::PooledControlPlane;
 use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NAMESPACE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,

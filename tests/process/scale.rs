@@ -14,7 +14,7 @@ use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::{Value, json};
 
-use ovn_chassis::api::SharedSettings;
+use ovn_chassis_api::SharedSettings;
 use test_support::central::Topology;
 use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::runtime;

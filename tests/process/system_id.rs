@@ -184,31 +184,6 @@ fn existing_id_is_adopted() {
 }
 
 #[test]
-fn invalid_id_is_not_adopted() {
-    let node = "invalid-id-a";
-    let id = "a,b c";
-    let world = start_with_existing_id("invalid-id", node, id);
-
-    poll_until(
-        "the system-id to be reported or replaced",
-        DEFAULT_TIMEOUT,
-        || {
-            let record = world.node_status(node).unwrap_or_default();
-            let conditions = &world.chassis_object()["status"]["conditions"];
-            let status = format!("{record} {conditions}");
-            let spec = &world.chassis_node(node).unwrap_or_default()["spec"];
-            assert_ne!(spec["systemID"], id, "the invalid system-id was adopted");
-
-            if status.contains(id) || spec["systemID"].is_string() {
-                Ok(())
-            } else {
-                Err(status)
-            }
-        },
-    );
-}
-
-#[test]
 fn duplicate_id_is_rejected() {
     let first = "twin-a";
     let second = "twin-b";

@@ -608,3 +608,96 @@ fn sample_is_accepted_and_defaulted() {
     assert_eq!(spec["datapathType"], "system");
     assert_eq!(spec["deletionPolicy"], "Orphan");
 }
+
+fn sidecar(mut changes: Value) -> Value {
+    changes["externalPods"] = json!({"selector": {"matchLabels": {"app": "chassis"}}});
+    changes
+}
+
+#[test]
+fn sidecar_mode_rejects_fields_without_effect() {
+    let world = World::new("sidecar-fields", Topology::default().without_northd());
+    let mut central = tcp_endpoints();
+    central["southboundForNodes"] = json!("tcp:192.0.2.2:6642");
+    let mut uplink = mapping("physnet1", "br-ex");
+    uplink["interface"] = json!("eth1");
+    let gateway = json!({"nodeSelector": {"a": "b"}, "cmsOptions": ["x"]});
+    let relay = json!({"name": "c", "southboundForNodes": "tcp:192.0.2.2:6642"});
+
+    for (field, changes) in [
+        ("image", json!({"image": {"repository": "ovn", "tag": "1"}})),
+        (
+            "tolerations",
+            json!({"tolerations": [{"operator": "Exists"}]}),
+        ),
+        ("seLinuxType", json!({"seLinuxType": "spc_t"})),
+        ("updateStrategy", json!({"updateStrategy": {}})),
+        ("controller", json!({"controller": {}})),
+        ("ovs", json!({"ovs": {}})),
+        ("nodeClientSecretName", json!({"nodeClientSecretName": "s"})),
+        (
+            "nodeCertificates",
+            json!({"nodeCertificates": {"issuerRef": {"name": "i"}}}),
+        ),
+        ("encapCIDRs", json!({"encapCIDRs": ["10.0.0.0/8"]})),
+        ("encapType", json!({"encapType": "vxlan"})),
+        ("availabilityZones", json!({"availabilityZones": ["nova"]})),
+        ("cmsOptions", json!({"cmsOptions": ["x"]})),
+        (
+            "hostnameTemplate",
+            json!({"hostnameTemplate": "{nodeName}"}),
+        ),
+        ("datapathType", json!({"datapathType": "netdev"})),
+        ("remoteProbeIntervalMs", json!({"remoteProbeIntervalMs": 0})),
+        ("generateChassisMACs", json!({"generateChassisMACs": true})),
+        ("gateway.cmsOptions", json!({"gateway": gateway})),
+        (
+            "bridgeMappings[].interface",
+            json!({"bridgeMappings": [uplink]}),
+        ),
+        (
+            "central.southboundForNodes",
+            json!({"centralRef": null, "central": central}),
+        ),
+        (
+            "centralRef.southboundForNodes",
+            json!({"centralRef": relay}),
+        ),
+    ] {
+        let expected = format!("spec.{field} has no effect with spec.externalPods");
+        assert_invalid(
+            field,
+            create(&world, "invalid", &sidecar(changes)),
+            &expected,
+        );
+    }
+
+    let requirement = |key: &str, operator: &str, values: &[&str]| json!({"matchExpressions": [{"key": key, "operator": operator, "values": values}]});
+    for (selector, fragment) in [
+        (json!({}), "must not be empty"),
+        (json!({"matchLabels": {"a..b/c": "d"}}), "valid labels"),
+        (requirement("a b", "Exists", &[]), "the key of a label"),
+        (requirement("a", "In", &[]), "must be set for In"),
+        (requirement("a", "In", &["b)"]), "label values"),
+    ] {
+        let changes = json!({"externalPods": {"selector": selector}});
+        assert_invalid(fragment, create(&world, "invalid", &changes), fragment);
+    }
+
+    let draining = sidecar(json!({"deletionPolicy": "Drain"}));
+    let response = create(&world, "invalid", &draining);
+    assert_invalid("deletionPolicy", response, "cannot stop your pods");
+
+    create(&world, "sidecar", &sidecar(mappings(&[("a", "br-a")]))).unwrap();
+    create(&world, "operator", &json!({})).unwrap();
+    for (name, change) in [
+        ("sidecar", json!({"externalPods": null})),
+        ("operator", sidecar(json!({}))),
+    ] {
+        assert_invalid(
+            name,
+            update(&world, name, &change),
+            "cannot be added or removed",
+        );
+    }
+}

@@ -44,6 +44,15 @@ replace_pods() {
   eventually 120 'all old pods are gone' pods_replaced "$old_names" "$@"
 }
 
+# delete_pods NODE: waits until their successors work.
+delete_pods() {
+  local on_node=(--field-selector "spec.nodeName=$1" -o name)
+  get_pods "${on_node[@]}" | xargs kubectl -n "$NAMESPACE" delete --timeout=120s
+  eventually 120 "$1 has new pods" output_matches . get_pods "${on_node[@]}"
+  get_pods "${on_node[@]}" | xargs kubectl -n "$NAMESPACE" wait --for=condition=Ready --timeout=300s
+  wait_for_recovery
+}
+
 # restart_daemonsets COMPONENT...
 restart_daemonsets() {
   replace_pods "$@"

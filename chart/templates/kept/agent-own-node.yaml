@@ -33,16 +33,24 @@ spec:
   - name: nodeOfToken
     expression: >-
       request.userInfo.?extra[?'authentication.kubernetes.io/node-name'].orValue([]).join(',')
+  - name: accountsOfNamespace
+    expression: "'system:serviceaccount:' + request.namespace + ':'"
   - name: account
-    expression: >-
-      'system:serviceaccount:' + request.namespace + ':' + object.spec.chassisName + '-agent'
+    expression: variables.accountsOfNamespace + object.spec.chassisName + '-agent'
+  # In sidecar mode, the agent has the ServiceAccount of somebody else's pod.
+  - name: isExternal
+    expression: object.spec.?external.orValue(false)
   validations:
   - expression: request.operation == 'UPDATE' && request.subResource == 'status'
     messageExpression: >-
       'an agent may write only the status of an OVNChassisNode, not ' + request.name + ' itself'
-  - expression: request.userInfo.username == variables.account
+  - expression: >-
+      variables.isExternal
+      ? request.userInfo.username.startsWith(variables.accountsOfNamespace)
+      : request.userInfo.username == variables.account
     messageExpression: >-
-      'only ' + variables.account + ' and the controller may write the status of OVNChassisNode ' + request.name +
+      'only ' + (variables.isExternal ? variables.accountsOfNamespace + '*' : variables.account) +
+      ' and the controller may write the status of OVNChassisNode ' + request.name +
       ', not ' + request.userInfo.username
   - expression: variables.nodeOfToken == request.name
     messageExpression: >-

@@ -1,6 +1,6 @@
-# For each OVNChassis, the controller binds this role to the agents' ServiceAccount in that
-# namespace. RBAC cannot restrict an agent to its own node's object, so the policy in
-# agent-own-node.yaml does that.
+# For each OVNChassis, the operator binds this role to the agents' ServiceAccount in that
+# namespace. In sidecar mode, you do. RBAC cannot restrict an agent to its own node's object, so the
+# policy in agent-own-node.yaml does that.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -66,7 +66,7 @@ spec:
               bridgeMappings:
                 description: |-
                   Maps physical networks to bridges (`external_ids:ovn-bridge-mappings`). Missing bridges are
-                  created.
+                  created. With `externalPods`, this only lists the networks whose failure moves gateway ports.
                 items:
                   description: Maps a physical network to a bridge.
                   properties:
@@ -489,6 +489,94 @@ spec:
                 - geneve
                 - vxlan
                 type: string
+              externalPods:
+                description: |-
+                  Selects sidecar mode: you run Open vSwitch, ovn-controller and the agent in your own
+                  DaemonSets, and ovn-chassis changes nothing on a node but `enable-chassis-as-gw`. The fields
+                  for pods and node settings must then be unset. It cannot be added or removed later.
+                properties:
+                  containerName:
+                    default: ovn-controller
+                    description: |-
+                      Name of the container that runs `ovn-controller`. A node on which no selected pod has it is
+                      not deregistered. Defaults to `ovn-controller`.
+                    maxLength: 63
+                    minLength: 1
+                    type: string
+                  selector:
+                    description: |-
+                      Selects the pods that run `ovn-controller` or the agent, in the namespace of the OVNChassis.
+                      A node is deregistered once none of them is left on it.
+                    properties:
+                      matchExpressions:
+                        description: Requirements on the labels of a pod.
+                        items:
+                          description: A requirement on one label.
+                          properties:
+                            key:
+                              description: The key of the label.
+                              maxLength: 317
+                              type: string
+                              x-kubernetes-validations:
+                              - message: >-
+                                  spec.externalPods.selector.matchExpressions[].key must be the key of a label,
+                                  like app.kubernetes.io/name
+                                rule: >-
+                                  self.indexOf('/') <= 253 &&
+                                  self.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$')
+                            operator:
+                              description: "`In`, `NotIn`, `Exists` or `DoesNotExist`."
+                              enum:
+                              - In
+                              - NotIn
+                              - Exists
+                              - DoesNotExist
+                              type: string
+                            values:
+                              description: The values for `In` and `NotIn`.
+                              items:
+                                maxLength: 63
+                                type: string
+                              maxItems: 16
+                              type: array
+                              x-kubernetes-validations:
+                              - message: "spec.externalPods.selector.matchExpressions[].values must contain label values: 1 to 63 letters, digits, '-', '_' and '.'"
+                                rule: self.all(v, v.matches('^[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$'))
+                          required:
+                          - key
+                          - operator
+                          type: object
+                          x-kubernetes-validations:
+                          - message: >-
+                              spec.externalPods.selector.matchExpressions[].values must be set for In and
+                              NotIn, and only for these
+                            rule: >-
+                              (has(self.values) && size(self.values) > 0) == (self.operator in ['In',
+                              'NotIn'])
+                        maxItems: 16
+                        type: array
+                      matchLabels:
+                        additionalProperties:
+                          maxLength: 256
+                          type: string
+                        description: Labels that a pod must have.
+                        maxProperties: 64
+                        type: object
+                        x-kubernetes-validations:
+                        - message: "spec.externalPods.selector.matchLabels must contain valid labels: a key like app.kubernetes.io/name, a value of at most 63 letters, digits, '-', '_' and '.'"
+                          rule: >-
+                            self.all(k, k.indexOf('/') <= 253 &&
+                            k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$') &&
+                            self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.externalPods.selector must not be empty: set matchLabels or matchExpressions"
+                      rule: >-
+                        (has(self.matchLabels) && size(self.matchLabels) > 0) ||
+                        (has(self.matchExpressions) && size(self.matchExpressions) > 0)
+                required:
+                - selector
+                type: object
               fabric:
                 description: >-
                   Preserved for CobaltCore's operator. ovn-chassis does not manage an OVNChassis
@@ -530,8 +618,8 @@ spec:
                       rule: size(self) <= 16
                     - message: "spec.gateway.nodeSelector must contain valid labels: a key like openstack.c5c3.io/gateway, a value of at most 63 letters, digits, '-', '_' and '.'"
                       rule: >-
-                        self.all(k,
-                        k.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$') &&
+                        self.all(k, k.indexOf('/') <= 253 &&
+                        k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$') &&
                         self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
                 required:
                 - nodeSelector
@@ -679,8 +767,8 @@ spec:
                   rule: size(self) <= 16
                 - message: "spec.nodeSelector must contain valid labels: a key like openstack.c5c3.io/chassis, a value of at most 63 letters, digits, '-', '_' and '.'"
                   rule: >-
-                    self.all(k,
-                    k.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$') &&
+                    self.all(k, k.indexOf('/') <= 253 &&
+                    k.matches('^([a-z0-9]+((-+|[.])[a-z0-9]+)*/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$') &&
                     self[k].matches('^([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?$'))
               ovs:
                 description: Settings of the ovsdb-server and ovs-vswitchd containers.
@@ -1072,6 +1160,50 @@ spec:
               rule: >-
                 has(self.centralRef) == has(oldSelf.centralRef) && (!has(self.centralRef) ||
                 self.centralRef.name == oldSelf.centralRef.name)
+            - message: "spec.externalPods cannot be added or removed, because that changes who runs the daemons: create another OVNChassis instead"
+              rule: has(self.externalPods) == has(oldSelf.externalPods)
+            - message: "spec.deletionPolicy cannot be Drain with spec.externalPods, because the controller cannot stop your pods: drain the nodes before you delete the OVNChassis"
+              rule: "!has(self.externalPods) || self.deletionPolicy != 'Drain'"
+            - message: "spec.image has no effect with spec.externalPods: remove it. Your own DaemonSets define the pods"
+              rule: "!has(self.externalPods) || !(has(self.image))"
+            - message: "spec.tolerations has no effect with spec.externalPods: remove it. Your own DaemonSets define the pods"
+              rule: "!has(self.externalPods) || !(has(self.tolerations) && size(self.tolerations) > 0)"
+            - message: "spec.seLinuxType has no effect with spec.externalPods: remove it. Your own DaemonSets define the pods"
+              rule: "!has(self.externalPods) || !(has(self.seLinuxType))"
+            - message: "spec.updateStrategy has no effect with spec.externalPods: remove it. Your own DaemonSets define the pods"
+              rule: "!has(self.externalPods) || !(has(self.updateStrategy))"
+            - message: "spec.controller has no effect with spec.externalPods: remove it. Your own DaemonSets define the pods"
+              rule: "!has(self.externalPods) || !(has(self.controller))"
+            - message: "spec.nodeClientSecretName has no effect with spec.externalPods: remove it. Your own DaemonSets define the pods"
+              rule: "!has(self.externalPods) || !(has(self.nodeClientSecretName))"
+            - message: "spec.nodeCertificates has no effect with spec.externalPods: remove it. Your own DaemonSets define the pods"
+              rule: "!has(self.externalPods) || !(has(self.nodeCertificates))"
+            - message: "spec.ovs has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.ovs))"
+            - message: "spec.encapCIDRs has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.encapCIDRs) && size(self.encapCIDRs) > 0)"
+            - message: "spec.availabilityZones has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.availabilityZones) && size(self.availabilityZones) > 0)"
+            - message: "spec.cmsOptions has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.cmsOptions) && size(self.cmsOptions) > 0)"
+            - message: "spec.hostnameTemplate has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.hostnameTemplate))"
+            - message: "spec.encapType has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(self.encapType != 'geneve')"
+            - message: "spec.datapathType has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(self.datapathType != 'system')"
+            - message: "spec.remoteProbeIntervalMs has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(self.remoteProbeIntervalMs != 60000)"
+            - message: "spec.generateChassisMACs has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.generateChassisMACs) && self.generateChassisMACs)"
+            - message: "spec.gateway.cmsOptions has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.gateway) && has(self.gateway.cmsOptions) && size(self.gateway.cmsOptions) > 0)"
+            - message: "spec.bridgeMappings[].interface has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.bridgeMappings) && self.bridgeMappings.exists(m, has(m.interface)))"
+            - message: "spec.central.southboundForNodes has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.central) && has(self.central.southboundForNodes))"
+            - message: "spec.centralRef.southboundForNodes has no effect with spec.externalPods: remove it. The agent changes only enable-chassis-as-gw, so configure this where you configure the rest of the node"
+              rule: "!has(self.externalPods) || !(has(self.centralRef) && has(self.centralRef.southboundForNodes))"
           status:
             description: The observed state of an OVNChassis.
             properties:

@@ -211,6 +211,9 @@ spec:
                 - geneve
                 - vxlan
                 type: string
+              external:
+                description: Whether the OVNChassis has `spec.externalPods`.
+                type: boolean
               externalIDs:
                 additionalProperties:
                   type: string
@@ -668,6 +671,13 @@ spec:
                     - Stopping
                     - Deregistering
                     - Gone
+                    type: string
+                  podSelection:
+                    description: |-
+                      The hash of `spec.externalPods` of the OVNChassis, if that selects the node's
+                      `ovn-controller`, or did when the node lost its label. Otherwise the node is not
+                      deregistered.
+                    maxLength: 4096
                     type: string
                   portMove:
                     description: |-

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
+use ovn_chassis_api::OVNChassisNodeSpec;
 use serde::{Deserialize, Serialize};
 
 use super::desired::DesiredSettings;
 use super::setting::{Setting, extra_settings};
 use crate::agent::observe::database::LocalDatabase;
-use crate::api::OVNChassisNodeSpec;
 
 /// The settings that the agent has taken over during a trial.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::{DatapathType, OVNChassisNodeSpec};
+
 use super::desired::DesiredSettings;
 use super::setting::{CMS_OPTIONS, Setting};
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::uplinks::plan::desired_bridges;
-use crate::api::{DatapathType, OVNChassisNodeSpec};
 use crate::ovs::vsctl::DatabaseChange;
 
 /// Returns the change that brings the database to the desired settings. It is empty if nothing
@@ -16,6 +17,14 @@ pub fn plan_change(
     spec: &OVNChassisNodeSpec,
     database: &LocalDatabase,
 ) -> DatabaseChange {
+    DatabaseChange {
+        bridges: plan_bridges(spec, database),
+        ..plan_keys(desired, database)
+    }
+}
+
+/// Like [`plan_change`], without the bridges.
+pub fn plan_keys(desired: &DesiredSettings, database: &LocalDatabase) -> DatabaseChange {
     let mut change = DatabaseChange::default();
     let old_options = database.external_ids.get(CMS_OPTIONS);
     let mut options = old_options.cloned();
@@ -44,8 +53,6 @@ pub fn plan_change(
             change.add.insert(CMS_OPTIONS.to_owned(), options);
         }
     }
-
-    change.bridges = plan_bridges(spec, database);
     change
 }
 
@@ -121,14 +128,15 @@ pub fn find_wrong_datapaths(spec: &OVNChassisNodeSpec, database: &LocalDatabase)
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::agent::apply::desired::MANAGED_KEYS;
-    use crate::agent::decide::tests::{self, desired, pairs};
-    use crate::api::BridgeMapping;
-    use crate::api::SharedSettings;
+    use ovn_chassis_api::BridgeMapping;
+    use ovn_chassis_api::SharedSettings;
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
     use proptest::sample::select;
+
+    use super::*;
+    use crate::agent::apply::desired::MANAGED_KEYS;
+    use crate::agent::decide::tests::{self, desired, pairs};
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {

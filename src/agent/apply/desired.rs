@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use ovn_chassis_api::lists::format_name_list;
+use ovn_chassis_api::service_names::canonical_service_name;
+use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec};
+use ovn_chassis_ovsdb::endpoint::Endpoint;
+use ovn_chassis_ovsdb::{Endpoints, ParseEndpointError};
 
 use super::setting::Setting;
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::host::Address;
-use crate::api::{OVNChassisNode, OVNChassisNodeSpec};
-use crate::model::lists::format_name_list;
-use crate::model::service_names::canonical_service_name;
-use crate::ovsdb::endpoint::Endpoint;
-use crate::ovsdb::{Endpoints, ParseEndpointError};
 
 /// A setting that cannot be applied. What the CRD validates is not checked again.
 #[derive(Debug, thiserror::Error)]
@@ -192,10 +192,11 @@ fn canonical_remotes(list: Option<&String>, namespace: &str) -> Option<BTreeSet<
 
 #[cfg(test)]
 mod tests {
+    use ovn_chassis_api::SharedSettings;
+
     use super::*;
     use crate::agent::decide::tests::spec;
     use crate::agent::observe::host::tests::address;
-    use crate::api::SharedSettings;
 
     const ADDRESSES: &[&str] = &["192.0.2.11", "10.20.0.11", "10.20.0.12", "2001:db8::11"];
     const CIDRS: &[&str] = &["10.20.0.0/24", "2001:db8::/64"];

@@ -1,7 +1,8 @@
 //! What the agent remembers of its own writes to the local database. Pure.
 
+use ovn_chassis_api::OVNChassisNodeStatus;
+
 use super::record::Record;
-use crate::api::OVNChassisNodeStatus;
 use crate::ovs::vsctl::DatabaseChange;
 
 /// The outcome of earlier writes.

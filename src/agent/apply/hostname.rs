@@ -3,13 +3,13 @@
 //! Neutron binds ports by this name (`requested-chassis`), so changing it disconnects the virtual
 //! machines on the node. A migration therefore keeps the name that it finds.
 
+use ovn_chassis_api::OVNChassisNodeSpec;
+use ovn_chassis_api::ids::is_hostname;
+use ovn_chassis_api::names::HOSTNAME_ANNOTATION;
 use serde::{Deserialize, Serialize};
 
 use super::desired::has_chassis_settings;
 use crate::agent::observe::database::LocalDatabase;
-use crate::api::OVNChassisNodeSpec;
-use crate::model::ids::is_hostname;
-use crate::model::names::HOSTNAME_ANNOTATION;
 
 /// The hostname of a chassis under the previous installation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ pub mod backoff;
 mod borrowed;
 pub mod change;
 pub mod desired;
+pub mod gateway_flag;
 pub mod history;
 pub mod hostname;
 pub mod plan;

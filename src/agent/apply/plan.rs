@@ -1,5 +1,10 @@
 //! Plans the settings of the local database and computes the `Applied` condition. Pure.
 
+use ovn_chassis_api::lists::format_count;
+use ovn_chassis_api::names::OVERWRITE_ANNOTATION;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{OVNChassisNodeSpec, Role};
+
 use super::change::{find_overrides, find_wrong_datapaths, plan_bridges, plan_change};
 use super::desired::{
     DesiredSettings, InvalidSetting, choose_encap_ip, desired_settings, has_chassis_settings,
@@ -12,10 +17,6 @@ use super::setting::Setting;
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
-use crate::api::{OVNChassisNodeSpec, Role};
-use crate::model::lists::format_count;
-use crate::model::names::OVERWRITE_ANNOTATION;
-use crate::model::reason::NodeReason;
 use crate::ovs::vsctl::{DatabaseChange, UplinkChange};
 
 /// The inputs of [`plan_settings`].
@@ -38,7 +39,7 @@ pub struct SettingsPlan {
 
 impl SettingsPlan {
     /// A plan that leaves the database and the record untouched.
-    fn skip(applied: Verdict) -> Self {
+    pub fn skip(applied: Verdict) -> Self {
         Self {
             change: DatabaseChange::default(),
             record: None,
@@ -46,7 +47,7 @@ impl SettingsPlan {
         }
     }
 
-    fn invalid(message: String) -> Self {
+    pub fn invalid(message: String) -> Self {
         Self::skip(Verdict::new(false, NodeReason::InvalidSettings, message))
     }
 }
@@ -134,13 +135,8 @@ pub fn plan_settings(inputs: &SettingsInputs<'_>) -> SettingsPlan {
     desired.extend(extra.desired);
 
     let mut change = plan_change(&desired, spec, database);
-    let applied = if change.is_empty() {
-        check_applied(inputs, database, &desired, &record, &extra.conflicts)
-    } else if let Some(error) = &inputs.history.write_error {
-        Verdict::new(false, NodeReason::ApplyFailed, error)
-    } else {
-        Verdict::new(false, NodeReason::Applying, format!("writing {change}"))
-    };
+    let applied = check_pending(&change, inputs.history)
+        .unwrap_or_else(|| check_applied(inputs, database, &desired, &record, &extra.conflicts));
     // `Applied` does not cover the uplinks, so that they cannot block a drain.
     change.uplinks = inputs.uplinks.clone();
     SettingsPlan {
@@ -240,6 +236,31 @@ fn check_migration(
     None
 }
 
+/// Returns the `Applied` condition if `change` has yet to be written.
+pub fn check_pending(change: &DatabaseChange, history: &ApplyHistory) -> Option<Verdict> {
+    if change.is_empty() {
+        return None;
+    }
+    Some(match &history.write_error {
+        Some(error) => Verdict::new(false, NodeReason::ApplyFailed, error),
+        None => Verdict::new(false, NodeReason::Applying, format!("writing {change}")),
+    })
+}
+
+/// Returns the `Applied` condition if chassis-specific keys keep the settings from taking effect.
+pub fn check_overrides(desired: &DesiredSettings, database: &LocalDatabase) -> Option<Verdict> {
+    let overrides = find_overrides(desired, database);
+    if !overrides.is_empty() {
+        let message = format!(
+            "chassis-specific keys in Open_vSwitch.external_ids override the settings: {}; \
+             remove them with `ovs-vsctl remove open_vswitch . external_ids KEY`",
+            overrides.join(", ")
+        );
+        return Some(Verdict::new(false, NodeReason::Overridden, message));
+    }
+    None
+}
+
 /// Computes the `Applied` condition when nothing is left to write.
 fn check_applied(
     inputs: &SettingsInputs<'_>,
@@ -250,14 +271,8 @@ fn check_applied(
 ) -> Verdict {
     let spec = &inputs.snapshot.chassis_node.spec;
 
-    let overrides = find_overrides(desired, database);
-    if !overrides.is_empty() {
-        let message = format!(
-            "chassis-specific keys in Open_vSwitch.external_ids override the settings: {}; \
-             remove them with `ovs-vsctl remove open_vswitch . external_ids KEY`",
-            overrides.join(", ")
-        );
-        return Verdict::new(false, NodeReason::Overridden, message);
+    if let Some(verdict) = check_overrides(desired, database) {
+        return verdict;
     }
 
     let mismatches = find_wrong_datapaths(spec, database);

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ovn_chassis_api::lists::truncate_text;
+use ovn_chassis_api::{OVNChassisNodeSpec, Role};
 use serde::{Deserialize, Serialize};
 
 use super::borrowed::BorrowedSettings;
@@ -11,8 +13,6 @@ use super::desired::{DesiredSettings, has_chassis_settings};
 use super::hostname::InheritedHostname;
 use super::setting::{Setting, extra_settings};
 use crate::agent::observe::database::LocalDatabase;
-use crate::api::{OVNChassisNodeSpec, Role};
-use crate::model::lists::truncate_text;
 
 const MAX_PREVIOUS_DATABASES: usize = 9;
 /// Values are truncated to this length so that all differences fit into one message.
@@ -208,10 +208,11 @@ fn parse_set(text: &str) -> BTreeSet<&str> {
 
 #[cfg(test)]
 mod tests {
+    use ovn_chassis_api::BridgeMapping;
+    use ovn_chassis_api::SharedSettings;
+
     use super::*;
     use crate::agent::decide::tests::{self, desired};
-    use crate::api::BridgeMapping;
-    use crate::api::SharedSettings;
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {

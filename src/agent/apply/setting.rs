@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ovn_chassis_api::OVNChassisNodeSpec;
+use ovn_chassis_api::hash::sha256_hex;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::observe::database::LocalDatabase;
-use crate::api::OVNChassisNodeSpec;
-use crate::model::hash::sha256_hex;
 
 /// The only key that is shared with other clients, token by token.
 pub const CMS_OPTIONS: &str = "ovn-cms-options";

@@ -18,13 +18,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use ovn_chassis_api::certificates::{Certificate, parse_request};
+use ovn_chassis_api::conditions::{ConditionSpec, node};
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{NodeCertificate, OVNChassisNodeSpec};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
 use self::plan::{CertificateStatus, InstalledCertificate, certificate_condition};
-use crate::api::{NodeCertificate, OVNChassisNodeSpec};
-use crate::model::certificates::{Certificate, parse_request};
-use crate::model::conditions::{ConditionSpec, node};
-use crate::model::reason::NodeReason;
 
 /// How often the agent checks for a due renewal or a clock change.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(600);

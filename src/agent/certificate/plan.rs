@@ -1,12 +1,12 @@
 //! Decides when to renew the node's certificate, and builds its condition. Pure.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use ovn_chassis_api::NodeCertificate;
+use ovn_chassis_api::certificates::Certificate;
+use ovn_chassis_api::conditions::{ConditionSpec, node};
+use ovn_chassis_api::reason::NodeReason;
 
 use crate::agent::verdict::Verdict;
-use crate::api::NodeCertificate;
-use crate::model::certificates::Certificate;
-use crate::model::conditions::{ConditionSpec, node};
-use crate::model::reason::NodeReason;
 
 /// The certificate's part of the node status.
 #[derive(Debug)]

@@ -2,12 +2,15 @@
 
 use std::time::Instant;
 
+use ovn_chassis_api::ProbeStatus;
+
+use crate::agent::apply::gateway_flag;
 use crate::agent::apply::history::ApplyHistory;
 use crate::agent::apply::plan::{SettingsInputs, SettingsPlan, plan_settings};
 use crate::agent::certificate::plan::CertificateStatus;
 use crate::agent::gateway_probe::history::ProbeResults;
-use crate::agent::gateway_probe::plan::list_statuses;
-use crate::agent::health::checks::Problems;
+use crate::agent::gateway_probe::plan::{find_problems as find_probe_problems, list_statuses};
+use crate::agent::health::checks::{self, Problems};
 use crate::agent::health::used_networks::UsedNetworks;
 use crate::agent::health::{self, HealthHistory};
 use crate::agent::observe::snapshot::Snapshot;
@@ -15,7 +18,6 @@ use crate::agent::uplinks::devices::UplinkInputs;
 use crate::agent::uplinks::plan::{UplinkPlan, plan_uplinks};
 use crate::agent::verification::observation::{Findings, condense};
 use crate::agent::verification::trial::{Observation, Verifier};
-use crate::api::ProbeStatus;
 
 /// The inputs of [`super::decide`]: the state of the node, and that of each feature.
 #[derive(Debug, Default)]
@@ -53,6 +55,21 @@ impl Inputs {
         list_statuses(&self.snapshot, &self.health, &self.gateway_probes)
     }
 
+    /// Runs the configuration checks. Returns `None` while the database is unreachable.
+    pub fn find_problems(&self) -> Option<Vec<String>> {
+        let snapshot = &self.snapshot;
+        let mut found = checks::find_problems(snapshot.database()?, &snapshot.probes);
+        found.extend(self.health.find_unused_missing_uplinks());
+        found.extend(find_probe_problems(
+            &self.gateway_probes,
+            &self.probe_statuses(),
+        ));
+        if !snapshot.mode.owns_daemons() {
+            found.extend(gateway_flag::find_problems(snapshot, &self.applied));
+        }
+        Some(found)
+    }
+
     /// Observes the node for [`Self::verifier`].
     pub fn observe(&self) -> Observation {
         let (uplinks, plan) = self.plan();
@@ -66,6 +83,17 @@ impl Inputs {
     }
 
     pub(super) fn plan(&self) -> (UplinkPlan, SettingsPlan) {
+        let Snapshot {
+            mode, chassis_node, ..
+        } = &self.snapshot;
+        if let Some(message) = mode.find_mismatch(chassis_node.spec.external) {
+            return (UplinkPlan::default(), SettingsPlan::invalid(message.into()));
+        }
+        if !mode.owns_daemons() {
+            let flag = gateway_flag::plan_gateway_flag(&self.snapshot, &self.applied);
+            return (UplinkPlan::default(), flag);
+        }
+
         let uplinks = plan_uplinks(&self.snapshot, &self.uplinks);
         let settings = plan_settings(&SettingsInputs {
             snapshot: &self.snapshot,

@@ -3,16 +3,17 @@
 
 mod inputs;
 
+use ovn_chassis_api::conditions::{ConditionSpec, node};
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::versions::BUILD_VERSION;
+use ovn_chassis_api::{NodeVersions, OVNChassisNodeStatus, ObservedSettings};
+
 use super::observe::database::LocalDatabase;
 use crate::agent::apply::record::Record;
 use crate::agent::apply::setting::{CMS_OPTIONS, Setting};
 use crate::agent::health::versions::OvnVersions;
 use crate::agent::health::{self, DatapathSummary};
 use crate::agent::verdict::Verdict;
-use crate::api::{NodeVersions, OVNChassisNodeStatus, ObservedSettings};
-use crate::model::conditions::{ConditionSpec, node};
-use crate::model::reason::NodeReason;
-use crate::model::versions::BUILD_VERSION;
 use crate::ovs::vsctl::DatabaseChange;
 pub use inputs::Inputs;
 

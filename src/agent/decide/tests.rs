@@ -1,15 +1,17 @@
 mod revert;
 
+use std::collections::BTreeMap;
+
+use ovn_chassis_api::SharedSettings;
+use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec, Role};
+
 use super::*;
 use crate::agent::apply::desired::{DesiredSettings, desired_settings};
 use crate::agent::observe::host::tests::address;
 use crate::agent::observe::probe::SchemaVersions;
 use crate::agent::observe::snapshot::DatabaseError;
-use crate::api::SharedSettings;
-use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
 use crate::host::warm_restart::Phase;
 use crate::ovs::appctl::AppctlError;
-use std::collections::BTreeMap;
 
 /// A minimal spec.
 pub fn spec() -> OVNChassisNodeSpec {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use crate::api::{GatewayProbe, ProbeState};
+use ovn_chassis_api::{GatewayProbe, ProbeState};
 
 /// The number of consecutive requests without an answer that make a probe `Unanswered`.
 const FAILURE_THRESHOLD: u32 = 4;

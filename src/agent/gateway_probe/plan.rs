@@ -1,11 +1,12 @@
 //! Decides what a gateway probes, and reports the results. Whether a missing answer is this node's
 //! fault is for the controller to decide. Pure.
 
+use ovn_chassis_api::hash::sha256_hex;
+use ovn_chassis_api::{ProbeState, ProbeStatus, Role};
+
 use super::history::{ProbeResults, Target};
 use crate::agent::health::HealthHistory;
 use crate::agent::observe::snapshot::Snapshot;
-use crate::api::{ProbeState, ProbeStatus, Role};
-use crate::model::hash::sha256_hex;
 
 /// Returns the probes of the settings in effect, if the node may host gateway ports.
 fn configured_targets(snapshot: &Snapshot, health: &HealthHistory) -> Vec<Target> {

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use ovn_chassis_api::conditions::node;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_runtime::ops::PolicyTimer;
 
 use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::probe::Probes;
 use crate::agent::verdict::Verdict;
-use crate::model::conditions::node;
-use crate::model::reason::NodeReason;
-use crate::ops::PolicyTimer;
 
 /// A problem is reported after this time. A new bridge briefly has no port, and modules load while
 /// the node boots.

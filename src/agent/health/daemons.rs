@@ -1,11 +1,12 @@
 //! Computes the `OVSReady` and `ControllerReady` conditions. Pure.
 
+use ovn_chassis_api::lists::format_name_list;
+use ovn_chassis_api::reason::NodeReason;
+
 use crate::agent::apply::record::Record;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
 use crate::host::warm_restart::Phase;
-use crate::model::lists::format_name_list;
-use crate::model::reason::NodeReason;
 
 pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict {
     let Some(database) = snapshot.database() else {
@@ -23,7 +24,8 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
     let running = match &probes.vswitchd {
         Ok(version) => format!("Open vSwitch {version} is running"),
         Err(error) => {
-            let message = format!("ovs-vswitchd is not responding: {error}");
+            let hint = snapshot.mode.socket_hint("--ovs-rundir");
+            let message = format!("ovs-vswitchd is not responding: {error}{hint}");
             return Verdict::new(false, NodeReason::NotResponding, message);
         }
     };
@@ -89,7 +91,8 @@ pub(super) fn controller_ready(snapshot: &Snapshot) -> Verdict {
     let status = match &snapshot.probes.ovn_controller {
         Ok(status) => status,
         Err(error) => {
-            let message = format!("ovn-controller is not responding: {error}");
+            let hint = snapshot.mode.socket_hint("--ovn-rundir");
+            let message = format!("ovn-controller is not responding: {error}{hint}");
             return Verdict::new(false, NodeReason::NotResponding, message);
         }
     };

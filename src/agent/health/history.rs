@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_api::conditions::node::{self};
+use ovn_chassis_api::reason::NodeReason;
+
 use super::networks::Networks;
 use super::tunnels::Tunnels;
 use crate::agent::observe::snapshot::Snapshot;
-use crate::api::OVNChassisNode;
-use crate::model::conditions::node::{self};
-use crate::model::reason::NodeReason;
 
 /// How long a bond may take to find its LACP partner again after a restart of `ovs-vswitchd`.
 pub(super) const LACP_GRACE_PERIOD: Duration = Duration::from_secs(15);

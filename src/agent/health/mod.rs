@@ -16,13 +16,14 @@ pub mod versions;
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::conditions::ConditionSpec;
+use ovn_chassis_api::conditions::node::{self};
+use ovn_chassis_api::reason::NodeReason;
+
 use super::apply::record::Record;
 use super::uplinks::plan::{UplinkProblem, UplinkProblemKind};
 use super::verdict::Verdict;
 use crate::agent::observe::snapshot::Snapshot;
-use crate::model::conditions::ConditionSpec;
-use crate::model::conditions::node::{self};
-use crate::model::reason::NodeReason;
 pub use history::HealthHistory;
 use networks::Networks;
 pub use networks::UplinkSummary;

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_api::conditions::node::{self};
+use ovn_chassis_api::lists::format_name_list;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec, Role};
+
 use super::uplink::{UplinkQuery, UplinkState};
 use crate::agent::apply::setting::Setting;
 use crate::agent::observe::database::{LocalDatabase, parse_bridge_mappings};
 use crate::agent::observe::host::Address;
 use crate::agent::observe::links::Links;
 use crate::agent::verdict::Verdict;
-use crate::api::{OVNChassisNode, OVNChassisNodeSpec, Role};
-use crate::model::conditions::node::{self};
-use crate::model::lists::format_name_list;
-use crate::model::reason::NodeReason;
 
 /// A failure is reported immediately, and any other change once it has lasted this long. This
 /// limits the status updates that a flapping link causes.
@@ -77,9 +78,9 @@ impl Network {
     ///
     /// A gateway port can be scheduled on a gateway at any time, so a gateway needs every network
     /// that should have an uplink. An unused mapping without one must not get the gateway parked.
-    fn is_needed_by_node(&self, is_gateway: bool, is_declared: bool) -> bool {
+    fn is_needed_by_node(&self, may_get_ports: bool, is_declared: bool) -> bool {
         let expects_uplink = is_declared || self.had_port || !self.interfaces.is_empty();
-        self.has_localnet_port || (is_gateway && expects_uplink)
+        self.has_localnet_port || (may_get_ports && expects_uplink)
     }
 }
 
@@ -127,7 +128,7 @@ impl Networks {
         now: Instant,
     ) -> Option<Instant> {
         let declared = spec.declared_uplinks().unwrap_or_default();
-        let is_gateway = spec.role == Role::Gateway || Setting::Gateway.find(database).is_some();
+        let may_get_ports = spec.role == Role::Gateway || Setting::Gateway.find(database).is_some();
 
         let mut previous = std::mem::take(&mut self.0);
         let mut due_times = Vec::new();
@@ -154,7 +155,7 @@ impl Networks {
 
             network.has_localnet_port = links.has_localnet_port(bridge);
             let is_declared = declared.contains_key(name);
-            network.is_needed = network.is_needed_by_node(is_gateway, is_declared);
+            network.is_needed = network.is_needed_by_node(may_get_ports, is_declared);
             self.0.entry(name.to_owned()).or_insert(network);
         }
         due_times.into_iter().min()

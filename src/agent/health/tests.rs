@@ -1,6 +1,10 @@
-use rstest::rstest;
-
 use std::time::{Duration, Instant};
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use ovn_chassis_api::conditions::set_condition;
+use ovn_chassis_api::{BridgeMapping, OVNChassisNode, Role};
+use rstest::rstest;
 
 use super::history::LACP_GRACE_PERIOD;
 use super::networks::STABLE_PERIOD;
@@ -15,10 +19,6 @@ use crate::agent::observe::ports::{BridgePort, PortOrigin};
 use crate::agent::observe::probe::ProbeError;
 use crate::agent::observe::snapshot::DatabaseError;
 use crate::agent::uplinks::plan::plan_uplinks;
-use crate::api::{BridgeMapping, OVNChassisNode, Role};
-use crate::model::conditions::set_condition;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
 
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 

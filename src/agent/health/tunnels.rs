@@ -9,12 +9,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_api::conditions::node;
+use ovn_chassis_api::hash::sha256_hex;
+use ovn_chassis_api::reason::NodeReason;
+
 use crate::agent::observe::links::UNKNOWN_BFD_STATE;
 use crate::agent::verdict::Verdict;
-use crate::api::OVNChassisNode;
-use crate::model::conditions::node;
-use crate::model::hash::sha256_hex;
-use crate::model::reason::NodeReason;
 
 /// With fewer sessions, a failure of this node cannot be told from a failure of its peer.
 const MIN_SESSIONS: usize = 2;
@@ -30,7 +31,7 @@ pub(super) struct Tunnels {
     down_since: Option<Instant>,
     /// A session has been up since there have been enough of them.
     was_up: bool,
-    is_gateway: bool,
+    has_gateway_rows: bool,
 }
 
 impl Tunnels {
@@ -62,7 +63,7 @@ impl Tunnels {
             };
             return None;
         }
-        self.is_gateway = chassis_node.lifecycle().placement.has_gateway_rows;
+        self.has_gateway_rows = chassis_node.lifecycle().placement.has_gateway_rows;
 
         let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
         if total - unknown < MIN_SESSIONS {
@@ -83,7 +84,7 @@ impl Tunnels {
                 gateways are running";
             return Verdict::new(false, NodeReason::BFDSessionsDown, message);
         }
-        if self.is_gateway && self.was_up && self.down_since.is_some() {
+        if self.has_gateway_rows && self.was_up && self.down_since.is_some() {
             return Verdict::new(
                 true,
                 NodeReason::BFDSessionsLost,

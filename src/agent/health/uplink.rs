@@ -11,9 +11,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use ovn_chassis_api::lists::format_name_list;
+
 use crate::agent::observe::host::Address;
 use crate::agent::observe::links::{Bridge, Interface, InterfaceKind, Link, Links, Port};
-use crate::model::lists::format_name_list;
 
 /// Whether an uplink can carry packets. The strings describe the faults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

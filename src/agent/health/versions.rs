@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::conditions::{ConditionSpec, node};
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::versions::{OvnVersion, is_downgrade};
+
 use crate::agent::observe::snapshot::Snapshot;
-use crate::model::conditions::{ConditionSpec, node};
-use crate::model::reason::NodeReason;
-use crate::model::versions::{OvnVersion, is_downgrade};
 
 const VERSION_PIN: &str = "ovn-match-northd-version";
 
@@ -81,7 +82,7 @@ impl<'a> OvnVersions<'a> {
         if OvnVersion::parse(own)?.release < OvnVersion::parse(northd)?.release {
             let message = format!(
                 "ovn-controller {own} is older than northd {northd} and may not understand its \
-                 logical flows: set spec.image to an image with OVN {northd}"
+                 logical flows: use an image with OVN {northd}"
             );
             return Some((NodeReason::OlderThanNorthd, message));
         }

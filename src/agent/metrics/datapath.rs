@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_runtime::ops::Metrics;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -16,7 +17,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use crate::agent::health::{DatapathSummary, UplinkSummary};
 use crate::agent::observe::host::read_conntrack;
 use crate::host::daemon::Daemon;
-use crate::ops::Metrics;
 use crate::ovs::appctl::fetch_openflow_counts;
 use crate::ovs::rundir::RunDirs;
 use crate::ovs::statistics::{

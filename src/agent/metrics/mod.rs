@@ -2,15 +2,15 @@
 
 mod datapath;
 
+use datapath::DatapathMetrics;
+use ovn_chassis_api::ProbeState;
+use ovn_chassis_runtime::ops::Metrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::decide::Report;
-use crate::api::ProbeState;
-use crate::ops::Metrics;
 use crate::ovs::rundir::RunDirs;
-use datapath::DatapathMetrics;
 
 type Label = [(&'static str, &'static str); 1];
 

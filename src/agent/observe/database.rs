@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use ovn_chassis_ovsdb::{
+    Client, Condition, Datum, MonitorRequest, Replica, Row, Settings, ValueError, View,
+};
 
 use super::ports::{BridgePort, PortOrigin, is_created_by_agent};
 use crate::ovs::datapath::{INTEGRATION_BRIDGE, MANAGED_FLOW_RESTORE_WAIT_KEY, integration_bridge};
 use crate::ovs::rundir::RunDirs;
-use crate::ovsdb::{
-    Client, Condition, Datum, MonitorRequest, Replica, Row, Settings, ValueError, View,
-};
 
 /// The monitored rows are a few kilobytes. A message above this size is an error.
 const MAX_FRAME_SIZE: usize = 16 << 20;

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
-
-use super::database::next_change;
-use crate::ovsdb::{
+use ovn_chassis_ovsdb::{
     Client, Condition, Datum, MonitorRequest, Replica, Row, Uuid, ValueError, View,
 };
+
+use super::database::next_change;
 
 /// The interface types whose link is monitored. Tunnels are left out: there may be thousands, and
 /// their link is always up.

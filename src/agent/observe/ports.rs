@@ -1,7 +1,8 @@
 //! Describes who created each port of the local database.
 
+use ovn_chassis_ovsdb::{Row, ValueError};
+
 use crate::ovs::vsctl::{CREATOR, CREATOR_KEY};
-use crate::ovsdb::{Row, ValueError};
 
 /// Interface types that cannot lead to a physical network.
 const VIRTUAL_TYPES: [&str; 2] = ["internal", "patch"];

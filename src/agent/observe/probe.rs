@@ -4,6 +4,10 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use ovn_chassis_api::versions::parse_version_output;
+use ovn_chassis_ovsdb::endpoint::Endpoint;
+use ovn_chassis_ovsdb::{Client, Endpoints, Operation, Outcome, View};
+use ovn_chassis_runtime::ops::PolicyTimer;
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::watch;
@@ -12,16 +16,13 @@ use tokio::time::timeout;
 use super::database::next_change;
 use super::host::{Address, read_addresses, read_conntrack, read_missing_modules};
 use super::workloads::Workloads;
+use crate::agent::mode::Mode;
 use crate::host::daemon::Daemon;
 use crate::host::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::host::pod::Node;
-use crate::model::versions::parse_version_output;
-use crate::ops::PolicyTimer;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
-use crate::ovsdb::endpoint::Endpoint;
-use crate::ovsdb::{Client, Endpoints, Operation, Outcome, View};
 
 /// Timeout for one request to a daemon.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -144,6 +145,7 @@ impl Probes {
 /// `cluster_id` returns the current `spec.southboundClusterID`.
 pub async fn probe_daemons(
     node: &Node,
+    mode: Mode,
     mut view: View,
     mut restarts: watch::Receiver<()>,
     mut in_trial: watch::Receiver<bool>,
@@ -157,8 +159,10 @@ pub async fn probe_daemons(
         restarts.mark_unchanged();
         let mut probes = publish.borrow().clone();
         probes.is_for_trial = *in_trial.borrow_and_update();
-        query_daemons(node, &mut probes).await;
-        if let Some(remote) = read_remote(&view) {
+        query_daemons(node, mode, &mut probes).await;
+        if mode.owns_daemons()
+            && let Some(remote) = read_remote(&view)
+        {
             let cluster_id = cluster_id();
             let southbound = Southbound { remote, cluster_id };
             reset_cluster_state_if_needed(node, &probes, southbound, &mut known_southbound).await;
@@ -229,25 +233,50 @@ pub async fn count_workloads(
     }
 }
 
-async fn query_daemons(node: &Node, probes: &mut Probes) {
+async fn query_daemons(node: &Node, mode: Mode, probes: &mut Probes) {
     let dirs = &node.dirs;
-    let (vswitchd, status, ovn_version, schemas, pending_tunnels, foreign, openflow) = tokio::join!(
+    let (vswitchd, status, ovn_version, installation, pending_tunnels, openflow) = tokio::join!(
         query_version(Daemon::OvsVswitchd, dirs),
         query(Daemon::OvnController, dirs, "connection-status"),
         query_version(Daemon::OvnController, dirs),
-        read_schemas(dirs, probes),
+        inspect_installation(node, mode, probes),
         node.fetch_pending_tunnels(),
-        detect_foreign_ovs(node, probes),
         query_openflow_for_trial(dirs, probes)
     );
 
     probes.vswitchd = vswitchd;
     probes.ovn_controller = status;
     probes.ovn_version = ovn_version.ok();
-    probes.schemas = schemas;
+    probes.schemas = installation.schemas;
+    probes.image_ovn_version = installation.image_ovn_version;
     probes.pending_tunnels = pending_tunnels;
-    probes.foreign = foreign;
+    probes.foreign = installation.foreign;
     probes.openflow = openflow;
+}
+
+/// How our image and our daemons relate to what else is on the node. See [`Probes`] for the fields.
+#[derive(Default)]
+struct Installation {
+    schemas: Option<SchemaVersions>,
+    image_ovn_version: Option<String>,
+    foreign: Option<String>,
+}
+
+/// External daemons are not foreign, and need not come from the agent's image.
+async fn inspect_installation(node: &Node, mode: Mode, previous: &Probes) -> Installation {
+    if !mode.owns_daemons() {
+        return Installation::default();
+    }
+    let (schemas, image_ovn_version, foreign) = tokio::join!(
+        read_schemas(&node.dirs, previous),
+        read_image_ovn_version(previous),
+        detect_foreign_ovs(node, previous)
+    );
+    Installation {
+        schemas,
+        image_ovn_version,
+        foreign,
+    }
 }
 
 async fn query_openflow_for_trial(dirs: &RunDirs, probes: &Probes) -> Option<OpenFlowCounts> {
@@ -314,9 +343,6 @@ async fn read_host_state(node: &Node, probes: &mut Probes) {
     probes.ovsdb_blocker = node.state_dir.read_blocker(Daemon::OvsdbServer);
     probes.controller_blocker = node.state_dir.read_blocker(Daemon::OvnController);
     probes.openflow_error = node.read_openflow_error();
-    if probes.image_ovn_version.is_none() {
-        probes.image_ovn_version = read_image_ovn_version().await;
-    }
     probes.addresses = read_addresses();
     probes.missing_modules = read_missing_modules();
 
@@ -375,7 +401,10 @@ async fn query_version(daemon: Daemon, dirs: &RunDirs) -> Result<String, ProbeEr
     Ok(version.to_owned())
 }
 
-async fn read_image_ovn_version() -> Option<String> {
+async fn read_image_ovn_version(previous: &Probes) -> Option<String> {
+    if previous.image_ovn_version.is_some() {
+        return previous.image_ovn_version.clone();
+    }
     let output = read_output("ovn-controller", &["--version"]).await?;
     parse_version_output(&output).map(str::to_owned)
 }

@@ -2,14 +2,16 @@
 
 use std::path::PathBuf;
 
+use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_ovsdb::ValueError;
+
 use super::database::LocalDatabase;
 use super::links::Links;
 use super::probe::Probes;
+use crate::agent::mode::Mode;
 use crate::agent::verdict::Verdict;
-use crate::api::OVNChassisNode;
 use crate::host::warm_restart::Phase;
-use crate::model::reason::NodeReason;
-use crate::ovsdb::ValueError;
 
 /// The reason why the local database cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +25,7 @@ pub enum DatabaseError {
 /// What the agent has last observed.
 #[derive(Debug, Default)]
 pub struct Snapshot {
+    pub mode: Mode,
     /// Its shared settings are those that the verification selects, and may differ from the stored
     /// spec.
     pub chassis_node: OVNChassisNode,
@@ -82,6 +85,7 @@ impl Snapshot {
             Some(error) => format!("ovsdb-server is not responding: {error}"),
             None => "ovsdb-server is not responding".to_owned(),
         };
-        Verdict::new(false, NodeReason::DatabaseUnreachable, message)
+        let hint = self.mode.socket_hint("--ovs-rundir");
+        Verdict::new(false, NodeReason::DatabaseUnreachable, message + &hint)
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use ovn_chassis_ovsdb::{Row, ValueError};
+
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
-use crate::ovsdb::{Row, ValueError};
 
 /// The CRD's limit for a list in the status.
 const MAX_REPORTED_PORTS: usize = 64;

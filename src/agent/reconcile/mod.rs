@@ -8,43 +8,41 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use kube::runtime::watcher;
 use kube::{Api, Client};
+use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_ovsdb::View;
+use ovn_chassis_runtime::k8s::watch::{OnMissingKind, watch_into_cache};
+use ovn_chassis_runtime::k8s::{Cache, ObjectKey, call, unreadable_fields};
+use ovn_chassis_runtime::ops::Health;
+use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::apply::backoff::WriteBackoff;
 use super::apply::history::ApplyHistory;
 use super::apply::record::Record;
 use super::args::AgentArgs;
 use super::barrier::pass_barriers;
 use super::certificate::{self, CertificateStore};
 use super::decide::{Inputs, Report, decide};
-use super::health::checks::find_problems;
-use super::observe::database::{LocalDatabase, monitor_database, read_system_id_file};
-use super::observe::snapshot::{DatabaseError, Snapshot};
-use super::verification::trial::{self, Verifier};
-
-use super::apply::backoff::WriteBackoff;
 use super::gateway_probe::history::{ProbeResults, Target};
 use super::gateway_probe::{self, probe_networks};
 use super::metrics::AgentMetrics;
+use super::observe::database::{LocalDatabase, monitor_database, read_system_id_file};
 use super::observe::host::{read_addresses, read_hostname};
 use super::observe::links::{LinkMonitor, Links};
 use super::observe::probe::{ProbeError, Probes, count_workloads, probe_daemons};
+use super::observe::snapshot::{DatabaseError, Snapshot};
 use super::report::{log_transitions, sync_status};
 use super::restart::{Restarts, complete_restarts};
 use super::state_file::{read_state_file, write_state_file};
 use super::uplinks::UplinkMonitor;
 use super::verification::store::VerifierStore;
-use crate::api::OVNChassisNode;
+use super::verification::trial::{self, Verifier};
 use crate::host::claim::Claim;
 use crate::host::lock::{LockError, PodUid};
 use crate::host::pod::Node;
 use crate::host::warm_restart::uptime;
-use crate::k8s::watch::{OnMissingKind, watch_into_cache};
-use crate::k8s::{Cache, ObjectKey, call, unreadable_fields};
-use crate::ops::Health;
-use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::DatabaseChange;
-use crate::ovsdb::View;
 
 /// How long the first reconcile waits for probe results.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -101,6 +99,7 @@ pub async fn run(
         inputs: Inputs {
             verifier,
             snapshot: Snapshot {
+                mode: args.mode(),
                 host_ip: args.encap_ip.clone(),
                 kernel_hostname: read_hostname(),
                 ..Snapshot::default()
@@ -143,6 +142,7 @@ pub async fn run(
     let cluster_id = || cache.get(&key)?.spec.southbound_cluster_id.clone();
     let probe_task = probe_daemons(
         node,
+        args.mode(),
         view.clone(),
         restarts,
         in_trial,
@@ -150,7 +150,7 @@ pub async fn run(
         &publish_probes,
     );
     let workload_task = count_workloads(&database, view.clone(), &publish_probes);
-    let restart_task = complete_restarts(&database, view, node, claim, restart_steps);
+    let restart_task = complete_restarts(&database, view, node, claim, args.mode(), restart_steps);
 
     tokio::select! {
         never = watch_task => match never {},
@@ -239,17 +239,18 @@ impl Reconciler<'_> {
         self.restarts.mark_unchanged();
         self.observe_database(now);
 
-        let holds_claim = self.claim.is_held()?;
-        let Some(chassis_node) = self.observe_chassis_node(holds_claim)? else {
+        // `execute` checks the claim again, for the one change that sidecar mode makes too.
+        let manages_node = self.claim.is_held()? && self.args.mode().owns_daemons();
+        let Some(chassis_node) = self.observe_chassis_node(manages_node)? else {
             // After a boot, the API server may be reachable only through an uplink.
-            self.sync_uplinks(holds_claim, now).await;
+            self.sync_uplinks(manages_node, now).await;
             return Ok(None);
         };
         self.update_snapshot(&chassis_node);
-        self.sync_uplinks(holds_claim, now).await;
+        self.sync_uplinks(manages_node, now).await;
         let health_due_at = self.inputs.update_health(now);
         let passed_barrier = self.sync_gateway_probes();
-        let may_verify = holds_claim && self.inputs.snapshot.unreadable_spec.is_none();
+        let may_verify = manages_node && self.inputs.snapshot.unreadable_spec.is_none();
         if may_verify && self.verify(&chassis_node) {
             // The observations refer to the previous settings.
             return Ok(Some(now));
@@ -260,7 +261,7 @@ impl Reconciler<'_> {
         let mut decision = decide(&self.inputs);
         decision.report.status.passed_barrier = passed_barrier;
         self.publish_new_failure(&decision.report);
-        if holds_claim {
+        if manages_node {
             // Save the record before the change. Without it, our settings would look like those
             // of an earlier installation.
             self.save_record(decision.record.take());
@@ -286,7 +287,7 @@ impl Reconciler<'_> {
     /// server has responded, returns the copy that an interrupted verification saved.
     fn observe_chassis_node(
         &mut self,
-        holds_claim: bool,
+        manages_node: bool,
     ) -> Result<Option<OVNChassisNode>, LockError> {
         let Some(chassis_node) = self.cache.get(&self.key) else {
             if self.cache.is_synced(&self.key.namespace) {
@@ -299,7 +300,7 @@ impl Reconciler<'_> {
         };
         self.health.set_ready("spec");
 
-        if holds_claim {
+        if manages_node {
             self.write_grants(&chassis_node)?;
         }
         if !self.verifier_store.belongs_to(&chassis_node) {
@@ -395,6 +396,13 @@ impl Reconciler<'_> {
         let snapshot = &mut self.inputs.snapshot;
         snapshot.chassis_node = chassis_node.clone();
         snapshot.unreadable_spec = unreadable_fields(chassis_node).in_spec().describe();
+        if !snapshot.mode.owns_daemons()
+            && let Some(status) = &chassis_node.status
+        {
+            // An init container may have changed the flag while no agent was running.
+            let applied = &mut self.inputs.applied;
+            applied.last_applied.get_or_insert_with(|| status.clone());
+        }
         self.inputs.verifier.select(&mut snapshot.chassis_node.spec);
         snapshot.probes = self.probes.borrow_and_update().clone();
         if self.args.db_dir.is_some() {
@@ -408,12 +416,12 @@ impl Reconciler<'_> {
     }
 
     /// Observes the devices of the uplinks, and sets up those that are ports already.
-    async fn sync_uplinks(&mut self, holds_claim: bool, now: Instant) {
+    async fn sync_uplinks(&mut self, manages_node: bool, now: Instant) {
         let Inputs {
             snapshot, uplinks, ..
         } = &mut self.inputs;
         self.uplinks.observe(snapshot, uplinks, now).await;
-        if holds_claim {
+        if manages_node {
             self.uplinks.activate(snapshot, uplinks).await;
         }
     }
@@ -431,13 +439,7 @@ impl Reconciler<'_> {
     /// Runs the configuration checks. Returns when a new problem is due to be reported.
     fn update_problems(&mut self, now: Instant) -> Option<Instant> {
         let inputs = &mut self.inputs;
-        let mut found = find_problems(inputs.snapshot.database()?, &inputs.snapshot.probes);
-        found.extend(inputs.health.find_unused_missing_uplinks());
-        let statuses = inputs.probe_statuses();
-        found.extend(gateway_probe::plan::find_problems(
-            &inputs.gateway_probes,
-            &statuses,
-        ));
+        let found = inputs.find_problems()?;
         inputs
             .problems
             .update(found, inputs.snapshot.chassis_node.conditions(), now)

@@ -6,18 +6,19 @@ mod plan;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use ovn_chassis_ovsdb::{Client, View};
+use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use tokio::sync::watch;
 
 use self::plan::{Completion, History, RestartState, check_controller, check_flow_restore_wait};
+use super::mode::Mode;
 use super::observe::database::{LocalDatabase, next_change};
 use crate::host::changes::Changes;
 use crate::host::claim::Claim;
 use crate::host::daemon::Daemon;
 use crate::host::pod::Node;
 use crate::host::warm_restart::{Handover, Phase, uptime};
-use crate::ops::one_thread::sleep_until;
 use crate::ovs::{appctl, datapath};
-use crate::ovsdb::{Client, View};
 
 /// Poll interval during a restart.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,6 +53,7 @@ pub async fn complete_restarts(
     mut view: View,
     node: &Node,
     claim: &Claim,
+    mode: Mode,
     restart_steps: watch::Sender<()>,
 ) -> Infallible {
     let changes = Changes::watch(&node.state_dir);
@@ -69,7 +71,11 @@ pub async fn complete_restarts(
             restart_steps.send_replace(());
         }
 
-        if has_changed || next_poll.is_none_or(|at| started_at >= at) {
+        if !mode.owns_daemons() && restarts == Restarts::default() {
+            // Whoever runs these daemons may set `flow-restore-wait` for as long as they need.
+            history = History::default();
+            next_poll = None;
+        } else if has_changed || next_poll.is_none_or(|at| started_at >= at) {
             let delay = poll(database, &view, node, claim, restarts, &mut history).await;
             // A slow machine spends at most half of its time polling.
             next_poll = delay.map(|delay| Instant::now() + delay.max(started_at.elapsed()));

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use serde::{Deserialize, Serialize};
 
 use self::devices::{Devices, UplinkInputs};
@@ -15,7 +16,6 @@ use self::netlink::{NetlinkError, Subscription, read_devices, set_up};
 use self::plan::{plan_activation, watched_devices};
 use crate::agent::observe::snapshot::Snapshot;
 use crate::host::warm_restart::read_boot_id;
-use crate::ops::one_thread::sleep_until;
 use crate::ovs::vsctl::UplinkChange;
 
 /// The delay between an event and reading the devices. It coalesces events, and lets the host

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::ProbeStatus;
+use ovn_chassis_api::reason::NodeReason;
+
 use super::trial::{Network, Observation, Progress, Signals};
 use crate::agent::apply::plan::SettingsPlan;
 use crate::agent::apply::setting::Setting;
@@ -11,9 +14,7 @@ use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::links::Links;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::uplinks::plan::{UplinkProblem, UplinkProblemKind};
-use crate::api::ProbeStatus;
 use crate::host::warm_restart::Phase;
-use crate::model::reason::NodeReason;
 
 /// What the other features have found under the settings in the snapshot.
 pub struct Findings<'a> {
@@ -83,7 +84,7 @@ fn collect_signals(findings: &Findings<'_>, database: &LocalDatabase, links: &Li
         is_ovs_running: probes.vswitchd.is_ok(),
         is_controller_running: probes.ovn_controller.is_ok(),
         is_connected: probes.ovn_controller.as_deref() == Ok("connected"),
-        is_gateway: Setting::Gateway.find(database).is_some(),
+        has_gateway_flag: Setting::Gateway.find(database).is_some(),
         networks,
         has_bfd_session: links.bfd_sessions.contains_key("up"),
         rules: probes.openflow.and_then(|counts| counts.rules),

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ovn_chassis_api::lists::{format_count, format_name_list, truncate_text};
+use ovn_chassis_api::{ProbeState, ProbeStatus, SharedSettings};
 use serde::{Deserialize, Serialize};
-
-use crate::api::{ProbeState, ProbeStatus, SharedSettings};
-use crate::model::lists::{format_count, format_name_list, truncate_text};
 
 /// Losing fewer OpenFlow rules than this is not a symptom, even if it is more than half of them.
 const MIN_LOST_RULES: u64 = 50;
@@ -53,7 +52,7 @@ pub struct Signals {
     pub is_controller_running: bool,
     /// `ovn-controller` is connected to the Southbound database.
     pub is_connected: bool,
-    pub is_gateway: bool,
+    pub has_gateway_flag: bool,
     /// The mapped physical networks, by name.
     pub networks: BTreeMap<String, Network>,
     pub has_bfd_session: bool,

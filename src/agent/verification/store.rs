@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec};
 use serde::{Deserialize, Serialize};
 
 use super::trial::Verifier;
 use crate::agent::state_file::{read_state_file, write_state_file};
-use crate::api::{OVNChassisNode, OVNChassisNodeSpec};
 use crate::host::warm_restart::{read_boot_id, uptime};
 
 /// The contents of `ovn-chassis-revision.json`.

@@ -22,9 +22,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use super::signals::{Network, Observation, Progress, Signals};
+use ovn_chassis_api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
+use ovn_chassis_runtime::ops::PolicyTimer;
+
 use super::signals::{Symptom, SymptomKind, format_changes, may_cause};
-use crate::api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
-use crate::ops::PolicyTimer;
 
 /// How long a revision must run without a symptom. It exceeds `ovn-ofctrl-wait-before-clear`.
 const VERIFICATION_PERIOD: PolicyTimer =
@@ -295,7 +296,7 @@ impl Verifier {
             let signals = &observed.signals;
             let previous = &self.last_observation.signals;
             let workloads = trial.baseline.workloads.len().max(previous.workloads.len());
-            let has_lost_role = trial.baseline.is_gateway && !signals.is_gateway;
+            let has_lost_role = trial.baseline.has_gateway_flag && !signals.has_gateway_flag;
             trial.has_lost_workloads_or_role |=
                 signals.is_ovs_running && (signals.workloads.len() < workloads || has_lost_role);
             trial.has_restarted |= observed.is_stopping;
@@ -397,7 +398,7 @@ impl Verifier {
         let (Some(stable), Some(requested)) = (&self.stable, &self.requested) else {
             return false;
         };
-        let is_unused = signals.workloads.is_empty() && !signals.is_gateway;
+        let is_unused = signals.workloads.is_empty() && !signals.has_gateway_flag;
         trial.has_lost_workloads_or_role
             && kind.depends_on_workloads()
             && (is_unused || !may_cause(kind, &stable.settings, requested))

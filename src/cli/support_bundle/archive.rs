@@ -8,9 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-
-use crate::k8s::call::now;
-use crate::ops::format_error_chain;
+use ovn_chassis_runtime::k8s::call::now;
+use ovn_chassis_runtime::ops::format_error_chain;
 
 /// The timeout for reading one entry. Allows for the lists of a large cluster over a slow link.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,10 +5,10 @@ use futures::AsyncReadExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{AttachParams, LogParams};
 use kube::{Api, Client, ResourceExt};
+use ovn_chassis_runtime::k8s::call;
 use tokio::io::AsyncReadExt as _;
 
 use super::archive::{Entry, TRANSFER_TIMEOUT};
-use crate::k8s::call;
 
 const MAX_LOG_LINES: i64 = 10_000;
 const MAX_ENTRY_BYTES: u64 = 8 << 20;

@@ -17,20 +17,20 @@ use futures::{FutureExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::ListParams;
+use ovn_chassis_api::lists::format_count;
+use ovn_chassis_api::names::ObjectKey;
+use ovn_chassis_api::versions::BUILD_VERSION;
+use ovn_chassis_api::{OVNChassis, OVNChassisNode};
+use ovn_chassis_runtime::k8s::call;
+use ovn_chassis_runtime::k8s::pods::{self, PodView};
+use ovn_chassis_runtime::ops::Shutdown;
 
 use self::archive::{Archive, Entry};
 use self::containers::{Log, fetch_node_state};
 use self::objects::Query;
 use super::output::{CommandError, print_line, printable};
-use super::status;
+use super::status::{self, PodsByChassis};
 use super::target::{Cluster, Target, list};
-use crate::api::{OVNChassis, OVNChassisNode};
-use crate::k8s::call;
-use crate::k8s::pods::{self, PodView};
-use crate::model::lists::format_count;
-use crate::model::names::INSTANCE_LABEL;
-use crate::model::versions::BUILD_VERSION;
-use crate::ops::Shutdown;
 
 /// Where to look for a controller that has never written a status.
 const DEFAULT_CONTROLLER_NAMESPACE: &str = "ovn-chassis-system";
@@ -126,7 +126,9 @@ struct Installation {
     chassis: Vec<OVNChassis>,
     chassis_nodes: Option<Vec<OVNChassisNode>>,
     namespaces: BTreeSet<String>,
-    pods: Vec<Pod>,
+    daemon_pods: PodsByChassis,
+    /// Our other pods, such as those of the controller.
+    other_pods: Vec<Pod>,
 }
 
 impl Installation {
@@ -148,28 +150,30 @@ impl Installation {
         let params = ListParams::default()
             .labels(&objects::label_selector())
             .fields(pods::NO_MIRROR_PODS);
-        let mut pods: Vec<Pod> = Vec::new();
+        let mut daemon_pods = PodsByChassis::new();
+        for chassis in &chassis {
+            let key = ObjectKey::from_object(chassis);
+            let what = format!("the pods of OVNChassis {key}");
+            let found = or_record(archive, &what, cluster.list_pods(chassis).await);
+            daemon_pods.extend(found.map(|pods| (key, pods)));
+        }
+
+        let known = BTreeSet::from_iter(daemon_pods.values().flatten().map(ResourceExt::uid));
+        let mut other_pods: Vec<Pod> = Vec::new();
         for namespace in &namespaces {
             let found = list(&cluster.api_in(namespace), &params).await;
             let what = format!("the pods in {namespace}");
-            pods.extend(or_record(archive, &what, found.map_err(Into::into)).unwrap_or_default());
+            let found = or_record(archive, &what, found.map_err(Into::into));
+            other_pods.extend(found.unwrap_or_default());
         }
-        if let Some(name) = &cluster.target.chassis {
-            // The controller's pods belong to no OVNChassis.
-            pods.retain(|pod| {
-                !pods::is_daemon_pod(pod) || pod.labels().get(INSTANCE_LABEL) == Some(name)
-            });
-        }
+        other_pods.retain(|pod| !pods::is_daemon_pod(pod) && !known.contains(&pod.uid()));
         Self {
             chassis,
             chassis_nodes,
             namespaces,
-            pods,
+            daemon_pods,
+            other_pods,
         }
-    }
-
-    fn daemon_pods(&self) -> impl Iterator<Item = &Pod> {
-        self.pods.iter().filter(|pod| pods::is_daemon_pod(pod))
     }
 
     /// Has an entry for every chassis node, also for one without pods.
@@ -178,7 +182,7 @@ impl Installation {
         for node in self.chassis_nodes.iter().flatten() {
             nodes.entry(&node.spec.node_name).or_default();
         }
-        for pod in self.daemon_pods() {
+        for pod in self.daemon_pods.values().flatten() {
             if let Some(node) = pods::node_name(pod) {
                 nodes.entry(node).or_default().push(pod);
             }
@@ -189,7 +193,7 @@ impl Installation {
     /// Returns `None` without an OVNChassis, or if its nodes are unknown.
     fn format_status(&self) -> Option<String> {
         let nodes = self.chassis_nodes.as_ref()?;
-        let report = || status::format_wide_report(&self.chassis, nodes, self.daemon_pods());
+        let report = || status::format_wide_report(&self.chassis, nodes, &self.daemon_pods);
         (!self.chassis.is_empty()).then(report)
     }
 
@@ -212,7 +216,7 @@ impl Installation {
         }
 
         let fetch_log = |log: Log<'a>| log.fetch(client).boxed_local();
-        let others = self.pods.iter().filter(|pod| !pods::is_daemon_pod(pod));
+        let others = self.other_pods.iter();
         requests.extend(others.flat_map(Log::of_pod).map(fetch_log));
 
         for (node, pods) in nodes {

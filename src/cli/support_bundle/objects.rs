@@ -10,12 +10,12 @@ use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, Pod};
 use kube::api::ListParams;
 use kube::core::Request;
 use kube::{Client, Resource};
+use ovn_chassis_api::names::{APP_NAME, NAME_LABEL};
+use ovn_chassis_api::{OVNCentral, OVNChassis, OVNChassisNode};
+use ovn_chassis_runtime::k8s::call_with_timeout;
 use serde_json::Value;
 
 use super::archive::{Entry, TRANSFER_TIMEOUT};
-use crate::api::{OVNCentral, OVNChassis, OVNChassisNode};
-use crate::k8s::call_with_timeout;
-use crate::model::names::{APP_NAME, NAME_LABEL};
 
 /// One list of objects.
 pub struct Query {

@@ -8,6 +8,7 @@ mod decide;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ovn_chassis_ovsdb::{Atom, Datum, Operation, Outcome, Row};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 use tokio::time::Instant;
@@ -16,7 +17,6 @@ use super::appctl::{AppctlError, send_command, transact};
 use super::datapath::integration_bridge;
 use super::run::{RunError, run_with_input};
 use super::rundir::RunDirs;
-use crate::ovsdb::{Atom, Datum, Operation, Outcome, Row};
 
 pub use decide::Tables;
 

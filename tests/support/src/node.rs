@@ -75,6 +75,20 @@ impl SimNode {
         node
     }
 
+    /// Replaces our entrypoint with a plain `ovsdb-server`, as somebody else's pod would run it.
+    pub fn use_plain_database(&mut self) {
+        self.database.terminate(EXIT_TIMEOUT);
+        let pidfile = self.ovs_rundir.join("ovsdb-server.pid");
+        self.database = DaemonCommand::new("ovsdb-server", "ovsdb-server", &self.dir)
+            .arg(self.dir.join("conf.db").display().to_string())
+            .arg(format!("--remote=p{}", self.database_remote()))
+            .arg(format!("--pidfile={}", pidfile.display()))
+            .args(LOG_TO_CONSOLE)
+            .path_env("OVS_RUNDIR", &self.ovs_rundir)
+            .start();
+        self.wait_for_database();
+    }
+
     fn database_remote(&self) -> String {
         format!("unix:{}", self.ovs_rundir.join("db.sock").display())
     }

@@ -150,3 +150,16 @@ pub fn token_signing_keys() -> (String, String) {
     let key = KeyPair::generate().unwrap();
     (key.serialize_pem(), key.public_key_pem())
 }
+
+/// Builds a CSR with the given subject. `customize` may add extensions.
+pub fn request(names: &[(DnType, &str)], customize: impl FnOnce(&mut CertificateParams)) -> String {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    for (kind, name) in names {
+        params.distinguished_name.push(kind.clone(), *name);
+    }
+    customize(&mut params);
+
+    let key = KeyPair::generate().unwrap();
+    params.serialize_request(&key).unwrap().pem().unwrap()
+}

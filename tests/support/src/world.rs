@@ -331,8 +331,16 @@ impl World {
     pub fn start_agent(&mut self, name: &str) {
         let service_account = format!("{}-agent", self.chassis);
         let pod = self.create_agent_pod(name, &service_account);
+        let agent = self.agent_command(&pod).start();
+        self.node_mut(name).agent = Some(agent);
+    }
+
+    /// Returns the command for an agent with the node and the ServiceAccount of `pod`.
+    pub fn agent_command(&self, pod: &Value) -> DaemonCommand {
+        let name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        let service_account = pod["spec"]["serviceAccountName"].as_str();
         let pod_name = pod["metadata"]["name"].as_str().unwrap_or_default();
-        let token = self.request_token(&service_account, &pod);
+        let token = self.request_token(service_account.unwrap_or_default(), pod);
 
         let node = self.node(name);
         let kubeconfig = node.dir.join("agent.kubeconfig");
@@ -340,7 +348,7 @@ impl World {
             .kubeconfig(&kubeconfig, json!({"token": token}));
 
         let metrics_address = format!("127.0.0.1:{}", scratch::free_port());
-        let agent = DaemonCommand::new("agent", binaries::ovn_chassis(), &node.dir)
+        DaemonCommand::new("agent", binaries::ovn_chassis(), &node.dir)
             .arg("agent")
             .args(["--node-name", name])
             .args(["--namespace", &self.namespace])
@@ -357,8 +365,6 @@ impl World {
             .env("HOST_IP", &node.encap_ip)
             .timers(&self.timers)
             .env("RUST_LOG", LOG_FILTER)
-            .start();
-        self.node_mut(name).agent = Some(agent);
     }
 
     /// Reports the node as healthy on behalf of the agent in `pod`.

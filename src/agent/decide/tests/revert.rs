@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ovn_chassis_api::{BridgeMapping, ProbeStatus, RevisionState};
 use serde_json::{Value, json};
 
 use super::*;
@@ -12,7 +13,6 @@ use crate::agent::uplinks::devices::Device;
 use crate::agent::uplinks::devices::tests::link;
 use crate::agent::uplinks::plan::watched_devices;
 use crate::agent::verification::trial::UPDATE_INTERVAL;
-use crate::api::{BridgeMapping, ProbeStatus, RevisionState};
 
 /// A value for each field of a revision. All differ from [`first_settings`].
 fn changes() -> Value {

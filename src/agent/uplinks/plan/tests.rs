@@ -1,3 +1,4 @@
+use ovn_chassis_api::BridgeMapping;
 use rstest::rstest;
 
 use super::*;
@@ -6,7 +7,6 @@ use crate::agent::observe::ports::BridgePort;
 use crate::agent::observe::probe::ProbeError;
 use crate::agent::uplinks::devices::Link;
 use crate::agent::uplinks::devices::tests::link;
-use crate::api::BridgeMapping;
 
 /// A node with the idle devices `eth1` and `eth2`.
 struct Host {

@@ -1,7 +1,8 @@
+use ovn_chassis_api::{BridgeMapping, EncapType, ProbeState, ProbeStatus};
+
 use super::*;
 use crate::agent::decide::tests::spec;
 use crate::agent::decide::{Inputs, decide};
-use crate::api::{BridgeMapping, EncapType, ProbeState, ProbeStatus};
 use RevisionState::{Failed, Inconclusive, Verified, Verifying};
 
 /// A way to break the node.

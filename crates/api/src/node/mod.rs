@@ -1,0 +1,537 @@
+//! The `OVNChassisNode` resource, the only channel between the controller and a node's agent.
+
+pub mod lifecycle;
+pub mod placement;
+pub mod probe;
+pub mod uplinks;
+
+use std::sync::LazyLock;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use kube::{CustomResource, KubeSchema, ResourceExt};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+use self::lifecycle::Lifecycle;
+use self::placement::ParkingCause;
+use self::probe::{ProbeFailure, ProbeState, ProbeStatus};
+use super::chassis::DatapathType;
+use super::chassis::revision::{RevisionStatus, SharedSettings};
+use super::chassis::status::{NodePhase, Role};
+use super::serialization::is_false;
+use crate::lists::{format_count, truncate_text};
+use crate::names::{FINALIZER, ObjectKey};
+use crate::reason::Reason;
+
+/// The desired state of one chassis node.
+///
+/// The controller writes `spec` and `status.lifecycle`, and the node's agent writes the rest of
+/// `status`. No other client should modify this object.
+#[skip_serializing_none]
+#[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[kube(
+    group = "ovn.openstack.c5c3.io",
+    version = "v1alpha1",
+    kind = "OVNChassisNode",
+    shortname = "ocn",
+    category = "ovn",
+    namespaced,
+    doc = "The desired and observed state of one chassis node. Managed by the controller and the \
+        node's agent; do not edit.",
+    status = "OVNChassisNodeStatus",
+    derive = "PartialEq",
+    derive = "Default",
+    validation = Rule::new("self.metadata.name == self.spec.nodeName")
+        .message("metadata.name must equal spec.nodeName"),
+    printcolumn(name = "Phase", type_ = "string", json_path = ".status.lifecycle.phase"),
+    printcolumn(name = "Role", type_ = "string", json_path = ".spec.role"),
+    printcolumn(
+        name = "Bindings",
+        type_ = "integer",
+        json_path = ".status.lifecycle.remainingBindings"
+    ),
+    printcolumn(
+        name = "Applied",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Applied\")].status"
+    ),
+    printcolumn(
+        name = "OVS",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"OVSReady\")].status"
+    ),
+    printcolumn(
+        name = "Controller",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"ControllerReady\")].status"
+    ),
+    printcolumn(
+        name = "Uplinks",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"UplinksReady\")].status"
+    ),
+    printcolumn(
+        name = "Tunnels",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"TunnelsReady\")].status"
+    ),
+    printcolumn(
+        name = "Checks",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"ChecksPassed\")].status"
+    ),
+    printcolumn(name = "Workloads", type_ = "integer", json_path = ".status.workloads"),
+    printcolumn(
+        name = "Reason",
+        type_ = "string",
+        json_path = ".status.lifecycle.reason",
+        priority = "1"
+    ),
+    printcolumn(
+        name = "Message",
+        type_ = "string",
+        json_path = ".status.lifecycle.message",
+        priority = "1"
+    ),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+)]
+#[serde(rename_all = "camelCase")]
+pub struct OVNChassisNodeSpec {
+    /// Name of the OVNChassis, in the same namespace, that owns the node.
+    pub chassis_name: String,
+    /// Name of the Node.
+    pub node_name: String,
+    /// Whether the OVNChassis has `spec.externalPods`.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub external: bool,
+    /// The system-id under which the node registers. Unset until the agent has reported whether the
+    /// node already has one.
+    #[serde(rename = "systemID")]
+    pub system_id: Option<String>,
+    /// The role that the node's labels select, unless `hold` is set: `Gateway`, `Chassis` or
+    /// `None`.
+    #[serde(default)]
+    pub role: Role,
+    /// Set while the node keeps a role that its labels no longer select.
+    pub hold: Option<RoleHold>,
+    /// Set if the node lost its labels within an hour of another one. It then keeps its role until
+    /// an administrator confirms the change, however long that takes.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub in_mass_departure: bool,
+    /// When the node last gave up the gateway role, or left with workloads. Unset once it regains a
+    /// role.
+    pub departure_time: Option<Time>,
+    /// Whether to set `enable-chassis-as-gw`.
+    #[serde(default)]
+    pub gateway: bool,
+    /// The Node's `status.nodeInfo.systemUUID`. Identifies a machine that rejoins under another
+    /// name.
+    pub machine: Option<String>,
+    /// The Node's annotation `ovn.openstack.c5c3.io/uplinks`, which overrides the interfaces in
+    /// `bridgeMappings`. The agent validates it.
+    pub uplink_overrides: Option<String>,
+    /// The Node's first `InternalIP`.
+    #[serde(rename = "nodeIP")]
+    pub node_ip: Option<String>,
+    /// The Node's annotation `ovn.openstack.c5c3.io/hostname`, which overrides `hostnameTemplate`.
+    /// The agent validates it.
+    pub hostname_override: Option<String>,
+    /// Whether the settings of a previous installation may be overwritten.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub overwrite_settings: bool,
+    /// Datapath of the bridges.
+    #[serde(default)]
+    pub datapath_type: DatapathType,
+    /// Hash of the settings that the agent applies.
+    #[serde(default)]
+    pub config_hash: String,
+    /// OVN version of northd, such as `25.03.1`, for the condition `VersionsCompatible`.
+    pub northd_version: Option<String>,
+    /// Raft cluster ID of the Southbound database. When it changes, the agent lets `ovn-controller`
+    /// accept the rebuilt database. It changes only once that has logical switches or routers.
+    #[serde(rename = "southboundClusterID")]
+    pub southbound_cluster_id: Option<String>,
+    /// Set while the node has a rollout slot.
+    pub rollout_slot: Option<RolloutSlot>,
+    /// When the node's last rollout slot ended, if it was healthy then. A later failure counts
+    /// against the revision.
+    pub proof_time: Option<Time>,
+    /// Set if the node uses a per-node certificate for the Southbound database.
+    pub certificate: Option<NodeCertificate>,
+    /// The node's revision of the settings that all nodes share.
+    #[serde(flatten)]
+    pub settings: SharedSettings,
+    /// The servers that `ovnRemote` stands for now, as a list with IP addresses. They are not part
+    /// of the revision, and change without a verification. Defaults to `ovnRemote`.
+    pub ovn_remote_members: Option<String>,
+    /// Whether to apply this revision without verifying it, and never to revert it.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub skip_verification: bool,
+}
+
+impl OVNChassisNodeSpec {
+    /// The value for `external_ids:ovn-remote`.
+    pub fn southbound_servers(&self) -> Option<&String> {
+        let members = self.ovn_remote_members.as_ref();
+        members.or(self.settings.ovn_remote.as_ref())
+    }
+}
+
+impl OVNChassisNode {
+    /// The key of the owning OVNChassis.
+    pub fn owner(&self) -> ObjectKey {
+        ObjectKey::new(
+            self.metadata.namespace.clone().unwrap_or_default(),
+            &self.spec.chassis_name,
+        )
+    }
+
+    /// Whether it has an owner reference, which `--cascade=orphan` removes.
+    pub fn has_owner(&self) -> bool {
+        !self.owner_references().is_empty()
+    }
+
+    /// Whether the controller has stopped managing the node after `--cascade=orphan`.
+    pub fn is_detached(&self) -> bool {
+        !self.has_owner() && !self.has_finalizer()
+    }
+
+    /// Whether it has the controller's finalizer.
+    pub fn has_finalizer(&self) -> bool {
+        self.finalizers().iter().any(|name| name == FINALIZER)
+    }
+
+    /// `status.lifecycle`. It is empty until the controller has written it.
+    pub fn lifecycle(&self) -> &Lifecycle {
+        static EMPTY: LazyLock<Lifecycle> = LazyLock::new(Lifecycle::default);
+        self.status
+            .as_ref()
+            .and_then(|status| status.lifecycle.as_ref())
+            .unwrap_or(&EMPTY)
+    }
+
+    /// The current phase, or `Pending` if the controller has not written one.
+    pub fn phase(&self) -> NodePhase {
+        self.lifecycle().phase.unwrap_or_default()
+    }
+
+    /// The reason for the current phase. `None` if it is unset or unknown to this version.
+    pub fn reason(&self) -> Option<Reason> {
+        self.lifecycle().reason.as_ref()?.parse().ok()
+    }
+
+    /// Whether the node may host gateway ports: it is a gateway, or it has gateway rows without
+    /// that role, as the host of an external port may.
+    pub fn is_candidate(&self) -> bool {
+        let has_rows = self.lifecycle().placement.has_gateway_rows;
+        self.spec.gateway || (has_rows && !self.phase().forbids_gateway_flag())
+    }
+
+    /// Whether its gateway rows, if it has any, stay. Otherwise a drain removes them.
+    pub fn keeps_rows(&self) -> bool {
+        let is_or_was_gateway = self.spec.gateway || self.phase().forbids_gateway_flag();
+        self.spec.role.keeps_rows(is_or_was_gateway)
+    }
+
+    /// Whether the node hosts gateway ports or soon may, and is not being drained.
+    pub fn can_be_parked(&self) -> bool {
+        self.spec.role == Role::Gateway || (self.keeps_rows() && self.is_candidate())
+    }
+
+    /// Why the node is parked, if it is.
+    pub fn parking_cause(&self) -> Option<ParkingCause> {
+        Some(self.lifecycle().placement.parking.as_ref()?.cause)
+    }
+
+    /// Why the node's ports did not return to it, if it stays parked for that reason.
+    pub fn failed_return(&self) -> Option<&String> {
+        let id = self.spec.system_id.as_ref()?;
+        let mut failures = self.lifecycle().placement.failed_successors.iter();
+        Some(&failures.find(|failure| failure.system_id == *id)?.message)
+    }
+
+    /// The conditions that the agent last reported.
+    pub fn conditions(&self) -> &[Condition] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.conditions)
+    }
+
+    /// The condition of the given type.
+    pub fn condition(&self, type_: &str) -> Option<&Condition> {
+        self.conditions()
+            .iter()
+            .find(|condition| condition.type_ == type_)
+    }
+
+    /// The settings in the node's local database. `None` before the agent's first report.
+    pub fn observed(&self) -> Option<&ObservedSettings> {
+        self.status.as_ref()?.observed.as_ref()
+    }
+
+    /// Whether the node may run a chassis other than that of `spec.systemID`, whose ports nothing
+    /// moves. Only external daemons can: ours start with the system-id that they are given.
+    pub fn may_run_unknown_chassis(&self) -> bool {
+        let reported = self.observed().and_then(|found| found.system_id.as_ref());
+        let has_changed = reported.is_some_and(|id| self.spec.system_id.as_ref() != Some(id));
+        self.spec.external && (self.spec.system_id.is_none() || has_changed)
+    }
+
+    /// Whether the agent found `enable-chassis-as-gw` on the node.
+    pub fn has_gateway_flag(&self) -> bool {
+        self.observed().is_some_and(|observed| observed.gateway)
+    }
+
+    /// Whether the agent has applied settings with the current hash.
+    pub fn has_current_settings(&self) -> bool {
+        self.status
+            .as_ref()
+            .is_some_and(|status| status.applied_hash.as_ref() == Some(&self.spec.config_hash))
+    }
+
+    /// `status.failedNetworks`.
+    pub fn failed_networks(&self) -> &[String] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.failed_networks)
+    }
+
+    /// `status.probes`.
+    pub fn probes(&self) -> &[ProbeStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.probes)
+    }
+
+    /// The entry of `status.probes` for a physical network.
+    pub fn probe(&self, network: &str) -> Option<&ProbeStatus> {
+        self.probes().iter().find(|probe| probe.network == network)
+    }
+
+    /// The entry of `status.lifecycle.probeFailures` for a physical network, unless it is outdated.
+    pub fn probe_failure(&self, network: &str) -> Option<&ProbeFailure> {
+        let is_answered = self.probe(network)?.state == ProbeState::Answered;
+        let mut failures = self.lifecycle().placement.probe_failures.iter();
+        failures.find(|failure| failure.network == network && !is_answered)
+    }
+
+    /// `status.usedNetworks`.
+    pub fn used_networks(&self) -> &[String] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.used_networks)
+    }
+
+    /// `status.passedBarrier`, or 0 if it is unset.
+    pub fn passed_barrier(&self) -> i64 {
+        let status = self.status.as_ref();
+        status.and_then(|status| status.passed_barrier).unwrap_or(0)
+    }
+
+    /// `status.revision`.
+    pub fn revision_status(&self) -> Option<&RevisionStatus> {
+        self.status.as_ref()?.revision.as_ref()
+    }
+
+    /// `status.heartbeat`, or 0 if it is unset.
+    pub fn heartbeat(&self) -> i64 {
+        let status = self.status.as_ref();
+        status.and_then(|status| status.heartbeat).unwrap_or(0)
+    }
+
+    /// `status.reportedBy`.
+    pub fn reported_by(&self) -> Option<&String> {
+        self.status.as_ref()?.reported_by.as_ref()
+    }
+}
+
+/// Why a node keeps a role that its labels no longer select.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RoleHold {
+    /// Machine-readable reason for the hold.
+    pub reason: HoldReason,
+    /// Human-readable details, and how to end the hold.
+    pub message: String,
+    /// Up to 64 of the gateway ports that cannot move.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<String>,
+}
+
+/// The limit that holds a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum HoldReason {
+    LastGateway,
+    SuccessorBusy,
+    DepartureHeld,
+}
+
+impl From<HoldReason> for Reason {
+    fn from(reason: HoldReason) -> Self {
+        match reason {
+            HoldReason::LastGateway => Self::LastGateway,
+            HoldReason::SuccessorBusy => Self::SuccessorBusy,
+            HoldReason::DepartureHeld => Self::DepartureHeld,
+        }
+    }
+}
+
+/// A per-node certificate. Contains no secrets: the private key never leaves the node.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeCertificate {
+    /// The issuer of the certificate. The agent requests a new certificate when this changes.
+    pub issuer: String,
+    /// PEM-encoded CA certificates of the database servers.
+    pub authority: Option<String>,
+    /// The most recently issued certificate, PEM-encoded.
+    pub signed: Option<String>,
+}
+
+/// A rollout slot: permission to replace the node's pods, or to change its shared settings. Ten
+/// minutes after `lastChangeTime`, it no longer counts against `maxUnavailable`.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RolloutSlot {
+    /// Name of the settings revision that the slot is for. Unset if it is for pods.
+    pub revision: Option<String>,
+    /// Name of the pod revision for which the node last got a grant.
+    pub pod_revision: Option<String>,
+    /// Whether the node's gateway ports must move away before it is updated.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub park: bool,
+    /// When the node last got a grant or new settings.
+    pub last_change_time: Option<Time>,
+    /// UIDs of the pods that may become ready and take over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8))]
+    pub grants: Vec<String>,
+    /// The failures that the node had before it got the slot, such as `TunnelsReady` or
+    /// `UplinksReady/physnet1`. Any other failure stops the rollout.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 68))]
+    pub prior_failures: Vec<String>,
+}
+
+/// The observed state of one chassis node.
+#[skip_serializing_none]
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OVNChassisNodeStatus {
+    /// Hash of the settings that the agent last applied.
+    pub applied_hash: Option<String>,
+    /// The generation of the spec that `appliedHash` corresponds to.
+    pub observed_generation: Option<i64>,
+    /// The settings in the node's local Open vSwitch database.
+    pub observed: Option<ObservedSettings>,
+    /// PEM-encoded PKCS #10 request for the certificate that the agent is waiting for, if any.
+    pub certificate_request: Option<String>,
+    /// The agent's latest observations: `Applied`, `OVSReady`, `ControllerReady`, `UplinksReady`,
+    /// `TunnelsReady` and, with a per-node certificate, `CertificateReady`. `ChecksPassed` reports
+    /// common misconfigurations; like `VersionsCompatible`, it is informational only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
+    pub conditions: Vec<Condition>,
+    /// The physical networks that the node needs but cannot reach, because their uplinks are down
+    /// or missing. See the condition `UplinksReady`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_networks: Vec<String>,
+    /// The result of each `bridgeMappings[].probe`, if the node may host gateway ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub probes: Vec<ProbeStatus>,
+    /// The physical networks that OVN has connected on this node, because a local workload or
+    /// gateway port uses them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub used_networks: Vec<String>,
+    /// The result of verifying the latest revision of the shared settings.
+    pub revision: Option<RevisionStatus>,
+    /// Versions of the daemons.
+    pub versions: Option<NodeVersions>,
+    /// Number of virtual machines on the node. They lose connectivity if the node stops being a
+    /// chassis. Updated at most twice a minute, except that the first one is reported promptly.
+    pub workloads: Option<i32>,
+    /// The first 64 ports of these virtual machines: interfaces with `external_ids:iface-id` and
+    /// `attached-mac` that are not of type `internal`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workload_ports: Vec<String>,
+    /// The first 64 such interfaces of type `internal`. They belong to services on the host, like
+    /// Octavia's `o-hm0`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub internal_ports: Vec<String>,
+    /// The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was
+    /// current.
+    pub passed_barrier: Option<i64>,
+    /// Incremented every ten seconds while `lifecycle.hasGatewayRows` is set.
+    pub heartbeat: Option<i64>,
+    /// UID of the pod whose agent reported this status. If another pod has taken over since, the
+    /// status is stale.
+    pub reported_by: Option<String>,
+    /// The node's lifecycle phase and drain progress. Written by the controller.
+    pub lifecycle: Option<Lifecycle>,
+}
+
+impl OVNChassisNodeStatus {
+    /// Describes what loses its network if the node leaves: one item for the virtual machines and
+    /// one for the internal ports, where there are any.
+    pub fn describe_workloads(&self) -> Vec<String> {
+        let mut items = Vec::new();
+        if let Some(number) = self.workloads.filter(|number| *number > 0) {
+            let machines = format_count(number.unsigned_abs() as usize, "virtual machine");
+            items.push(machines + &format_port_list(&self.workload_ports));
+        }
+        if !self.internal_ports.is_empty() {
+            let ports = format_count(self.internal_ports.len(), "internal port");
+            items.push(ports + &format_port_list(&self.internal_ports));
+        }
+        items
+    }
+}
+
+/// Formats names as ` (tap1, tap2)`, cut to a few lines. Empty if there are none.
+fn format_port_list(names: &[String]) -> String {
+    const MAX_BYTES: usize = 256;
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(" ({})", truncate_text(&names.join(", "), MAX_BYTES))
+}
+
+/// The relevant `external_ids` of the node's `Open_vSwitch` row.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ObservedSettings {
+    /// The value of `system-id`, if any.
+    #[serde(rename = "systemID")]
+    pub system_id: Option<String>,
+    /// Whether `ovn-cms-options` contains `enable-chassis-as-gw`.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub gateway: bool,
+    /// The value of `hostname`.
+    pub hostname: Option<String>,
+    /// The value of `ovn-remote`.
+    pub ovn_remote: Option<String>,
+    /// The value of `ovn-encap-type`.
+    pub encap_type: Option<String>,
+    /// The value of `ovn-encap-ip`.
+    #[serde(rename = "encapIP")]
+    pub encap_ip: Option<String>,
+    /// The value of `ovn-bridge-mappings`.
+    pub bridge_mappings: Option<String>,
+    /// The full value of `ovn-cms-options`.
+    pub cms_options: Option<String>,
+}
+
+/// Versions of the software on the node.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeVersions {
+    /// Version of Open vSwitch.
+    pub ovs: Option<String>,
+    /// Version of OVN.
+    pub ovn: Option<String>,
+    /// Version of the agent.
+    pub agent: Option<String>,
+}

@@ -1,0 +1,116 @@
+//! What the controller stores about the gateway ports of a node, and about those without a node.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+use super::probe::ProbeFailure;
+use crate::serialization::is_false;
+
+/// The fields of `status.lifecycle` that decide where the node's gateway ports go.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PlacementStatus {
+    /// Whether a `Gateway_Chassis` or `HA_Chassis` row refers to the node. Its agent then sends
+    /// heartbeats.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub has_gateway_rows: bool,
+    /// The `heartbeat` that was not followed by another within 30 seconds. While the two are equal,
+    /// the rest of the agent's report is stale.
+    pub missed_heartbeat: Option<i64>,
+    /// The probes that other gateways get answers to, but this one does not. It does not forward on
+    /// these networks until it reports `Answered`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub probe_failures: Vec<ProbeFailure>,
+    /// Set while the node must not host gateway ports.
+    pub parking: Option<Parking>,
+    /// Set while recent failures are remembered.
+    pub hold_down: Option<HoldDown>,
+    /// Set while gateway ports have yet to move from or to the node. No rollout starts a handover
+    /// while it is `Running` on any node. `Blocked` means that the move would cut traffic.
+    pub port_move: Option<MoveState>,
+    /// The chassis that did not claim the ports of the current move, and are passed over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_successors: Vec<FailedSuccessor>,
+}
+
+/// Why a node is parked.
+#[skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Parking {
+    /// The first of these that applies: `Request`, `Cordon`, `Failure`, `Rollout`, `FailedReturn`
+    /// or `HoldDown`.
+    pub cause: ParkingCause,
+    /// The end of the hold-down time, and so the earliest return once no other cause is left. Unset
+    /// while the node does not work.
+    pub until: Option<Time>,
+}
+
+impl Parking {
+    /// Whether the node has worked for the whole hold-down time.
+    pub fn has_rested(&self, now: Timestamp) -> bool {
+        self.until.as_ref().is_some_and(|until| until.0 <= now)
+    }
+}
+
+/// Why a node is parked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ParkingCause {
+    /// The Node has the annotation `ovn.openstack.c5c3.io/park`.
+    Request,
+    /// The Node is cordoned, and `spec.drain.onCordon` is `MoveGateways`.
+    Cordon,
+    /// The node has stopped forwarding, and does not work yet.
+    Failure,
+    /// `spec.rolloutSlot.park` is set.
+    Rollout,
+    /// The node did not claim its ports when they returned.
+    FailedReturn,
+    /// The other causes have ended.
+    HoldDown,
+}
+
+/// The recent failures of a node.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HoldDown {
+    /// How many times the hold-down time of 15 seconds is doubled.
+    pub doublings: i32,
+    /// When the node recovered from its latest failure. Unset until it has.
+    pub recovery_time: Option<Time>,
+}
+
+impl HoldDown {
+    /// Whether the node has yet to recover from its latest failure.
+    pub fn is_failing(&self) -> bool {
+        self.recovery_time.is_none()
+    }
+}
+
+/// The state of a move of gateway ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum MoveState {
+    Running,
+    Blocked,
+}
+
+/// A chassis that did not claim gateway ports. It is tried again once `request` or `health`
+/// changes.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FailedSuccessor {
+    /// The system-id of the chassis. It is the node's own if its ports did not return.
+    #[serde(rename = "systemID")]
+    pub system_id: String,
+    /// Human-readable name of the chassis, and the ports.
+    pub message: String,
+    /// Who had asked for the node to be parked at that time.
+    pub request: Option<ParkingCause>,
+    /// Hash of the health that the chassis reported at that time.
+    pub health: String,
+}

@@ -1,0 +1,177 @@
+//! The guard against mass departure: decides which nodes keep a role that they are no longer
+//! selected for. Pure.
+//!
+//! A role is *in use* if it is the gateway role, or the chassis role of a node with workloads or
+//! gateway rows. A node gives up such a role only if its own labels changed, and no other node has
+//! done the same within an hour. Anything else may be a mistake, so an administrator has to confirm
+//! it.
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+use ovn_chassis_api::names::{
+    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
+};
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, Role, Selectors};
+
+use crate::gateway::cloud::AssessedNode;
+
+/// How long a departure counts against the next one.
+const DEPARTURE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
+
+/// Why a node keeps a role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    SelectorEdit,
+    MassDeparture,
+}
+
+/// The role that a node may have now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    pub role: Role,
+    /// Set if `role` is higher than the selected one.
+    pub cause: Option<Cause>,
+    /// With `role`, the node gives up a role in use.
+    pub is_departure: bool,
+}
+
+/// The guard's view of one node.
+#[derive(Clone, Debug, Default)]
+pub struct Candidate {
+    /// Its current `spec.role`.
+    role: Role,
+    /// The role that the selectors give it.
+    selected: Role,
+    /// The role that it would have if no selector had been edited.
+    labeled: Role,
+    /// The lowest role that an administrator has confirmed.
+    confirmed: Option<Role>,
+    /// It has workloads or gateway rows, or that is unknown.
+    is_host: bool,
+    /// See [`ovn_chassis_api::OVNChassisNodeSpec::in_mass_departure`].
+    in_mass_departure: bool,
+    /// See [`has_departed`].
+    has_departed: bool,
+}
+
+impl Candidate {
+    pub fn new(assessed: &AssessedNode, now: Timestamp) -> Self {
+        let chassis = &assessed.chassis;
+        let chassis_node = &assessed.chassis_node;
+        let role = chassis_node.spec.role;
+        let node = assessed.node.as_deref();
+        let Some(node) = node.filter(|_| !chassis.is_deleted()) else {
+            // Deleting the Node or the OVNChassis is an explicit request.
+            return Self {
+                role: Role::None,
+                selected: Role::None,
+                labeled: Role::None,
+                ..Self::default()
+            };
+        };
+
+        let selected = chassis.desired_role(node);
+        let labeled = if selected < role {
+            Selectors::for_node(chassis, node).role(node).min(role)
+        } else {
+            selected
+        };
+        Self {
+            role,
+            selected,
+            labeled,
+            confirmed: read_confirmation(node),
+            is_host: !list_hosted(assessed).is_empty(),
+            in_mass_departure: chassis_node.spec.in_mass_departure,
+            has_departed: has_departed(chassis_node, now),
+        }
+    }
+
+    /// Whether it would give up a role in use by going from one role to the other.
+    fn would_depart(&self, from: Role, to: Role) -> bool {
+        to < from && (from == Role::Gateway || self.is_host)
+    }
+
+    fn is_unlabeled(&self) -> bool {
+        self.would_depart(self.role, self.labeled)
+    }
+
+    fn judge(&self, is_mass_departure: bool) -> Verdict {
+        let is_one_of_many = is_mass_departure || self.in_mass_departure;
+        let (kept, cause) = if self.is_unlabeled() && is_one_of_many {
+            (self.role, Some(Cause::MassDeparture))
+        } else if self.would_depart(self.labeled, self.selected) {
+            (self.labeled, Some(Cause::SelectorEdit))
+        } else {
+            (self.selected, None)
+        };
+
+        let confirmed = self.confirmed.unwrap_or(kept);
+        let role = kept.min(confirmed).max(self.selected);
+        Verdict {
+            role,
+            cause: cause.filter(|_| role > self.selected),
+            is_departure: self.would_depart(self.role, role),
+        }
+    }
+}
+
+/// Returns one verdict per node. `recent_departures` comes from [`count_departed`].
+pub fn plan(nodes: &[Candidate], recent_departures: usize) -> Vec<Verdict> {
+    let departing = nodes
+        .iter()
+        .filter(|node| node.has_departed || node.is_unlabeled());
+    let is_mass_departure = departing.count() + recent_departures > 1;
+    nodes
+        .iter()
+        .map(|node| node.judge(is_mass_departure))
+        .collect()
+}
+
+/// Counts the nodes in use that have left within [`DEPARTURE_PERIOD`], and have not returned.
+pub fn count_departed(
+    chassis: &OVNChassis,
+    is_member: impl Fn(&str) -> bool,
+    now: Timestamp,
+) -> usize {
+    let departed = chassis.status_or_default().departed.iter();
+    departed
+        .filter(|node| node.in_use && node.time.0 > now - DEPARTURE_PERIOD)
+        .filter(|node| !is_member(&node.name))
+        .count()
+}
+
+/// Whether the node gave up a role in use within [`DEPARTURE_PERIOD`].
+pub fn has_departed(node: &OVNChassisNode, now: Timestamp) -> bool {
+    let time = node.spec.departure_time.as_ref();
+    time.is_some_and(|time| time.0 > now - DEPARTURE_PERIOD)
+}
+
+/// Describes what keeps the node's chassis role in use. A registered node without a current count
+/// may have workloads.
+pub fn list_hosted(node: &AssessedNode) -> Vec<String> {
+    let chassis_node = &node.chassis_node;
+    let status = chassis_node.status.as_ref();
+    let counted = status.filter(|status| status.workloads.is_some());
+    let mut items = match counted.filter(|_| node.health.absence.is_none()) {
+        Some(status) => status.describe_workloads(),
+        None if chassis_node.spec.system_id.is_none() => Vec::new(),
+        None => vec!["an unknown number of virtual machines".to_owned()],
+    };
+    if chassis_node.lifecycle().placement.has_gateway_rows {
+        items.push("gateway ports".to_owned());
+    }
+    items
+}
+
+fn read_confirmation(node: &Node) -> Option<Role> {
+    match node.annotations().get(ALLOW_LEAVING_ANNOTATION)?.as_str() {
+        ALLOW_LEAVING_GATEWAY => Some(Role::Chassis),
+        ALLOW_LEAVING_CHASSIS => Some(Role::None),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,371 @@
+//! Explains why a node is in its phase, for `status.lifecycle`. Pure.
+
+use ovn_chassis_api::NodePhase::{self, *};
+use ovn_chassis_api::lists::{format_count, format_name_list};
+use ovn_chassis_api::reason::Reason;
+use ovn_chassis_api::{ParkingCause, Role, RoleHold};
+use ovn_chassis_runtime::ops::format_error_chain;
+
+use super::observation::ObservedNode;
+use super::phase::GatewayRows;
+use super::row_backoff::RowBackoff;
+use super::state::NodeState;
+use crate::gateway::gate::Clearance;
+use crate::gateway::parking::hold_down_time;
+use crate::gateway::successors::{FailoverPlan, format_waiting};
+use crate::health;
+use crate::identity::holders::AddressConflict;
+
+/// Splits the message of `Evacuated`. The part before it is written once, when the phase begins.
+const SINCE_DRAIN: &str = "since the drain: ";
+
+/// The values of `reason`, `message` and `ports` in `status.lifecycle`.
+pub struct PhaseExplanation {
+    pub reason: Reason,
+    pub message: String,
+    /// The ports that the message is about. `None` keeps the stored list.
+    pub ports: Option<Vec<String>>,
+}
+
+impl PhaseExplanation {
+    /// Creates an explanation that is not about specific ports.
+    pub fn new(reason: Reason, message: impl Into<String>) -> Self {
+        Self {
+            reason,
+            message: message.into(),
+            ports: None,
+        }
+    }
+
+    fn with_ports(mut self, ports: Vec<String>) -> Self {
+        self.ports = Some(ports);
+        self
+    }
+}
+
+impl From<&RoleHold> for PhaseExplanation {
+    fn from(hold: &RoleHold) -> Self {
+        Self::new(hold.reason.into(), &hold.message).with_ports(hold.ports.clone())
+    }
+}
+
+/// Returns the reason for a phase in which nothing is wrong.
+pub fn default_reason(phase: NodePhase, observed: &ObservedNode) -> Reason {
+    match phase {
+        Pending => Reason::SettingsChanged,
+        Active => Reason::UpToDate,
+        MovingTraffic | Parked | Returning => match observed.placement.cause() {
+            Some(ParkingCause::Request | ParkingCause::Cordon) => Reason::Parked,
+            Some(ParkingCause::Failure) => Reason::GatewayFailed,
+            Some(ParkingCause::Rollout) => Reason::RollingGateway,
+            Some(ParkingCause::FailedReturn) => Reason::MoveUndone,
+            Some(ParkingCause::HoldDown) => Reason::HoldDown,
+            None => Reason::MovingTraffic,
+        },
+        ClearingFlag => Reason::GatewayFlag,
+        RemovingRows => Reason::MovingGateways,
+        Evacuated => Reason::NorthboundConfirmed,
+        Stopping => Reason::PodsTerminating,
+        Deregistering | Gone => Reason::DeletingRows,
+    }
+}
+
+/// Explains what the node is waiting for in its current phase.
+pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
+    let reason = default_reason(observed.phase, observed);
+    let last_error = format_last_error(state);
+    let database_error = observed.database_error.as_deref().unwrap_or_default();
+    let are_rows_handled = matches!(
+        observed.facts.gateway_rows,
+        GatewayRows::Absent | GatewayRows::BackingOff
+    );
+
+    if let Clearance::Blocked(obstacle) = &observed.placement.clearance {
+        let message = format!("the gateway ports do not move for now, because {obstacle}");
+        let ports = observed.placement.progress.remaining.clone();
+        return PhaseExplanation::new(Reason::MoveBlocked, message).with_ports(ports);
+    }
+
+    let message = match observed.phase {
+        Pending | Active => return explain_settings(observed),
+        MovingTraffic | Parked if reason == Reason::GatewayFailed => {
+            return explain_failover(observed, state);
+        }
+        MovingTraffic | Parked if reason == Reason::HoldDown => format_hold_down(observed),
+        MovingTraffic | Parked if reason == Reason::MoveUndone => {
+            let retry = "it stays parked until its health changes, or it is parked and unparked";
+            join(&[&format_undone(observed), retry, &last_error])
+        }
+        MovingTraffic => {
+            if let Some(plan) = &observed.placement.departure {
+                return explain_move(observed, state, reason, plan);
+            }
+            let unknown = format_list(
+                "cannot determine yet which gateway ports have to move",
+                observed.database_error.as_slice(),
+            );
+            join(&[&unknown, &last_error])
+        }
+        Parked if reason == Reason::Parked => return explain_parked_by_user(observed, state),
+        Parked if reason == Reason::RollingGateway => {
+            "a rollout is updating it; the gateway priority is restored once it has settled".into()
+        }
+        Parked | Returning => {
+            let moved = format_moved(observed, state);
+            let restoring = "restoring the gateway priority";
+            join(&[&moved, restoring, database_error, &last_error])
+        }
+        ClearingFlag => "waiting for the node's agent to remove the gateway flag".into(),
+        RemovingRows if are_rows_handled => {
+            let pending = match &observed.placement.departure {
+                Some(plan) => format_name_list(&plan.bound),
+                None => database_error.to_owned(),
+            };
+            format!("the Northbound database confirmed; waiting for the Southbound: {pending}")
+        }
+        Evacuated => return explain_evacuated(observed, &state.row_backoff),
+        Stopping => match &observed.provisioning_problem {
+            Some((reason, message)) => return PhaseExplanation::new(*reason, message),
+            None => format_list("waiting for the node's pods to terminate", &observed.pods),
+        },
+        RemovingRows | Deregistering | Gone => join(&[database_error, &last_error]),
+    };
+    PhaseExplanation::new(reason, message)
+}
+
+/// Formats how many ports have moved, and what the next batch waits for.
+fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
+    let placement = &observed.placement;
+    let awaited = match &placement.clearance {
+        Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
+        Clearance::Busy(nodes, _) => format_list("waiting for an idle ovn-controller on", nodes),
+        _ if state.placement.port_move.awaits_northd() => "waiting for ovn-northd".to_owned(),
+        _ => String::new(),
+    };
+    let ignored = format_list(
+        "these nodes do not follow the move",
+        &state.placement.port_move.gate.ignored_nodes,
+    );
+
+    let moved = placement.moved_ports;
+    let total = format_count(moved + placement.progress.remaining.len(), "gateway port");
+    let count = match moved {
+        0 => String::new(),
+        _ => format!("{moved} of {total} moved"),
+    };
+    join(&[&count, &awaited, &ignored])
+}
+
+fn format_hold_down(observed: &ObservedNode) -> String {
+    let period = hold_down_time(observed.placement.status.hold_down.as_ref());
+    let message = format!(
+        "gateway traffic returns once the node has stayed healthy for {}s",
+        period.as_secs()
+    );
+    join(&[&message, observed.health.problem().unwrap_or_default()])
+}
+
+fn format_undone(observed: &ObservedNode) -> String {
+    let failures = observed.placement.status.failed_successors.iter();
+    let messages: Vec<_> = failures.map(|failure| failure.message.clone()).collect();
+    format_list("the move was undone", &messages)
+}
+
+fn explain_move(
+    observed: &ObservedNode,
+    state: &NodeState,
+    reason: Reason,
+    plan: &FailoverPlan,
+) -> PhaseExplanation {
+    let last_error = &format_last_error(state);
+    let subject = match reason {
+        Reason::Parked => "parking is waiting",
+        Reason::RollingGateway => "the rollout is waiting",
+        _ => "waiting",
+    };
+    let progress = if plan.bound.is_empty() {
+        format!("{subject} until the move of the gateway ports has settled")
+    } else {
+        let ports = format_waiting(&plan.bound, &plan.busy);
+        format!("{subject} until other chassis have taken over {ports}")
+    };
+
+    let last_resort: Vec<_> = plan.last_resort.iter().map(ToString::to_string).collect();
+    let last_resort = format_list(
+        "some ports can only move to chassis that are cordoned or drained",
+        &last_resort,
+    );
+
+    let moved = format_moved(observed, state);
+    PhaseExplanation::new(reason, join(&[&moved, &progress, &last_resort, last_error]))
+        .with_ports(plan.bound.clone())
+}
+
+/// Explains the failure for which a gateway is parked, and which ports are still on it.
+fn explain_failover(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
+    let cause = observed.health.problem().unwrap_or_default();
+    let summary = format!("its ports return once it has recovered: {cause}");
+
+    let mut ports = Vec::new();
+    let mut details = Vec::from_iter(observed.database_error.clone());
+    if let Some(plan) = &observed.placement.departure {
+        if !plan.bound.is_empty() {
+            let waiting = format_waiting(&plan.bound, &plan.busy);
+            let waiting = format!("other chassis have yet to take over {waiting}");
+            details.push(join(&[&waiting, &format_moved(observed, state)]));
+        }
+        if !plan.stranded.is_empty() {
+            details.push(format!("it keeps {}", format_unmovable(plan)));
+        }
+        ports = [plan.bound.clone(), plan.stranded_names()].concat();
+    }
+
+    let message = join(&[&summary, &details.join("; "), &format_last_error(state)]);
+    PhaseExplanation::new(Reason::GatewayFailed, message).with_ports(ports)
+}
+
+/// Formats the ports that stay on a parked gateway, and the unhealthy gateways that cause this.
+fn format_unmovable(plan: &FailoverPlan) -> String {
+    let stranded = plan.stranded_names();
+    let ports = format!(
+        "{} that no other gateway can take: {}",
+        format_count(stranded.len(), "port"),
+        format_name_list(&stranded),
+    );
+    let faults = Vec::from_iter(plan.faults.iter().cloned());
+    join(&[&ports, &format_list("unhealthy gateways", &faults)])
+}
+
+fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
+    let database_error = observed.database_error.as_deref().unwrap_or_default();
+    let plan = match &observed.placement.departure {
+        // It has taken ports as a last resort, or a successor has appeared for those that it kept.
+        Some(plan) if !plan.bound.is_empty() => {
+            return explain_move(observed, state, Reason::Parked, plan);
+        }
+        Some(plan) => plan,
+        None if database_error.is_empty() => &FailoverPlan::default(),
+        None => {
+            let message =
+                format!("cannot determine which gateway ports are still here: {database_error}");
+            return PhaseExplanation::new(Reason::DatabaseNotSynced, message);
+        }
+    };
+
+    let stranded = plan.stranded_names();
+    if stranded.is_empty() {
+        let message = match observed.placement.cause() {
+            Some(ParkingCause::Cordon) => "its gateway traffic returns after it is uncordoned",
+            _ => "its gateway traffic returns after it is unparked",
+        };
+        return PhaseExplanation::new(Reason::Parked, message).with_ports(stranded);
+    }
+
+    let message = format!("it keeps {}", format_unmovable(plan));
+    if observed.placement.status.failed_successors.is_empty() {
+        return PhaseExplanation::new(Reason::PortsNotMovable, message).with_ports(stranded);
+    }
+    let retry = "the move was undone, and is retried when their health changes, or when this node \
+        is unparked and parked again";
+    PhaseExplanation::new(Reason::MoveUndone, join(&[&message, retry])).with_ports(stranded)
+}
+
+/// Explains what keeps the node's settings from taking effect, if anything does.
+fn explain_settings(observed: &ObservedNode) -> PhaseExplanation {
+    if let Some(AddressConflict { address, holder }) = &observed.address_conflict {
+        let message = format!(
+            "node {} has the tunnel address {address}, with which chassis {holder} is already \
+             registered, so it gets no tunnels. Give one of them another address (spec.encapCIDRs \
+             selects the networks); if that registration is stale, run: \
+             ovn-sbctl chassis-del {holder}",
+            observed.name
+        );
+        return PhaseExplanation::new(Reason::TunnelAddressTaken, message);
+    }
+    if let Err(error) = &observed.identity {
+        return PhaseExplanation::new(error.reason(), error.to_string());
+    }
+
+    if observed.facts.is_applied {
+        let node = &observed.chassis_node;
+        let uplinks = health::awaited_uplinks(node, &node.spec, true);
+        let uplinks = uplinks.filter(|_| observed.facts.role == Role::Gateway);
+        match (&observed.provisioning_problem, uplinks) {
+            (Some((reason, message)), _) => PhaseExplanation::new(*reason, message),
+            (None, Some(cause)) => {
+                let message =
+                    format!("it becomes a gateway once its declared uplinks are up: {cause}");
+                PhaseExplanation::new(Reason::WaitingForUplinks, message)
+            }
+            (None, None) => PhaseExplanation::new(Reason::UpToDate, ""),
+        }
+    } else if observed.chassis_node.observed().is_some() {
+        PhaseExplanation::new(
+            Reason::SettingsChanged,
+            "the agent has not applied the settings yet",
+        )
+    } else {
+        PhaseExplanation::new(
+            Reason::WaitingForAgent,
+            "the node's agent has not reported yet",
+        )
+    }
+}
+
+/// Keeps the message that `Evacuated` began with, and appends what has gone wrong since.
+fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> PhaseExplanation {
+    let stored = observed
+        .chassis_node
+        .lifecycle()
+        .message
+        .as_deref()
+        .unwrap_or_default();
+    let initial = stored.split(SINCE_DRAIN).next().unwrap_or_default();
+    let initial = initial.trim_end_matches("; ");
+
+    let settings = explain_settings(observed);
+    let removals = format_count(backoff.removals(), "time");
+    let removed = format!("recreated gateway rows were removed {removals}");
+
+    let mut explanation = if backoff.is_exhausted() {
+        let message = format!(
+            "{removed} and are now left in place; stop the client that recreates them, then add \
+             the node's gateway label and remove it again"
+        );
+        PhaseExplanation::new(Reason::GatewayRowsRecreated, message)
+    } else if observed.address_conflict.is_some()
+        || (observed.provisioning_problem.is_some() && observed.facts.is_applied)
+    {
+        settings
+    } else if backoff.removals() > 0 {
+        PhaseExplanation::new(Reason::NorthboundConfirmed, removed)
+    } else {
+        return PhaseExplanation::new(Reason::NorthboundConfirmed, initial);
+    };
+
+    explanation.message = join(&[initial, &format!("{SINCE_DRAIN}{}", explanation.message)]);
+    explanation
+}
+
+/// Formats the error of the last transaction. Returns an empty string if there is none.
+pub fn format_last_error(state: &NodeState) -> String {
+    match &state.phase.last_error {
+        Some(error) => format!("last error: {}", format_error_chain(error)),
+        None => String::new(),
+    }
+}
+
+/// Formats `label: a, b`. Returns an empty string if there are no items.
+pub fn format_list(label: &str, items: &[String]) -> String {
+    if items.is_empty() {
+        return String::new();
+    }
+    format!("{label}: {}", format_name_list(items))
+}
+
+/// Joins the non-empty parts of a message with semicolons.
+pub fn join(parts: &[&str]) -> String {
+    let mut parts = parts.to_vec();
+    parts.retain(|part| !part.is_empty());
+    parts.join("; ")
+}

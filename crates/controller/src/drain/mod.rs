@@ -1,0 +1,21 @@
+//! How a node gives up a role.
+//!
+//! [`guard`] and [`roles`] decide whether it may. [`phase`] then chooses each step from the facts
+//! in [`observation`], and [`transactions`] changes the databases. [`jobs`] and [`report`] show the
+//! progress.
+
+pub mod guard;
+pub mod hold;
+pub mod job_sync;
+pub mod jobs;
+pub mod messages;
+pub mod objects;
+pub mod observation;
+pub mod orphan;
+pub mod phase;
+pub mod record;
+pub mod report;
+pub mod roles;
+pub mod row_backoff;
+pub mod state;
+pub mod transactions;

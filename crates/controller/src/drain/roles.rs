@@ -1,0 +1,198 @@
+//! Decides which gateways may give up their role now. Pure.
+//!
+//! The chassis reconciler writes the result to `spec.role` of the OVNChassisNodes. Each node then
+//! proceeds on its own (see [`super::phase`]). A decision stands until the node's labels revert it,
+//! so a later reconcile never stops a node halfway.
+
+use std::collections::BTreeSet;
+
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::names::FORCE_DRAIN_ANNOTATION;
+use ovn_chassis_api::{LastGateway, MoveState, NodePhase, Role};
+use ovn_chassis_runtime::k8s::nodes::is_annotated;
+
+use super::hold::{Hold, check_evacuation};
+use crate::gateway::cloud::AssessedNode;
+use crate::gateway::successors::FailoverPlan;
+
+/// A node, and the role that it asks for.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// A node without a system-id has no gateway ports that could be moved.
+    id: Option<SystemId>,
+    /// It may have gateway ports under another system-id.
+    is_unidentified: bool,
+    /// The role that its labels select, as far as [`super::guard`] allows.
+    desired_role: Role,
+    /// Its current `spec.role`.
+    role: Role,
+    /// The Node was deleted. It forwards no traffic, so there is nothing to protect.
+    is_deleted: bool,
+    /// See [`Decision::is_busy`].
+    is_busy: bool,
+    /// An administrator forces its drain, whatever that disconnects.
+    is_forced: bool,
+}
+
+impl Request {
+    /// `desired_role` is the verdict of [`super::guard`].
+    pub fn new(assessed: &AssessedNode, id: Option<SystemId>, desired_role: Role) -> Self {
+        let chassis_node = &assessed.chassis_node;
+        let spec = &chassis_node.spec;
+        let phase = chassis_node.phase();
+        let placement = &chassis_node.lifecycle().placement;
+        let node = assessed.node.as_deref();
+
+        let is_at_rest = matches!(phase, NodePhase::Parked | NodePhase::Gone);
+        let is_in_transition = !is_at_rest && (placement.parking.is_some() || !phase.is_steady());
+        let is_blocked = placement.port_move == Some(MoveState::Blocked);
+        let is_losing_gateway_role = spec.gateway && spec.role < Role::Gateway;
+
+        Self {
+            id,
+            is_unidentified: chassis_node.may_run_unknown_chassis(),
+            desired_role,
+            role: spec.role,
+            is_deleted: node.is_none(),
+            is_busy: (is_in_transition && !is_blocked) || is_losing_gateway_role,
+            is_forced: node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION)),
+        }
+    }
+
+    fn gives_up_gateway_role(&self) -> bool {
+        self.role == Role::Gateway && self.desired_role < Role::Gateway && !self.is_deleted
+    }
+}
+
+/// The role that a node may have now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Decision {
+    pub role: Role,
+    /// Set if `role` is not the one that it asked for.
+    pub hold: Option<Hold>,
+    /// It cannot take over gateway ports until its own drain or traffic move has finished.
+    pub is_busy: bool,
+}
+
+/// Returns the possible successors for the gateway ports of a chassis, or `None` if unknown.
+pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<FailoverPlan>;
+
+/// Returns one decision per node. Of two gateways that need each other, the earlier one goes first.
+///
+/// `lookup` is called only for the gateways that ask to give up their role.
+pub fn plan(nodes: &[Request], last_gateway: LastGateway, lookup: PortLookup<'_>) -> Vec<Decision> {
+    let busy_nodes = nodes.iter().filter(|node| node.is_busy);
+    let mut busy: BTreeSet<_> = busy_nodes.filter_map(|node| node.id.as_ref()).collect();
+
+    let mut decisions = Vec::new();
+    for node in nodes {
+        let mut hold = None;
+        if node.gives_up_gateway_role() {
+            let ports = node
+                .id
+                .as_ref()
+                .map_or(Some(FailoverPlan::default()), lookup);
+            let may_strand_ports = last_gateway == LastGateway::Proceed || node.is_forced;
+            hold = match node.is_unidentified && !node.is_forced {
+                true => Some(Hold::Unidentified),
+                false => check_evacuation(ports, may_strand_ports, &busy),
+            };
+        }
+
+        let role = match hold {
+            Some(_) => node.role,
+            None => node.desired_role,
+        };
+        let is_busy = node.is_busy || role < node.role;
+        if is_busy {
+            busy.extend(&node.id);
+        }
+        decisions.push(Decision {
+            role,
+            hold,
+            is_busy,
+        });
+    }
+    decisions
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    fn unlabeled_gateway(id: &str) -> Request {
+        Request {
+            id: Some(id.into()),
+            desired_role: Role::Chassis,
+            role: Role::Gateway,
+            ..Request::default()
+        }
+    }
+
+    /// `a` and `b` are each other's only successor.
+    fn mutual_successors(id: &SystemId) -> Option<FailoverPlan> {
+        let other = if id.as_str() == "a" { "b" } else { "a" };
+        let mut ports = FailoverPlan::default();
+        ports.successors.insert("port".into(), vec![other.into()]);
+        Some(ports)
+    }
+
+    fn planned_roles(nodes: &[Request], lookup: PortLookup<'_>) -> Vec<Role> {
+        let decisions = plan(nodes, LastGateway::Proceed, lookup);
+        decisions.iter().map(|decision| decision.role).collect()
+    }
+
+    #[rstest]
+    #[case::proceed(LastGateway::Proceed, false, false, Role::Chassis)]
+    #[case::hold(LastGateway::Hold, false, false, Role::Gateway)]
+    #[case::deleted(LastGateway::Hold, true, false, Role::Chassis)]
+    #[case::forced(LastGateway::Hold, false, true, Role::Chassis)]
+    fn follows_last_gateway_policy(
+        #[case] last_gateway: LastGateway,
+        #[case] is_deleted: bool,
+        #[case] is_forced: bool,
+        #[case] expected: Role,
+    ) {
+        let node = Request {
+            is_deleted,
+            is_forced,
+            ..unlabeled_gateway("a")
+        };
+        assert_eq!(plan(&[node], last_gateway, &|_| None)[0].role, expected);
+    }
+
+    #[rstest]
+    #[case::held(false, Role::Gateway)]
+    #[case::forced(true, Role::Chassis)]
+    fn unknown_chassis_is_not_evacuated(#[case] is_forced: bool, #[case] expected: Role) {
+        let node = Request {
+            id: None,
+            is_unidentified: true,
+            is_forced,
+            ..unlabeled_gateway("a")
+        };
+        assert_eq!(planned_roles(&[node], &|_| None), [expected]);
+    }
+
+    #[test]
+    fn drains_mutual_successors_in_order() {
+        let mut nodes = ["a", "b"].map(unlabeled_gateway);
+        let decisions = plan(&nodes, LastGateway::Proceed, &mutual_successors);
+        assert_eq!(decisions[0].role, Role::Chassis);
+        assert!(decisions[0].is_busy);
+        assert_eq!(decisions[1].role, Role::Gateway);
+        let hold = Hold::Successors(vec!["port".into()], ["a".into()].into());
+        assert_eq!(decisions[1].hold, Some(hold));
+
+        nodes[0].role = Role::Chassis;
+        nodes[0].is_busy = true;
+        let roles = planned_roles(&nodes, &mutual_successors);
+        assert_eq!(roles, [Role::Chassis, Role::Gateway]);
+
+        // Once the first is evacuated, the second has no successor to wait for.
+        let roles = planned_roles(&nodes, &|_| Some(FailoverPlan::default()));
+        assert_eq!(roles, [Role::Chassis, Role::Chassis]);
+    }
+}

@@ -1,0 +1,218 @@
+//! Decides whether the next batch of a planned move may start. Pure.
+//!
+//! Every node has to follow a move: the old gateway must release the ports, and all others must
+//! send to the new one. So a batch waits for restarts, and no rollout starts one while
+//! `status.lifecycle.portMove` is `Running` on any node. That is stored before the first batch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
+use std::time::{Duration, Instant};
+
+use ovn_chassis_api::MoveState;
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
+use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
+
+use super::barrier::{Barrier, Passage};
+use super::cloud::{AssessedNode, Cloud};
+use super::parking;
+use super::transaction::{Direction, Transaction};
+use crate::health::RESTART_GRACE_PERIOD;
+
+/// What the nodes of a cloud are doing that affects moves and handovers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// Gateway ports are moving, so no handover may start.
+    pub is_moving: bool,
+    /// The nodes that do not follow for now.
+    pub restarting: Vec<String>,
+    /// The nodes that the version pin has paused.
+    pub paused: Vec<String>,
+    /// The nodes that do not follow for another lasting reason. No move waits for them.
+    pub failed: Vec<String>,
+}
+
+impl Survey {
+    pub fn new<'a>(nodes: impl IntoIterator<Item = &'a AssessedNode>) -> Self {
+        let mut survey = Self::default();
+        for node in nodes {
+            let state = node.chassis_node.lifecycle().placement.port_move;
+            survey.is_moving |= state == Some(MoveState::Running);
+
+            let names = match &node.health {
+                health if health.is_paused => &mut survey.paused,
+                health if health.is_restarting => &mut survey.restarting,
+                health if health.follows.is_no() => &mut survey.failed,
+                _ => continue,
+            };
+            names.push(node.name().to_owned());
+        }
+        survey
+    }
+
+    /// Describes why moving ports off `host` would cut their traffic, if it would.
+    pub fn find_obstacle(&self, host: &AssessedNode) -> Option<String> {
+        if let Some(cause) = host.health.lasting_cause() {
+            let cause = truncate_text(cause, MAX_QUOTE_BYTES);
+            let name = host.name();
+            return Some(format!("{name} may not release the ports: {cause}"));
+        }
+        self.describe_pause()
+    }
+
+    fn describe_pause(&self) -> Option<String> {
+        self.paused.first()?;
+        let names = format_name_list(&self.paused);
+        Some(format!(
+            "ovn-match-northd-version has paused {names}, which would not follow the ports"
+        ))
+    }
+}
+
+/// Whether a batch may start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Clearance {
+    #[default]
+    Granted,
+    /// It would cut traffic, for this lasting reason.
+    Blocked(String),
+    /// It waits for these nodes to finish their restarts.
+    Restarts(Vec<String>),
+    /// The agents of these chassis have to be asked: see [`super::barrier`].
+    Ask(Vec<SystemId>),
+    /// It waits at most this long until ovn-controller is idle on these nodes.
+    Busy(Vec<String>, Duration),
+}
+
+/// What the gate keeps during one move.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gate {
+    pub barrier: Barrier,
+    /// Since when some node has been restarting without a break.
+    restarts_since: Option<Instant>,
+    /// [`Survey::failed`] at the latest check.
+    pub ignored_nodes: Vec<String>,
+}
+
+impl Gate {
+    /// Checks the next `batch` of `node`.
+    pub fn check(
+        &mut self,
+        cloud: &impl Cloud,
+        node: &AssessedNode,
+        batch: &Transaction,
+        now: Instant,
+    ) -> Clearance {
+        let survey = Survey::new(&cloud.nodes());
+        let hosts = read_hosts(cloud, batch);
+        let hindrance = match find_obstacle(cloud, &survey, node, batch, &hosts) {
+            Some(obstacle) => {
+                self.restarts_since = None;
+                Some(Clearance::Blocked(obstacle))
+            }
+            None => self.await_restarts(&survey, now),
+        };
+        self.ignored_nodes = survey.failed;
+        if let Some(clearance) = hindrance {
+            self.barrier.invalidate();
+            return clearance;
+        }
+
+        let changes = batch.steps.iter().flat_map(|step| &step.changes);
+        let mut ends = hosts;
+        ends.extend(changes.map(|change| change.old.chassis.clone()));
+        match self.barrier.check(&read_passed_barriers(cloud, ends), now) {
+            Passage::Passed => Clearance::Granted,
+            Passage::Ask(ids) => Clearance::Ask(ids),
+            Passage::Wait(ids, delay) => {
+                Clearance::Busy(ids.iter().map(|id| cloud.display_name(id)).collect(), delay)
+            }
+        }
+    }
+
+    /// In a large cloud some node may always be restarting, so the wait has a limit.
+    fn await_restarts(&mut self, survey: &Survey, now: Instant) -> Option<Clearance> {
+        if survey.restarting.is_empty() {
+            self.restarts_since = None;
+            return None;
+        }
+        let deadline = *self.restarts_since.get_or_insert(now) + RESTART_GRACE_PERIOD.get();
+        (now < deadline).then(|| Clearance::Restarts(survey.restarting.clone()))
+    }
+}
+
+/// Describes why a batch of `node` that takes ports from `hosts` would cut their traffic.
+fn find_obstacle(
+    cloud: &impl Cloud,
+    survey: &Survey,
+    node: &AssessedNode,
+    batch: &Transaction,
+    hosts: &BTreeSet<SystemId>,
+) -> Option<String> {
+    if batch.direction == Direction::Away {
+        // Health never blocks the removal of a label.
+        let is_insisted = is_forced(node) || !node.chassis_node.keeps_rows();
+        return survey.find_obstacle(node).filter(|_| !is_insisted);
+    }
+
+    let destinations = read_destinations(cloud, batch).into_iter();
+    let destinations = Vec::from_iter(destinations.filter_map(|id| cloud.node(id)));
+    if let Some(problem) = once(node).chain(&destinations).find_map(describe_unfit) {
+        return Some(problem);
+    }
+    let mut hosts = hosts.iter().filter_map(|id| cloud.node(id));
+    let obstacle = hosts.find_map(|host| survey.find_obstacle(&host));
+    obstacle.or_else(|| survey.describe_pause())
+}
+
+/// Describes why a node must not get ports in a return. A restart is awaited instead.
+fn describe_unfit(node: &AssessedNode) -> Option<String> {
+    let health = &node.health;
+    if parking::is_fit(node) || health.is_restarting || health.is_new {
+        return None;
+    }
+    let problem = node.format_cause(health.problem()?);
+    Some(truncate_text(&problem, MAX_QUOTE_BYTES))
+}
+
+fn is_forced(node: &AssessedNode) -> bool {
+    let node = node.node.as_ref();
+    let annotations = node.and_then(|node| node.metadata.annotations.as_ref());
+    annotations.is_some_and(|all| all.get(PARK_ANNOTATION).is_some_and(|v| v == PARK_FORCED))
+}
+
+/// Returns the chassis that the ports of a batch are bound to.
+fn read_hosts(cloud: &impl Cloud, batch: &Transaction) -> BTreeSet<SystemId> {
+    let hosts = cloud.southbound(|index| {
+        let hosts = batch.ports().filter_map(|port| index.bound_chassis(port));
+        hosts.cloned().collect()
+    });
+    hosts.unwrap_or_default()
+}
+
+/// Returns the chassis that the ports of a batch go to. In a return that can be a third gateway,
+/// which their host was raised to outrank.
+fn read_destinations<'a>(cloud: &impl Cloud, batch: &'a Transaction) -> BTreeSet<&'a SystemId> {
+    let destinations = cloud.southbound(|index| {
+        let best_rows = batch.steps.iter().filter_map(|step| {
+            let rows = step.changes.iter().map(|change| &change.new);
+            let registered = rows.filter(|row| index.registered(&row.chassis).is_some());
+            registered.max_by_key(|row| row.priority)
+        });
+        best_rows.map(|row| &row.chassis).collect()
+    });
+    destinations.unwrap_or_default()
+}
+
+/// Returns `status.passedBarrier` of those chassis whose agent can be expected to pass one.
+fn read_passed_barriers(cloud: &impl Cloud, ids: BTreeSet<SystemId>) -> BTreeMap<SystemId, i64> {
+    let mut passed = BTreeMap::new();
+    for id in ids {
+        if let Some(node) = cloud.node(&id)
+            && (node.health.follows.is_yes() || node.health.is_restarting)
+        {
+            passed.insert(id, node.chassis_node.passed_barrier());
+        }
+    }
+    passed
+}

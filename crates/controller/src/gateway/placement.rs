@@ -1,0 +1,370 @@
+//! Decides, for one node, what to store about its gateway ports and which priorities to change.
+//! Pure. The caller passes the time, and stores [`Placement::status`] before it acts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use k8s_openapi::jiff::Timestamp;
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::names::FORCE_DRAIN_ANNOTATION;
+use ovn_chassis_api::{
+    LastGateway, MoveState, NodePhase, ParkingCause, PlacementStatus, ProbeState,
+};
+use ovn_chassis_runtime::k8s::nodes::is_annotated;
+use ovn_chassis_runtime::ops::PolicyTimer;
+
+use super::cloud::{AssessedNode, Cloud};
+use super::gate::{Clearance, Gate};
+use super::pace::{CLAIM_TIMEOUT, time_until};
+use super::parking::{self, Findings};
+use super::plans::{self, PlanError, Source};
+use super::port_move::{Departure, PortMove, PortStatus, Progress, Tracking};
+use super::successors::FailoverPlan;
+use super::transaction::{Direction, Transaction};
+use super::undo;
+use super::witnesses::{Inquiries, find_witnesses};
+use crate::health::DaemonState;
+
+/// How long an agent may send no heartbeat. It sends one every ten seconds.
+const HEARTBEAT_TIMEOUT: PolicyTimer =
+    PolicyTimer::new("HEARTBEAT_TIMEOUT", Duration::from_secs(30));
+/// How often to check while a restart is awaited. No event signals that one has taken too long.
+const RESTART_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check a blocked move or a probe without answers. Both can last for days.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The current time on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    pub wall: Timestamp,
+    pub monotonic: Instant,
+}
+
+/// What is kept for one node between decisions. A new leader starts without it.
+#[derive(Clone, Debug, Default)]
+pub struct PlacementState {
+    pub port_move: PortMove,
+    /// The latest `status.heartbeat`, and when it was first seen.
+    heartbeat: Option<(i64, Instant)>,
+    inquiries: Inquiries,
+    /// Since when the move cannot be planned.
+    unplanned_since: Option<Instant>,
+}
+
+/// The result of [`decide`].
+#[derive(Debug, Default)]
+pub struct Placement {
+    pub status: PlacementStatus,
+    /// The node must give up its ports at once.
+    pub has_outage: bool,
+    /// `None` while the ports do not have to leave, or the databases cannot be read.
+    pub departure: Option<FailoverPlan>,
+    /// How far the ports have moved, in either direction.
+    pub progress: Progress,
+    /// Whether the transaction in `progress` may be committed.
+    pub clearance: Clearance,
+    /// The chassis whose agents have to be asked to pass a barrier.
+    pub unasked: BTreeSet<SystemId>,
+    /// The number of ports that have moved.
+    pub moved_ports: usize,
+    /// Why the move cannot be planned.
+    pub error: Option<String>,
+    /// When the result may change without an event that triggers a reconcile.
+    pub requeue_after: Option<Duration>,
+}
+
+impl Placement {
+    /// The priority changes to commit now.
+    pub fn transaction(&self) -> Option<&Transaction> {
+        let transaction = self.progress.transaction.as_ref();
+        transaction.filter(|_| self.clearance == Clearance::Granted)
+    }
+
+    /// Whether the move waits for other nodes, so that its deadline does not run.
+    pub fn is_waiting_for_others(&self) -> bool {
+        let mut plans = self.departure.iter();
+        plans.any(|plan| !plan.busy.is_empty()) || matches!(self.clearance, Clearance::Restarts(_))
+    }
+
+    /// Why the node is parked, if it is.
+    pub fn cause(&self) -> Option<ParkingCause> {
+        Some(self.status.parking.as_ref()?.cause)
+    }
+
+    fn requeue(&mut self, delay: Option<Duration>) {
+        self.requeue_after = self.requeue_after.into_iter().chain(delay).min();
+    }
+}
+
+/// Decides on the node whose database rows have the name `id`.
+///
+/// `is_lost` tells that the node leaves and is no longer waited for.
+pub fn decide(
+    cloud: &impl Cloud,
+    node: &AssessedNode,
+    id: &SystemId,
+    is_lost: bool,
+    state: &mut PlacementState,
+    now: Now,
+) -> Placement {
+    let source = Source::new(cloud, node, id, now.wall);
+    let findings = Findings {
+        has_outage: source.outage.is_some(),
+        has_failed_return: source.has_failed_return(),
+    };
+    let (parking, hold_down) = parking::decide(node, findings, now.wall);
+
+    let stored = &node.chassis_node.lifecycle().placement;
+    let has_rows = cloud.northbound(|index| index.count(id) > 0);
+    let mut placement = Placement {
+        status: PlacementStatus {
+            has_gateway_rows: has_rows.unwrap_or(stored.has_gateway_rows),
+            missed_heartbeat: None,
+            probe_failures: Vec::new(),
+            parking,
+            hold_down,
+            port_move: None,
+            failed_successors: source.failures.clone(),
+        },
+        has_outage: findings.has_outage,
+        ..Placement::default()
+    };
+    check_heartbeat(node, &mut placement, state, now.monotonic);
+    check_probes(cloud, node, &mut placement, state);
+    schedule_parking(node, &mut placement, now.wall);
+
+    let mut mover = Mover {
+        cloud,
+        node,
+        id,
+        source,
+        is_lost,
+        port_move: &mut state.port_move,
+        now: now.monotonic,
+    };
+    let Err(error) = mover.advance(&mut placement) else {
+        state.unplanned_since = None;
+        return placement;
+    };
+
+    placement.error = Some(error.to_string());
+    state.port_move.restart_timeouts();
+    // A batch may be on its way. But the rollout that it holds up may be the cure for the error.
+    let since = *state.unplanned_since.get_or_insert(now.monotonic);
+    let time_left = time_until(since + CLAIM_TIMEOUT.get(), now.monotonic);
+    placement.status.port_move = time_left.and(stored.port_move);
+    placement.requeue(time_left);
+    placement
+}
+
+/// Marks the latest heartbeat as missed once it is too old.
+///
+/// The mark is stored only if the object is unchanged, so a watch that is stuck expires nothing.
+fn check_heartbeat(
+    node: &AssessedNode,
+    placement: &mut Placement,
+    state: &mut PlacementState,
+    now: Instant,
+) {
+    if !placement.status.has_gateway_rows {
+        state.heartbeat = None;
+        return;
+    }
+
+    let heartbeat = node.chassis_node.heartbeat();
+    state.heartbeat.take_if(|(seen, _)| *seen != heartbeat);
+    let (_, seen_at) = *state.heartbeat.get_or_insert((heartbeat, now));
+    let time_left = time_until(seen_at + HEARTBEAT_TIMEOUT.get(), now);
+
+    let stored = node.chassis_node.lifecycle().placement.missed_heartbeat;
+    let is_missed = time_left.is_none() || stored == Some(heartbeat);
+    placement.status.missed_heartbeat = is_missed.then_some(heartbeat);
+    placement.requeue(time_left);
+}
+
+/// Marks the probes that fail only on this node. The assessment reads the stored mark.
+fn check_probes(
+    cloud: &impl Cloud,
+    node: &AssessedNode,
+    placement: &mut Placement,
+    state: &mut PlacementState,
+) {
+    let testimony = find_witnesses(cloud, node, &state.inquiries);
+    state.inquiries = testimony.inquiries;
+    placement.unasked = testimony.unasked;
+
+    // Only the gateways that share a port with the node trigger its reconcile.
+    let mut probes = node.chassis_node.probes().iter();
+    if probes.any(|probe| probe.state == ProbeState::Unanswered) || !testimony.failures.is_empty() {
+        placement.requeue(Some(BLOCKED_POLL_INTERVAL));
+    }
+    placement.status.probe_failures = testimony.failures;
+}
+
+/// Requests another decision for the times at which [`parking::decide`] may have another result.
+fn schedule_parking(node: &AssessedNode, placement: &mut Placement, now: Timestamp) {
+    let parking = placement.status.parking.as_ref();
+    let until = parking.and_then(|parking| parking.until.as_ref());
+    let time_left = until.and_then(|until| until.0.duration_since(now).try_into().ok());
+
+    let health = &node.health;
+    let may_fail = placement.status.has_gateway_rows && health.ovs != DaemonState::Ready;
+    if health.is_restarting && (may_fail || parking.is_some()) {
+        placement.requeue(Some(RESTART_POLL_INTERVAL));
+    }
+    placement.requeue(time_left);
+}
+
+/// The part of [`decide`] that moves ports.
+struct Mover<'a, C> {
+    cloud: &'a C,
+    node: &'a AssessedNode,
+    id: &'a SystemId,
+    source: Source<'a, C>,
+    is_lost: bool,
+    port_move: &'a mut PortMove,
+    now: Instant,
+}
+
+impl<C: Cloud> Mover<'_, C> {
+    fn advance(&mut self, placement: &mut Placement) -> Result<(), PlanError> {
+        let Some(direction) = self.start_tracking(placement) else {
+            return Ok(());
+        };
+        placement.moved_ports = self.count_moved_ports(direction);
+
+        let bindings = plans::read_bindings(self.cloud, self.id);
+        placement.progress = match direction {
+            Direction::Away => {
+                let plan = placement.departure.insert(self.plan_departure()?);
+                let is_lowered = self.cloud.northbound(|index| index.is_lowered(self.id))?;
+                let input = Departure {
+                    plan,
+                    keeps_rows: self.node.chassis_node.keeps_rows(),
+                    is_lowered,
+                    is_lost: self.is_lost,
+                };
+                self.port_move.update_departure(input, &bindings, self.now)
+            }
+            Direction::Back => {
+                let plan = plans::read_return_plan(self.cloud, self.id)?;
+                self.port_move.update_return(&plan, &bindings, self.now)
+            }
+        };
+        placement.requeue(placement.progress.requeue_after);
+
+        self.check_batch(placement);
+        self.record_unclaimed(placement);
+        Ok(())
+    }
+
+    /// Returns the direction in which the ports have to move, if they do.
+    fn start_tracking(&mut self, placement: &Placement) -> Option<Direction> {
+        let chassis_node = &self.node.chassis_node;
+        let is_parked = placement.status.parking.is_some();
+        let in_handover = placement.cause() == Some(ParkingCause::Rollout);
+        let role = chassis_node.spec.role;
+
+        match Tracking::for_node(chassis_node.phase(), role, is_parked, in_handover) {
+            Tracking::Update(direction) => {
+                self.port_move.set_direction(direction);
+                return Some(direction);
+            }
+            Tracking::Suspend => self.port_move.suspend(),
+            Tracking::Reset => self.port_move.reset(),
+        }
+        None
+    }
+
+    fn count_moved_ports(&self, direction: Direction) -> usize {
+        let count = self.cloud.southbound(|index| {
+            let ports = self.port_move.ports().iter();
+            let hosts = ports.filter_map(|port| index.bound_chassis(port));
+            hosts
+                .filter(|host| (*host == self.id) == (direction == Direction::Back))
+                .count()
+        });
+        count.unwrap_or_default()
+    }
+
+    fn plan_departure(&self) -> Result<FailoverPlan, PlanError> {
+        let mut plan = self.source.plan_departure(self.port_move.ports())?;
+        if self.holds_last_gateway() {
+            // The successor of these ports went down after the drain was allowed to start. They
+            // wait for another one.
+            plan.bound.extend(plan.stranded_names());
+        }
+        Ok(plan)
+    }
+
+    /// Returns whether this is a drain that must wait rather than leave ports without a gateway.
+    fn holds_last_gateway(&self) -> bool {
+        let chassis_node = &self.node.chassis_node;
+        let is_draining =
+            chassis_node.phase() == NodePhase::MovingTraffic && !chassis_node.keeps_rows();
+        let mut node = self.node.node.iter();
+        is_draining
+            && self.node.chassis.last_gateway() == LastGateway::Hold
+            && node.any(|node| !is_annotated(node, FORCE_DRAIN_ANNOTATION))
+    }
+
+    /// Decides whether the batch that is due, if any, may start.
+    fn check_batch(&mut self, placement: &mut Placement) {
+        let chassis_node = &self.node.chassis_node;
+        let has_failed = chassis_node.lifecycle().failure.is_some();
+        // The ports of a node that is about to be unparked would only have to come back.
+        let is_ending = placement
+            .cause()
+            .is_none_or(|cause| cause == ParkingCause::HoldDown);
+        let is_needless = is_ending && chassis_node.keeps_rows() && placement.departure.is_some();
+        let is_stopped = has_failed || is_needless;
+        let progress = &mut placement.progress;
+        progress.transaction.take_if(|t| t.is_batch() && is_stopped);
+        if is_needless && !progress.is_in_transit {
+            progress.status = PortStatus::Vacated;
+        }
+
+        let Some(batch) = progress.transaction.as_ref().filter(|t| t.is_batch()) else {
+            // The end of a move is stored only after its last change, such as an undo.
+            let was_moving = chassis_node.lifecycle().placement.port_move.is_some();
+            let is_finishing = was_moving && progress.transaction.is_some();
+            let is_running = (progress.is_in_transit || is_finishing) && !has_failed;
+            placement.status.port_move = is_running.then_some(MoveState::Running);
+            if !is_running {
+                self.port_move.gate = Gate::default();
+            }
+            return;
+        };
+
+        let gate = &mut self.port_move.gate;
+        placement.clearance = gate.check(self.cloud, self.node, batch, self.now);
+        if let Clearance::Ask(ids) = &placement.clearance {
+            placement.unasked.extend(ids.iter().cloned());
+        }
+        let (state, delay) = match &placement.clearance {
+            Clearance::Granted | Clearance::Ask(_) => (MoveState::Running, None),
+            Clearance::Busy(_, delay) => (MoveState::Running, Some(*delay)),
+            Clearance::Restarts(_) => (MoveState::Running, Some(RESTART_POLL_INTERVAL)),
+            Clearance::Blocked(_) => (MoveState::Blocked, Some(BLOCKED_POLL_INTERVAL)),
+        };
+        placement.status.port_move = Some(state);
+        placement.requeue(delay);
+    }
+
+    /// Adds the chassis that should have claimed ports by now to the failed successors.
+    fn record_unclaimed(&self, placement: &mut Placement) {
+        let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for port in &placement.progress.unclaimed {
+            let chassis = match &placement.departure {
+                Some(plan) => plan.successors.get(port).and_then(|ids| ids.first()),
+                None => Some(self.id),
+            };
+            if let Some(chassis) = chassis {
+                let ports = by_chassis.entry(chassis.clone()).or_default();
+                ports.push(port.clone());
+            }
+        }
+        let failures = &mut placement.status.failed_successors;
+        undo::add_failures(self.cloud, self.node, &by_chassis, failures);
+    }
+}

@@ -1,0 +1,427 @@
+//! Reads the inputs of [`super::successors`] from the nodes and the databases. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::jiff::Timestamp;
+use ovn_chassis_api::conditions::node::UPLINKS_READY;
+use ovn_chassis_api::conditions::reported_age;
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
+use ovn_chassis_api::names::PARK_ANNOTATION;
+use ovn_chassis_api::{
+    FailedSuccessor, GatewayPorts, HoldDown, MoveState, NodePhase, ParkingCause, ProbeFailure, Role,
+};
+use ovn_chassis_ovn::indexed::NotSynced;
+use ovn_chassis_ovn::northbound::GatewayView;
+use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
+
+use super::cloud::{AssessedNode, Cloud};
+use super::pace::Bindings;
+use super::parking;
+use super::successors::{
+    Availability, FailoverCause, FailoverPlan, Hosts, Outage, Peer, ReturnPlan, outranks,
+    plan_failover, plan_return,
+};
+use super::undo;
+use crate::health::RESTART_GRACE_PERIOD;
+
+/// The maximum number of port names in `status.lifecycle.gatewayPorts`, across all entries.
+const MAX_PORT_NAMES: usize = 1000;
+/// The maximum number of entries in `status.lifecycle.gatewayPorts`.
+const MAX_SUCCESSORS: usize = 64;
+
+/// Why the failover of a chassis' gateway ports cannot be planned yet.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    #[error(transparent)]
+    NotSynced(#[from] NotSynced),
+    #[error("the physical networks of the gateway ports are being read")]
+    NetworksPending,
+}
+
+/// A chassis whose ports may have to move.
+pub struct Source<'a, C> {
+    cloud: &'a C,
+    id: &'a SystemId,
+    now: Timestamp,
+    /// See [`parking::find_outage`].
+    pub outage: Option<Outage>,
+    /// The entries of `status.lifecycle.failedSuccessors` that still apply.
+    pub failures: Vec<FailedSuccessor>,
+    /// The failed probes of the networks whose uplink is up.
+    probe_failures: Vec<ProbeFailure>,
+    keeps_rows: bool,
+    /// It forwards, and has recovered from its latest failure.
+    forwards: bool,
+    /// A move has begun and is not complete.
+    is_moving: bool,
+    /// No move is in progress, so a port that is bound nowhere is another chassis' concern.
+    is_at_rest: bool,
+}
+
+impl<'a, C: Cloud> Source<'a, C> {
+    /// `id` is the system-id of `node`.
+    pub fn new(cloud: &'a C, node: &AssessedNode, id: &'a SystemId, now: Timestamp) -> Self {
+        let chassis_node = &node.chassis_node;
+        let stored = &chassis_node.lifecycle().placement;
+        let is_moving = stored.port_move.is_some() || !stored.failed_successors.is_empty();
+        let is_at_rest = chassis_node.phase() == NodePhase::Parked && !is_moving;
+        let is_failing = stored.hold_down.as_ref().is_some_and(HoldDown::is_failing);
+
+        let mut probe_failures = stored.probe_failures.clone();
+        probe_failures.retain(|ProbeFailure { network, .. }| {
+            chassis_node.probe_failure(network).is_some()
+                && !chassis_node.failed_networks().contains(network)
+        });
+        Self {
+            cloud,
+            id,
+            now,
+            outage: parking::find_outage(node, || read_displaced(cloud, id)),
+            failures: undo::current_failures(cloud, node),
+            probe_failures,
+            keeps_rows: chassis_node.keeps_rows(),
+            forwards: (node.health.forwards.is_yes() || node.health.is_new) && !is_failing,
+            is_moving,
+            is_at_rest,
+        }
+    }
+
+    /// Whether the ports did not arrive when they last returned to this chassis.
+    pub fn has_failed_return(&self) -> bool {
+        undo::find_failure(&self.failures, self.id).is_some()
+    }
+
+    /// Plans what a drain of the chassis would do.
+    ///
+    /// # Errors
+    ///
+    /// Fails while the data that the plan needs has not been read from the databases.
+    pub fn predict_drain(&self) -> Result<FailoverPlan, PlanError> {
+        self.plan(&BTreeSet::new(), false)
+    }
+
+    /// Plans the move of the ports. `moving` has those that were on the chassis earlier in the
+    /// move.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::predict_drain`].
+    pub fn plan_departure(&self, moving: &BTreeSet<String>) -> Result<FailoverPlan, PlanError> {
+        self.plan(moving, self.keeps_rows)
+    }
+
+    fn plan(&self, moving: &BTreeSet<String>, is_parking: bool) -> Result<FailoverPlan, PlanError> {
+        let cloud = self.cloud;
+        let bound = self.read_bound_ports(moving);
+        // Another client may have removed the gateway row of a port that is still bound to the
+        // chassis, so ports are also looked up by name.
+        let port_names = bound.iter().flatten().chain(moving).cloned().collect();
+        let view = cloud.northbound(|index| index.view(self.id, &port_names))?;
+
+        // Nothing can move without another candidate, so a rollout proceeds without the Southbound.
+        let is_only_candidate = !view.own.is_empty() && view.other_chassis().is_empty();
+        let bound = if is_only_candidate && moving.is_empty() {
+            bound.unwrap_or_default()
+        } else {
+            bound?
+        };
+
+        let peers = self.read_peers(&view, is_parking);
+        let cause = FailoverCause {
+            is_parking,
+            may_undo: self.keeps_rows && self.outage.is_none() && self.forwards,
+            outage: self.outage.clone(),
+            unclaimed: match self.has_failed_return() {
+                true => &bound & &read_bindings(cloud, self.id).unbound,
+                false => BTreeSet::new(),
+            },
+        };
+
+        let own_networks = read_networks(cloud, self.id).unwrap_or_default();
+        let networks = if needs_networks(&own_networks, &cause, &peers) {
+            cloud.networks().ok_or(PlanError::NetworksPending)?
+        } else {
+            Arc::default()
+        };
+        let network_of = |port: &_| networks.get(port, &own_networks);
+        Ok(plan_failover(&view, network_of, &bound, &peers, &cause))
+    }
+
+    /// Returns the ports that are bound to the chassis, or have left it and are bound nowhere.
+    fn read_bound_ports(&self, moving: &BTreeSet<String>) -> Result<BTreeSet<String>, NotSynced> {
+        let (mut bound, mut unbound) = self.cloud.southbound(|index| {
+            let unbound: Vec<_> = index.unbound_ports().cloned().collect();
+            (index.ports_on(self.id), unbound)
+        })?;
+
+        let has_failed_return = self.has_failed_return();
+        let is_displaced =
+            |port: &String| self.outage.iter().any(|o| o.displaced.contains_key(port));
+        self.cloud.northbound(|index| {
+            unbound.retain(|port| match index.row_of(port, self.id) {
+                _ if is_displaced(port) => true,
+                // OVN may have chosen this chassis among several parked ones.
+                Some(_) if self.outage.is_some() && index.are_all_lowest(port) => true,
+                _ if self.is_at_rest => false,
+                // Another gateway is sending the port here.
+                Some(row) if row.is_raised_from_minimum() => false,
+                Some(row) if has_failed_return && !row.is_lowered() => true,
+                // A previous leader has moved it.
+                Some(row) if moving.is_empty() => {
+                    (self.keeps_rows || self.is_moving) && row.is_lowered()
+                }
+                _ => moving.contains(port),
+            });
+        })?;
+        bound.extend(unbound);
+        Ok(bound)
+    }
+
+    /// Returns the other candidates that are registered.
+    fn read_peers(&self, view: &GatewayView, is_parking: bool) -> BTreeMap<SystemId, Peer> {
+        let mut peers = BTreeMap::new();
+        let mut failures = self.failures.clone();
+        for id in view.other_chassis() {
+            let Some(networks) = read_networks(self.cloud, id) else {
+                continue;
+            };
+            let peer = peers.entry(id.clone()).or_insert(Peer {
+                networks,
+                ..Peer::default()
+            });
+            let Some(node) = self.cloud.node(id) else {
+                continue;
+            };
+
+            // Two gateways that move their ports at the same time must not wait for each other. A
+            // drain goes before a parking, and of two drains the one with the smaller system-id.
+            let must_yield = !is_parking && (node.chassis_node.keeps_rows() || self.id < id);
+            let format = |cause| truncate_text(&node.format_cause(cause), MAX_QUOTE_BYTES);
+            peer.availability = availability(&node, must_yield, self.now);
+            peer.problem = node.health.problem().map(format);
+            peer.failed_networks = node.health.failed_networks.clone();
+
+            // Nor may they send a port back and forth between their failed successors.
+            let placement = &node.chassis_node.lifecycle().placement;
+            if placement.parking.is_some() || placement.port_move.is_some() {
+                failures.extend_from_slice(&placement.failed_successors);
+            }
+        }
+
+        let if_failed = match self.keeps_rows {
+            true => Availability::Unknown,
+            false => Availability::Overdue,
+        };
+        for failure in failures {
+            if let Some(peer) = peers.get_mut(&SystemId::new(failure.system_id)) {
+                peer.availability = peer.availability.max(if_failed);
+                peer.problem = Some(failure.message);
+            }
+        }
+        for (id, peer) in &mut peers {
+            self.require_witness(id, peer);
+        }
+        peers
+    }
+
+    /// Where the chassis' probe has failed, a peer may have the same fault unless it is a witness.
+    fn require_witness(&self, id: &SystemId, peer: &mut Peer) {
+        for ProbeFailure { network, witnesses } in &self.probe_failures {
+            if !witnesses.iter().any(|witness| witness == id.as_str()) {
+                let name = self.cloud.display_name(id);
+                let problem = format!("{name}: no answer to a probe of physical network {network}");
+                peer.problem.get_or_insert(problem);
+                peer.failed_networks.insert(network.clone());
+            }
+        }
+    }
+
+    /// Returns the gateway ports that the chassis hosts, or `None` while they cannot be read.
+    pub fn read_hosted_ports(&self) -> Option<HostedPorts> {
+        let cloud = self.cloud;
+        let mut bound = cloud.southbound(|index| index.ports_on(self.id)).ok()?;
+        // Since OVN 25.03, a router port may have a second binding, named after its peer.
+        cloud
+            .northbound(|index| bound.retain(|port| !index.candidates_of(port).is_empty()))
+            .ok()?;
+        let plan = self.predict_drain().ok()?;
+
+        let mut by_successor: BTreeMap<Option<&SystemId>, Vec<String>> = BTreeMap::new();
+        for port in bound {
+            let successor = plan.successors.get(&port).and_then(|ids| ids.first());
+            by_successor.entry(successor).or_default().push(port);
+        }
+
+        let faults = Vec::from_iter(plan.faults.iter().cloned());
+        let faults = (!faults.is_empty()).then(|| format_name_list(&faults));
+        let mut groups = Vec::new();
+        let mut names_left = MAX_PORT_NAMES;
+        for (successor, mut ports) in by_successor.into_iter().take(MAX_SUCCESSORS) {
+            let count = i32::try_from(ports.len()).unwrap_or(i32::MAX);
+            ports.truncate(names_left);
+            names_left -= ports.len();
+            groups.push(GatewayPorts {
+                next: successor.map(|id| cloud.display_name(id)),
+                message: faults.clone().filter(|_| successor.is_none()),
+                count,
+                ports,
+            });
+        }
+        Some(HostedPorts {
+            by_successor: groups,
+            is_provisional: !plan.busy.is_empty(),
+        })
+    }
+}
+
+/// The gateway ports that a chassis hosts.
+pub struct HostedPorts {
+    pub by_successor: Vec<GatewayPorts>,
+    /// Some have only a busy successor, which may turn out to be unhealthy without any event.
+    pub is_provisional: bool,
+}
+
+/// Returns whether a node can take gateway ports now. With `must_yield`, it has to take them even
+/// while it is moving its own.
+fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availability {
+    let health = &node.health;
+    if health.is_restarting && !health.forwards.is_no() {
+        return Availability::Restarting;
+    }
+    if !health.works() && !health.is_new {
+        // The last report of a silent node may still be true.
+        let had_fault =
+            !health.is_current() && health.faults.iter().any(|f| f.type_ != UPLINKS_READY);
+        if had_fault || health.forwards.is_no() || health.follows.is_no() {
+            return Availability::Unhealthy;
+        }
+        return Availability::Unknown;
+    }
+
+    let spec = &node.chassis_node.spec;
+    let placement = &node.chassis_node.lifecycle().placement;
+    let is_losing_role = spec.gateway && spec.role < Role::Gateway;
+    // A slot can be kept for days, as after an inconclusive revision, so ports do not wait for one
+    // that is overdue.
+    let is_updating = spec.rollout_slot.as_ref().map(|slot| {
+        let age = |time| reported_age(time, now).unsigned_abs();
+        let changed_at = slot.last_change_time.as_ref();
+        changed_at.is_none_or(|time| age(time.0) < RESTART_GRACE_PERIOD.get())
+    });
+
+    match node.chassis_node.phase() {
+        NodePhase::MovingTraffic if must_yield => Availability::LastResort,
+        _ if is_losing_role || is_updating == Some(true) => Availability::Busy,
+        // If another client recreates its rows, they are removed again.
+        NodePhase::Evacuated => Availability::LastResort,
+        phase if phase.forbids_gateway_flag() => Availability::Busy,
+        _ if is_updating.is_some() || is_out_of_service(node) => Availability::LastResort,
+        NodePhase::Returning if placement.port_move == Some(MoveState::Blocked) => {
+            Availability::Available
+        }
+        phase if placement.parking.is_some() || !phase.is_steady() => Availability::Busy,
+        _ => Availability::Available,
+    }
+}
+
+/// Whether the node is parked or cordoned, and nobody can tell when that ends.
+fn is_out_of_service(node: &AssessedNode) -> bool {
+    let is_requested = |node: &_| is_cordoned(node) || is_annotated(node, PARK_ANNOTATION);
+    let has_lost_uplink = node.chassis.fails_over() && !node.health.failed_networks.is_empty();
+    let cause = node.chassis_node.parking_cause();
+
+    node.node.as_deref().is_some_and(is_requested)
+        || has_lost_uplink
+        || cause == Some(ParkingCause::FailedReturn)
+}
+
+/// Returns whether a plan depends on the physical network of each port. These take a query, which
+/// the common failover, between gateways with the same networks, should not wait for.
+fn needs_networks(
+    own: &BTreeSet<String>,
+    cause: &FailoverCause,
+    peers: &BTreeMap<SystemId, Peer>,
+) -> bool {
+    let outage = cause.outage.as_ref().filter(|outage| !outage.is_total);
+    let has_partial_loss = outage.is_some_and(|outage| is_partial_loss(&outage.networks, own));
+    let mut peers = peers.values();
+    peers.any(|peer| match peer.availability {
+        Availability::Unhealthy | Availability::Unregistered => false,
+        _ => {
+            has_partial_loss
+                || !own.is_subset(&peer.networks)
+                || is_partial_loss(&peer.failed_networks, &peer.networks)
+        }
+    })
+}
+
+fn is_partial_loss(failed: &BTreeSet<String>, mapped: &BTreeSet<String>) -> bool {
+    !failed.is_empty() && !mapped.is_subset(failed)
+}
+
+/// Returns the physical networks of a chassis, or `None` if it is not known to be registered.
+fn read_networks(cloud: &impl Cloud, id: &SystemId) -> Option<BTreeSet<String>> {
+    let networks = cloud.southbound(|index| Some(index.registered(id)?.networks.clone()));
+    networks.ok()?
+}
+
+/// Returns the ports of a chassis, and the host of each one that has a Southbound row.
+fn read_hosts(cloud: &impl Cloud, id: &SystemId) -> Result<(GatewayView, Hosts), NotSynced> {
+    let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
+    let hosts = cloud.southbound(|index| {
+        let mut hosts = Hosts::new();
+        for port in &view.ports {
+            let host = index.bound_chassis(&port.name);
+            if host.is_some() || index.is_unbound(&port.name) {
+                hosts.insert(port.name.clone(), host.cloned());
+            }
+        }
+        hosts
+    })?;
+    Ok((view, hosts))
+}
+
+/// Returns the ports that are not bound to the chassis although it has the highest priority.
+fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Hosts {
+    let Ok((view, mut hosts)) = read_hosts(cloud, id) else {
+        return Hosts::new();
+    };
+    let is_registered = |id: &SystemId| read_networks(cloud, id).is_some();
+    let displaced = view.ports.iter().filter_map(|port| {
+        let host = hosts.remove(&port.name)?;
+        let rows = port.effective();
+        let is_outranked = rows
+            .iter()
+            .any(|row| outranks(&rows, &row.chassis, id) && is_registered(&row.chassis));
+        // A port whose host has been lowered or drained is on its way to the chassis.
+        let is_missing = host.as_ref().is_none_or(|host| {
+            let mut kept = rows.iter().filter(|row| !row.is_lowered());
+            kept.any(|row| row.chassis == *host) && outranks(&rows, id, host)
+        });
+        (is_missing && !is_outranked).then(|| (port.name.clone(), host))
+    });
+    displaced.collect()
+}
+
+/// Plans the return of a chassis' gateway ports.
+///
+/// # Errors
+///
+/// Fails while a database cannot be read.
+pub fn read_return_plan(cloud: &impl Cloud, id: &SystemId) -> Result<ReturnPlan, NotSynced> {
+    let (view, hosts) = read_hosts(cloud, id)?;
+    Ok(plan_return(&view, &hosts))
+}
+
+/// Returns what the Southbound database shows of a move of the chassis' ports. It is empty while
+/// the database cannot be read.
+pub fn read_bindings(cloud: &impl Cloud, id: &SystemId) -> Bindings {
+    let bindings = cloud.southbound(|index| Bindings {
+        unbound: index.unbound_ports().cloned().collect(),
+        installing: index.installing_ports().clone(),
+        lowest_rows: index.count_lowest_rows(id),
+    });
+    bindings.unwrap_or_default()
+}

@@ -1,0 +1,315 @@
+//! Tracks the gateway ports of a node while they move away or return, and chooses the priority
+//! changes that are due.
+//!
+//! 1. Ports that are down move at once: those that a failure has cut off, and the unbound ones.
+//! 2. Ports that carry traffic move in batches (see [`super::pace`] and [`super::gate`]).
+//! 3. Rows that move no port change last. ovn-controller processes these too, which would delay a
+//!    batch.
+//!
+//! Pure. The caller passes the current time.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use ovn_chassis_api::{NodePhase, Role};
+use ovn_chassis_ovn::northbound::Step;
+
+use super::gate::Gate;
+use super::pace::{Bindings, Pace, Pacer, time_until};
+use super::successors::{FailoverPlan, ReturnPlan};
+use super::transaction::{Direction, Transaction};
+
+/// How long the Southbound database must show that all ports have left. A binding flaps in about a
+/// third of all moves.
+const VACATED_SETTLE_PERIOD: Duration = Duration::from_secs(1);
+/// How often to check for a successor while ports are waiting for one.
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check for a successor while a parked node hosts ports that no chassis could take.
+const STRANDED_POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How far the gateway ports have moved off a node, or back. Ports that no other chassis can take
+/// are ignored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PortStatus {
+    /// The databases cannot be read, or the ports are not tracked in this phase.
+    #[default]
+    Unknown,
+    /// At least one port is still bound to the node.
+    Bound,
+    /// No port is bound to the node, but one would fail back because of the node's priority.
+    WouldFailBack,
+    /// The last port left so recently that its binding may still flap.
+    Settling,
+    /// No port is bound to the node, and none is expected to return.
+    Vacated,
+    /// Priorities remain to be restored, or ports to arrive.
+    Returning,
+    /// The priorities are restored, and the ports are back.
+    Returned,
+}
+
+/// What to do with a [`PortMove`] in the node's current phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tracking {
+    /// The ports have to move: call [`PortMove::update_departure`] or [`PortMove::update_return`].
+    Update(Direction),
+    /// The ports need not move now, but a drain may follow: call [`PortMove::suspend`].
+    Suspend,
+    /// No move is in progress: call [`PortMove::reset`].
+    Reset,
+}
+
+impl Tracking {
+    /// Selects the tracking for a node from its phase, its role, whether it must be parked, and
+    /// whether that is only for a handover.
+    pub fn for_node(phase: NodePhase, role: Role, must_park: bool, in_handover: bool) -> Self {
+        use NodePhase::*;
+
+        match phase {
+            MovingTraffic | RemovingRows => Self::Update(Direction::Away),
+            Pending | Active if role == Role::None => Self::Update(Direction::Away),
+            Parked if must_park && !in_handover => Self::Update(Direction::Away),
+            Parked => Self::Suspend,
+            Returning => Self::Update(Direction::Back),
+            Pending | Active | ClearingFlag | Evacuated | Stopping | Deregistering | Gone => {
+                Self::Reset
+            }
+        }
+    }
+}
+
+/// The input of [`PortMove::update_departure`].
+#[derive(Clone, Copy, Debug)]
+pub struct Departure<'a> {
+    /// The ports as both databases show them now.
+    pub plan: &'a FailoverPlan,
+    /// The node keeps its rows, so it is being parked rather than drained.
+    pub keeps_rows: bool,
+    /// The gateway priority of the chassis is known to be lowered.
+    pub is_lowered: bool,
+    /// The node leaves and is no longer waited for.
+    pub is_lost: bool,
+}
+
+/// How far a move has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    pub status: PortStatus,
+    pub transaction: Option<Transaction>,
+    /// The ports that have yet to move or arrive.
+    pub remaining: Vec<String>,
+    /// Ports are on their way, and not overdue.
+    pub is_in_transit: bool,
+    /// The ports that were not claimed in time.
+    pub unclaimed: Vec<String>,
+    /// When the result may change without an event that triggers a reconcile.
+    pub requeue_after: Option<Duration>,
+}
+
+impl Progress {
+    fn requeue(&mut self, delay: Option<Duration>) {
+        self.requeue_after = self.requeue_after.into_iter().chain(delay).min();
+    }
+}
+
+/// The state of the move of one node's gateway ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortMove {
+    direction: Direction,
+    ports: BTreeSet<String>,
+    pacer: Pacer,
+    pub gate: Gate,
+    /// Since when no port that has to move away has been bound to the node.
+    vacated_since: Option<Instant>,
+}
+
+impl PortMove {
+    /// Returns the ports that have been bound to the node since they began to move away, or those
+    /// that were sent back since the return began.
+    pub fn ports(&self) -> &BTreeSet<String> {
+        &self.ports
+    }
+
+    /// Returns when the current batch last made progress.
+    pub fn progressed_at(&self) -> Option<Instant> {
+        self.pacer.progressed_at()
+    }
+
+    /// See [`Pacer::awaits_northd`].
+    pub fn awaits_northd(&self) -> bool {
+        self.pacer.awaits_northd()
+    }
+
+    /// Records that the ports cannot be observed, which is not the fault of a successor.
+    pub fn restart_timeouts(&mut self) {
+        self.pacer.restart_timeouts();
+    }
+
+    /// Stops the timers. The port names are kept, because the result of a subsequent drain reports
+    /// where they went.
+    pub fn suspend(&mut self) {
+        self.pacer = Pacer::default();
+        self.gate = Gate::default();
+        self.vacated_since = None;
+    }
+
+    /// Discards the move.
+    pub fn reset(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Discards the move unless it goes in this direction.
+    pub fn set_direction(&mut self, direction: Direction) {
+        if self.direction != direction {
+            self.reset();
+            self.direction = direction;
+        }
+    }
+
+    /// Records the current location of the ports that move away.
+    pub fn update_departure(
+        &mut self,
+        input: Departure<'_>,
+        bindings: &Bindings,
+        now: Instant,
+    ) -> Progress {
+        let plan = input.plan;
+        self.ports.extend(plan.bound.iter().cloned());
+
+        // A drain deletes the rows anyway, and a standby keeps its priority if it can.
+        let lowers_all_rows = input.keeps_rows && (input.is_lowered || plan.would_fail_back);
+        let steps = plan.lowering.iter();
+        let steps = steps.filter(|step| lowers_all_rows || !step.ports.is_empty());
+        let (mut progress, is_ready) = self.pace(steps, &plan.in_transit, bindings, now);
+
+        if input.is_lost {
+            progress.transaction = Transaction::at_once(Direction::Away, &plan.lowering);
+        } else if !plan.urgent.is_empty() {
+            // Even a standby must not be OVN's next choice while it does not forward.
+            progress.transaction = Transaction::at_once(Direction::Away, &plan.urgent);
+        } else if !plan.undo.is_empty() {
+            progress.transaction = Transaction::at_once(Direction::Back, &plan.undo);
+        }
+
+        let settles_in = self.update_settling(input, now);
+        progress.status = if !plan.bound.is_empty() {
+            PortStatus::Bound
+        } else if input.keeps_rows && plan.would_fail_back {
+            PortStatus::WouldFailBack
+        } else if settles_in.is_some() || !is_ready {
+            PortStatus::Settling
+        } else {
+            PortStatus::Vacated
+        };
+        progress.remaining.clone_from(&plan.bound);
+        progress.requeue(settles_in);
+        progress.requeue(poll_interval(input));
+        progress
+    }
+
+    /// Returns how much longer the last port that has left may still flap back.
+    fn update_settling(&mut self, input: Departure<'_>, now: Instant) -> Option<Duration> {
+        if !input.plan.bound.is_empty() {
+            self.vacated_since = None;
+            return None;
+        }
+        let since = *self.vacated_since.get_or_insert(now);
+        let has_moved = input.is_lowered || !self.ports.is_empty();
+        time_until(since + VACATED_SETTLE_PERIOD, now).filter(|_| has_moved)
+    }
+
+    /// Records the current location of the ports that return.
+    pub fn update_return(
+        &mut self,
+        plan: &ReturnPlan,
+        bindings: &Bindings,
+        now: Instant,
+    ) -> Progress {
+        // A previous leader may have sent these.
+        self.ports.extend(&plan.absent & &bindings.unbound);
+        let in_transit = &plan.absent & &self.ports;
+        let steps = plan.restoration.iter();
+        let (mut progress, is_ready) = self.pace(steps.clone(), &in_transit, bindings, now);
+
+        progress.status = if is_ready && plan.restoration.is_empty() {
+            PortStatus::Returned
+        } else {
+            PortStatus::Returning
+        };
+        let waiting = steps.flat_map(|step| &step.ports);
+        progress.remaining = in_transit.iter().chain(waiting).cloned().collect();
+        progress
+    }
+
+    /// Chooses the steps that are due. Also returns whether the last batch has arrived.
+    fn pace<'a>(
+        &mut self,
+        steps: impl Iterator<Item = &'a Step> + Clone,
+        in_transit: &BTreeSet<String>,
+        bindings: &Bindings,
+        now: Instant,
+    ) -> (Progress, bool) {
+        let direction = self.direction;
+        let moving = steps.clone().filter(|step| !step.ports.is_empty());
+        let is_down = |step: &&Step| step.ports.iter().all(|p| bindings.unbound.contains(p));
+        let mut progress = Progress {
+            transaction: Transaction::at_once(direction, moving.clone().filter(is_down)),
+            ..Progress::default()
+        };
+
+        let pace = self.pacer.update(in_transit, bindings, now);
+        let is_ready = pace == Pace::Ready;
+        if !is_ready {
+            self.gate.barrier.invalidate();
+        }
+        match pace {
+            Pace::Wait(delay) => {
+                progress.is_in_transit = true;
+                progress.requeue_after = Some(delay);
+            }
+            Pace::Stalled(ports) => progress.unclaimed = ports,
+            Pace::Ready if progress.transaction.is_some() => {}
+            Pace::Ready if moving.clone().next().is_none() => {
+                progress.transaction = Transaction::at_once(direction, steps);
+            }
+            Pace::Ready => {
+                progress.transaction = Some(Transaction {
+                    direction,
+                    steps: self.pacer.select(moving),
+                    is_batch: true,
+                });
+            }
+        }
+        (progress, is_ready)
+    }
+
+    /// Records that a transaction was committed.
+    pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
+        self.gate.barrier.invalidate();
+        let ports: BTreeSet<_> = transaction.ports().cloned().collect();
+        self.ports.extend(ports.iter().cloned());
+        if transaction.is_batch {
+            self.pacer.start(ports, now);
+        } else {
+            self.pacer.restart();
+        }
+        if transaction.changes_lowest_rows() {
+            self.pacer.await_northd();
+        }
+    }
+}
+
+/// Polling is needed because another chassis can also become available when a grace period ends.
+fn poll_interval(input: Departure<'_>) -> Option<Duration> {
+    let plan = input.plan;
+    if !plan.bound.is_empty() && plan.lowering.is_empty() {
+        Some(SUCCESSOR_POLL_INTERVAL)
+    } else if input.keeps_rows && !plan.stranded.is_empty() {
+        Some(STRANDED_POLL_INTERVAL)
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests;

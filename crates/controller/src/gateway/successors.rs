@@ -1,0 +1,518 @@
+//! Plans the failover of a chassis' gateway ports: which have to move, and which chassis can take
+//! them. It also plans their return. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::lists::{format_count, format_name_list};
+use ovn_chassis_ovn::northbound::priority::{Change, MIN_PRIORITY, find_overtaking};
+use ovn_chassis_ovn::northbound::{
+    Candidate, GatewayPort, GatewayView, Step, plan_lowering, plan_restoration,
+};
+use ovn_chassis_ovsdb::Uuid;
+
+/// Whether another chassis can take gateway ports, in order of preference.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Availability {
+    /// It can take ports now. So can a chassis that this controller does not manage.
+    #[default]
+    Available,
+    /// It is cordoned, parked or already drained, or is itself waiting for this chassis. It gets a
+    /// port only from a drain or a failover, and only if no other chassis can take it.
+    LastResort,
+    /// It is being drained or rolled out, or is about to be unparked. Ports wait until that has
+    /// finished, unless they are cut off.
+    Busy,
+    /// It restarts, or computes flows. Ports wait for it, unless they are known to be cut off.
+    Restarting,
+    /// It has failed to claim ports. A drain cannot be undone, so it still sends its ports there if
+    /// no other chassis can take them.
+    Overdue,
+    /// It is not known to work. It gets only ports that are cut off, and keeps those it has.
+    Unknown,
+    /// It does not forward or does not follow, but OVN may still choose it.
+    Unhealthy,
+    /// OVN skips it.
+    Unregistered,
+}
+
+/// Another gateway chassis that is a candidate for some of the ports.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    pub availability: Availability,
+    /// The physical networks for which it has a bridge mapping.
+    pub networks: BTreeSet<String>,
+    /// Those on which it does not forward.
+    pub failed_networks: BTreeSet<String>,
+    /// What is wrong with it, as `NODE: CAUSE`.
+    pub problem: Option<String>,
+}
+
+/// The chassis that each port is bound to, if any.
+pub type Hosts = BTreeMap<String, Option<SystemId>>;
+
+/// A failure that cuts ports of a chassis off. They go to any chassis that can take them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outage {
+    /// It cuts off all ports, not only those on `networks` and the `displaced` ones.
+    pub is_total: bool,
+    pub networks: BTreeSet<String>,
+    /// Its own report proves that it does not forward. Only then is a doubtful successor better.
+    pub is_certain: bool,
+    /// The ports that OVN has moved already, or that the chassis does not claim.
+    pub displaced: Hosts,
+}
+
+impl Outage {
+    fn affects(&self, port: &str, network: Option<&String>) -> bool {
+        self.is_total || self.displaced.contains_key(port) || is_cut_off(network, &self.networks)
+    }
+}
+
+/// Why the ports of a chassis move.
+#[derive(Clone, Debug, Default)]
+pub struct FailoverCause {
+    /// The chassis keeps its rows, so ports without a good successor can stay.
+    pub is_parking: bool,
+    pub outage: Option<Outage>,
+    /// The ports that it did not claim when they returned. They are cut off, as in an outage.
+    pub unclaimed: BTreeSet<String>,
+    /// The chassis keeps its rows and still forwards, so it gets back the ports that nobody takes.
+    pub may_undo: bool,
+}
+
+/// What happens to the gateway ports of a chassis when it stops hosting them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FailoverPlan {
+    /// Ports that are still bound to the chassis, although another one could take them.
+    pub bound: Vec<String>,
+    /// Ports that no other chassis can take, keyed by the cause as it appears in messages, such as
+    /// `without any gateway`.
+    pub stranded: BTreeMap<String, Vec<String>>,
+    /// The unhealthy gateways that could otherwise take stranded ports, as `NODE: CAUSE`.
+    pub faults: BTreeSet<String>,
+    /// The chassis that can take each port, in order of preference. For a port in transit, the
+    /// first is the one that has to claim it.
+    pub successors: BTreeMap<String, Vec<SystemId>>,
+    /// The busy chassis that ports in `bound` wait for, because no other chassis can take them.
+    pub busy: BTreeSet<SystemId>,
+    /// The chassis that get ports only because no other is left.
+    pub last_resort: BTreeSet<SystemId>,
+    /// The priority changes that make the successors take over.
+    pub lowering: Vec<Step>,
+    /// The part of `lowering` for the ports that are cut off. It must not be delayed.
+    pub urgent: Vec<Step>,
+    /// The ports in `bound` whose priorities have changed, and which a successor has yet to claim.
+    pub in_transit: BTreeSet<String>,
+    /// The priority changes that give the chassis back the ports whose move has no successor left.
+    pub undo: Vec<Step>,
+    /// The chassis has the highest priority for a port that others could take, so that port would
+    /// return after a failover.
+    pub would_fail_back: bool,
+}
+
+impl FailoverPlan {
+    /// Returns the names of the ports that no other chassis can take.
+    pub fn stranded_names(&self) -> Vec<String> {
+        self.stranded.values().flatten().cloned().collect()
+    }
+
+    /// Formats the stranded ports, as in `1 port will be left without any gateway: lr0-p0`.
+    pub fn format_stranded(&self) -> String {
+        let mut parts = Vec::new();
+        for (cause, ports) in &self.stranded {
+            let number = format_count(ports.len(), "port");
+            parts.push(format!(
+                "{number} will be left {cause}: {}",
+                format_name_list(ports)
+            ));
+        }
+        parts.join("; ")
+    }
+
+    /// Marks the ports that are still bound to a lost node as stranded. Their other gateways may
+    /// be down too.
+    pub fn strand_bound_ports(&mut self) {
+        if self.bound.is_empty() {
+            return;
+        }
+
+        let cause = "on a node that is gone, because no other gateway has taken over";
+        let stranded = self.stranded.entry(cause.to_owned()).or_default();
+        stranded.append(&mut self.bound);
+    }
+}
+
+/// Plans the failover of the gateway ports of `northbound.chassis`.
+///
+/// - `network_of`: the physical network that a port uses on the chassis.
+/// - `bound`: the ports that are bound to the chassis, or have left it and are bound nowhere.
+/// - `peers`: the other candidates that are registered in the Southbound database.
+pub fn plan_failover<'a>(
+    northbound: &GatewayView,
+    network_of: impl Fn(&GatewayPort) -> Option<&'a String>,
+    bound: &BTreeSet<String>,
+    peers: &BTreeMap<SystemId, Peer>,
+    cause: &FailoverCause,
+) -> FailoverPlan {
+    let mut planner = Planner {
+        chassis: &northbound.chassis,
+        bound,
+        peers,
+        cause,
+        missing_networks: find_missing_networks(northbound, &network_of, peers),
+        failed_rows: BTreeSet::new(),
+        urgent_rows: BTreeSet::new(),
+        host_rows: BTreeSet::new(),
+        bypassed_rows: BTreeSet::new(),
+        best_availability: BTreeMap::new(),
+        plan: FailoverPlan::default(),
+    };
+    for port in &northbound.ports {
+        planner.add_failures(port, network_of(port));
+    }
+    for port in &northbound.ports {
+        planner.add_port(port);
+    }
+
+    planner.plan.lowering = plan_lowering(
+        northbound,
+        |port: &GatewayPort, candidate: &Candidate| planner.may_take_now(port, candidate),
+        |port| bound.contains(&port.name),
+    );
+
+    let mut plan = planner.plan;
+    for step in &plan.lowering {
+        for port in &step.ports {
+            plan.in_transit.remove(port);
+        }
+        let mut rows = step.changes.iter().map(|change| &change.old.row);
+        if rows.any(|row| planner.urgent_rows.contains(row)) {
+            plan.urgent.push(step.clone());
+        }
+    }
+    if cause.may_undo && !plan.stranded.is_empty() {
+        plan.undo = plan_restoration(northbound, |port, _| {
+            let is_stranded = !plan.successors.contains_key(&port.name);
+            is_stranded && bound.contains(&port.name) && is_lowered(port, &northbound.chassis)
+        });
+        plan.undo.retain(|step| !step.ports.is_empty());
+    }
+    plan
+}
+
+fn is_lowered(port: &GatewayPort, chassis: &SystemId) -> bool {
+    let mut rows = port.effective().into_iter();
+    rows.any(|row| row.chassis == *chassis && row.is_lowered())
+}
+
+/// What is left to do until a chassis has its gateway ports back.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReturnPlan {
+    pub restoration: Vec<Step>,
+    /// The ports that are unbound, or on a candidate that the chassis already outranks.
+    pub absent: BTreeSet<String>,
+}
+
+/// Plans the return of the gateway ports of `northbound.chassis`. `hosts` has the chassis that each
+/// port with a Southbound row is bound to.
+pub fn plan_return(northbound: &GatewayView, hosts: &Hosts) -> ReturnPlan {
+    let chassis = &northbound.chassis;
+    let is_absent = |port: &GatewayPort, rows: Vec<&Candidate>| match hosts.get(&port.name) {
+        Some(Some(host)) => outranks(&rows, chassis, host),
+        // Otherwise it is another candidate that fails to claim the port.
+        Some(None) => !rows
+            .iter()
+            .any(|row| outranks(&rows, &row.chassis, chassis)),
+        None => false,
+    };
+
+    let restoration = plan_restoration(northbound, |port, changes: &[Change]| {
+        is_absent(port, changes.iter().map(|change| &change.new).collect())
+            || !find_overtaking(changes, chassis).is_empty()
+    });
+    let ports = northbound.ports.iter();
+    let absent = ports.filter(|port| is_absent(port, port.effective()));
+    ReturnPlan {
+        restoration,
+        absent: absent.map(|port| port.name.clone()).collect(),
+    }
+}
+
+/// Whether `chassis` has a higher priority among the `rows` of a port than `other`.
+pub fn outranks(rows: &[&Candidate], chassis: &SystemId, other: &SystemId) -> bool {
+    let priority = |id: &SystemId| {
+        let rows = rows.iter().filter(|row| row.chassis == *id);
+        rows.map(|row| row.priority).max()
+    };
+    priority(chassis) > priority(other)
+}
+
+/// Maps the row of each candidate that lacks the physical network of a port to that network.
+///
+/// All ports of an HA chassis group move together, so a successor needs the networks of all of
+/// them.
+fn find_missing_networks<'a>(
+    northbound: &GatewayView,
+    network_of: impl Fn(&GatewayPort) -> Option<&'a String>,
+    peers: &BTreeMap<SystemId, Peer>,
+) -> BTreeMap<Uuid, &'a String> {
+    let mut missing = BTreeMap::new();
+    for port in &northbound.ports {
+        let Some(network) = network_of(port) else {
+            continue;
+        };
+        for candidate in port.others(&northbound.chassis) {
+            let peer = peers.get(&candidate.chassis);
+            if !peer.is_some_and(|peer| peer.networks.contains(network)) {
+                missing.insert(candidate.row, network);
+            }
+        }
+    }
+    missing
+}
+
+/// Returns whether a port is cut off by the `failed` networks. If its network is unknown, as that
+/// of a new router may be, any failure counts.
+pub fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
+    network.map_or(!failed.is_empty(), |network| failed.contains(network))
+}
+
+/// The working state of [`plan_failover`].
+struct Planner<'a> {
+    chassis: &'a SystemId,
+    bound: &'a BTreeSet<String>,
+    peers: &'a BTreeMap<SystemId, Peer>,
+    cause: &'a FailoverCause,
+    /// See [`find_missing_networks`].
+    missing_networks: BTreeMap<Uuid, &'a String>,
+    /// The rows of the candidates that have lost the uplink for one of the row's ports.
+    failed_rows: BTreeSet<Uuid>,
+    /// The rows of all candidates for the ports that are cut off.
+    urgent_rows: BTreeSet<Uuid>,
+    /// The rows of the candidates to which OVN has moved a port already.
+    host_rows: BTreeSet<Uuid>,
+    /// The rows of the candidates whose port has been sent to another one.
+    bypassed_rows: BTreeSet<Uuid>,
+    /// The availability of the best successor of each port.
+    best_availability: BTreeMap<Uuid, Availability>,
+    plan: FailoverPlan,
+}
+
+impl Planner<'_> {
+    fn add_failures(&mut self, port: &GatewayPort, network: Option<&String>) {
+        let mut outage = self.cause.outage.iter();
+        let is_urgent = outage.any(|own| own.affects(&port.name, network))
+            || self.cause.unclaimed.contains(&port.name);
+        let outage = self.cause.outage.as_ref();
+        let host = outage.and_then(|own| own.displaced.get(&port.name)?.as_ref());
+        let is_redirected = is_urgent && is_lowered(port, self.chassis);
+        let destination = self.destination(port);
+
+        for candidate in port.others(self.chassis) {
+            let peer = self.peers.get(&candidate.chassis);
+            if peer.is_some_and(|peer| is_cut_off(network, &peer.failed_networks)) {
+                self.failed_rows.insert(candidate.row);
+            }
+            if is_urgent {
+                self.urgent_rows.insert(candidate.row);
+            }
+            if host == Some(&candidate.chassis) {
+                self.host_rows.insert(candidate.row);
+            }
+            if is_redirected && destination != Some(candidate.row) {
+                self.bypassed_rows.insert(candidate.row);
+            }
+        }
+    }
+
+    fn add_port(&mut self, port: &GatewayPort) {
+        let candidates = port.successors(self.chassis);
+        let mut successors = candidates.clone();
+        successors.retain(|candidate| self.can_take(candidate));
+        successors.sort_by_key(|candidate| self.availability(candidate));
+        let Some(best) = successors.first().map(|first| self.availability(first)) else {
+            self.add_stranded_port(port, &candidates);
+            return;
+        };
+        self.best_availability.insert(port.uuid, best);
+
+        let mut preferred = successors.clone();
+        preferred.retain(|candidate| self.may_take_now(port, candidate) == Some(true));
+
+        // Among equal priorities, OVN may choose either chassis.
+        let mut effective = port.effective().into_iter();
+        let own = effective.find(|candidate| candidate.chassis == *self.chassis);
+        if let Some(own) = own
+            && let Some(successor) = preferred.first()
+            && own.priority >= successor.priority
+            && !own.is_raised_from_minimum()
+        {
+            self.plan.would_fail_back = true;
+        }
+
+        if self.bound.contains(&port.name) {
+            self.plan.bound.push(port.name.clone());
+            if preferred.is_empty() {
+                self.plan.busy.extend(system_ids(&successors));
+            } else if best != Availability::Available {
+                self.plan.last_resort.extend(system_ids(&preferred));
+            }
+            // A successor that has become busy since the lowering must still claim the port in time.
+            let is_outranked =
+                |own: &Candidate| own.priority == MIN_PRIORITY && !preferred.is_empty();
+            if own.is_some_and(|own| own.is_lowered() || is_outranked(own)) {
+                self.plan.in_transit.insert(port.name.clone());
+                let destination = self.destination(port);
+                successors.sort_by_key(|c| !(preferred.contains(c) && destination == Some(c.row)));
+            }
+        }
+        self.plan
+            .successors
+            .insert(port.name.clone(), system_ids(&successors));
+    }
+
+    fn add_stranded_port(&mut self, port: &GatewayPort, candidates: &[&Candidate]) {
+        let is_candidate = port
+            .candidates
+            .iter()
+            .any(|own| own.chassis == *self.chassis);
+        // Parking removes no rows, so it only affects the ports that are bound to the chassis.
+        let is_affected = !self.cause.is_parking || self.bound.contains(&port.name);
+        if !is_candidate || !is_affected {
+            return;
+        }
+
+        let missing_network = candidates
+            .iter()
+            .find(|candidate| self.availability(candidate) != Availability::Unregistered)
+            .and_then(|candidate| self.missing_networks.get(&candidate.row));
+        let faults: Vec<_> = candidates
+            .iter()
+            .filter_map(|candidate| self.fault(candidate).cloned())
+            .collect();
+        let is_parked = candidates
+            .iter()
+            .any(|candidate| self.availability(candidate) == Availability::LastResort);
+
+        let cause = match missing_network {
+            _ if !faults.is_empty() => {
+                format!("without a healthy gateway ({})", format_name_list(&faults))
+            }
+            Some(network) => format!("without a gateway that reaches physical network {network}"),
+            None if candidates.is_empty() => "without any gateway".to_owned(),
+            None if is_parked => "without a gateway that is not cordoned or parked".to_owned(),
+            None => "without a gateway that is registered".to_owned(),
+        };
+        self.plan.faults.extend(faults);
+        self.plan
+            .stranded
+            .entry(cause)
+            .or_default()
+            .push(port.name.clone());
+    }
+
+    fn availability(&self, candidate: &Candidate) -> Availability {
+        let peer = self.peers.get(&candidate.chassis);
+        peer.map_or(Availability::Unregistered, |peer| peer.availability)
+    }
+
+    /// Returns the failure that keeps a candidate from taking its port, if any.
+    fn fault(&self, candidate: &Candidate) -> Option<&String> {
+        let peer = self.peers.get(&candidate.chassis)?;
+        let has_failed =
+            peer.availability >= Availability::Unknown || self.failed_rows.contains(&candidate.row);
+        peer.problem.as_ref().filter(|_| has_failed)
+    }
+
+    /// Returns whether a candidate can take its port, now or once it is no longer busy.
+    fn can_take(&self, candidate: &Candidate) -> bool {
+        let row = &candidate.row;
+        let is_urgent = self.urgent_rows.contains(row);
+        let is_acceptable = match self.availability(candidate) {
+            Availability::Available
+            | Availability::Busy
+            | Availability::Restarting
+            | Availability::Overdue => true,
+            // Two parked chassis would pass a port back and forth forever. A port that is cut off
+            // does not come back.
+            Availability::LastResort => is_urgent || !self.cause.is_parking,
+            Availability::Unknown => {
+                self.host_rows.contains(row) || self.is_worth_trying(candidate)
+            }
+            Availability::Unhealthy | Availability::Unregistered => false,
+        };
+        is_acceptable && !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row)
+    }
+
+    /// Returns whether a doubtful candidate may get its port: only if that is certainly cut off, so
+    /// that no move can harm it, and is not on its way elsewhere. The candidate's own failover may
+    /// have passed it on.
+    fn is_worth_trying(&self, candidate: &Candidate) -> bool {
+        let mut outage = self.cause.outage.iter();
+        self.urgent_rows.contains(&candidate.row)
+            && !self.bypassed_rows.contains(&candidate.row)
+            && outage.all(|own| own.is_certain)
+    }
+
+    /// Returns the row of the candidate that the port has been sent to already, if any.
+    fn destination(&self, port: &GatewayPort) -> Option<Uuid> {
+        if !is_lowered(port, self.chassis) {
+            return None;
+        }
+        let mut candidates = port.successors(self.chassis).into_iter();
+        let first = candidates.find(|other| self.peers.contains_key(&other.chassis));
+        first.map(|candidate| candidate.row)
+    }
+
+    /// Returns whether a candidate may take a port now, or `None` if OVN skips it anyway.
+    fn may_take_now(&self, port: &GatewayPort, candidate: &Candidate) -> Option<bool> {
+        let availability = self.availability(candidate);
+        let is_best = self.best_availability.get(&port.uuid) == Some(&availability);
+
+        let is_eligible = match availability {
+            Availability::Unregistered => return None,
+            // In these two cases, the port would move a second time.
+            _ if self.host_rows.contains(&candidate.row) => true,
+            Availability::LastResort | Availability::Busy | Availability::Restarting
+                if self.destination(port) == Some(candidate.row) =>
+            {
+                true
+            }
+            Availability::Available => true,
+            Availability::LastResort | Availability::Overdue | Availability::Unknown => is_best,
+            Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),
+            Availability::Restarting => is_best && self.is_worth_trying(candidate),
+            Availability::Unhealthy => false,
+        };
+        Some(is_eligible && self.can_take(candidate))
+    }
+}
+
+fn system_ids(candidates: &[&Candidate]) -> Vec<SystemId> {
+    candidates
+        .iter()
+        .map(|candidate| candidate.chassis.clone())
+        .collect()
+}
+
+/// Formats ports that have yet to move, and the busy chassis that they wait for.
+pub fn format_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
+    let waiting = format!(
+        "{}: {}",
+        format_count(ports.len(), "gateway port"),
+        format_name_list(ports)
+    );
+    if busy.is_empty() {
+        return waiting;
+    }
+
+    let busy: Vec<_> = busy.iter().map(|id| format!("chassis {id}")).collect();
+    format!(
+        "{waiting}; the drain, restart or hold-down of {} must finish first",
+        format_name_list(&busy)
+    )
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,287 @@
+use ovn_chassis_ovn::northbound::fixtures::{apply, view};
+use rstest::rstest;
+
+use super::*;
+
+/// Derives the state of a peer from its name. `unmapped` has no bridge mapping for the physical
+/// network of the ports, `lost1` has lost its uplink to it, and `lost2` has lost another one.
+fn peer(id: &SystemId) -> Peer {
+    let availability = match id.as_str() {
+        "dead" => Availability::Unregistered,
+        "cordoned" | "lost1" | "lost2" => Availability::LastResort,
+        "busy" => Availability::Busy,
+        "restarting" => Availability::Restarting,
+        "silent" => Availability::Unknown,
+        "isolated" => Availability::Unhealthy,
+        _ => Availability::Available,
+    };
+    let networks = match id.as_str() {
+        "unmapped" => BTreeSet::new(),
+        _ => BTreeSet::from(["physnet1".to_owned()]),
+    };
+    let failed_network = id.as_str().strip_prefix("lost");
+    let problem = match id.as_str() {
+        "isolated" => Some("no tunnels"),
+        "silent" => Some("no report"),
+        _ => failed_network.map(|_| "no carrier"),
+    };
+    Peer {
+        availability,
+        networks,
+        failed_networks: BTreeSet::from_iter(failed_network.map(|n| format!("physnet{n}"))),
+        problem: problem.map(|problem| format!("{id}: {problem}")),
+    }
+}
+
+/// Plans the failover of `gw1`. Each entry of `ports` lists the candidates of one port with their
+/// priorities. The ports are named `lrp-0`, `lrp-1` and so on.
+pub fn plan_for(ports: &[&str], bound: &[&str], is_parking: bool) -> FailoverPlan {
+    let cause = FailoverCause {
+        is_parking,
+        ..FailoverCause::default()
+    };
+    plan_with(&view(ports), bound, &cause)
+}
+
+/// Like [`plan_for`], for a gateway that has lost its uplink to `network`.
+pub fn plan_after_loss(network: &str, ports: &[&str], bound: &[&str]) -> FailoverPlan {
+    let cause = FailoverCause {
+        is_parking: true,
+        outage: Some(Outage {
+            networks: [network.to_owned()].into(),
+            is_certain: true,
+            ..Outage::default()
+        }),
+        ..FailoverCause::default()
+    };
+    plan_with(&view(ports), bound, &cause)
+}
+
+/// Plans a failover to peers whose state follows from their names.
+pub fn plan_with(northbound: &GatewayView, bound: &[&str], cause: &FailoverCause) -> FailoverPlan {
+    let peers = northbound
+        .other_chassis()
+        .into_iter()
+        .map(|id| (id.clone(), peer(id)))
+        .collect();
+    let network = "physnet1".to_owned();
+    let bound = bound.iter().map(ToString::to_string).collect();
+
+    plan_failover(northbound, |_| Some(&network), &bound, &peers, cause)
+}
+
+/// Summarizes a plan in one line.
+fn summarize(plan: &FailoverPlan) -> String {
+    let mut parts = Vec::new();
+    if !plan.stranded.is_empty() {
+        parts.push(plan.format_stranded());
+    }
+    if !plan.bound.is_empty() {
+        parts.push(format_waiting(&plan.bound, &plan.busy));
+    }
+    for id in &plan.last_resort {
+        parts.push(format!("last resort {id}"));
+    }
+    if !plan.lowering.is_empty() {
+        parts.push("lowered".to_owned());
+    }
+    for Change { old, new } in plan.lowering.iter().flat_map(|step| &step.changes) {
+        if new.priority > old.priority {
+            parts.push(format!("{} raised to {}", old.chassis, new.priority));
+        }
+    }
+    if plan.would_fail_back {
+        parts.push("fails back".to_owned());
+    }
+    parts.join("; ")
+}
+
+#[rstest]
+#[case::bound_port(
+    &["gw1 2, gw2 1", "gw1 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; fails back"
+)]
+#[case::unregistered_peer(
+    &["gw1 2, dead 1", "gw1 2"],
+    &["lrp-0", "lrp-1"],
+    "1 port will be left without a gateway that is registered: lrp-0; \
+     1 port will be left without any gateway: lrp-1"
+)]
+#[case::peer_without_network(
+    &["gw1 2, unmapped 1"],
+    &["lrp-0"],
+    "1 port will be left without a gateway that reaches physical network physnet1: lrp-0"
+)]
+#[case::skips_peer_without_network(
+    &["gw1 3, unmapped 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; gw2 raised to 3; fails back"
+)]
+#[case::waits_for_busy_peer(
+    &["gw1 3, unmapped 2, busy 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; the drain, restart or hold-down of chassis busy must finish first"
+)]
+#[case::skips_cordoned_peer(
+    &["gw1 3, cordoned 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; gw2 raised to 3; fails back"
+)]
+#[case::cordoned_peer_as_last_resort(
+    &["gw1 3, cordoned 2"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; last resort cordoned; lowered; fails back"
+)]
+#[case::busy_peer_of_unbound_port(
+    &["gw1 2, gw2 1", "gw1 2, busy 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; fails back"
+)]
+#[case::binding_without_row(&["gw2 1"], &["lrp-0"], "1 gateway port: lrp-0")]
+#[case::highest_priority_fails_back(&["gw1 2, gw2 1"], &[], "lowered; fails back")]
+#[case::equal_priority_fails_back(&["gw1 1, gw2 1"], &[], "lowered; fails back")]
+#[case::standby_does_not_fail_back(&["gw2 2, gw1 1"], &[], "lowered")]
+#[case::skips_unhealthy_peers(
+    &["gw1 4, isolated 3, lost1 2, gw2 1"],
+    &["lrp-0"],
+    "1 gateway port: lrp-0; lowered; gw2 raised to 4; fails back"
+)]
+#[case::names_unhealthy_peers(
+    &["gw1 3, isolated 2, lost1 1"],
+    &["lrp-0"],
+    "1 port will be left without a healthy gateway (isolated: no tunnels, lost1: no carrier): lrp-0"
+)]
+#[case::silent_peer(
+    &["gw1 2, silent 1"],
+    &["lrp-0"],
+    "1 port will be left without a healthy gateway (silent: no report): lrp-0"
+)]
+#[case::only_busy_peer(&["gw1 2, busy 1"], &[], "")]
+#[case::no_peer(&["gw1 2"], &[], "1 port will be left without any gateway: lrp-0")]
+fn plans_failover(#[case] ports: &[&str], #[case] bound: &[&str], #[case] expected: &str) {
+    assert_eq!(summarize(&plan_for(ports, bound, false)), expected);
+}
+
+#[test]
+fn parking_skips_cordoned_peers() {
+    let ports = ["gw1 2, cordoned 1", "gw1 3, cordoned 2, gw2 1"];
+
+    let parking = plan_for(&ports, &["lrp-0", "lrp-1"], true);
+    assert_eq!(parking.bound, ["lrp-1"]);
+    assert_eq!(
+        parking.successors,
+        BTreeMap::from([("lrp-1".to_owned(), vec!["gw2".into()])])
+    );
+    assert_eq!(parking.stranded_names(), ["lrp-0"]);
+
+    let drain = plan_for(&ports, &[], false);
+    assert_eq!(drain.successors["lrp-1"], ["gw2".into(), "cordoned".into()]);
+}
+
+#[test]
+fn lost_node_strands_bound_ports() {
+    let mut plan = FailoverPlan {
+        bound: vec!["a".to_owned()],
+        ..FailoverPlan::default()
+    };
+    plan.strand_bound_ports();
+
+    assert_eq!(
+        plan.format_stranded(),
+        "1 port will be left on a node that is gone, because no other gateway has taken over: a"
+    );
+}
+
+#[rstest]
+#[case::available_first("physnet1", "gw1 3, cordoned 2, gw2 1", "lowered; gw2 raised to 3")]
+#[case::cordoned("physnet1", "gw1 2, cordoned 0", "lowered; cordoned raised to 1")]
+#[case::in_hold_down("physnet1", "gw1 2, busy 0", "lowered; busy raised to 1")]
+#[case::lost_another_uplink("physnet1", "gw1 2, lost2 0", "lowered; lost2 raised to 1")]
+#[case::lost_the_same_uplink("physnet1", "gw1 2, lost1 0", "healthy gateway (lost1: no carrier)")]
+#[case::restarting_last("physnet1", "gw1 3, restarting 2, gw2 1", "lowered; gw2 raised to 3")]
+#[case::restarting_at_all("physnet1", "gw1 2, restarting 1", "lowered")]
+#[case::unknown_last("physnet1", "gw1 3, silent 2, busy 1", "lowered; busy raised to 3")]
+#[case::unknown_at_all("physnet1", "gw1 2, silent 1", "lowered")]
+#[case::working_port_moves("physnet2", "gw1 2, gw2 1", "lowered")]
+#[case::working_port_stays("physnet2", "gw1 2, lost2 1", "not cordoned or parked")]
+#[case::working_port_waits("physnet2", "gw1 2, busy 1", "busy must finish first")]
+#[case::working_port_awaits_restart("physnet2", "gw1 2, restarting 1", "must finish first")]
+fn fails_over_after_uplink_loss(#[case] lost: &str, #[case] port: &str, #[case] expected: &str) {
+    let plan = plan_after_loss(lost, &[port], &["lrp-0"]);
+    let summary = summarize(&plan);
+    assert!(summary.contains(expected), "{summary}");
+    assert_eq!(!plan.lowering.is_empty(), expected.contains("lowered"));
+}
+
+#[test]
+fn port_stays_with_a_successor_that_computes_its_flows() {
+    // The successor still responded when it was chosen.
+    let mut northbound = view(&["gw1 3, restarting 2, gw2 1"]);
+    let lowering = plan_lowering(&northbound, |_, _| Some(true), |_| true);
+    apply(&mut northbound, &lowering);
+
+    let plan = plan_with(&northbound, &["lrp-0"], &FailoverCause::default());
+    assert_eq!(plan.lowering, []);
+    assert!(plan.in_transit.contains("lrp-0"));
+    // It is the one to blame if the port is not claimed in time.
+    assert_eq!(plan.successors["lrp-0"][0], "restarting".into());
+}
+
+#[test]
+fn displaced_port_stays_where_it_is() {
+    let cause = FailoverCause {
+        is_parking: true,
+        outage: Some(Outage {
+            displaced: [("lrp-0".to_owned(), Some("restarting".into()))].into(),
+            ..Outage::default()
+        }),
+        ..FailoverCause::default()
+    };
+    let plan = plan_with(&view(&["gw1 3, restarting 2, gw2 1"]), &[], &cause);
+    assert_eq!(summarize(&plan), "lowered; fails back");
+}
+
+#[rstest]
+#[case("physnet1", 2)]
+#[case("physnet2", 0)]
+fn only_ports_that_are_cut_off_are_urgent(#[case] failed: &str, #[case] urgent: usize) {
+    let plan = plan_after_loss(failed, &["gw1 2, gw2 1"; 2], &["lrp-0", "lrp-1"]);
+    assert_eq!((plan.lowering.len(), plan.urgent.len()), (2, urgent));
+}
+
+#[test]
+fn unknown_network_avoids_any_failed_uplink() {
+    let peers = [("lost2".into(), peer(&"lost2".into()))].into();
+    let plan = plan_failover(
+        &view(&["gw1 2, lost2 1"]),
+        |_| None,
+        &BTreeSet::new(),
+        &peers,
+        &FailoverCause::default(),
+    );
+    assert_eq!(plan.stranded_names(), ["lrp-0"]);
+}
+
+#[rstest]
+#[case::in_transit(true, &["lrp-0"], 1)]
+#[case::already_moved(true, &[], 0)]
+#[case::no_longer_forwards(false, &["lrp-0"], 0)]
+fn undoes_move_without_successor(
+    #[case] may_undo: bool,
+    #[case] bound: &[&str],
+    #[case] steps: usize,
+) {
+    // The move began while the successor was healthy.
+    let mut northbound = view(&["gw1 2, isolated 1"]);
+    let lowering = plan_lowering(&northbound, |_, _| Some(true), |_| true);
+    apply(&mut northbound, &lowering);
+
+    let cause = FailoverCause {
+        may_undo,
+        ..FailoverCause::default()
+    };
+    let plan = plan_with(&northbound, bound, &cause);
+    assert_eq!(plan.undo.len(), steps);
+    assert_eq!(plan.in_transit, BTreeSet::new());
+}

@@ -1,0 +1,99 @@
+//! Finds the gateway ports that carry no traffic: those that are bound nowhere, or to a node that
+//! does not forward. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::{UnservedPort, UnservedPorts};
+use ovn_chassis_ovn::indexed::NotSynced;
+
+use super::cloud::{AssessedNode, Cloud};
+use super::pace::CLAIM_TIMEOUT;
+use super::successors::is_cut_off;
+
+/// The `maxItems` of `status.unservedPorts.ports`.
+const MAX_LISTED_PORTS: usize = 256;
+
+/// Since when each port has been unserved. A port that moves is unbound for a moment, so it is
+/// reported only once a gateway should have claimed it.
+#[derive(Debug, Default)]
+pub struct Tracker {
+    since: BTreeMap<String, Instant>,
+}
+
+impl Tracker {
+    /// Returns `status.unservedPorts` for an OVNChassis with these nodes. The `stored` value stays
+    /// while a database cannot be read.
+    pub fn update<'a>(
+        &mut self,
+        cloud: &impl Cloud,
+        nodes: impl Iterator<Item = &'a AssessedNode>,
+        stored: Option<&UnservedPorts>,
+        now: Instant,
+    ) -> Option<UnservedPorts> {
+        let nodes = nodes.filter(|node| node.chassis_node.is_candidate());
+        let nodes = nodes.filter_map(|node| {
+            let id = SystemId::new(node.chassis_node.spec.system_id.as_ref()?);
+            Some((id, node))
+        });
+        let Ok(mut ports) = find_ports(cloud, &nodes.collect()) else {
+            return stored.cloned();
+        };
+
+        let previous = std::mem::take(&mut self.since);
+        let listed = stored.iter().flat_map(|stored| &stored.ports);
+        let listed: BTreeSet<_> = listed.map(|port| &port.name).collect();
+        ports.retain(|port| {
+            let since = previous.get(&port.name).copied().unwrap_or(now);
+            self.since.insert(port.name.clone(), since);
+            now >= since + CLAIM_TIMEOUT.get() || listed.contains(&port.name)
+        });
+
+        let count = i32::try_from(ports.len()).unwrap_or(i32::MAX);
+        ports.sort_by(|a, b| (a.foreign, &a.name).cmp(&(b.foreign, &b.name)));
+        ports.truncate(MAX_LISTED_PORTS);
+        (count > 0).then_some(UnservedPorts { count, ports })
+    }
+}
+
+fn find_ports(
+    cloud: &impl Cloud,
+    nodes: &BTreeMap<SystemId, &AssessedNode>,
+) -> Result<Vec<UnservedPort>, NotSynced> {
+    let unbound = cloud.southbound(|index| Vec::from_iter(index.unbound_ports().cloned()))?;
+    let mut ports: Vec<_> = cloud.northbound(|index| {
+        let names = unbound.into_iter().filter(|name| index.has_port(name));
+        let ports = names.map(|name| UnservedPort {
+            foreign: !index
+                .candidates_of(&name)
+                .iter()
+                .any(|id| nodes.contains_key(id)),
+            name,
+            node: None,
+        });
+        ports.collect()
+    })?;
+
+    for (id, node) in nodes {
+        let health = &node.health;
+        if !health.forwards.is_no() && health.failed_networks.is_empty() {
+            continue;
+        }
+        let bound = cloud.southbound(|index| index.ports_on(id))?;
+        let view = cloud.northbound(|index| index.view(id, &bound))?;
+        let networks = cloud.networks().unwrap_or_default();
+
+        for port in view.ports.iter().filter(|port| bound.contains(&port.name)) {
+            let network = networks.get(port, &health.failed_networks);
+            if health.forwards.is_no() || is_cut_off(network, &health.failed_networks) {
+                ports.push(UnservedPort {
+                    name: port.name.clone(),
+                    node: Some(node.name().to_owned()),
+                    foreign: false,
+                });
+            }
+        }
+    }
+    Ok(ports)
+}

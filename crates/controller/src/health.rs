@@ -1,0 +1,482 @@
+//! The assessment of a node: whether it *forwards* packets, and whether it *follows* the Southbound
+//! database. Nothing else in the controller or the CLI reads the health conditions. Pure.
+//!
+//! The two are independent. A gateway with a hung ovn-controller forwards but does not follow: if
+//! its ports move, two gateways answer for one address. A compute node in a handover does not
+//! follow either, and keeps sending to the previous gateway.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::jiff::Timestamp;
+use ovn_chassis_api::conditions::node::{
+    CONTROLLER_READY, HEALTH, OVS_READY, TUNNELS_READY, UPLINKS_READY, VERSIONS_COMPATIBLE,
+};
+use ovn_chassis_api::conditions::reported_age;
+use ovn_chassis_api::hash::hash8;
+use ovn_chassis_api::lists::truncate_text;
+use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec, ProbeStatus, RevisionState};
+use ovn_chassis_runtime::k8s::pods::{self, PodView};
+use ovn_chassis_runtime::ops::PolicyTimer;
+
+/// How long the failure of a daemon counts as a restart. The agent waits up to a minute for the
+/// flows, and an ovn-controller that computes them does not respond.
+pub const RESTART_GRACE_PERIOD: PolicyTimer =
+    PolicyTimer::new("RESTART_GRACE_PERIOD", Duration::from_secs(90));
+/// How long a rollout waits for a daemon before it tries another new pod. This is shorter than the
+/// minute that the agent waits for flows, so that a new ovn-controller can still help.
+pub const UNHEALTHY_GRACE_PERIOD: Duration = Duration::from_secs(15);
+/// Limit for a message that is copied from an agent's report.
+const MAX_CAUSE_BYTES: usize = 1024;
+
+const NOT_REPORTED: &str = "not reported yet";
+const SILENT: &str = "its agent has stopped reporting: check that the node runs and reaches the \
+    API server";
+
+/// What is known about a node.
+#[derive(Clone, Copy)]
+pub struct Evidence<'a> {
+    pub chassis_node: &'a OVNChassisNode,
+    pub is_node_deleted: bool,
+    /// The pods of its daemons and its agent. `None` if they cannot be read.
+    pub pods: Option<&'a [PodView]>,
+    /// When the Southbound database became readable. No daemon can be ready without it, so their
+    /// failures age only from then on.
+    pub southbound_since: Option<Timestamp>,
+    pub now: Timestamp,
+}
+
+/// The answer to a question about a node. The texts give the cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Yes,
+    No(String),
+    Unknown(String),
+}
+
+impl Answer {
+    pub fn is_yes(&self) -> bool {
+        *self == Self::Yes
+    }
+
+    pub fn is_no(&self) -> bool {
+        matches!(self, Self::No(_))
+    }
+
+    /// Returns `None` for [`Self::Yes`].
+    pub fn cause(&self) -> Option<&str> {
+        match self {
+            Self::Yes => None,
+            Self::No(cause) | Self::Unknown(cause) => Some(cause),
+        }
+    }
+}
+
+/// The state of Open vSwitch or of ovn-controller, for the order of a rollout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DaemonState {
+    Ready,
+    #[default]
+    NotReady,
+    /// Not ready for [`UNHEALTHY_GRACE_PERIOD`]. Only another new pod may fix it.
+    Unhealthy,
+}
+
+/// A health condition that is not True. A failed probe counts as a failure of `UplinksReady`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// One of [`HEALTH`].
+    pub type_: &'static str,
+    pub message: String,
+    /// How long the agent has been reporting it.
+    pub age: Duration,
+}
+
+/// The result of [`assess`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assessment {
+    /// Whether the datapath has its flows and the tunnels work. The flows that the kernel keeps
+    /// during a restart count. It does not cover `failed_networks`.
+    pub forwards: Answer,
+    /// The mapped physical networks on which it does not forward.
+    pub failed_networks: BTreeSet<String>,
+    /// Whether a change in the Southbound database reaches the datapath now.
+    pub follows: Answer,
+    /// It does not follow for a reason that ends within [`RESTART_GRACE_PERIOD`].
+    pub is_restarting: bool,
+    /// It does not follow because of `ovn-match-northd-version`.
+    pub is_paused: bool,
+    /// ovs-vswitchd has run on the node since it joined.
+    pub has_run: bool,
+    /// Its agent reports that ovs-vswitchd has yet to run. If its chassis is registered
+    /// nevertheless, that is the work of a previous installation, which cannot be assessed.
+    pub is_new: bool,
+    /// Set if the Node is deleted, its agent is silent, or the agent's pod is not ready.
+    pub absence: Option<String>,
+    pub ovs: DaemonState,
+    pub controller: DaemonState,
+    /// The failures in the last report, starting with the most fundamental one.
+    pub faults: Vec<Fault>,
+}
+
+impl Assessment {
+    /// Whether the agent is present and reports no failure.
+    pub fn is_healthy(&self) -> bool {
+        self.absence.is_none() && self.faults.is_empty()
+    }
+
+    /// Whether the agent's report counts.
+    pub fn is_current(&self) -> bool {
+        !matches!(self.follows, Answer::Unknown(_))
+    }
+
+    /// Whether it forwards and follows, regardless of `failed_networks`.
+    pub fn works(&self) -> bool {
+        self.forwards.is_yes() && self.follows.is_yes()
+    }
+
+    /// Why it does not follow, or is not known to, unless that is about to end.
+    pub fn lasting_cause(&self) -> Option<&str> {
+        let is_lasting = !self.is_restarting && !self.is_new;
+        self.follows.cause().filter(|_| is_lasting)
+    }
+
+    /// Describes why it does not forward on every network or does not follow.
+    pub fn problem(&self) -> Option<&str> {
+        let cause = self.forwards.cause().or(self.uplink_failure());
+        cause.or(self.follows.cause())
+    }
+
+    /// Describes the cause of `failed_networks`, if there are any.
+    pub fn uplink_failure(&self) -> Option<&str> {
+        self.failed_networks.first()?;
+        let fault = self.fault(UPLINKS_READY);
+        Some(fault.map_or("an uplink is down", |fault| &fault.message))
+    }
+
+    /// The failure of the condition of this type.
+    pub fn fault(&self, type_: &str) -> Option<&Fault> {
+        self.faults.iter().find(|fault| fault.type_ == type_)
+    }
+
+    /// Names the failures as in `spec.rolloutSlot.priorFailures`.
+    pub fn list_failures(&self) -> Vec<String> {
+        let types = self.faults.iter().map(|fault| fault.type_.to_owned());
+        let networks = self.failed_networks.iter();
+        let networks = networks.map(|network| format!("{UPLINKS_READY}/{network}"));
+        types.chain(networks).collect()
+    }
+}
+
+/// Assesses a node.
+pub fn assess(evidence: Evidence<'_>) -> Assessment {
+    let node = evidence.chassis_node;
+    let tunnels = node.condition(TUNNELS_READY);
+    let ovs = evidence.daemon_state(OVS_READY);
+    let has_run =
+        ovs == DaemonState::Ready || tunnels.is_some_and(|c| !NodeReason::NotObserved.matches(c));
+
+    let silence = evidence.find_silence();
+    let unready_pod = evidence
+        .pods
+        .and_then(|pods| pods::unreachable_agent(node, pods, evidence.now));
+    // Heartbeats prove that the report is current, even if it is why the pod is not ready.
+    let has_heartbeats = node.lifecycle().placement.has_gateway_rows && has_run;
+    let doubt = silence.or(unready_pod.as_deref().filter(|_| !has_heartbeats));
+    let doubt = doubt.or((!has_run).then_some("ovs-vswitchd has not run yet"));
+    let absence = silence.map(str::to_owned).or(unready_pod.clone());
+
+    let mut assessment = Assessment {
+        forwards: Answer::Yes,
+        failed_networks: find_failed_networks(node),
+        follows: Answer::Yes,
+        is_restarting: false,
+        is_paused: false,
+        has_run,
+        is_new: !has_run && tunnels.is_some() && absence.is_none(),
+        absence,
+        ovs,
+        controller: evidence.daemon_state(CONTROLLER_READY),
+        faults: evidence.list_faults(),
+    };
+    if let Some(doubt) = doubt {
+        assessment.forwards = Answer::Unknown(doubt.to_owned());
+        assessment.follows = Answer::Unknown(doubt.to_owned());
+        assessment.is_restarting = has_run && silence.is_none() && evidence.has_starting_pod();
+        return assessment;
+    }
+
+    assessment.forwards = evidence.forwards();
+    let pause = node.condition(VERSIONS_COMPATIBLE);
+    let pause = pause.filter(|condition| NodeReason::PausedByVersionPin.matches(condition));
+    assessment.is_paused = pause.is_some();
+    if let Some(lasting) = pause.or_else(|| evidence.find_lasting_failure()) {
+        assessment.follows = Answer::No(quote(lasting));
+    } else if let Some(restart) = evidence.find_restart() {
+        assessment.follows = Answer::No(restart);
+        assessment.is_restarting = true;
+    }
+    assessment
+}
+
+impl<'a> Evidence<'a> {
+    fn pods(&self) -> &'a [PodView] {
+        self.pods.unwrap_or_default()
+    }
+
+    fn find_silence(&self) -> Option<&'static str> {
+        if self.is_node_deleted {
+            return Some("the Node is deleted");
+        }
+        let missed = self.chassis_node.lifecycle().placement.missed_heartbeat;
+        (missed == Some(self.chassis_node.heartbeat())).then_some(SILENT)
+    }
+
+    fn failure(&self, type_: &str) -> Option<&'a Condition> {
+        let condition = self.chassis_node.condition(type_);
+        condition.filter(|condition| condition.status != "True")
+    }
+
+    /// The failures that keep changes from reaching the datapath. A broken interface does not.
+    fn daemon_failures(&self) -> impl Iterator<Item = &'a Condition> {
+        let failures = [self.failure(OVS_READY), self.failure(CONTROLLER_READY)];
+        let failures = failures.into_iter().flatten();
+        failures.filter(|failure| !NodeReason::InterfaceError.matches(failure))
+    }
+
+    fn age(&self, since: Timestamp) -> Duration {
+        reported_age(since, self.now).unsigned_abs()
+    }
+
+    /// Whether the failure of a daemon has lasted this long while the Southbound database was up.
+    fn has_lasted(&self, failure: &Condition, period: Duration) -> bool {
+        let since = failure.last_transition_time.0;
+        self.southbound_since
+            .is_some_and(|southbound_since| self.age(since.max(southbound_since)) >= period)
+    }
+
+    /// Whether the failure of a daemon is no longer a restart.
+    fn is_lasting(&self, failure: &Condition) -> bool {
+        let period = RESTART_GRACE_PERIOD.get();
+        match NodeReason::of(failure) {
+            Some(
+                NodeReason::FlowRestoreOverdue
+                | NodeReason::FlowsOverdue
+                | NodeReason::InterfaceError,
+            ) => true,
+            // An outage of the Southbound database does not cause this.
+            Some(NodeReason::NotResponding) => self.age(failure.last_transition_time.0) >= period,
+            _ => self.has_lasted(failure, period),
+        }
+    }
+
+    fn daemon_state(&self, type_: &str) -> DaemonState {
+        let Some(condition) = self.chassis_node.condition(type_) else {
+            return DaemonState::NotReady;
+        };
+        let is_overdue =
+            NodeReason::FlowRestoreOverdue.matches(condition) && self.southbound_since.is_some();
+        if condition.status == "True" {
+            DaemonState::Ready
+        } else if is_overdue || self.has_lasted(condition, UNHEALTHY_GRACE_PERIOD) {
+            DaemonState::Unhealthy
+        } else {
+            DaemonState::NotReady
+        }
+    }
+
+    fn list_faults(&self) -> Vec<Fault> {
+        let faults = HEALTH.into_iter().filter_map(|type_| {
+            let (message, age) = match self.chassis_node.condition(type_) {
+                Some(condition) if condition.status == "True" => {
+                    let probe = failed_probes(self.chassis_node).next();
+                    let failure = probe.filter(|_| type_ == UPLINKS_READY)?.describe_failure();
+                    (
+                        format!("{failure}, but answers other gateways"),
+                        Duration::ZERO,
+                    )
+                }
+                Some(condition) => (quote(condition), self.age(condition.last_transition_time.0)),
+                None if is_daemon(type_) => (NOT_REPORTED.to_owned(), Duration::ZERO),
+                None => return None,
+            };
+            Some(Fault {
+                type_,
+                message,
+                age,
+            })
+        });
+        faults.collect()
+    }
+
+    fn forwards(&self) -> Answer {
+        if let Some(failure) = self.failure(TUNNELS_READY) {
+            return Answer::No(quote(failure));
+        }
+        if let Some(failure) = self.failure(OVS_READY)
+            && self.is_lasting(failure)
+        {
+            return match NodeReason::of(failure) {
+                Some(NodeReason::FlowRestoreOverdue | NodeReason::NotResponding) => {
+                    Answer::No(quote(failure))
+                }
+                // ovs-vswitchd keeps forwarding without its database, or with one broken tunnel.
+                _ => Answer::Unknown(quote(failure)),
+            };
+        }
+        match self.chassis_node.condition(TUNNELS_READY) {
+            Some(tunnels) if NodeReason::BFDSessionsLost.matches(tunnels) => {
+                Answer::Unknown(quote(tunnels))
+            }
+            _ => Answer::Yes,
+        }
+    }
+
+    fn find_lasting_failure(&self) -> Option<&'a Condition> {
+        self.daemon_failures()
+            .find(|failure| self.is_lasting(failure))
+    }
+
+    /// Describes a restart or handover that is in progress.
+    fn find_restart(&self) -> Option<String> {
+        if let Some(failure) = self.daemon_failures().next() {
+            return Some(quote(failure));
+        }
+        if pods::are_restarting(self.pods(), self.now) || self.has_starting_pod() {
+            return Some("its pods are restarting".to_owned());
+        }
+        self.is_in_handover()
+            .then(|| "a rollout is updating it".to_owned())
+    }
+
+    /// Whether a new pod, other than a standby, is not ready yet. On a slow node, that takes longer
+    /// than its agent's last report is trusted.
+    fn has_starting_pod(&self) -> bool {
+        let is_recent = |created| self.age(created) < RESTART_GRACE_PERIOD.get();
+        self.pods().iter().any(|pod| {
+            let is_first = pods::older_than(self.pods(), pod).next().is_none();
+            !pod.ready && is_first && pod.created.is_some_and(is_recent)
+        })
+    }
+
+    /// Whether the node has recently got a grant or settings, and has not reported the result.
+    fn is_in_handover(&self) -> bool {
+        let node = self.chassis_node;
+        let Some(slot) = &node.spec.rollout_slot else {
+            return false;
+        };
+        let changed_at = slot.last_change_time.as_ref();
+        if changed_at.is_none_or(|time| self.age(time.0) >= RESTART_GRACE_PERIOD.get()) {
+            return false;
+        }
+
+        if slot.revision.is_some() {
+            let state = node.revision_status().map(|revision| revision.state);
+            return !node.has_current_settings() || state == Some(RevisionState::Verifying);
+        }
+        let is_taking_over = |pod: &PodView| {
+            slot.grants.contains(&pod.uid) && pods::older_than(self.pods(), pod).next().is_some()
+        };
+        self.pods().iter().any(is_taking_over)
+            || !pods::has_live_pod(self.pods(), node.reported_by())
+    }
+}
+
+/// Whether the condition of this type is about Open vSwitch or ovn-controller.
+pub fn is_daemon(type_: &str) -> bool {
+    [OVS_READY, CONTROLLER_READY].contains(&type_)
+}
+
+fn quote(condition: &Condition) -> String {
+    truncate_text(&condition.message, MAX_CAUSE_BYTES)
+}
+
+/// Returns the probes that get no answer on the node, but do on another gateway.
+fn failed_probes(node: &OVNChassisNode) -> impl Iterator<Item = &ProbeStatus> {
+    let probes = node.probes().iter();
+    probes.filter(|probe| node.probe_failure(&probe.network).is_some())
+}
+
+fn find_failed_networks(node: &OVNChassisNode) -> BTreeSet<String> {
+    let unanswered = failed_probes(node).map(|probe| &probe.network);
+    let failed = node.failed_networks().iter().chain(unanswered);
+    failed
+        .filter(|network| node.spec.settings.maps(network))
+        .cloned()
+        .collect()
+}
+
+/// Whether the node is healthy with the current settings, and has not reverted them.
+pub fn is_ready(node: &OVNChassisNode, health: &Assessment) -> bool {
+    let state = node.revision_status().map(|revision| revision.state);
+    let is_reverted = matches!(
+        state,
+        Some(RevisionState::Failed | RevisionState::Inconclusive)
+    );
+    node.has_current_settings() && !is_reverted && health.is_healthy()
+}
+
+/// Returns a hash that changes whenever the node's report does, and with each new or silent agent.
+pub fn hash(node: &OVNChassisNode) -> String {
+    let missed_heartbeat = node.lifecycle().placement.missed_heartbeat;
+    let mut text = format!("{:?} {missed_heartbeat:?}", node.reported_by());
+    for type_ in HEALTH.into_iter().chain([VERSIONS_COMPATIBLE]) {
+        if let Some(condition) = node.condition(type_) {
+            let time = condition.last_transition_time.0;
+            text += &format!(" {type_} {} {time}", condition.status);
+        }
+    }
+    hash8(&text)
+}
+
+/// Whether two versions of a node have the same report, as far as [`assess`] reads it.
+pub fn has_same_report(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
+    fn summarize<'a>(node: &'a OVNChassisNode, type_: &str) -> Option<[&'a String; 3]> {
+        let condition = node.condition(type_)?;
+        Some([&condition.status, &condition.reason, &condition.message])
+    }
+    let mut types = HEALTH.into_iter().chain([VERSIONS_COMPATIBLE]);
+    types.all(|type_| summarize(old, type_) == summarize(new, type_))
+        && old.failed_networks() == new.failed_networks()
+        && old.probes() == new.probes()
+}
+
+/// Returns what a node that is not a gateway yet has to wait for, if its declared uplinks are not
+/// known to be up.
+///
+/// `desired` is the spec that is about to be written, and `is_applied` tells whether the agent's
+/// report is about the stored one.
+pub fn awaited_uplinks(
+    node: &OVNChassisNode,
+    desired: &OVNChassisNodeSpec,
+    is_applied: bool,
+) -> Option<String> {
+    // Withdrawing the flag would make the CMS delete the node's gateway rows.
+    if node.spec.gateway || node.has_gateway_flag() {
+        return None;
+    }
+
+    let uplinks = node.condition(UPLINKS_READY);
+    if let Ok(declared) = desired.declared_uplinks() {
+        let is_current = is_applied
+            && node.spec.settings.bridge_mappings == desired.settings.bridge_mappings
+            && node.spec.uplink_overrides == desired.uplink_overrides;
+        let are_all_up = uplinks.is_some_and(|condition| NodeReason::UplinksUp.matches(condition));
+        let failed = find_failed_networks(node);
+        let only_others_failed =
+            !failed.is_empty() && declared.keys().all(|network| !failed.contains(*network));
+        if declared.is_empty() || (is_current && (are_all_up || only_others_failed)) {
+            return None;
+        }
+    }
+
+    Some(match uplinks {
+        Some(condition) if condition.status != "True" => quote(condition),
+        _ => "the agent has not reported them as up".to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests;

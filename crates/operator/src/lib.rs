@@ -1,0 +1,261 @@
+//! The operator runs the daemons of an OVNChassis: it applies the DaemonSets, rolls out pods and
+//! settings, and provides the nodes with the Southbound address and a client certificate.
+//!
+//! It has no reconciler of its own. The controller calls it through [`Provisioner`].
+
+// Bad input must never cause a panic.
+#![warn(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic
+)]
+
+mod args;
+mod certificates;
+mod fleet;
+mod objects;
+pub mod resources;
+mod revisions;
+mod rollout;
+mod slots;
+mod southbound;
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+
+pub use self::args::OperatorArgs;
+use ovn_chassis_api::names::FORCE_REVISION_ANNOTATION;
+use ovn_chassis_api::reason::{CentralReason, Reason};
+use ovn_chassis_api::{CertificateRequest, OVNChassis, OVNChassisNode, SouthboundAddress};
+use ovn_chassis_controller::central::{Central, CentralStatus, Credentials};
+use ovn_chassis_controller::context::Context;
+use ovn_chassis_controller::identity::system_id::MissingId;
+use ovn_chassis_controller::membership::Membership;
+use ovn_chassis_controller::provisioner::{ChassisProvisioner, NodeReport, Plan, Provisioner};
+use ovn_chassis_controller::status::DaemonReport;
+use ovn_chassis_controller::triggers::{cache, owned_object_changed};
+use ovn_chassis_controller::watches::managed_objects;
+use ovn_chassis_runtime::k8s::Result;
+use ovn_chassis_runtime::k8s::cache::UnreadableObject;
+use ovn_chassis_runtime::k8s::watch::OnMissingKind::{AssumeEmpty, Wait};
+use ovn_chassis_runtime::k8s::watch::Watches;
+
+use self::certificates::requests::{self, Requests};
+use self::certificates::{Certificates, NodeSecret};
+use self::fleet::Fleet;
+use self::objects::Caches;
+use self::revisions::Revisions;
+use self::rollout::templates;
+use self::southbound::address;
+use self::southbound::candidates::{Candidates, Search};
+
+/// The provisioner that runs the daemons itself.
+pub struct Operator {
+    caches: Arc<Caches>,
+    requests: Requests,
+    /// The API server's host and port for the agents, if they are overridden.
+    api_server: Option<(String, u16)>,
+}
+
+impl Operator {
+    /// Creates the operator. Changes in its caches enqueue objects in `ctx`.
+    pub fn new(args: OperatorArgs, ctx: &Weak<Context>) -> Self {
+        let caches = Caches {
+            daemon_sets: cache(ctx, owned_object_changed),
+            service_accounts: cache(ctx, owned_object_changed),
+            role_bindings: cache(ctx, owned_object_changed),
+        };
+        let requests = cache(ctx, |ctx, request: &CertificateRequest, _| {
+            let owner = requests::owner_key(request);
+            ctx.node_reconciler.enqueue(owner);
+        });
+        Self {
+            caches: Arc::new(caches),
+            requests: Requests {
+                cache: requests,
+                retry_at: Default::default(),
+            },
+            api_server: args.agent_api_server_host.zip(args.agent_api_server_port),
+        }
+    }
+}
+
+#[async_trait]
+impl Provisioner for Operator {
+    fn watch<'a>(&'a self, namespace: &str, watches: &mut Watches<'a>) {
+        let managed = managed_objects();
+        watches.add_in(namespace, &self.caches.daemon_sets, &managed, Wait);
+        watches.add_in(namespace, &self.caches.service_accounts, &managed, Wait);
+        watches.add_in(namespace, &self.caches.role_bindings, &managed, Wait);
+        watches.add_in(namespace, &self.requests.cache, &managed, AssumeEmpty);
+    }
+
+    fn forget(&self, namespace: &str) {
+        self.caches.daemon_sets.forget(namespace);
+        self.caches.service_accounts.forget(namespace);
+        self.caches.role_bindings.forget(namespace);
+        self.requests.cache.forget(namespace);
+    }
+
+    fn unreadable_objects(&self) -> Vec<UnreadableObject> {
+        [
+            self.caches.daemon_sets.unreadable(),
+            self.caches.service_accounts.unreadable(),
+            self.caches.role_bindings.unreadable(),
+            self.requests.cache.unreadable(),
+        ]
+        .concat()
+    }
+
+    fn for_chassis(&self) -> Box<dyn ChassisProvisioner> {
+        Box::new(ChassisOperator {
+            caches: self.caches.clone(),
+            api_server: self.api_server.clone(),
+            certificates: Certificates::default(),
+            candidates: Candidates::default(),
+            daemon_sets: None,
+            objects: objects::State::default(),
+        })
+    }
+
+    fn missing_id(&self) -> MissingId {
+        MissingId::Assign
+    }
+
+    async fn sync_node(
+        &self,
+        ctx: &Context,
+        chassis: &OVNChassis,
+        chassis_node: &OVNChassisNode,
+    ) -> Result<Option<NodeReport>> {
+        let wait = requests::sync(ctx, &self.requests, chassis, chassis_node).await?;
+        Ok(wait.map(|wait| NodeReport {
+            problem: wait
+                .message
+                .map(|text| (Reason::CertificateNotSigned, text)),
+            requeue_at: wait.until,
+            may_have_unseen_pods: false,
+        }))
+    }
+}
+
+/// What the operator keeps for one OVNChassis.
+struct ChassisOperator {
+    caches: Arc<Caches>,
+    api_server: Option<(String, u16)>,
+    certificates: Certificates,
+    candidates: Candidates,
+    /// The DaemonSets of the last plan, until they are applied.
+    daemon_sets: Option<[DaemonSet; 2]>,
+    objects: objects::State,
+}
+
+#[async_trait]
+impl ChassisProvisioner for ChassisOperator {
+    async fn read_credentials(
+        &mut self,
+        ctx: &Context,
+        chassis: &OVNChassis,
+        central: &Central,
+    ) -> Credentials {
+        self.certificates.read(ctx, chassis, central).await
+    }
+
+    async fn plan(
+        &mut self,
+        membership: &Membership<'_>,
+        status: &CentralStatus,
+    ) -> Result<Option<Plan>> {
+        let Membership { ctx, chassis, .. } = *membership;
+        let mut fleet = Fleet::read(membership);
+        let waiting_for_southbound = fleet.probe_southbound();
+
+        let central = status.central.as_ref();
+        let node_secret = self.certificates.node_secret(chassis, central);
+        let central = central.filter(|_| !matches!(node_secret, NodeSecret::Unknown));
+        let mut addresses = fleet.known_addresses();
+        if let Some(central) = central {
+            addresses.insert(0, self.plan_address(&fleet, central, &addresses));
+        }
+
+        let live_sets = Vec::from_iter(self.caches.daemon_sets_of(chassis));
+        let live = templates::from_sets(live_sets.iter().map(Arc::as_ref));
+        let is_upgrading = matches!(status.problem, Some((CentralReason::CentralUpgrading, _)));
+        let mut revisions = Revisions::plan(
+            &mut fleet,
+            &node_secret,
+            live,
+            self.api_server.clone(),
+            addresses,
+            is_upgrading,
+        );
+        if !chassis.orphans_nodes() && revisions.store(ctx, chassis).await? {
+            return Ok(None);
+        }
+
+        let mut plan = slots::plan(&fleet, &mut revisions);
+        plan.report = DaemonReport {
+            rollout: Some(revisions.condition),
+            waiting_for_southbound,
+            address_warning: self.candidates.warning(),
+            errors: self.objects.errors.clone(),
+        };
+        self.daemon_sets = revisions.daemon_sets;
+        Ok(Some(plan))
+    }
+
+    async fn apply(
+        &mut self,
+        ctx: &Context,
+        chassis: &OVNChassis,
+        pods: &[Arc<Pod>],
+    ) -> Result<Option<Duration>> {
+        let sets = self.daemon_sets.take();
+        objects::apply(ctx, &self.caches, chassis, pods, sets, &mut self.objects).await
+    }
+
+    async fn refresh_credentials(&mut self, ctx: &Context, chassis: &OVNChassis) -> Duration {
+        self.certificates.refresh(ctx, chassis).await
+    }
+}
+
+impl ChassisOperator {
+    /// Returns the Southbound address for the desired revision, given the `known` ones.
+    fn plan_address(
+        &mut self,
+        fleet: &Fleet<'_>,
+        central: &Central,
+        known: &[SouthboundAddress],
+    ) -> SouthboundAddress {
+        let Membership {
+            ctx, chassis, key, ..
+        } = fleet.membership;
+        // The Chassis rows of the running nodes identify the database. Without any, there is
+        // nothing to look for and nothing to protect.
+        let ids = fleet.running_ids();
+        let known = if ids.is_empty() { &[] } else { known };
+        let findings = |server: &str| self.candidates.has_our_rows(server);
+        let forced = chassis.annotations().get(FORCE_REVISION_ANNOTATION);
+        let rollout = chassis.status_or_default().rollout.as_ref();
+        let is_forced = rollout.is_some_and(|rollout| Some(&rollout.revision) == forced);
+        let plan = address::plan(known, &central.entries, &findings, is_forced);
+
+        let search = Search {
+            ids: &ids,
+            material: self.certificates.material_for_nodes(),
+            chassis: key.clone(),
+            reconciler: &ctx.chassis_reconciler,
+        };
+        self.candidates.track(&plan.candidates, search);
+        plan.address
+    }
+}
+
+#[cfg(test)]
+mod tests;

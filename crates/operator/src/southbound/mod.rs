@@ -1,0 +1,4 @@
+//! Which Southbound servers the nodes connect to.
+
+pub mod address;
+pub mod candidates;

@@ -1,0 +1,313 @@
+//! The two reconcilers without their I/O: the real decisions, written straight to the [`World`].
+
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::{LastGateway, Lifecycle, NodePhase};
+use ovn_chassis_controller::drain::phase::{self, Facts, GatewayRows, Next, Work};
+use ovn_chassis_controller::drain::roles;
+use ovn_chassis_controller::fixtures::time;
+use ovn_chassis_controller::gateway::cloud::{AssessedNode, Cloud};
+use ovn_chassis_controller::gateway::gate::Survey;
+use ovn_chassis_controller::gateway::placement::{self, Now, PlacementState};
+use ovn_chassis_controller::gateway::plans::Source;
+use ovn_chassis_controller::health::{Evidence, assess};
+use ovn_chassis_ovn::indexed::NotSynced;
+use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
+use ovn_chassis_ovn::southbound::ChassisIndex;
+
+use super::database::NETWORK;
+use super::invariants::Monitor;
+use super::world::{GATEWAYS, NODES, World, system_id};
+use crate::rollout::budget::{self, Limits};
+use crate::rollout::member::{RolloutMember, rolling_node};
+use crate::rollout::stage::{RolloutInputs, standby_revisions};
+
+const RESYNC_SECONDS: i64 = 10;
+/// More writes within one second mean that the reconcilers do not converge.
+const MAX_ROUNDS: usize = 100;
+
+/// The world as a leader sees it.
+struct View<'a> {
+    world: &'a World,
+    started_at: i64,
+}
+
+impl View<'_> {
+    fn assess(&self, index: usize) -> AssessedNode {
+        let machine = &self.world.machines[index];
+        AssessedNode {
+            chassis: self.world.chassis.clone(),
+            chassis_node: machine.chassis_node.clone(),
+            node: Some(machine.node.clone()),
+            health: assess(Evidence {
+                chassis_node: &machine.chassis_node,
+                is_node_deleted: false,
+                pods: Some(&machine.pods),
+                southbound_since: Some(time(self.started_at)),
+                now: self.world.now(),
+            }),
+        }
+    }
+}
+
+fn index_of(id: &SystemId) -> usize {
+    id.as_str()[1..].parse().unwrap()
+}
+
+impl Cloud for View<'_> {
+    fn node(&self, id: &SystemId) -> Option<AssessedNode> {
+        Some(self.assess(index_of(id)))
+    }
+
+    fn nodes(&self) -> Vec<AssessedNode> {
+        (0..NODES).map(|index| self.assess(index)).collect()
+    }
+
+    fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced> {
+        Ok(read(&self.world.databases.northbound.index))
+    }
+
+    fn southbound<T>(&self, read: impl FnOnce(&ChassisIndex) -> T) -> Result<T, NotSynced> {
+        Ok(read(&self.world.databases.southbound.index))
+    }
+
+    fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
+        let ports = self.world.databases.ports.iter();
+        let routed = ports.map(|port| (port.name.clone(), vec![NETWORK.to_owned()]));
+        Some(Arc::new(PhysicalNetworks {
+            routed: routed.collect(),
+            ..PhysicalNetworks::default()
+        }))
+    }
+
+    fn display_name(&self, id: &SystemId) -> String {
+        id.to_string()
+    }
+}
+
+/// What a leader keeps for one gateway.
+#[derive(Default)]
+struct NodeState {
+    placement: PlacementState,
+    is_confirmed: bool,
+    requeue_at: Option<i64>,
+    heartbeat: i64,
+}
+
+#[derive(Default)]
+pub struct Leader {
+    started_at: i64,
+    nodes: [NodeState; GATEWAYS],
+}
+
+impl Leader {
+    pub fn starting_at(second: i64) -> Self {
+        Self {
+            started_at: second,
+            ..Self::default()
+        }
+    }
+
+    /// Runs the reconciles that a change or a timer has triggered, until none writes anything.
+    pub fn run(&mut self, world: &mut World, monitor: &mut Monitor) -> Result<(), String> {
+        let age = world.second - self.started_at;
+        if age < 0 {
+            return Ok(());
+        }
+        world.has_changed |= age == 0;
+        if age % RESYNC_SECONDS == 0 {
+            self.reconcile_chassis(world, monitor)?;
+        }
+
+        for _ in 0..MAX_ROUNDS {
+            let has_changed = std::mem::take(&mut world.has_changed);
+            if has_changed {
+                self.reconcile_chassis(world, monitor)?;
+            }
+            for index in 0..GATEWAYS {
+                let state = &self.nodes[index];
+                let is_due = state.requeue_at.is_some_and(|due| due <= world.second);
+                let heartbeat = world.machines[index].chassis_node.heartbeat();
+                if has_changed || is_due || heartbeat != state.heartbeat {
+                    self.reconcile_node(world, monitor, index)?;
+                }
+            }
+            if !world.has_changed {
+                return Ok(());
+            }
+        }
+        Err("the reconcilers keep writing".to_owned())
+    }
+
+    fn view<'a>(&self, world: &'a World) -> View<'a> {
+        let started_at = self.started_at;
+        View { world, started_at }
+    }
+
+    fn reconcile_chassis(&self, world: &mut World, monitor: &Monitor) -> Result<(), String> {
+        let now = world.now();
+        let cloud = self.view(world);
+        let nodes = cloud.nodes();
+        let survey = Survey::new(&nodes);
+        let members = nodes
+            .into_iter()
+            .enumerate()
+            .map(|(index, assessed)| RolloutMember {
+                rolling: rolling_node(&assessed, world.machines[index].pods.clone(), &survey, now),
+                id: Some(system_id(index)),
+                assessed,
+            });
+        let members: Vec<_> = members.collect();
+
+        let inputs = RolloutInputs {
+            standby_revisions: standby_revisions(members.iter().map(|member| &member.rolling)),
+            southbound_available: true,
+            ..RolloutInputs::default()
+        };
+        let lookup = |id: &SystemId| {
+            let source = Source::new(&cloud, &cloud.node(id)?, id, now);
+            source.predict_drain().ok()
+        };
+        let requests = members.iter().map(|member| {
+            let node = &member.assessed;
+            roles::Request::new(node, member.id.clone(), node.selected_role())
+        });
+        let roles = roles::plan(&Vec::from_iter(requests), LastGateway::Proceed, &lookup);
+
+        let nodes = members.iter().zip(&roles);
+        let nodes = nodes.map(|(member, role)| member.applicant(role.is_busy, &inputs));
+        let limits = Limits {
+            max_unavailable: 8,
+            ..budget::tests::limits()
+        };
+        let decisions = budget::plan(&Vec::from_iter(nodes), &limits, &lookup);
+
+        for (index, (member, decision)) in members.iter().zip(decisions).enumerate() {
+            let role = roles[index].role;
+            let slot = member.desired_slot(&decision, &inputs, now);
+            let old = &member.assessed.chassis_node.spec;
+            if (old.role, &old.rollout_slot) == (role, &slot) {
+                continue;
+            }
+            let summary = slot.as_ref().map(|slot| (slot.park, &slot.grants));
+            if index < GATEWAYS {
+                world.log(format_args!("node {index}: {role:?}, slot {summary:?}"));
+            }
+
+            let machine = &mut world.machines[index];
+            let was_granted = machine.is_granted();
+            let spec = &mut Arc::make_mut(&mut machine.chassis_node).spec;
+            (spec.role, spec.rollout_slot) = (role, slot);
+            world.has_changed = true;
+            if !was_granted && world.machines[index].is_granted() {
+                monitor.check_grant(world, index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes one step for a gateway.
+    fn reconcile_node(
+        &mut self,
+        world: &mut World,
+        monitor: &mut Monitor,
+        index: usize,
+    ) -> Result<(), String> {
+        static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+        let now = Now {
+            wall: world.now(),
+            monotonic: *EPOCH + Duration::from_secs(world.second.unsigned_abs()),
+        };
+        let id = system_id(index);
+        let cloud = self.view(world);
+        let node = cloud.assess(index);
+        let chassis_node = &node.chassis_node;
+
+        let state = &mut self.nodes[index];
+        let placement = placement::decide(&cloud, &node, &id, false, &mut state.placement, now);
+        let delay = placement.requeue_after.map(|delay| delay.as_secs() as i64);
+        state.requeue_at = delay.map(|delay| world.second + delay.max(1));
+        state.heartbeat = chassis_node.heartbeat();
+
+        let northbound = &world.databases.northbound.index;
+        let mut facts = Facts {
+            role: chassis_node.spec.role,
+            is_announced: chassis_node.spec.gateway,
+            is_applied: world.machines[index].can_report(),
+            is_status_current: true,
+            is_confirmed: state.is_confirmed,
+            is_lowered: Some(northbound.is_lowered(&id)),
+            gateway_rows: match northbound.count(&id) {
+                0 => GatewayRows::Absent,
+                _ => GatewayRows::Present,
+            },
+            ..Facts::default()
+        };
+        facts.add_placement(&placement);
+
+        let phase = chassis_node.phase();
+        let is_announced = phase::announces_gateway(phase, &facts);
+        // The status of the OVNChassis keeps a node a gateway until it is evacuated.
+        facts.is_announced |= phase.is_evacuating() && !chassis_node.keeps_rows();
+        if is_announced != chassis_node.spec.gateway {
+            let machine = &mut world.machines[index];
+            Arc::make_mut(&mut machine.chassis_node).spec.gateway = is_announced;
+            world.has_changed = true;
+            return Ok(());
+        }
+        if placement.status != chassis_node.lifecycle().placement {
+            let status = &placement.status;
+            let failures = Vec::from_iter(status.failed_successors.iter().map(|f| &f.system_id));
+            let summary = (
+                placement.cause(),
+                status.port_move,
+                status.missed_heartbeat,
+                failures,
+                &status.probe_failures,
+            );
+            world.log(format_args!("node {index}: {summary:?}"));
+            lifecycle(world, index).placement = placement.status;
+            return Ok(());
+        }
+
+        let port_move = &mut state.placement.port_move;
+        match phase::next(phase, &facts) {
+            Next::Enter(next) => {
+                world.log(format_args!("node {index}: {next}"));
+                lifecycle(world, index).phase = Some(next);
+                state.is_confirmed = false;
+            }
+            Next::Do(Work::ChangePriorities) => {
+                let transaction = placement.transaction().unwrap();
+                monitor.commit(world, index, transaction)?;
+                port_move.record_commit(transaction, now.monotonic);
+            }
+            Next::Do(_) => {
+                world.databases.evacuate(&id);
+                world.has_changed = true;
+                state.is_confirmed = phase == NodePhase::RemovingRows;
+            }
+            Next::Wait(_) => {
+                for id in &placement.unasked {
+                    let barrier = lifecycle(world, index_of(id)).barrier.get_or_insert(0);
+                    *barrier += 1;
+                    let gate = &mut port_move.gate;
+                    gate.barrier
+                        .record_request(id.clone(), *barrier, now.monotonic);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns `status.lifecycle` of a node for a write.
+fn lifecycle(world: &mut World, index: usize) -> &mut Lifecycle {
+    world.has_changed = true;
+    world.machines[index]
+        .status()
+        .lifecycle
+        .get_or_insert_default()
+}

@@ -1,0 +1,265 @@
+//! Fixed histories, for behaviour that the invariants do not demand or random ones rarely reach.
+
+use ovn_chassis_api::{NodePhase, ParkingCause};
+
+use super::world::{Fault, GATEWAYS, NODES, Request};
+use super::{Event, Simulation};
+
+/// Outlasts each of these histories.
+const FOREVER: i64 = 3600;
+
+impl Simulation {
+    fn wait(&mut self, seconds: i64) {
+        self.advance(seconds).unwrap();
+    }
+
+    /// The host of the first port, whose gateways are the nodes 0 and 1.
+    fn host(&self) -> Option<usize> {
+        self.world.databases.ports[0].host
+    }
+}
+
+#[test]
+fn unclaimed_port_comes_back() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), None);
+
+    simulation.wait(20);
+    assert_eq!(simulation.host(), Some(0));
+}
+
+#[test]
+fn drain_waits_for_the_only_successor() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(0, Request::RemoveLabel));
+    simulation.wait(120);
+
+    assert_eq!(simulation.host(), None);
+    assert_eq!(simulation.world.databases.ports[1].host, Some(0));
+}
+
+#[test]
+fn broken_interface_moves_no_port() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(0, Fault::Interface, FOREVER));
+    simulation.wait(200);
+    assert_eq!(simulation.host(), Some(0));
+}
+
+#[test]
+fn broken_interfaces_do_not_prevent_a_failover() {
+    let mut simulation = Simulation::default();
+    for gateway in 0..GATEWAYS {
+        simulation.apply(&Event::Fail(gateway, Fault::Interface, FOREVER));
+    }
+    simulation.wait(95);
+
+    simulation.apply(&Event::Fail(0, Fault::Uplink, FOREVER));
+    simulation.wait(3);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn continuous_restarts_delay_a_move_once() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    for node in GATEWAYS..NODES {
+        simulation.apply(&Event::Restart(node));
+        simulation.wait(5);
+    }
+
+    let gateway = &simulation.world.machines[0].chassis_node;
+    assert_eq!(gateway.phase(), NodePhase::Parked);
+}
+
+#[test]
+fn new_probe_address_on_other_gateways_is_no_recovery() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(0, Fault::Switch, FOREVER));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(1));
+
+    for machine in &mut simulation.world.machines[1..GATEWAYS] {
+        machine.probe_address = "203.0.113.2".to_owned();
+        machine.touch(simulation.world.second);
+    }
+    simulation.wait(60);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn missed_claim_does_not_prevent_a_failover_by_probe() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(60);
+    assert_eq!(simulation.host(), Some(0));
+
+    // No report shows this recovery.
+    simulation.world.machines[1].faults.clear();
+    simulation.apply(&Event::Fail(0, Fault::Switch, FOREVER));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn silence_of_the_witnesses_is_no_recovery() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(0, Fault::Switch, FOREVER));
+    simulation.wait(10);
+    for gateway in 1..GATEWAYS {
+        simulation.apply(&Event::Fail(gateway, Fault::Silent, FOREVER));
+    }
+    simulation.wait(90);
+
+    let gateway = &simulation.world.machines[0].chassis_node;
+    assert_eq!(gateway.parking_cause(), Some(ParkingCause::Failure));
+}
+
+/// Node 1 stays parked with a port that only node 0 can take, minutes after its first move.
+#[test]
+fn later_move_waits_for_restarts_again() {
+    let history = [
+        (0, Event::Fail(0, Fault::Uplink, 70)),
+        (1, Event::Rollout),
+        (45, Event::Fail(4, Fault::Power, 4)),
+        (0, Event::Fail(0, Fault::Hung, 200)),
+        (10, Event::Ask(0, Request::Park)),
+        (2, Event::Ask(1, Request::Park)),
+        (20, Event::Lag(0, 1)),
+        (20, Event::Ask(4, Request::Park)),
+        (20, Event::Restart(1)),
+        (45, Event::Rollout),
+        (3, Event::Ask(0, Request::Release)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
+
+/// The move of node 1 is blocked when a port that has left it becomes unbound.
+#[test]
+fn blocked_move_still_redirects_an_unbound_port() {
+    let history = [
+        (10, Event::Rollout),
+        (45, Event::Fail(1, Fault::NoClaims, 4)),
+        (5, Event::Restart(2)),
+        (20, Event::Fail(0, Fault::Power, 25)),
+        (5, Event::Fail(1, Fault::Paused, 9)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
+
+/// Only node 0 has seen that node 4 claims nothing, and node 2 has to move one of the same ports.
+#[test]
+fn parked_gateways_agree_on_a_failed_successor() {
+    let history = [
+        (0, Event::Ask(2, Request::Park)),
+        (0, Event::Fail(3, Fault::Hung, 200)),
+        (0, Event::Fail(4, Fault::NoClaims, 600)),
+        (0, Event::Fail(0, Fault::Power, 4)),
+        (0, Event::Fail(1, Fault::Power, 9)),
+        (3, Event::Fail(2, Fault::Switch, 600)),
+        (45, Event::Restart(15)),
+        (5, Event::Ask(1, Request::RemoveLabel)),
+        (20, Event::Fail(0, Fault::NoFlows, 600)),
+        (45, Event::RouterDown(600)),
+        (5, Event::Rollout),
+        (1, Event::Ask(3, Request::ForcePark)),
+        (10, Event::Rollout),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
+
+/// All gateways of port 2 have failed, and node 0 begins to restart.
+#[test]
+fn failed_gateways_do_not_pass_a_port_back_and_forth() {
+    let history = [
+        (0, Event::Ask(1, Request::Park)),
+        (0, Event::Fail(0, Fault::Tunnels, 200)),
+        (0, Event::Fail(0, Fault::NoClaims, 70)),
+        (5, Event::Fail(1, Fault::Hung, 70)),
+        (1, Event::Fail(2, Fault::Uplink, 70)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
+
+#[test]
+fn late_claim_is_forgotten_after_the_recovery() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Fail(0, Fault::Uplink, 40));
+    simulation.wait(30);
+
+    // No report shows this recovery.
+    simulation.world.machines[1].faults.clear();
+    simulation.wait(120);
+    let drain = simulation.world.machines[0].chassis_node.lifecycle();
+    assert_eq!(drain.phase, Some(NodePhase::Active));
+    assert_eq!(drain.placement.failed_successors, []);
+}
+
+/// The first gateways of port 2 are the nodes 0, 1 and 2.
+#[test]
+fn silent_gateway_keeps_the_port_that_bfd_moved_to_it() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::Silent, FOREVER));
+    simulation.wait(45);
+    simulation.apply(&Event::Fail(0, Fault::Power, FOREVER));
+    simulation.wait(65);
+    assert_eq!(simulation.world.databases.ports[2].host, Some(1));
+}
+
+/// The gateways of port 6 are the nodes 2, 3 and 0.
+#[test]
+fn new_leader_redirects_the_unclaimed_port_of_a_drain() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(3, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(2, Request::RemoveLabel));
+    simulation.wait(10);
+    simulation.apply(&Event::NewLeader);
+    simulation.wait(90);
+    assert_eq!(simulation.world.databases.ports[6].host, Some(0));
+}
+
+/// Node 0 comes back without its uplink, and its agent is silent before it can report that.
+#[test]
+fn return_does_not_pass_a_port_to_a_silent_gateway() {
+    let history = [
+        (0, Event::Fail(3, Fault::Power, 25)),
+        (0, Event::Fail(0, Fault::Power, 9)),
+        (0, Event::Fail(1, Fault::Switch, 25)),
+        (3, Event::Fail(0, Fault::Uplink, 200)),
+        (1, Event::Fail(0, Fault::Silent, 70)),
+        (1, Event::Fail(5, Fault::Silent, 200)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
+
+/// Node 1 accepts only node 3 for port 5, because node 0 is no witness of its failed probe. Node 3
+/// has lost its tunnels, and prefers node 0.
+#[test]
+fn port_is_not_sent_twice_to_a_gateway_that_passes_it_on() {
+    let history = [
+        (0, Event::Fail(0, Fault::NoFlows, 9)),
+        (0, Event::Fail(0, Fault::Silent, 9)),
+        (0, Event::Fail(1, Fault::Switch, 9)),
+        (0, Event::Fail(3, Fault::Tunnels, 9)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}
+
+/// The gateways of port 2 are the nodes 0, 1 and 2. Node 2 cannot show its recovery, because the
+/// router is down, and node 0 is the last witness of its failure.
+#[test]
+fn probe_failure_ends_when_its_witness_loses_the_uplink() {
+    let history = [
+        (0, Event::Fail(2, Fault::Switch, 25)),
+        (5, Event::Fail(0, Fault::Uplink, 200)),
+        (0, Event::Ask(1, Request::RemoveLabel)),
+        (0, Event::RouterDown(200)),
+    ];
+    Simulation::default().run(&history).unwrap();
+}

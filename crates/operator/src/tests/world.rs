@@ -1,0 +1,494 @@
+//! Everything outside the controller: the machines, their agents and pods, the API objects, and
+//! OVN.
+
+use std::collections::BTreeMap;
+use std::fmt::Arguments;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use ovn_chassis_api::conditions::{ConditionSpec, node as types, set_condition};
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, ProbeState, ProbeStatus};
+use ovn_chassis_controller::fixtures::{pod, time};
+use ovn_chassis_runtime::k8s::pods::{PodView, Unready};
+use serde_json::{from_value, json};
+
+use super::database::{Databases, NETWORK};
+
+/// The first nodes are the gateways.
+pub const GATEWAYS: usize = 5;
+pub const NODES: usize = 29;
+/// The most seconds by which a report is late.
+pub const MAX_LAG: i64 = 3;
+const RESTART_SECONDS: i64 = 6;
+const HEARTBEAT_SECONDS: i64 = 10;
+/// How long Kubernetes takes to mark the pods of a dead node as not ready.
+const NODE_MONITOR_SECONDS: i64 = 40;
+/// How long an agent takes to call lost BFD sessions a failure.
+const TUNNEL_GRACE_SECONDS: i64 = 12;
+const PROBE_FAILURE_SECONDS: i64 = 2;
+const PROBE_SUCCESS_SECONDS: i64 = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    Power,
+    Uplink,
+    /// Its switch drops all frames, but keeps the carrier.
+    Switch,
+    Tunnels,
+    /// `br-int` is empty, but BFD works.
+    NoFlows,
+    /// ovn-controller hangs.
+    Hung,
+    /// The version pin has paused ovn-controller.
+    Paused,
+    /// ovn-controller claims no port, and no report shows that.
+    NoClaims,
+    /// The agent cannot reach the API server.
+    Silent,
+    /// Open vSwitch cannot set up an interface that no traffic needs. Only in fixed histories.
+    Interface,
+}
+
+pub const FAULTS: [Fault; 11] = {
+    use Fault::*;
+    [
+        Power, Uplink, Uplink, Switch, Tunnels, NoFlows, Hung, Paused, NoClaims, Silent, Silent,
+    ]
+};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Request {
+    Park,
+    ForcePark,
+    Cordon,
+    /// Ends all of the above.
+    Release,
+    RemoveLabel,
+}
+
+impl Request {
+    pub const WEIGHTED: [Self; 10] = {
+        use Request::*;
+        [
+            Park,
+            Park,
+            Park,
+            Cordon,
+            Cordon,
+            Release,
+            Release,
+            Release,
+            ForcePark,
+            RemoveLabel,
+        ]
+    };
+}
+
+pub fn system_id(node: usize) -> SystemId {
+    SystemId::new(format!("n{node:02}"))
+}
+
+/// One node: what is true of it, and its API objects.
+pub struct Machine {
+    /// The second in which each current fault began, and the one in which it ends.
+    pub faults: BTreeMap<Fault, (i64, i64)>,
+    /// The second in which the current restart of its daemons began.
+    pub restarting_since: Option<i64>,
+    /// The second in which a fault last began or ended.
+    pub changed_at: i64,
+    /// The last second in which its agent could not report.
+    pub silent_at: i64,
+    /// The last second in which a fault kept it from following.
+    pub stuck_at: i64,
+    pub lag: i64,
+    report_at: Option<i64>,
+    heartbeat_at: i64,
+    /// `None` on a compute node.
+    probe: Option<ProbeState>,
+    pub probe_address: String,
+    /// Whether its latest probe was answered, and the second in which that last changed.
+    answers: (bool, i64),
+    pub chassis_node: Arc<OVNChassisNode>,
+    pub node: Arc<Node>,
+    pub pods: Vec<PodView>,
+}
+
+impl Machine {
+    fn new(index: usize) -> Self {
+        let is_gateway = index < GATEWAYS;
+        let name = system_id(index).to_string();
+        let chassis_node = json!({
+            "metadata": {"name": name},
+            "spec": {
+                "chassisName": "c",
+                "nodeName": name,
+                "systemID": name,
+                "role": if is_gateway { "Gateway" } else { "Chassis" },
+                "gateway": is_gateway,
+                "bridgeMappings": [{"physicalNetwork": NETWORK, "bridge": "br-ex"}],
+            },
+            "status": {"lifecycle": {"phase": "Active"}},
+        });
+        let labels = json!({"chassis": "true", "gateway": is_gateway.to_string()});
+        let node = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
+
+        let mut machine = Self {
+            faults: BTreeMap::new(),
+            restarting_since: None,
+            changed_at: -100,
+            silent_at: -100,
+            stuck_at: -100,
+            lag: 0,
+            report_at: None,
+            heartbeat_at: 0,
+            probe: is_gateway.then_some(ProbeState::Answered),
+            probe_address: "203.0.113.1".to_owned(),
+            answers: (true, -100),
+            chassis_node: Arc::new(from_value(chassis_node).unwrap()),
+            node: Arc::new(from_value(node).unwrap()),
+            pods: vec![pod("first", true, -1000)],
+        };
+        machine.report(0);
+        machine
+    }
+
+    pub fn has(&self, faults: &[Fault]) -> bool {
+        faults.iter().any(|fault| self.faults.contains_key(fault))
+    }
+
+    /// Whether the other nodes have a BFD session with it.
+    pub fn is_alive(&self) -> bool {
+        !self.has(&[Fault::Power, Fault::Tunnels]) && self.restarting_since.is_none()
+    }
+
+    pub fn forwards(&self) -> bool {
+        self.is_alive() && !self.has(&[Fault::Uplink, Fault::Switch, Fault::NoFlows])
+    }
+
+    pub fn follows(&self) -> bool {
+        let faults = [Fault::Power, Fault::NoFlows, Fault::Hung, Fault::Paused];
+        !self.has(&faults) && self.restarting_since.is_none()
+    }
+
+    pub fn claims(&self) -> bool {
+        self.follows() && !self.has(&[Fault::NoClaims])
+    }
+
+    pub fn can_report(&self) -> bool {
+        !self.has(&[Fault::Power, Fault::Silent])
+    }
+
+    /// Whether its standby may take over.
+    pub fn is_granted(&self) -> bool {
+        let mut slot = self.chassis_node.spec.rollout_slot.iter();
+        let standby = self.pods.get(1);
+        standby.is_some_and(|pod| slot.any(|slot| slot.grants.contains(&pod.uid)))
+    }
+
+    /// Records a change, which the agent then reports.
+    pub fn touch(&mut self, second: i64) {
+        self.changed_at = second;
+        self.report_at.get_or_insert(second + self.lag);
+    }
+
+    /// Ends faults and restarts, and updates the pods. Returns whether the pods have changed.
+    fn advance(&mut self, second: i64) -> bool {
+        let ended = self.faults.extract_if(.., |_, (_, end)| *end <= second);
+        for (fault, _) in Vec::from_iter(ended) {
+            self.touch(second);
+            if matches!(fault, Fault::Power | Fault::NoClaims) {
+                self.restarting_since = Some(second);
+            }
+        }
+        if self.age_of(Fault::Tunnels, second) == Some(TUNNEL_GRACE_SECONDS) {
+            self.report_at.get_or_insert(second);
+        }
+        if !self.can_report() {
+            self.silent_at = second;
+        }
+        if self.has(&[Fault::Hung, Fault::Paused, Fault::NoFlows]) {
+            self.stuck_at = second;
+        }
+
+        if let Some(age) = self.age_of(Fault::Power, second) {
+            self.restarting_since = None;
+            return age == NODE_MONITOR_SECONDS && self.set_pod_ready(false, second);
+        }
+        match self.restarting_since {
+            None if self.is_granted() && self.can_report() => {
+                self.restarting_since = Some(second);
+                self.touch(second);
+                false
+            }
+            Some(since) if second >= since + RESTART_SECONDS => {
+                self.restarting_since = None;
+                self.touch(second);
+                if self.is_granted() {
+                    self.pods.remove(0);
+                }
+                self.set_pod_ready(true, second)
+            }
+            _ => false,
+        }
+    }
+
+    fn age_of(&self, fault: Fault, second: i64) -> Option<i64> {
+        Some(second - self.faults.get(&fault)?.0)
+    }
+
+    fn set_pod_ready(&mut self, is_ready: bool, second: i64) -> bool {
+        let pod = &mut self.pods[0];
+        pod.ready = is_ready;
+        pod.unready = (!is_ready).then(|| Unready {
+            grace_until: time(second + 30),
+            since: time(second),
+            pod: pod.uid.clone(),
+        });
+        true
+    }
+
+    fn run_probe(&mut self, second: i64, is_router_up: bool) {
+        let Some(previous) = self.probe else {
+            return;
+        };
+        let is_answered = is_router_up && !self.has(&[Fault::Power, Fault::Uplink, Fault::Switch]);
+        if is_answered != self.answers.0 {
+            self.answers = (is_answered, second);
+        }
+
+        let state = match (is_answered, second - self.answers.1) {
+            _ if self.has(&[Fault::Uplink]) || self.restarting_since.is_some() => {
+                ProbeState::Unknown
+            }
+            (false, PROBE_FAILURE_SECONDS..) => ProbeState::Unanswered,
+            (true, PROBE_SUCCESS_SECONDS..) => ProbeState::Answered,
+            (true, _) if previous == ProbeState::Unanswered => ProbeState::Unknown,
+            _ => previous,
+        };
+        if self.probe.replace(state) != Some(state) {
+            self.report_at.get_or_insert(second + self.lag);
+        }
+    }
+
+    /// Lets the agent write what is due. Returns whether that is more than a heartbeat.
+    fn run_agent(&mut self, second: i64) -> bool {
+        let node = &self.chassis_node;
+        let barrier = node.lifecycle().barrier.unwrap_or(0);
+        let is_idle = !self.has(&[Fault::Hung]) && self.restarting_since.is_none();
+        let is_current = self.answers.0 || self.probe != Some(ProbeState::Answered);
+        let passes_barrier = barrier != node.passed_barrier() && is_idle && is_current;
+        if passes_barrier {
+            self.report_at.get_or_insert(second + self.lag);
+        }
+        if !self.can_report() {
+            return false;
+        }
+
+        if node.lifecycle().placement.has_gateway_rows && second >= self.heartbeat_at {
+            self.heartbeat_at = second + HEARTBEAT_SECONDS;
+            let heartbeat = node.heartbeat() + 1;
+            self.status().heartbeat = Some(heartbeat);
+        }
+        if self.report_at.take_if(|due| *due <= second).is_none() {
+            return false;
+        }
+        if passes_barrier {
+            self.status().passed_barrier = Some(barrier);
+        }
+        self.report(second);
+        true
+    }
+
+    pub fn status(&mut self) -> &mut ovn_chassis_api::OVNChassisNodeStatus {
+        let node = Arc::make_mut(&mut self.chassis_node);
+        node.status.get_or_insert_default()
+    }
+
+    fn report(&mut self, second: i64) {
+        let failure = |fault, reason| self.has(&[fault]).then_some(reason);
+        let restart = self.restarting_since.map(|_| "FlowRestoreWait");
+        let tunnels = match self.age_of(Fault::Tunnels, second) {
+            Some(TUNNEL_GRACE_SECONDS..) => Some("BFDSessionsDown"),
+            age => age.map(|_| "BFDSessionsLost"),
+        };
+        let no_flows = failure(Fault::NoFlows, "FlowRestoreOverdue");
+        let interface = failure(Fault::Interface, "InterfaceError");
+        let reasons = [
+            (types::OVS_READY, restart.or(no_flows).or(interface)),
+            (
+                types::CONTROLLER_READY,
+                failure(Fault::Hung, "NotResponding"),
+            ),
+            (types::UPLINKS_READY, failure(Fault::Uplink, "UplinkDown")),
+            (types::TUNNELS_READY, tunnels),
+            (
+                types::VERSIONS_COMPATIBLE,
+                failure(Fault::Paused, "PausedByVersionPin"),
+            ),
+        ];
+        let failed_network = failure(Fault::Uplink, NETWORK).map(str::to_owned);
+        let probe = self.probe.map(|state| ProbeStatus {
+            network: NETWORK.to_owned(),
+            target: self.probe_address.clone(),
+            state,
+        });
+        let reporter = self.pods[0].uid.clone();
+
+        let status = self.status();
+        status.failed_networks = Vec::from_iter(failed_network);
+        status.probes = Vec::from_iter(probe);
+        status.reported_by = Some(reporter);
+        for (type_, reason) in reasons {
+            let condition = ConditionSpec {
+                type_,
+                status: reason.is_none_or(|reason| reason == "BFDSessionsLost"),
+                reason: reason.unwrap_or("Fine"),
+                message: String::new(),
+            };
+            set_condition(
+                &mut status.conditions,
+                &condition,
+                None,
+                &Time(time(second)),
+            );
+        }
+    }
+}
+
+pub struct World {
+    pub second: i64,
+    pub chassis: Arc<OVNChassis>,
+    pub machines: Vec<Machine>,
+    pub databases: Databases,
+    /// The second from which on the router answers probes.
+    pub router_up_at: i64,
+    /// Something that the controller watches has changed, other than a heartbeat.
+    pub has_changed: bool,
+    /// What has happened, for the message of a failure.
+    pub history: Vec<String>,
+}
+
+impl Default for World {
+    fn default() -> Self {
+        let spec = json!({
+            "nodeSelector": {"chassis": "true"},
+            "gateway": {"nodeSelector": {"gateway": "true"}},
+            "drain": {"onCordon": "MoveGateways"},
+        });
+        let chassis = json!({"metadata": {"name": "c"}, "spec": spec});
+        Self {
+            second: 0,
+            chassis: Arc::new(from_value(chassis).unwrap()),
+            machines: (0..NODES).map(Machine::new).collect(),
+            databases: Databases::default(),
+            router_up_at: -100,
+            has_changed: true,
+            history: Vec::new(),
+        }
+    }
+}
+
+impl World {
+    pub fn now(&self) -> Timestamp {
+        time(self.second)
+    }
+
+    pub fn log(&mut self, text: Arguments<'_>) {
+        self.history.push(format!("{:4} {text}", self.second));
+    }
+
+    pub fn tick(&mut self) {
+        self.second += 1;
+        for machine in &mut self.machines {
+            self.has_changed |= machine.advance(self.second);
+            machine.run_probe(self.second, self.second >= self.router_up_at);
+            self.has_changed |= machine.run_agent(self.second);
+        }
+        self.run_ovn();
+    }
+
+    /// The gateway that OVN wants to host a port.
+    pub fn choice(&self, port: usize) -> Option<usize> {
+        self.databases.ports[port].choose(|node| self.machines[node].is_alive())
+    }
+
+    /// The chosen gateway claims a port if it can. Otherwise the previous one releases it if it
+    /// can.
+    fn run_ovn(&mut self) {
+        for port in 0..self.databases.ports.len() {
+            let host = self.databases.ports[port].host;
+            let choice = self.choice(port);
+            let next = match choice {
+                Some(choice) if self.machines[choice].claims() => Some(choice),
+                _ => host.filter(|host| Some(*host) == choice || !self.machines[*host].follows()),
+            };
+            if next != host {
+                self.log(format_args!("port {port} is bound to {next:?}"));
+                self.databases.bind(port, next);
+                self.has_changed = true;
+            }
+        }
+    }
+
+    pub fn fail(&mut self, node: usize, fault: Fault, seconds: i64) {
+        let machine = &mut self.machines[node];
+        let period = (self.second, self.second + seconds);
+        machine.faults.entry(fault).or_insert(period);
+        machine.touch(self.second);
+    }
+
+    pub fn restart(&mut self, node: usize) {
+        let machine = &mut self.machines[node];
+        machine.restarting_since.get_or_insert(self.second);
+        machine.touch(self.second);
+    }
+
+    pub fn ask(&mut self, node: usize, request: Request) {
+        let node = Arc::make_mut(&mut self.machines[node].node);
+        let mut annotate = |value: &str| {
+            let annotations = node.annotations_mut();
+            annotations.insert(PARK_ANNOTATION.to_owned(), value.to_owned());
+        };
+        match request {
+            Request::Park => annotate("true"),
+            Request::ForcePark => annotate(PARK_FORCED),
+            Request::Cordon => node.spec.as_mut().unwrap().unschedulable = Some(true),
+            Request::Release => {
+                node.annotations_mut().clear();
+                node.spec.as_mut().unwrap().unschedulable = None;
+            }
+            Request::RemoveLabel => _ = node.labels_mut().remove("gateway"),
+        }
+        self.has_changed = true;
+    }
+
+    /// Gives each node that has no standby a new one.
+    pub fn create_standbys(&mut self) {
+        let name = format!("pod-{}", self.second);
+        let mut standby = pod(&name, false, self.second + 1);
+        standby.revision = name;
+        for machine in &mut self.machines {
+            if machine.pods.len() == 1 && machine.pods[0].uid != standby.uid {
+                machine.pods.push(standby.clone());
+            }
+        }
+        self.has_changed = true;
+    }
+
+    /// Ends all faults and requests. Removed labels stay removed.
+    pub fn repair(&mut self) {
+        self.log(format_args!("repair"));
+        self.router_up_at = self.router_up_at.min(self.second);
+        for node in 0..NODES {
+            self.ask(node, Request::Release);
+            for (_, end) in self.machines[node].faults.values_mut() {
+                *end = self.second;
+            }
+        }
+    }
+}

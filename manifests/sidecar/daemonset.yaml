@@ -1,0 +1,85 @@
+# A chassis DaemonSet of your own, with the two things that ovn-chassis adds: the agent as a sidecar,
+# and the preStop hooks. docs/sidecar.md explains them.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: chassis
+  namespace: openstack
+spec:
+  selector:
+    matchLabels: {app: chassis}
+  template:
+    metadata:
+      labels: {app: chassis, ovn.openstack.c5c3.io/agent: external}
+    spec:
+      # The same as spec.nodeSelector of the OVNChassis.
+      nodeSelector: {openstack.c5c3.io/chassis: "true"}
+      serviceAccountName: chassis
+      hostNetwork: true
+      priorityClassName: system-node-critical
+      tolerations: [{operator: Exists}]
+      terminationGracePeriodSeconds: 60
+      initContainers:
+      - name: agent
+        image: &ovn-chassis registry.example/ovn-chassis:0.1.0
+        restartPolicy: Always
+        args: [agent, --external]
+        env:
+        - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+        - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+        securityContext: {runAsUser: 0, capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_RAW]}}
+        resources: {requests: {cpu: 10m, memory: 16Mi}}
+        volumeMounts:
+        - &run-openvswitch {name: run-openvswitch, mountPath: /run/openvswitch}
+        - &run-ovn {name: run-ovn, mountPath: /run/ovn}
+        - {name: run-agent, mountPath: /run/ovn-chassis}
+      - name: hooks
+        image: *ovn-chassis
+        args: [install, /opt/ovn-chassis]
+        volumeMounts: [&hooks {name: hooks, mountPath: /opt/ovn-chassis}]
+      containers:
+      - name: ovsdb-server
+        # Any image with Open vSwitch and OVN.
+        image: &image registry.example/ovn-chassis:0.1.0
+        command:
+        - sh
+        - -ec
+        - |
+          [ -e /database/conf.db ] || ovsdb-tool create /database/conf.db
+          exec ovsdb-server /database/conf.db --remote=punix:/run/openvswitch/db.sock --pidfile
+        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovsdb-server]}}}
+        volumeMounts: [*hooks, *run-openvswitch, {name: database, mountPath: /database}]
+      - name: ovs-vswitchd
+        image: *image
+        command: [ovs-vswitchd, --pidfile]
+        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovs-vswitchd]}}}
+        securityContext: {capabilities: {add: [NET_ADMIN, NET_BROADCAST, SYS_NICE]}}
+        resources: {requests: {cpu: 100m}}
+        volumeMounts: [*hooks, *run-openvswitch]
+      - name: ovn-controller
+        image: *image
+        command:
+        - sh
+        - -ec
+        - |
+          ovs-vsctl --retry --no-wait init -- --may-exist add-br br-ex -- --may-exist add-port br-ex eth1 \
+            -- set Open_vSwitch . external_ids:system-id="$NODE_NAME" external_ids:hostname="$NODE_NAME" \
+            external_ids:ovn-encap-type=geneve external_ids:ovn-encap-ip="$HOST_IP" \
+            external_ids:ovn-bridge-mappings=physnet1:br-ex 'external_ids:ovn-remote="ssl:192.0.2.1:6642"'
+          ip link set eth1 up
+          exec ovn-controller --pidfile -p /tls/tls.key -c /tls/tls.crt -C /tls/ca.crt
+        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovn-controller]}}}
+        env:
+        - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+        securityContext: {capabilities: {add: [NET_ADMIN]}}
+        resources: {requests: {cpu: 100m}}
+        volumeMounts: [*hooks, *run-openvswitch, *run-ovn, {name: tls, mountPath: /tls}]
+      volumes:
+      - {name: run-openvswitch, hostPath: {path: /run/openvswitch}}
+      - {name: run-ovn, hostPath: {path: /run/ovn}}
+      - {name: run-agent, hostPath: {path: /run/ovn-chassis}}
+      - {name: hooks, emptyDir: {}}
+      - {name: database, hostPath: {path: /var/lib/openvswitch}}
+      - {name: tls, secret: {secretName: ovn-client}}

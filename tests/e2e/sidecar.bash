@@ -1,0 +1,43 @@
+# What both examples of sidecar mode have to pass. node-a is the active gateway and node-b the
+# standby.
+
+source "$(dirname "${BASH_SOURCE[0]}")/helpers.bash"
+source "$REPO/benches/packet-loss/strategies/sidecar.bash"
+
+assert_park_keeps_traffic() {
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+
+  ovn-chassis park node-a
+  assert_output 'node-b hosts the port' "$(chassis_uuid node-b)" active_chassis
+  ovn-chassis unpark node-a
+  wait_for_recovery
+
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
+}
+
+# assert_fails_over set_carrier|set_forwarding MAX_LOST
+assert_fails_over() {
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+
+  defer "$1" node-a up
+  "$1" node-a down
+  eventually 60 'node-b hosts the port' output_is "$(chassis_uuid node-b)" active_chassis
+  eventually 60 'vm3 reaches the provider network without node-a' can_reach vm3 outside
+  "$1" node-a up
+  wait_for_recovery
+
+  assert_loss east-west=0 "north-south=$2"
+}
+
+assert_drain_keeps_traffic() {
+  local id
+  id=$(system_id node-a)
+  start_flows 'east-west:vm2>vm3' 'north-south:vm3>outside'
+
+  drain_by_guide node-a
+
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
+  assert_output 'ovn-controller has stopped' '' daemon_pids node-a ovn-controller
+  assert_output 'no row of node-a is left' 0 count_rows "$id"
+  assert_output_matches 'the other nodes are ready' '2 of 2 nodes ready' ovn-chassis status
+}

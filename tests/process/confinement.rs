@@ -1,0 +1,185 @@
+//! What the controller's token can do if the chart is installed without the operator.
+
+use ovn_chassis_api::OVNChassis;
+use ovn_chassis_api::names::JobKind;
+use ovn_chassis_controller::resources::{ControllerImage, jobs};
+use serde_json::{Value, json};
+use test_support::control_plane::ControlPlane;
+use test_support::kube_api::{
+    CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NODE, OVN_CHASSIS, POD, ROLE_BINDING, RequestError,
+    SECRET, SERVICE_ACCOUNT,
+};
+use test_support::poll_until_true;
+use test_support::world::{DEFAULT_TIMEOUT, SYSTEM_NAMESPACE, World};
+
+use crate::chart::{CHART, helm};
+
+const NAMESPACE: &str = "default";
+/// The chart values without the operator, and with the image that [`World`] passes on.
+pub const MINIMAL_VALUES: [&str; 2] = [
+    "--set=operator.enabled=false",
+    "--set=image.repository=registry.example/ovn-chassis,image.tag=test",
+];
+
+/// Returns the Job and the log pod that the controller would create.
+fn own_workloads(chassis: Value) -> (Value, Value) {
+    let chassis: OVNChassis = serde_json::from_value(chassis).unwrap();
+    let image = ControllerImage {
+        reference: "registry.example/ovn-chassis:test".to_owned(),
+        ..ControllerImage::default()
+    };
+    let mut job = jobs::job(&chassis, &image, 300, JobKind::Evacuate, &"a".into());
+    let manifest = json!(job);
+    job.metadata.uid = Some("00000000-0000-4000-8000-000000000001".to_owned());
+    (
+        manifest,
+        json!(jobs::failure_log_pod(&job, &image, "cause")),
+    )
+}
+
+/// Returns changes to a pod spec, as the path of a field and its value, that would gain privileges.
+fn escalations() -> Vec<(&'static str, Value)> {
+    let secret = json!({"name": "s"});
+    let token = json!({"sources": [{"serviceAccountToken": {"path": "token"}}]});
+    let variable = json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}});
+    let shell = json!({"exec": {"command": ["sh"]}});
+    vec![
+        (
+            "/volumes",
+            json!([{"name": "v", "hostPath": {"path": "/"}}]),
+        ),
+        (
+            "/volumes",
+            json!([{"name": "v", "secret": {"secretName": "s"}}]),
+        ),
+        ("/volumes", json!([{"name": "v", "projected": token}])),
+        ("/hostNetwork", json!(true)),
+        ("/hostPID", json!(true)),
+        ("/hostIPC", json!(true)),
+        ("/initContainers", json!([{"name": "i", "image": "i"}])),
+        ("/containers/0/securityContext", json!({"privileged": true})),
+        ("/containers/0/securityContext/runAsNonRoot", json!(false)),
+        (
+            "/containers/0/securityContext/capabilities",
+            json!({"add": ["NET_ADMIN"]}),
+        ),
+        ("/containers/0/command", json!(["sh", "-c", "id", "x"])),
+        ("/containers/0/env", json!([variable])),
+        ("/containers/0/envFrom", json!([{"secretRef": secret}])),
+        ("/containers/0/lifecycle", json!({"postStart": shell})),
+        ("/containers/0/livenessProbe", shell),
+    ]
+}
+
+fn with_field(object: &Value, path: &str, value: Value) -> Value {
+    let mut object = object.clone();
+    let (parent, field) = path.rsplit_once('/').unwrap();
+    object.pointer_mut(parent).unwrap()[field] = value;
+    object
+}
+
+#[track_caller]
+fn assert_forbidden(what: &str, response: Result<Value, RequestError>) {
+    let error = response.expect_err(what);
+    assert_eq!(error.code, 403, "{what}: {error}");
+}
+
+fn controller_client(control_plane: &ControlPlane) -> KubeApi {
+    let kubeconfig = control_plane.dir.join("controller.kubeconfig");
+    let user = format!("system:serviceaccount:{SYSTEM_NAMESPACE}:ovn-chassis-controller");
+    control_plane.kubeconfig_as(&kubeconfig, &user, &["system:authenticated"]);
+    KubeApi::from_kubeconfig(&kubeconfig)
+}
+
+#[test]
+fn minimal_token_cannot_reach_the_nodes() {
+    let control_plane = ControlPlane::start("cp-minimal", &[]);
+    let arguments = [&[CHART, "--create-namespace"], &MINIMAL_VALUES[..]].concat();
+    helm(&control_plane, "install", &arguments).unwrap();
+    control_plane.wait_for_crds();
+    let admin = &control_plane.admin;
+    let named = |name: &str| json!({"metadata": {"name": name}});
+    let script = json!({"metadata": {"name": "bin"}, "data": {"start.sh": "true"}});
+    admin.create(SERVICE_ACCOUNT, NAMESPACE, named("default"));
+    admin.create(SECRET, NAMESPACE, named("s"));
+    admin.create(CONFIG_MAP, NAMESPACE, script);
+    admin.create(NODE, "", named("a"));
+    let chassis = json!({"metadata": {"name": "c"}, "spec": World::chassis_spec(&json!({}))});
+    let (job, pod) = own_workloads(admin.create(OVN_CHASSIS, NAMESPACE, chassis));
+
+    let controller = controller_client(&control_plane);
+    let create = |kind: Kind, object: Value| controller.try_create(kind, NAMESPACE, object);
+    let merge = |kind: Kind, name: &str, patch: Value| {
+        controller.try_merge(kind, NAMESPACE, name, "", &patch)
+    };
+    poll_until_true("the policy to be enforced", DEFAULT_TIMEOUT, || {
+        let response = merge(CONFIG_MAP, "bin", json!({"data": {"start.sh": "id"}}));
+        response.is_err_and(|error| error.message.contains("ovn-chassis-confinement"))
+    });
+
+    for kind in [DAEMON_SET, ROLE_BINDING, SERVICE_ACCOUNT, SECRET] {
+        assert_forbidden(kind.kind, create(kind, named("x")));
+    }
+    assert_forbidden("reading", controller.try_get(SECRET, NAMESPACE, "s"));
+
+    for (field, value) in escalations() {
+        let changed = with_field(&pod, &format!("/spec{field}"), value.clone());
+        assert_forbidden(field, create(POD, changed));
+        let changed = with_field(&job, &format!("/spec/template/spec{field}"), value);
+        assert_forbidden(field, create(JOB, changed));
+    }
+    for (kind, object, field, value) in [
+        (POD, &pod, "/spec/automountServiceAccountToken", json!(true)),
+        (POD, &pod, "/spec/containers/0/image", json!("other")),
+        (JOB, &job, "/spec/managedBy", Value::Null),
+    ] {
+        assert_forbidden(field, create(kind, with_field(object, field, value)));
+    }
+
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "x", "uid": "x"});
+    for (kind, name, patch) in [
+        (
+            NODE,
+            "a",
+            json!({"metadata": {"labels": {"role": "admin"}}}),
+        ),
+        (NODE, "a", json!({"metadata": {"ownerReferences": [owner]}})),
+        (NODE, "a", json!({"spec": {"unschedulable": true}})),
+        (OVN_CHASSIS, "c", json!({"spec": {"seLinuxType": "spc_t"}})),
+    ] {
+        assert_forbidden(&patch.to_string(), merge(kind, name, patch));
+    }
+
+    let entries = |name: &str, manager: &str, entry: &str| {
+        let labels = json!({"app.kubernetes.io/managed-by": manager});
+        json!({"metadata": {"name": name, "labels": labels}, "data": {"a": entry}})
+    };
+    let ours = |entry: &str| entries("c-nodes", "ovn-chassis-controller", entry);
+    for entry in [
+        "SYSTEM_ID=$(id)\n",
+        "SYSTEM_ID=a\nreboot\n",
+        "SYSTEM_ID=a id\n",
+    ] {
+        assert_forbidden(entry, create(CONFIG_MAP, ours(entry)));
+    }
+    admin.create(
+        CONFIG_MAP,
+        NAMESPACE,
+        entries("their-nodes", "other", "SYSTEM_ID=a\n"),
+    );
+    let takeover = entries("their-nodes", "ovn-chassis-controller", "SYSTEM_ID=b\n");
+    assert_forbidden("takeover", merge(CONFIG_MAP, "their-nodes", takeover));
+
+    // What it does need still works, so the requests above failed for their changes alone.
+    let mut largest = ours("");
+    for number in 0..8000 {
+        largest["data"][format!("node-{number}")] = json!(format!(
+            "SYSTEM_ID={number:036}\nGATEWAY=false\nBRIDGE_MAPPINGS=physnet1:br-ex\nENCAP_TYPE=geneve\n"
+        ));
+    }
+    create(CONFIG_MAP, largest).unwrap();
+    create(JOB, job).unwrap();
+    create(POD, pod).unwrap();
+    let label = json!({"metadata": {"labels": {"ovn.openstack.c5c3.io/chassis-owner": "c"}}});
+    merge(NODE, "a", label).unwrap();
+}

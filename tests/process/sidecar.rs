@@ -1,0 +1,344 @@
+//! Sidecar mode: plain daemons in somebody else's pod, and the agent with `--external`.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use test_support::central::Topology;
+use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
+use test_support::kube_api::{
+    DAEMON_SET, NODE as NODE_KIND, OVN_CHASSIS, POD, SECRET, format_condition,
+};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{binaries, poll_until, poll_until_true, repository_root};
+
+use crate::chart::{CHART, helm};
+use crate::cli::assert_command;
+use crate::confinement::MINIMAL_VALUES;
+use crate::docs_examples::{adapt_block, prepare_home, read_code_blocks, run_script};
+use crate::gateways::{has_gateway_flag, patch_spec, wait_for_message};
+
+const NODE: &str = "node-a";
+const ID: &str = "their-id";
+const ZONES: &str = "availability-zones=nova";
+
+/// One gateway whose daemons run before ovn-chassis is installed.
+struct Cloud {
+    vswitchd: Daemon,
+    pod: Value,
+    world: World,
+}
+
+impl Cloud {
+    fn new() -> Self {
+        let mut world = World::with_guide_names(Topology::default());
+        apply(&world, &read_example("agent-rbac.yaml"));
+        world.add_node(NODE, true, true);
+        let pod = json!({
+            "metadata": {"name": "chassis-a", "labels": {"app": "chassis"}},
+            "spec": {
+                "nodeName": NODE,
+                "serviceAccountName": "chassis",
+                "containers": [{"name": "ovn-controller", "image": "none.example/ovn"}],
+            },
+        });
+        let pod = world.kube.create(POD, &world.namespace, pod);
+        world.set_pod_status("chassis-a", "True", json!({"running": {}}));
+
+        let node = world.nodes.get_mut(NODE).unwrap();
+        node.use_plain_database();
+        let settings = [
+            format!("system-id={ID}"),
+            format!("hostname={NODE}"),
+            format!("ovn-remote=\"{}\"", world.central.southbound.addresses()),
+            "ovn-encap-type=geneve".to_owned(),
+            format!("ovn-encap-ip={}", node.encap_ip),
+            format!("ovn-cms-options=\"{ZONES},enable-chassis-as-gw\""),
+        ];
+        for setting in settings {
+            node.vsctl(&["set", "open", ".", &format!("external_ids:{setting}")]);
+        }
+        let vswitchd = node.start_vswitchd();
+        node.start_ovn_controller(&world.central);
+        poll_until_true("the chassis to register", DEFAULT_TIMEOUT, || {
+            world.central.chassis_names() == [ID]
+        });
+        Self {
+            vswitchd,
+            pod,
+            world,
+        }
+    }
+
+    /// Starts the controller, with an OVNChassis that selects the pods with this `app` label.
+    fn install(&mut self, app: &str) {
+        self.world.create_chassis(selecting(app));
+        self.world.start_controller(&["--no-operator"], &[]);
+    }
+
+    fn agent_command(&self) -> DaemonCommand {
+        let uid = self.pod["metadata"]["uid"].as_str().unwrap();
+        let command = self.world.agent_command(&self.pod);
+        command.args(["--external", "--pod-uid", uid])
+    }
+
+    fn start_agent(&mut self) {
+        self.world.node_mut(NODE).agent = Some(self.agent_command().start());
+    }
+
+    /// Runs the preStop hook of a daemon's container, which has no `POD_UID`.
+    fn pre_stop(&self, daemon: &str) -> Result<String, CommandError> {
+        let node = self.world.node(NODE);
+        let mut command = Command::new(binaries::ovn_chassis());
+        command
+            .args(["hook", "pre-stop", "--external", daemon])
+            .env("OVS_RUNDIR", &node.ovs_rundir)
+            .env("OVN_RUNDIR", &node.ovn_rundir);
+        run(&mut command, DEFAULT_TIMEOUT)
+    }
+
+    /// Acts as the kubelet.
+    fn delete_pod(&mut self) {
+        for daemon in ["ovn-controller", "ovs-vswitchd", "ovsdb-server"].repeat(2) {
+            self.pre_stop(daemon).unwrap();
+        }
+        let node = self.world.node_mut(NODE);
+        let controller = node.ovn_controller.as_mut().unwrap();
+        for daemon in [controller, &mut self.vswitchd, &mut node.database] {
+            assert!(daemon.wait(DEFAULT_TIMEOUT).success());
+        }
+        node.agent = None;
+        self.world.force_delete_pod("chassis-a");
+    }
+
+    /// Returns everything in the node's database that somebody else has configured.
+    fn configuration(&self) -> String {
+        let node = self.world.node(NODE);
+        let columns = "--columns=external_ids,other_config,bridges";
+        node.vsctl(&[columns, "list", "open", "--", "list-br"])
+    }
+
+    #[track_caller]
+    fn wait_node_condition(&self, type_: &str, fragments: &[&str]) {
+        poll_until(&format!("{type_} {fragments:?}"), DEFAULT_TIMEOUT, || {
+            let node = self.world.chassis_node(NODE).unwrap_or_default();
+            let text = format_condition(&node, type_);
+            let is_found = fragments.iter().all(|fragment| text.contains(fragment));
+            is_found.then_some(()).ok_or(text)
+        });
+    }
+}
+
+fn selecting(app: &str) -> Value {
+    json!({"externalPods": {"selector": {"matchLabels": {"app": app}}}})
+}
+
+fn read_example(file: &str) -> String {
+    std::fs::read_to_string(repository_root().join("manifests/sidecar").join(file)).unwrap()
+}
+
+fn apply(world: &World, manifest: &str) {
+    let path = world.dir.join("manifest.yaml");
+    std::fs::write(&path, manifest).unwrap();
+    let arguments = ["apply", "-f", path.to_str().unwrap()];
+    world.control_plane.kubectl(&arguments).unwrap();
+}
+
+/// Replaces the permissions of the controller with those that it has without the operator.
+fn use_minimal_permissions(world: &mut World) {
+    world.control_plane.discard_on_drop = true;
+    let adopt = [CHART, "--install", "--take-ownership", "--force-conflicts"];
+    helm(
+        &world.control_plane,
+        "upgrade",
+        &[&adopt[..], &MINIMAL_VALUES].concat(),
+    )
+    .unwrap();
+    let leftover = ["delete", "clusterrolebinding", "ovn-chassis-secrets"];
+    world.control_plane.kubectl(&leftover).unwrap();
+}
+
+#[test]
+fn drains_with_minimal_permissions() {
+    let mut cloud = Cloud::new();
+    use_minimal_permissions(&mut cloud.world);
+    cloud.world.seed_gateway_ports("lr0", 2, &[(ID, 5)]);
+    poll_until_true("ovn-controller to create br-int", DEFAULT_TIMEOUT, || {
+        cloud.configuration().contains("br-int")
+    });
+    let before = cloud.configuration();
+    cloud.install("chassis");
+    cloud.start_agent();
+
+    let world = &cloud.world;
+    world.wait_condition("CentralReady", "False", "ClientSecretReadError");
+    apply(
+        world,
+        &read_example("secret-rbac.yaml").replace("[ovn-client]", "[central-client]"),
+    );
+    world.wait_gateway(NODE);
+    world.wait_condition("Ready", "True", "AllReady");
+    assert_eq!(world.recorded_system_id(NODE), ID);
+    assert_eq!(cloud.configuration(), before);
+    assert_command(world, "status", 0, &["1 of 1 nodes ready"]);
+
+    world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    world.wait_job("apply", NODE, "Complete");
+    world.wait_job("evacuate", NODE, "Complete");
+    assert!(world.central.gateway_rows().is_empty());
+    assert_eq!(world.node(NODE).external_id("ovn-cms-options"), ZONES);
+
+    world.label(NODE, &[(CHASSIS_LABEL, None)]);
+    wait_for_message(world, NODE, &["have not been deleted: chassis-a"]);
+    cloud.world.controllers[0].pause();
+    cloud.delete_pod();
+    let world = &cloud.world;
+    assert_eq!(
+        world.central.chassis_names(),
+        [ID],
+        "the hook keeps the row"
+    );
+    world.controllers[0].resume();
+    world.wait_job("chassis-del", NODE, "Complete");
+    assert!(world.central.chassis_names().is_empty());
+
+    for kind in [DAEMON_SET, SECRET] {
+        let ours = "app.kubernetes.io/managed-by=ovn-chassis-controller";
+        assert_eq!(
+            world.kube.list(kind, &world.namespace, ours),
+            [] as [Value; 0]
+        );
+    }
+}
+
+#[test]
+fn chassis_that_needs_the_operator_says_so() {
+    let mut world = World::new("no-operator", Topology::default().without_northd());
+    world.create_chassis(json!({}));
+    world.create_node_object(NODE, true, false);
+    world.start_controller(&["--no-operator"], &[]);
+
+    let fragments = ["operator.enabled=true", "spec.externalPods"];
+    world.wait_condition_message("SpecAccepted", "False", "OperatorDisabled", &fragments);
+    assert_eq!(world.owner_label(NODE), None);
+}
+
+#[test]
+fn wrong_selector_deletes_no_live_chassis() {
+    let mut cloud = Cloud::new();
+    cloud.install("typo");
+    cloud.start_agent();
+    let world = &cloud.world;
+    world.wait_condition_message("NodesReady", "False", "PodsNotSelected", &["app=typo"]);
+    assert_command(world, &format!("drain {NODE}"), 3, &["app=typo"]);
+
+    let row = world.central.sbctl(&["get", "chassis", ID, "_uuid"]);
+    world.label(NODE, &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
+    wait_for_message(world, NODE, &["app=typo", "force-drain=true"]);
+    world.wait_reconciled();
+    assert_eq!(world.central.sbctl(&["get", "chassis", ID, "_uuid"]), row);
+
+    patch_spec(world, selecting("chassis"));
+    wait_for_message(world, NODE, &["have not been deleted: chassis-a"]);
+    patch_spec(world, selecting("another-typo"));
+    wait_for_message(world, NODE, &["app=another-typo"]);
+    cloud.delete_pod();
+
+    let world = &cloud.world;
+    let annotation = "ovn.openstack.c5c3.io/force-drain";
+    let patch = json!({"metadata": {"annotations": {annotation: "true"}}});
+    world.kube.merge(NODE_KIND, "", NODE, patch);
+    world.wait_removed(NODE);
+    assert!(world.central.chassis_names().is_empty());
+    let node = world.kube.get(NODE_KIND, "", NODE).unwrap();
+    assert_eq!(node["metadata"]["annotations"][annotation], Value::Null);
+}
+
+#[test]
+fn mistakes_on_the_node_are_explained() {
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    let set = |cloud: &Cloud, setting: &str| {
+        let node = cloud.world.node(NODE);
+        node.vsctl(&["set", "open", ".", &format!("external_ids:{setting}")]);
+    };
+
+    let socket = cloud.world.node(NODE).ovs_rundir.join("db.sock");
+    let hidden = socket.with_extension("hidden");
+    set(&cloud, r#"system-id="""#);
+    std::fs::rename(&socket, &hidden).unwrap();
+    cloud.start_agent();
+    let fragments = ["db.sock", "mounts its run directory"];
+    cloud
+        .world
+        .wait_condition_message("OVSReady", "False", "", &fragments);
+
+    std::fs::rename(&hidden, &socket).unwrap();
+    let fragments = ["set external_ids:system-id"];
+    cloud
+        .world
+        .wait_condition_message("NodesReady", "False", "InvalidSystemID", &fragments);
+    assert_eq!(cloud.world.node(NODE).system_id(), "");
+    set(&cloud, &format!("system-id={ID}"));
+    cloud.world.wait_gateway(NODE);
+
+    // An init container runs before the sidecar does.
+    cloud.world.node_mut(NODE).agent = None;
+    set(&cloud, &format!("ovn-cms-options=\"{ZONES}\""));
+    cloud.start_agent();
+    cloud.wait_node_condition("ChecksPassed", &["False", "If an init script writes"]);
+    assert!(has_gateway_flag(&cloud.world, NODE));
+
+    set(&cloud, "system-id=other");
+    cloud.wait_node_condition("Applied", &["False", "from their-id to other"]);
+    for command in ["drain", "park"] {
+        assert_command(
+            &cloud.world,
+            &format!("{command} {NODE}"),
+            3,
+            &["system-id"],
+        );
+    }
+    cloud.world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    wait_for_message(&cloud.world, NODE, &["cannot be moved", "force-drain=true"]);
+}
+
+#[test]
+fn examples_are_valid() {
+    let world = World::with_guide_names(Topology::default().without_northd());
+    for example in ["sidecar", "sidecar-openstack-helm"] {
+        let directory = repository_root().join("manifests").join(example);
+        let arguments = ["create", "--dry-run=server", "-o", "name", "-f"];
+        let arguments = [&arguments[..], &[directory.to_str().unwrap()]].concat();
+        let created = world.control_plane.kubectl(&arguments).unwrap();
+        assert!(
+            created.contains(&OVN_CHASSIS.kind.to_lowercase()),
+            "{created}"
+        );
+    }
+}
+
+#[test]
+fn documented_commands_run() {
+    let mut world = World::with_guide_names(Topology::default().without_northd());
+    world.control_plane.discard_on_drop = true;
+    prepare_home(&world);
+    world.create_node_object(NODE, false, false);
+    for file in ["tls.crt", "tls.key", "ca.crt"] {
+        std::fs::write(world.dir.join(file), "").unwrap();
+    }
+
+    for (page, language) in [("README.md", "bash"), ("docs/sidecar.md", "sh")] {
+        let blocks = read_code_blocks(page, language);
+        run_script(&world, &adapt_block(&blocks.concat(), &[])).unwrap();
+    }
+    assert!(world.chassis_object()["spec"]["externalPods"].is_object());
+
+    // The pages show the same agent as the example that runs on real nodes.
+    let example: Value = serde_saphyr::from_str(&read_example("daemonset.yaml")).unwrap();
+    let mut agent = example["spec"]["template"]["spec"]["initContainers"][0].clone();
+    agent.as_object_mut().unwrap().remove("resources");
+    for page in ["docs/sidecar.md", "README.md"] {
+        let snippet: Value = serde_saphyr::from_str(&read_code_blocks(page, "yaml")[0]).unwrap();
+        assert_eq!(snippet["initContainers"][0], agent, "{page}");
+    }
+}
