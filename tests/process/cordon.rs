@@ -205,44 +205,6 @@ fn unpark_respects_rollout_order() {
 }
 
 #[test]
-fn only_annotation_parks_by_default() {
-    let (mut world, [a, b]) = gateway_pair("park", ["park-a", "park-b"], json!({}));
-
-    // Once the later annotation has taken effect, the controller has seen the cordon too.
-    set_cordoned(&world, "park-a", true);
-    annotate(&world, "park-b", PARK_ANNOTATION, Some("true"));
-    wait_for_reason(&world, "park-b", "Parked", "Parked");
-    assert_eq!(priorities(&world, &a), [9]);
-
-    annotate(&world, "park-b", PARK_ANNOTATION, None);
-    make_healthy(&mut world, "park-b");
-    wait_for_phase(&world, "park-b", "Active");
-
-    set_cordoned(&world, "park-a", false);
-    annotate(&world, "park-a", PARK_ANNOTATION, Some("true"));
-    wait_lowered(&world, &a);
-    bind_port(&world, "lr0-p0", &b);
-    wait_for_reason(&world, "park-a", "Parked", "Parked");
-}
-
-#[test]
-fn parked_gateway_can_be_drained() {
-    let (world, [a, b]) = gateway_pair("park-drain", ["node-a", "node-b"], json!({}));
-    // A port counts as moved only if the controller has seen it on the node.
-    let ports = json!([{"next": "node-b", "count": 1, "ports": ["lr0-p0"]}]);
-    wait_for_ports(&world, "node-a", ports);
-
-    annotate(&world, "node-a", PARK_ANNOTATION, Some("true"));
-    wait_lowered(&world, &a);
-    bind_port(&world, "lr0-p0", &b);
-    wait_for_reason(&world, "node-a", "Parked", "Parked");
-
-    world.label("node-a", &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated("node-a");
-    assert_eq!(world.central.gateway_rows(), [b]);
-}
-
-#[test]
 fn force_drain_applies_once() {
     let node = "force-a";
     let world = World::ready(

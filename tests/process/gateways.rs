@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{self, EVENT, OVN_CHASSIS};
+use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
 
 use crate::history;
 
@@ -226,32 +226,6 @@ fn relabeling_cancels_hold() {
     world.wait_gateway(node);
 
     assert_eq!(world.central.gateway_rows(), [id]);
-    history::assert_invariants(&world);
-}
-
-#[test]
-fn drain_waits_for_binding_to_move() {
-    let node = "binding-a";
-    let (world, id) = single_gateway("binding", node);
-    world.central.seed_chassis(&[&id, "foreign"]);
-    world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("foreign", 1)]);
-    bind_port(&world, "lr0-p0", &id);
-
-    world.label(node, &[(GATEWAY_LABEL, None)]);
-    poll_until_true("the drain to start", DEFAULT_TIMEOUT, || {
-        world.job("evacuate", node).is_some()
-    });
-    wait_for_bindings(&world, node, 1);
-    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
-
-    let record = world.node_status(node).unwrap();
-    assert_eq!(record["gateway"], true, "{record}");
-    assert!(record["gatewayEvacuated"].is_null(), "{record}");
-    assert_eq!(record["remainingBindings"], 1, "{record}");
-
-    bind_port(&world, "lr0-p0", "foreign");
-    world.wait_evacuated(node);
-    assert_eq!(world.central.gateway_rows(), ["foreign"]);
     history::assert_invariants(&world);
 }
 

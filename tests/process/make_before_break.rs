@@ -10,7 +10,7 @@ use std::process::Command;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use test_support::central::Topology;
-use test_support::kube_api::{NODE, OVN_CHASSIS_NODE};
+use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::proxy::ProxyMode;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
@@ -542,33 +542,6 @@ fn pinned_resources_are_reported() {
         record["message"].as_str().unwrap().contains("vm"),
         "the pin must still be reported after the drain: {record}"
     );
-}
-
-#[test]
-fn cordoned_successor_is_avoided() {
-    let nodes = ["avoid-a", "avoid-b", "avoid-c"];
-    let world = World::ready(
-        "avoid",
-        Topology::default().without_northd(),
-        &nodes,
-        &nodes,
-    );
-    let [a, b, c] = nodes.map(|node| world.recorded_system_id(node));
-    world.central.seed_chassis(&[&a, &b, &c]);
-    world.seed_gateway_ports("lr0", 1, &[(&a, 3), (&b, 2), (&c, 1)]);
-    bind_port(&world, "lr0-p0", &a);
-    let cordon = json!({"spec": {"unschedulable": true}});
-    world.kube.merge(NODE, "", "avoid-b", cordon);
-
-    world.label("avoid-a", &[(GATEWAY_LABEL, None)]);
-    wait_lowered(&world, &a);
-    assert!(
-        priorities(&world, &c) > priorities(&world, &b),
-        "the port would move again when the cordoned node reboots"
-    );
-
-    bind_port(&world, "lr0-p0", &c);
-    world.wait_evacuated("avoid-a");
 }
 
 /// Builds an `LD_PRELOAD` library that sets the wall clock back by five minutes while the file

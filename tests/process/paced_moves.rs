@@ -142,18 +142,6 @@ fn unclaimed_park_is_undone() {
 }
 
 #[test]
-fn unclaimed_ports_go_to_the_next_gateway() {
-    let nodes = ["third-a", "third-b", "third-c"];
-    let (world, [_, b, c]) = gateways(nodes, &[], &[timers::CLAIM_TIMEOUT]);
-
-    annotate(&world, "third-a", PARK_ANNOTATION, Some("true"));
-    wait_preferred(&world, PORTS[0], &b);
-    release_port(&world, PORTS[0]);
-    move_ports(&world, &PORTS, &c);
-    wait_for_reason(&world, "third-a", "Parked", "Parked");
-}
-
-#[test]
 fn unclaimed_return_is_undone() {
     let (world, [a, b]) = gateways(["back-a", "back-b"], &[], &[timers::CLAIM_TIMEOUT]);
     annotate(&world, "back-a", PARK_ANNOTATION, Some("true"));
@@ -178,20 +166,6 @@ fn unclaimed_return_is_undone() {
     annotate(&world, "back-a", PARK_ANNOTATION, None);
     move_ports(&world, &PORTS, &a);
     wait_for_phase(&world, "back-a", "Active");
-}
-
-#[test]
-fn return_stops_if_the_node_fails() {
-    let (world, [a, b]) = gateways(["relapse-a", "relapse-b"], &[], &[]);
-    annotate(&world, "relapse-a", PARK_ANNOTATION, Some("true"));
-    move_ports(&world, &PORTS, &b);
-    wait_for_phase(&world, "relapse-a", "Parked");
-    annotate(&world, "relapse-a", PARK_ANNOTATION, None);
-    wait_preferred(&world, PORTS[0], &a);
-
-    report(&world, "relapse-a", &["tunnels"]);
-    wait_for_phase(&world, "relapse-a", "Parked");
-    assert_eq!(priorities(&world, &a), [0; 4]);
 }
 
 #[test]
@@ -240,33 +214,6 @@ fn port_that_is_already_down_holds_no_other() {
 
     annotate(&world, "down-a", PARK_ANNOTATION, Some("true"));
     move_ports(&world, &PORTS[1..], &b);
-}
-
-#[test]
-fn drain_is_never_undone() {
-    let (world, [a, b]) = gateways(["keep-a", "keep-b"], &[], &[timers::CLAIM_TIMEOUT]);
-
-    world.label("keep-a", &[(GATEWAY_LABEL, None)]);
-    wait_preferred(&world, PORTS[0], &b);
-    release_port(&world, PORTS[0]);
-    world.wait_reconciled_after(timers::CLAIM_TIMEOUT.length);
-    assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
-
-    move_ports(&world, &PORTS, &b);
-    wait_for_phase(&world, "keep-a", "ClearingFlag");
-}
-
-#[test]
-fn drain_passes_over_a_gateway_that_does_not_claim() {
-    let nodes = ["skip-a", "skip-b", "skip-c"];
-    let (world, [_, b, c]) = gateways(nodes, &[], &[timers::CLAIM_TIMEOUT]);
-
-    world.label("skip-a", &[(GATEWAY_LABEL, None)]);
-    wait_preferred(&world, PORTS[0], &b);
-    release_port(&world, PORTS[0]);
-
-    move_ports(&world, &PORTS, &c);
-    wait_for_phase(&world, "skip-a", "ClearingFlag");
 }
 
 #[test]

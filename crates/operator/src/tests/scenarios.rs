@@ -1,6 +1,9 @@
 //! Fixed histories, for behaviour that the invariants do not demand or random ones rarely reach.
 
+use std::sync::Arc;
+
 use ovn_chassis_api::{NodePhase, ParkingCause};
+use rstest::rstest;
 
 use super::world::{Fault, GATEWAYS, NODES, Request};
 use super::{Event, Simulation};
@@ -16,6 +19,17 @@ impl Simulation {
     /// The host of the first port, whose gateways are the nodes 0 and 1.
     fn host(&self) -> Option<usize> {
         self.world.databases.ports[0].host
+    }
+
+    fn phase(&self, node: usize) -> NodePhase {
+        self.world.machines[node].chassis_node.phase()
+    }
+
+    /// A cloud with the default `spec.drain`, in which a cordon moves no ports.
+    fn with_default_policy() -> Self {
+        let mut simulation = Self::default();
+        Arc::make_mut(&mut simulation.world.chassis).spec.drain = Default::default();
+        simulation
     }
 }
 
@@ -40,6 +54,87 @@ fn drain_waits_for_the_only_successor() {
 
     assert_eq!(simulation.host(), None);
     assert_eq!(simulation.world.databases.ports[1].host, Some(0));
+
+    simulation.world.machines[1].faults.clear();
+    simulation.wait(60);
+    assert_eq!(simulation.host(), Some(1));
+    assert_eq!(simulation.phase(0), NodePhase::Evacuated);
+}
+
+/// The gateways of port 6 are the nodes 2, 3 and 0.
+#[rstest]
+#[case::park(Request::Park, NodePhase::Parked)]
+#[case::drain(Request::RemoveLabel, NodePhase::Evacuated)]
+fn unclaimed_port_goes_to_the_next_gateway(#[case] request: Request, #[case] phase: NodePhase) {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(3, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(2, request));
+    simulation.wait(10);
+    assert_eq!(simulation.world.databases.ports[6].host, None);
+
+    simulation.wait(60);
+    assert_eq!(simulation.world.databases.ports[6].host, Some(0));
+    assert_eq!(simulation.phase(2), phase);
+}
+
+/// Port 6 would move again when the cordoned node reboots.
+#[test]
+fn drain_avoids_a_cordoned_successor() {
+    let mut simulation = Simulation::with_default_policy();
+    simulation.apply(&Event::Ask(3, Request::Cordon));
+    simulation.apply(&Event::Ask(2, Request::RemoveLabel));
+    simulation.wait(30);
+    assert_eq!(simulation.world.databases.ports[6].host, Some(0));
+}
+
+#[test]
+fn only_the_annotation_parks_by_default() {
+    let mut simulation = Simulation::with_default_policy();
+    simulation.apply(&Event::Ask(0, Request::Cordon));
+    simulation.wait(30);
+    assert_eq!(simulation.host(), Some(0));
+
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(30);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn parked_gateway_can_be_drained() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(30);
+    assert_eq!(simulation.phase(0), NodePhase::Parked);
+
+    simulation.apply(&Event::Ask(0, Request::RemoveLabel));
+    simulation.wait(30);
+    assert_eq!(simulation.phase(0), NodePhase::Evacuated);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+/// Node 0 is the first gateway of four ports, and fails after one of them is back.
+#[test]
+fn return_stops_if_the_node_fails() {
+    let mut simulation = Simulation::default();
+    let count_ports = |simulation: &Simulation| {
+        let ports = simulation.world.databases.ports.iter();
+        ports.filter(|port| port.host == Some(0)).count()
+    };
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(30);
+
+    simulation.apply(&Event::Ask(0, Request::Release));
+    for _ in 0..60 {
+        if count_ports(&simulation) == 0 {
+            simulation.wait(1);
+        }
+    }
+    assert_eq!(simulation.phase(0), NodePhase::Returning);
+
+    simulation.apply(&Event::Fail(0, Fault::Uplink, FOREVER));
+    simulation.wait(5);
+    assert_eq!(simulation.phase(0), NodePhase::Parked);
+    assert_eq!(count_ports(&simulation), 0);
 }
 
 #[test]
@@ -72,8 +167,7 @@ fn continuous_restarts_delay_a_move_once() {
         simulation.wait(5);
     }
 
-    let gateway = &simulation.world.machines[0].chassis_node;
-    assert_eq!(gateway.phase(), NodePhase::Parked);
+    assert_eq!(simulation.phase(0), NodePhase::Parked);
 }
 
 #[test]
