@@ -276,12 +276,21 @@ async fn stop_external(dirs: &RunDirs, daemon: Daemon, timeout: Duration) -> any
         tracing::warn!("ovs-vswitchd is still running; stopping ovsdb-server");
     }
 
-    loop {
+    // The socket is found by the pidfile, which a successor may have taken over during any wait.
+    let pid_file = daemon.pid_file(dirs);
+    let mut retry_interval = Duration::ZERO;
+    let mut last_attempt = "the exit command was never sent".to_owned();
+    while !wait_for_unlock(&pid_file, Some(pid), retry_interval).await? {
+        if Instant::now() >= deadline {
+            let seconds = timeout.as_secs();
+            bail!("{daemon} is still running after {seconds} s ({last_attempt})");
+        }
+
         let socket = daemon.control_socket(dirs);
         let call_timeout = EXIT_CALL_TIMEOUT.min(remaining(deadline));
         let reply =
             appctl::send_command(&socket, "exit", exit_arguments(daemon), call_timeout).await;
-        let (retry_interval, last_attempt) = match reply {
+        (retry_interval, last_attempt) = match reply {
             // The exit of PID 1 would kill this hook, which the kubelet reports as a failure.
             Ok(_) if pid == 1 => return Ok(()),
             Ok(_) => (
@@ -290,17 +299,10 @@ async fn stop_external(dirs: &RunDirs, daemon: Daemon, timeout: Duration) -> any
             ),
             Err(error) => (CONNECT_RETRY_INTERVAL, error.to_string()),
         };
-
-        let limit = retry_interval.min(remaining(deadline));
-        if wait_for_unlock(&daemon.pid_file(dirs), Some(pid), limit).await? {
-            tracing::info!("{daemon}: stopped");
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            let seconds = timeout.as_secs();
-            bail!("{daemon} is still running after {seconds} s ({last_attempt})");
-        }
+        retry_interval = retry_interval.min(remaining(deadline));
     }
+    tracing::info!("{daemon}: stopped");
+    Ok(())
 }
 
 /// Whether a process is in our cgroup. With `hostPID`, the daemons of the next pod are visible too.

@@ -378,9 +378,14 @@ impl Pod<'_> {
 
     /// Starts the preStop hook in the background.
     pub fn spawn_pre_stop(&self, daemon: &str) -> Container {
+        self.spawn_pre_stop_with(daemon, &[])
+    }
+
+    pub fn spawn_pre_stop_with(&self, daemon: &str, flags: &[&str]) -> Container {
         let log_name = format!("{daemon}-pre-stop");
         let mut command = self.command(&PRE_STOP_SCRIPT);
-        self.spawn(command.arg(daemon).env("RUST_LOG", LOG_FILTER), &log_name)
+        command.args(flags).arg(daemon);
+        self.spawn(command.env("RUST_LOG", LOG_FILTER), &log_name)
     }
 
     /// Starts the readiness probe in the background.
