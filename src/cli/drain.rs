@@ -123,6 +123,9 @@ pub async fn run(args: DrainArgs) -> Result<()> {
 
 fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only: bool) {
     let mut details = Vec::new();
+    if let Err(error) = check_can_finish(view, gateway_only) {
+        details.push(format!("would need --force: {error}"));
+    }
     for ports in plan::describe_moves(view, all) {
         details.push(format!("would move {ports}"));
     }
@@ -146,20 +149,24 @@ fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only
     }
 }
 
+/// Fails if the controller could not identify the chassis, or tell when its daemons have stopped.
+fn check_can_finish(view: &NodeView, gateway_only: bool) -> Result<(), CommandError> {
+    view.check_identity()?;
+
+    let reason = view.chassis_node.as_ref().and_then(|node| node.reason());
+    if reason == Some(Reason::PodsNotSelected) && !gateway_only {
+        let message = view.lifecycle().message.unwrap_or_default();
+        return Err(CommandError::Rejected(message));
+    }
+    Ok(())
+}
+
 /// Fails if the drain would disconnect anything. With `--force`, prints warnings instead.
 fn check_disruptions(views: &[NodeView], args: &DrainArgs) -> Result<(), CommandError> {
     let mut lines = Vec::new();
     for view in views {
         if !args.force {
-            view.check_identity()?;
-        }
-        let is_unseen = view
-            .chassis_node
-            .iter()
-            .any(|node| node.reason() == Some(Reason::PodsNotSelected));
-        if is_unseen && !args.gateway_only && !args.force {
-            let message = view.lifecycle().message.unwrap_or_default();
-            return Err(CommandError::Rejected(message));
+            check_can_finish(view, args.gateway_only)?;
         }
         for disruption in describe_disruptions(view, args.gateway_only) {
             lines.push(format!("node/{}: {disruption}", view.name));

@@ -93,14 +93,19 @@ pub fn plan_drain(
     let mut labels = labels_to_remove(view, chassis_selector, chassis_key);
     let is_chassis = !labels.is_empty() || view.is_member();
     if is_chassis && !gateway_only {
-        if view.is_down() || view.check_identity().is_err() {
-            // The controller waits for the agent of a gateway, but not of a node that is leaving.
+        if loses_both_roles_at_once(view) {
             labels.extend(steps.drain(..).flat_map(|step| step.labels));
         }
         let goal = Goal::Gone;
         steps.push(Step { goal, labels });
     }
     Ok(steps)
+}
+
+/// Whether the agent may be unable to clear the gateway flag. The controller waits for the agent of
+/// a gateway, but not of a node that is leaving.
+fn loses_both_roles_at_once(view: &NodeView) -> bool {
+    view.is_down() || view.check_identity().is_err()
 }
 
 fn gateway_selector(view: &NodeView) -> Option<&Labels> {
@@ -194,7 +199,7 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
     let moving: usize = moving
         .map(|group| group.count.unsigned_abs() as usize)
         .sum();
-    if let Some(obstacle) = find_obstacle(view).filter(|_| moving > 0) {
+    if let Some(obstacle) = find_obstacle(view, gateway_only).filter(|_| moving > 0) {
         let ports = format_count(moving, "gateway port");
         lines.push(format!("{ports} whose move would cut traffic: {obstacle}"));
     }
@@ -209,11 +214,11 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
 }
 
 /// Describes why the node, or others, would not follow a move of its gateway ports.
-fn find_obstacle(view: &NodeView) -> Option<String> {
+fn find_obstacle(view: &NodeView, gateway_only: bool) -> Option<String> {
     if let Some(cause) = view.health()?.lasting_cause() {
         return Some(format!("the node may not release them: {cause}"));
     }
-    if view.chassis.spec.external_pods.is_some() && !has_gateway_step(view) {
+    if view.chassis.spec.external_pods.is_some() && !gateway_only && !has_gateway_step(view) {
         let name = &view.name;
         return Some(format!(
             "its pods stop as soon as it loses the chassis label, so first run ovn-chassis park \
@@ -226,12 +231,13 @@ fn find_obstacle(view: &NodeView) -> Option<String> {
     Some(pause.message.clone())
 }
 
-/// Whether a drain can take the gateway role from the node before it takes the chassis role.
+/// Whether a drain takes the gateway role from the node before it takes the chassis role.
 fn has_gateway_step(view: &NodeView) -> bool {
     let selectors = view.selectors();
     let mut keys = selectors.gateway.keys();
     let is_gateway = view.role() == Role::Gateway || view.is_recorded_as_gateway();
-    is_gateway && keys.any(|key| !selectors.chassis.contains_key(key))
+    let has_own_label = keys.any(|key| !selectors.chassis.contains_key(key));
+    is_gateway && has_own_label && !loses_both_roles_at_once(view)
 }
 
 /// Whether the node's agent has yet to report how many virtual machines it has.
@@ -417,19 +423,30 @@ mod tests {
 
     #[test]
     fn external_pods_must_not_stop_before_the_ports_have_moved() {
-        let disruptions = |labels: &[&str], gateway_label: &str| {
+        let with_port = |labels: &[&str], gateway_label: &str| {
             let ports = json!([{"next": "b", "count": 1, "ports": ["p"]}]);
             let mut status = json!(fixtures::node(&[], &[]).status);
             status["lifecycle"] = json!({"gatewayPorts": ports});
             let mut view = in_sidecar_mode(NodeView::labeled(labels).with_status(status));
             let gateway = view.chassis.spec.gateway.as_mut().unwrap();
             gateway.node_selector = [(gateway_label.to_owned(), "true".to_owned())].into();
-            describe_disruptions(&view, false).concat()
+            view
+        };
+        let asks_for_park = |view: &NodeView| {
+            let disruptions = describe_disruptions(view, false).concat();
+            disruptions.contains("first run ovn-chassis park a")
         };
 
-        assert_eq!(disruptions(&["n", "g"], "g"), "");
-        assert!(disruptions(&["n"], "g").contains("first run ovn-chassis park a"));
-        assert!(disruptions(&["n"], "n").contains("first run ovn-chassis park a"));
+        let mut view = with_port(&["n", "g"], "g");
+        assert!(describe_disruptions(&view, false).is_empty());
+        assert!(asks_for_park(&with_port(&["n"], "g")));
+        assert!(asks_for_park(&with_port(&["n"], "n")));
+
+        // A Node that is not ready may still forward.
+        let status = json!({"conditions": [{"type": "Ready", "status": "False"}]});
+        view.node_mut().status = serde_json::from_value(status).unwrap();
+        assert!(asks_for_park(&view));
+        assert!(describe_disruptions(&view, true).is_empty());
     }
 
     #[test]

@@ -230,6 +230,7 @@ fn wrong_selector_deletes_no_live_chassis() {
     let world = &cloud.world;
     world.wait_condition_message("NodesReady", "False", "PodsNotSelected", &["app=typo"]);
     assert_command(world, &format!("drain {NODE}"), 3, &["app=typo"]);
+    assert_command(world, &format!("drain {NODE} --dry-run"), 0, &["app=typo"]);
 
     let row = world.central.sbctl(&["get", "chassis", ID, "_uuid"]);
     world.label(NODE, &[(GATEWAY_LABEL, None), (CHASSIS_LABEL, None)]);
