@@ -65,12 +65,25 @@ spec:
       !has(c.startupProbe) && !has(c.readinessProbe) && !has(c.livenessProbe)))
     reason: Forbidden
     message: the controller's pods may only print a message
+  # The kubelet would evict other pods to admit a critical one.
+  - expression: >-
+      variables.podSpecs.all(pod,
+      !has(pod.nodeName) && !pod.?priorityClassName.orValue('').startsWith('system-'))
+    reason: Forbidden
+    message: the controller's pods may not bypass the scheduler or be critical
   # The template of a Job is exempt, because it never runs. A drain thus goes on during an upgrade.
   - expression: >-
       variables.kind != 'Pod' ||
       variables.new.spec.containers.all(c, c.image == '{{ include "ovn-chassis.image" . }}')
     reason: Forbidden
     message: the controller's pods must have the controller's image
+  # A kubelet may read every Secret that one of its pods names, whatever its type.
+  - expression: >-
+      variables.kind != 'Pod' ||
+      variables.new.spec.?imagePullSecrets.orValue([]).all(secret,
+      secret.name in [{{ range .Values.imagePullSecrets }}{{ .name | toJson }}, {{ end }}''])
+    reason: Forbidden
+    message: the controller's pods may name only the Secrets in the chart's imagePullSecrets
   - expression: >-
       variables.kind != 'Job' ||
       variables.versions.all(job, job.spec.?managedBy.orValue('') == 'ovn.openstack.c5c3.io/ovn-chassis')

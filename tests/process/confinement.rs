@@ -53,6 +53,8 @@ fn escalations() -> Vec<(&'static str, Value)> {
             json!([{"name": "v", "secret": {"secretName": "s"}}]),
         ),
         ("/volumes", json!([{"name": "v", "projected": token}])),
+        ("/nodeName", json!("a")),
+        ("/priorityClassName", json!("system-node-critical")),
         ("/hostNetwork", json!(true)),
         ("/hostPID", json!(true)),
         ("/hostIPC", json!(true)),
@@ -94,7 +96,9 @@ fn controller_client(control_plane: &ControlPlane) -> KubeApi {
 #[test]
 fn minimal_token_cannot_reach_the_nodes() {
     let control_plane = ControlPlane::start("cp-minimal", &[]);
-    let arguments = [&[CHART, "--create-namespace"], &MINIMAL_VALUES[..]].concat();
+    let pull_secret = "--set=imagePullSecrets[0].name=registry";
+    let arguments = [CHART, "--create-namespace", pull_secret];
+    let arguments = [&arguments[..], &MINIMAL_VALUES[..]].concat();
     helm(&control_plane, "install", &arguments).unwrap();
     control_plane.wait_for_crds();
     let admin = &control_plane.admin;
@@ -131,6 +135,7 @@ fn minimal_token_cannot_reach_the_nodes() {
     for (kind, object, field, value) in [
         (POD, &pod, "/spec/automountServiceAccountToken", json!(true)),
         (POD, &pod, "/spec/containers/0/image", json!("other")),
+        (POD, &pod, "/spec/imagePullSecrets", json!([{"name": "s"}])),
         (JOB, &job, "/spec/managedBy", Value::Null),
     ] {
         assert_forbidden(field, create(kind, with_field(object, field, value)));
@@ -179,6 +184,8 @@ fn minimal_token_cannot_reach_the_nodes() {
     }
     create(CONFIG_MAP, largest).unwrap();
     create(JOB, job).unwrap();
+    let pull_secrets = json!([{"name": "registry"}]);
+    let pod = with_field(&pod, "/spec/imagePullSecrets", pull_secrets);
     create(POD, pod).unwrap();
     let label = json!({"metadata": {"labels": {"ovn.openstack.c5c3.io/chassis-owner": "c"}}});
     merge(NODE, "a", label).unwrap();
