@@ -47,8 +47,8 @@ impl Mode {
         match self {
             Self::Managed => String::new(),
             Self::External => format!(
-                "; check that it runs with --pidfile, and that the agent's container mounts its \
-                 run directory at the path in {flag}"
+                "; check that it is running, that it was started with --pidfile, and that the \
+                 agent's container mounts its run directory at the path in {flag}"
             ),
         }
     }

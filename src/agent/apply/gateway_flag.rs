@@ -97,7 +97,7 @@ pub fn find_problems(snapshot: &Snapshot, history: &ApplyHistory) -> Vec<String>
     if has_flag && node.spec.role == Role::Chassis && desired_flag(node).is_none() {
         problems.push(
             "the node has enable-chassis-as-gw, but does not match spec.gateway.nodeSelector: \
-             label it, or correct the selector"
+             label it, correct the selector, or remove the flag"
                 .to_owned(),
         );
     }
