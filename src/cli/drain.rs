@@ -129,7 +129,7 @@ fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only
     for ports in plan::describe_moves(view, all) {
         details.push(format!("would move {ports}"));
     }
-    for disruption in describe_disruptions(view, gateway_only) {
+    for disruption in describe_disruptions(view, steps) {
         details.push(format!("would disconnect {disruption}"));
     }
     if !gateway_only && plan::has_unknown_workloads(view) {
@@ -165,10 +165,11 @@ fn check_can_finish(view: &NodeView, gateway_only: bool) -> Result<(), CommandEr
 fn check_disruptions(views: &[NodeView], args: &DrainArgs) -> Result<(), CommandError> {
     let mut lines = Vec::new();
     for view in views {
+        let steps = plan_drain(view, &args.label, args.gateway_only)?;
         if !args.force {
             check_can_finish(view, args.gateway_only)?;
         }
-        for disruption in describe_disruptions(view, args.gateway_only) {
+        for disruption in describe_disruptions(view, &steps) {
             lines.push(format!("node/{}: {disruption}", view.name));
         }
     }

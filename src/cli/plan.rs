@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use kube::ResourceExt;
+use ovn_chassis_api::GatewayPorts;
 use ovn_chassis_api::conditions::chassis::VERSIONS_COMPATIBLE;
 use ovn_chassis_api::lists::{format_count, format_name_list};
 use ovn_chassis_api::names::{
@@ -11,7 +12,6 @@ use ovn_chassis_api::names::{
     DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL,
 };
 use ovn_chassis_api::reason::NodeReason;
-use ovn_chassis_api::{GatewayPorts, Role};
 use serde_json::{Value, json};
 
 use super::output::CommandError;
@@ -179,8 +179,8 @@ pub fn describe_moves(view: &NodeView, all: &[NodeView]) -> Vec<String> {
     lines
 }
 
-/// Describes what loses its network connectivity when the node is drained.
-pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> {
+/// Describes what loses its network connectivity when the node is drained in these `steps`.
+pub fn describe_disruptions(view: &NodeView, steps: &[Step]) -> Vec<String> {
     let mut lines = Vec::new();
     for group in &view.lifecycle().gateway_ports {
         if group.next.is_none() {
@@ -199,12 +199,12 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
     let moving: usize = moving
         .map(|group| group.count.unsigned_abs() as usize)
         .sum();
-    if let Some(obstacle) = find_obstacle(view, gateway_only).filter(|_| moving > 0) {
+    if let Some(obstacle) = find_obstacle(view, steps).filter(|_| moving > 0) {
         let ports = format_count(moving, "gateway port");
         lines.push(format!("{ports} whose move would cut traffic: {obstacle}"));
     }
 
-    if !gateway_only
+    if steps.iter().any(|step| step.goal == Goal::Gone)
         && let Some(chassis_node) = &view.chassis_node
         && let Some(status) = &chassis_node.status
     {
@@ -214,11 +214,12 @@ pub fn describe_disruptions(view: &NodeView, gateway_only: bool) -> Vec<String> 
 }
 
 /// Describes why the node, or others, would not follow a move of its gateway ports.
-fn find_obstacle(view: &NodeView, gateway_only: bool) -> Option<String> {
+fn find_obstacle(view: &NodeView, steps: &[Step]) -> Option<String> {
     if let Some(cause) = view.health()?.lasting_cause() {
         return Some(format!("the node may not release them: {cause}"));
     }
-    if view.chassis.spec.external_pods.is_some() && !gateway_only && !has_gateway_step(view) {
+    let leaves_at_once = steps.first().is_some_and(|step| step.goal == Goal::Gone);
+    if view.chassis.spec.external_pods.is_some() && leaves_at_once {
         let name = &view.name;
         return Some(format!(
             "its pods stop as soon as it loses the chassis label, so first run ovn-chassis park \
@@ -229,15 +230,6 @@ fn find_obstacle(view: &NodeView, gateway_only: bool) -> Option<String> {
     let pause = conditions
         .find(|c| c.type_ == VERSIONS_COMPATIBLE && NodeReason::PausedByVersionPin.matches(c))?;
     Some(pause.message.clone())
-}
-
-/// Whether a drain takes the gateway role from the node before it takes the chassis role.
-fn has_gateway_step(view: &NodeView) -> bool {
-    let selectors = view.selectors();
-    let mut keys = selectors.gateway.keys();
-    let is_gateway = view.role() == Role::Gateway || view.is_recorded_as_gateway();
-    let has_own_label = keys.any(|key| !selectors.chassis.contains_key(key));
-    is_gateway && has_own_label && !loses_both_roles_at_once(view)
 }
 
 /// Whether the node's agent has yet to report how many virtual machines it has.
@@ -358,6 +350,11 @@ mod tests {
         NodeView::labeled(&["n", "g"])
     }
 
+    fn disruptions_of(view: &NodeView, gateway_only: bool) -> Vec<String> {
+        let steps = plan_drain(view, &[], gateway_only).unwrap();
+        describe_disruptions(view, &steps)
+    }
+
     fn step(goal: Goal, labels: &[&str]) -> Step {
         let labels = labels.iter().map(|label| (*label).to_owned()).collect();
         Step { goal, labels }
@@ -433,12 +430,12 @@ mod tests {
             view
         };
         let asks_for_park = |view: &NodeView| {
-            let disruptions = describe_disruptions(view, false).concat();
+            let disruptions = disruptions_of(view, false).concat();
             disruptions.contains("first run ovn-chassis park a")
         };
 
         let mut view = with_port(&["n", "g"], "g");
-        assert!(describe_disruptions(&view, false).is_empty());
+        assert!(disruptions_of(&view, false).is_empty());
         assert!(asks_for_park(&with_port(&["n"], "g")));
         assert!(asks_for_park(&with_port(&["n"], "n")));
 
@@ -446,7 +443,7 @@ mod tests {
         let status = json!({"conditions": [{"type": "Ready", "status": "False"}]});
         view.node_mut().status = serde_json::from_value(status).unwrap();
         assert!(asks_for_park(&view));
-        assert!(describe_disruptions(&view, true).is_empty());
+        assert!(disruptions_of(&view, true).is_empty());
     }
 
     #[test]
@@ -518,16 +515,16 @@ mod tests {
         assert_eq!(describe_moves(&view, &[]), ["1 gateway port to b"]);
         assert!(!has_unknown_workloads(&view));
         let stranded = "2 gateway ports that no other gateway can take: p0, p1";
-        let disruptions = describe_disruptions(&view, false);
+        let disruptions = disruptions_of(&view, false);
         assert_eq!(disruptions, [stranded, "3 virtual machines"]);
-        assert_eq!(describe_disruptions(&view, true), [stranded]);
+        assert_eq!(disruptions_of(&view, true), [stranded]);
 
         let hung = conditions(&["ControllerReady False NotResponding"]);
         let status = view.chassis_node.as_mut().unwrap().status.as_mut().unwrap();
         status.conditions = serde_json::from_value(hung).unwrap();
         let cut = "1 gateway port whose move would cut traffic: the node may not release them: \
             NotResponding";
-        assert_eq!(describe_disruptions(&view, true), [stranded, cut]);
+        assert_eq!(disruptions_of(&view, true), [stranded, cut]);
     }
 
     #[test]
