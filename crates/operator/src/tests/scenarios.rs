@@ -135,6 +135,9 @@ fn return_stops_if_the_node_fails() {
     simulation.wait(5);
     assert_eq!(simulation.phase(0), NodePhase::Parked);
     assert_eq!(count_ports(&simulation), 0);
+    for port in &simulation.world.databases.ports {
+        assert_ne!(port.choose(|_| true), Some(0), "{}", port.name);
+    }
 }
 
 #[test]
