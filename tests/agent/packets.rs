@@ -11,10 +11,6 @@ use test_support::world::DEFAULT_TIMEOUT;
 use test_support::{poll_steadily_until, poll_until};
 
 const MAC: &str = "50:54:00:00:00:05";
-/// How long the Southbound database stalls once `ovn-controller` has its first rows. That is longer
-/// than the agent's stable period, and shorter than the 8 s after which OVN before 25.09 replaces
-/// the flows, complete or not (`docs/restarts.md`).
-const STALL_PERIOD: Duration = Duration::from_secs(4);
 
 /// Two workloads on one logical switch. The second receives packets for unknown addresses.
 struct Workloads<'a> {
@@ -125,6 +121,8 @@ fn slow_southbound_loses_no_packets() {
         }
     });
 
+    // The database below needs about as long as the default wait, so follow `docs/restarts.md`.
+    fixture.set_external_ids(&["ovn-ofctrl-wait-before-clear=20000"]);
     let before = count_completed_starts(&fixture);
     controller.terminate(Duration::from_secs(15));
     let southbound = &fixture.world.central.southbound;
@@ -132,24 +130,16 @@ fn slow_southbound_loses_no_packets() {
     let controller = fixture.start_ovn_controller();
     let mut connections = 0;
     let mut sent = 0;
-    let mut stalled_at = None;
+    let mut last_response = Instant::now();
     let earlier = workloads.arrived()[&0];
     poll_steadily_until("the flows are installed", DEFAULT_TIMEOUT, || {
-        match stalled_at {
-            // It connects to the bridge after the first rows, and then asks for the others.
-            None if controller.log().contains("br-int.mgmt: connecting") => {
-                stalled_at = Some(Instant::now());
-            }
-            // Until then, allow about one request and response at a time.
-            None => {
-                southbound.set_proxy_mode(ProxyMode::Open);
-                std::thread::sleep(Duration::from_millis(2));
-                southbound.set_proxy_mode(ProxyMode::Stalled);
-            }
-            Some(time) if time.elapsed() > STALL_PERIOD => {
-                southbound.set_proxy_mode(ProxyMode::Open);
-            }
-            Some(_) => {}
+        // Allow one request and response at a time, slower than the agent's stable period.
+        let connected = controller.log().contains(": connected");
+        if last_response.elapsed() > Duration::from_millis(if connected { 2000 } else { 50 }) {
+            southbound.set_proxy_mode(ProxyMode::Open);
+            std::thread::sleep(Duration::from_millis(2));
+            southbound.set_proxy_mode(ProxyMode::Stalled);
+            last_response = Instant::now();
         }
         connections += 1;
         workloads.send(connections);
