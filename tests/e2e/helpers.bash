@@ -10,10 +10,14 @@ source "$REPO/benches/packet-loss/strategies/ovn-chassis.bash"
 # start_traffic waits until the flows work, so the gateways need no further time to settle.
 export GATEWAY_SETTLE_S=0
 
-# The north-south packets that a test may lose, at 100 per second, while a gateway port moves away
-# and back. docs/measurements.md has the loss with and without the mechanisms under test.
-export MAX_PLANNED_LOSS=200
-export MAX_FAILOVER_LOSS=500
+# At the benchmark's 100 packets per second, two flows can take a third of the emulated CPUs.
+PACKETS_PER_SECOND=20
+export INTERVAL_US=$((1000000 / PACKETS_PER_SECOND))
+
+# The north-south packets that a test may lose while a gateway port moves away and back.
+# docs/measurements.md has the loss with and without the mechanisms under test.
+export MAX_PLANNED_LOSS=$((2 * PACKETS_PER_SECOND))
+export MAX_FAILOVER_LOSS=$((5 * PACKETS_PER_SECOND))
 
 # Available with LAB_VARIANTS=cobaltcore.
 export COBALTCORE_IMAGE=${LAB_IMAGE%:*}:cobaltcore
@@ -200,7 +204,7 @@ delete_host_ports() {
     guest-exec -n node-b 'ovs-vsctl --if-exists del-port br-int host'
 }
 
-# start_flows NAME:FROM>TO...: sends 100 packets per second on each flow, until assert_loss.
+# start_flows NAME:FROM>TO...: sends echo requests on each flow, until assert_loss.
 start_flows() {
   TRAFFIC=$*
   defer kill_traffic
@@ -225,7 +229,8 @@ assert_loss() {
       fail "the flow $name has no result: $results"
     jq -r --arg name "$name" --arg limit "${limit#*=}" <<<"$result" >&3 \
       '"#   \($name): lost \(.lost) of \(.sent) packets (at most \($limit))"'
-    if ! jq -e --argjson limit "${limit#*=}" '.sent > 100 and .lost <= $limit' <<<"$result"; then
+    if ! jq -e --argjson limit "${limit#*=}" --argjson rate $PACKETS_PER_SECOND \
+      '.sent > $rate and .lost <= $limit' <<<"$result"; then
       exceeded+=$'\n'"$name: $result"
     fi
   done

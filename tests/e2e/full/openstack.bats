@@ -49,7 +49,8 @@ gateway_host() {
 }
 
 @test "a workload reaches the metadata service through Neutron's agent" {
-  eventually 600 'vm1 gets its metadata' output_is $INSTANCE_ID fetch_metadata vm1
+  # Python is slow in the emulator: the agent and its helpers have needed 13 minutes to start.
+  eventually 900 'vm1 gets its metadata' output_is $INSTANCE_ID fetch_metadata vm1
 
   assert_output 'the agent runs as its own user' 42424 \
     guest-exec "stat -c %u /proc/$(metadata_agent_pid)"

@@ -70,7 +70,7 @@ install_example() {
 
 @test "unanswered probe moves traffic away and back" {
   # Unlike a lost carrier, missing answers take seconds to detect.
-  assert_fails_over set_forwarding $((MAX_FAILOVER_LOSS + 300))
+  assert_fails_over set_forwarding $((MAX_FAILOVER_LOSS + 3 * PACKETS_PER_SECOND))
 }
 
 @test "drain by the guide keeps traffic flowing" {
