@@ -10,7 +10,7 @@ source "$REPO/benches/packet-loss/strategies/ovn-chassis.bash"
 # start_traffic waits until the flows work, so the gateways need no further time to settle.
 export GATEWAY_SETTLE_S=0
 
-# At the benchmark's 100 packets per second, two flows can take a third of the emulated CPUs.
+# At the benchmark's 100 packets per second, two flows can take over a quarter of the emulated CPUs.
 PACKETS_PER_SECOND=20
 export INTERVAL_US=$((1000000 / PACKETS_PER_SECOND))
 
