@@ -16,7 +16,7 @@ RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
-	model fuzz bench bench-packet-loss bench-memory scale lint golden release pin packages tools \
+	model model-large fuzz bench bench-packet-loss bench-memory scale lint golden release pin packages tools \
 	image lab-up lab-down lab-kubectl
 
 help: ## List the targets
@@ -52,6 +52,10 @@ chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds,
 
 model: ## Check gateway placement against random histories in virtual time (N=5000 histories)
 	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib -- tests::ports_stay tests::rollouts:: tests::scenarios::
+
+model-large: ## Report how rollouts end on 1,000 simulated nodes (N=100 seeds)
+	MODEL_SEEDS=$(or $(N),100) cargo test --locked -p ovn-chassis-operator --lib \
+		--config profile.dev.package.ovn-chassis-operator.opt-level=2 -- --nocapture large_cloud::outcomes
 
 fuzz: ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 seconds each)
 	FUZZ_SECONDS=$(or $(DURATION),300) $(CARGO_TEST) --lib \

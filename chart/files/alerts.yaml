@@ -68,7 +68,7 @@ groups:
   - alert: OVNChassisRolloutStalled
     expr: |
       (max(ovn_chassis_controller_rollout_slots) > 0 and sum(increase(ovn_chassis_controller_node_updates_total[30m])) == 0)
-      or min(ovn_chassis_controller_condition{reason=~"MaintenanceError|RolloutStalled"}) == 0
+      or min(ovn_chassis_controller_condition{reason=~"MaintenanceError|RolloutStalled|PodsFailed"}) == 0
     for: 15m
     labels: {severity: warning}
     annotations:

@@ -52,7 +52,7 @@ rules:
 - apiGroups: [batch]
   resources: [jobs/finalizers]
   verbs: [update]
-# Track standby and terminating pods, and create the pod that logs why a Job failed.
+# Track the pods of the daemons, and create the pod that logs why a Job failed.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create]
@@ -64,6 +64,10 @@ rules:
 - apiGroups: [apps]
   resources: [daemonsets]
   verbs: [get, list, watch, create, patch, update, delete]
+# Replace their pods in a rollout. The policy ovn-chassis-pods limits this to those pods.
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [patch, delete]
 - apiGroups: [""]
   resources: [serviceaccounts]
   verbs: [get, list, watch, create, patch, update, delete]
@@ -145,6 +149,41 @@ metadata:
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
 spec:
   policyName: ovn-chassis-secrets
+  validationActions: [Deny]
+---
+# RBAC cannot restrict which pods the controller changes or deletes.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: ovn-chassis-pods
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - apiGroups: [""]
+      apiVersions: [v1]
+      operations: [UPDATE, DELETE]
+      resources: [pods]
+  matchConditions:
+  - name: is-controller
+    expression: >-
+      request.userInfo.?username.orValue('')
+      .matches('^system:serviceaccount:[^:]+:ovn-chassis-controller$')
+  validations:
+  - expression: >-
+      oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') ==
+      'ovn-chassis-controller'
+    reason: Forbidden
+    message: the controller may change and delete only its own pods
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: ovn-chassis-pods
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: policy}
+spec:
+  policyName: ovn-chassis-pods
   validationActions: [Deny]
 {{- if .Values.readAllSecrets }}
 ---

@@ -58,7 +58,7 @@ pub struct AgentArgs {
     /// read
     #[arg(long, env = "OVS_DBDIR", value_name = "DIR")]
     pub(super) db_dir: Option<PathBuf>,
-    /// Directory with this node's claims, locks and grants
+    /// Directory with this node's claims and locks
     #[arg(
         long,
         env = "OVN_CHASSIS_RUN_DIR",

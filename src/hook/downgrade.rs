@@ -1,7 +1,7 @@
 //! Keeps a migration from downgrading OVN.
 //!
-//! The controller refuses a downgrade by restoring the last good pod templates. In a migration
-//! there are none, so the entrypoint of `ovn-controller` waits instead. The node keeps its flows.
+//! The controller refuses a downgrade before it deletes the old pod. In a migration that pod is
+//! not ours, so the entrypoint of `ovn-controller` waits instead. The node keeps its flows.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -12,7 +12,7 @@
 //!   restart of the other daemon finish, sends `exit` and waits for the daemon's lock. The last
 //!   daemon of the pod releases the claim.
 //! - `ready` queries the daemons if the pod holds the claim. For a standby it checks the
-//!   certificate, the grant and the binaries.
+//!   certificate and the binaries.
 
 mod downgrade;
 pub mod install;
@@ -51,7 +51,7 @@ enum HookCommand {
     /// Exits with status 1 if the daemon is still running after the timeout.
     #[command(hide = true)]
     PreStop(stop::PreStopArgs),
-    /// Check that the daemon responds, or that a standby is granted and its binaries work
+    /// Check that the daemon responds, or that a standby could take over
     ///
     /// Exits within eight seconds: with status 0 if ready, otherwise with status 1 and the reason
     /// on stdout.

@@ -1,7 +1,7 @@
 //! The readiness probe of a daemon's container.
 //!
-//! The pod that holds the claim is ready if its daemons respond. A standby is ready once it has
-//! been granted permission to take over.
+//! The pod that holds the claim is ready if its daemons respond. A standby is ready if it could
+//! take over: it has its certificate, and its binaries work.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use ovn_chassis_runtime::ops::format_error_chain;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
 use crate::host::pod::Pod;
 use crate::ovs::run::run as run_tool;
@@ -21,9 +20,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 const DAEMON_CALL_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Generous, because the node may be busy.
 const BINARY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a probe waits for a grant. The kubelet probes a standby every ten seconds, so without
-/// this wait a rollout would lose five seconds per pod on average.
-const GRANT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Arguments of `ovn-chassis hook ready`.
 #[derive(Debug, Clone, clap::Args)]
@@ -73,15 +69,12 @@ async fn probe(pod: &Pod, daemon: Daemon) -> anyhow::Result<String> {
         check_blocker(pod, daemon)?;
         bail!("no pod holds the claim yet");
     };
-    if !wait_for_grant(pod).await? {
-        bail!("standing by: pod {holder} is active, and the controller has not granted a handover");
-    }
 
     let checks = daemons
         .iter()
         .map(|&daemon| check_binaries(daemon, BINARY_CHECK_TIMEOUT));
     try_join_all(checks).await?;
-    Ok(format!("standing by for pod {holder}, handover granted"))
+    Ok(format!("standing by for pod {holder}"))
 }
 
 /// Returns the daemons that a container's probe covers.
@@ -93,18 +86,6 @@ fn probed_daemons(daemon: Daemon) -> &'static [Daemon] {
         Daemon::OvsdbServer => &[Daemon::OvsdbServer],
         Daemon::OvnController => &[Daemon::OvnController],
     }
-}
-
-async fn wait_for_grant(pod: &Pod) -> anyhow::Result<bool> {
-    let state_dir = &pod.node.state_dir;
-    let is_granted = Changes::watch(state_dir)
-        .wait_until(GRANT_TIMEOUT, || {
-            let grants = state_dir.read_grants()?;
-            tracing::trace!(?grants, "read the grants");
-            Ok(grants.contains(&pod.uid))
-        })
-        .await?;
-    Ok(is_granted)
 }
 
 fn check_blocker(pod: &Pod, daemon: Daemon) -> anyhow::Result<()> {

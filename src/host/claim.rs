@@ -18,8 +18,8 @@ use super::lock::{
 };
 
 /// How long a holder without a running process keeps the claim. The kubelet restarts a crashed
-/// container within a second or two the first time, and a standby that was never granted must not
-/// take over in that window.
+/// container within a second or two the first time, and a standby must not take over in that
+/// window.
 const ORPHAN_GRACE_PERIOD: PolicyTimer =
     PolicyTimer::new("ORPHAN_GRACE_PERIOD", Duration::from_secs(3));
 /// How often a standby checks that the holder still has a process.

@@ -17,7 +17,6 @@
 //! | `active-database` | the database that the datapath was configured from | |
 //! | `previous-ovn-version` | the OVN version that a migration replaces | |
 //! | `export-request` | the pod that exports the database when it stops | |
-//! | `grants` | standby pods that may become Ready, written by the agent | |
 //!
 //! A file that is used as a lock is never unlinked or replaced, because the lock would then protect
 //! nothing. The directory is on a tmpfs (`/run`), so a reboot clears it.
@@ -171,25 +170,6 @@ impl StateDir {
         replace_state(&path, message.unwrap_or_default())?;
         Ok(true)
     }
-
-    /// Reads the standby pods that may become Ready. A missing file grants nothing.
-    pub fn read_grants(&self) -> Result<Vec<PodUid>, LockError> {
-        let text = read_state(&self.file("grants"))?;
-        Ok(text
-            .lines()
-            .filter_map(|line| line.trim().parse().ok())
-            .collect())
-    }
-
-    /// Replaces the grants. Returns whether they changed.
-    pub fn write_grants(&self, pods: &[PodUid]) -> Result<bool, LockError> {
-        if self.read_grants()? == pods {
-            return Ok(false);
-        }
-        let text: String = pods.iter().map(|pod| format!("{pod}\n")).collect();
-        replace_state(&self.file("grants"), &text)?;
-        Ok(true)
-    }
 }
 
 /// Calls `attempt` every [`LOCK_POLL_INTERVAL`] until it returns a value or fails.
@@ -293,20 +273,5 @@ mod tests {
         let path = dir.path().join("ovs.claim");
         fs::write(&path, "a b").unwrap();
         assert_eq!(read_uid(&path).unwrap(), None);
-    }
-
-    #[test]
-    fn writes_grants_only_on_change() {
-        let dir = tempfile::tempdir().unwrap();
-        let state_dir = StateDir::new(dir.path());
-        assert_eq!(state_dir.read_grants().unwrap(), []);
-
-        let pods = [uid("a"), uid("b")];
-        assert!(state_dir.write_grants(&pods).unwrap());
-        assert!(!state_dir.write_grants(&pods).unwrap());
-        assert_eq!(state_dir.read_grants().unwrap(), pods);
-
-        assert!(state_dir.write_grants(&[]).unwrap());
-        assert_eq!(state_dir.read_grants().unwrap(), []);
     }
 }

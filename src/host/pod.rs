@@ -14,7 +14,7 @@ use crate::ovs::rundir::RunDirs;
 pub struct Node {
     #[command(flatten)]
     pub dirs: RunDirs,
-    /// Directory with this node's claims, locks and grants
+    /// Directory with this node's claims and locks
     #[arg(
         long = "run-dir",
         env = "OVN_CHASSIS_RUN_DIR",

@@ -104,8 +104,10 @@ fn writes_only_managed_keys() {
         }
     });
 
-    // Neither a grant nor a restart of the agent causes a write.
-    fixture.patch_spec(json!({"rolloutSlot": {"grants": ["0b1c"]}}));
+    // Neither a rollout slot nor a restart of the agent causes a write.
+    let time = "2026-01-01T00:00:00Z";
+    let slot = json!({"change": "Pods", "revision": "r", "step": "Staging", "stepTime": time});
+    fixture.patch_spec(json!({"rolloutSlot": slot}));
     fixture.wait_applied();
     let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
     agent.kill();
@@ -115,8 +117,6 @@ fn writes_only_managed_keys() {
     fixture.wait_applied();
     assert_eq!(fixture.external_ids()["ovn-cms-options"], "b=2, a=1");
     assert_eq!(count_writes(&monitor), 2);
-    let grants = std::fs::read_to_string(fixture.world.node(NODE).run_dir.join("grants")).unwrap();
-    assert_eq!(grants, "0b1c\n");
 }
 
 #[test]

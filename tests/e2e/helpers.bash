@@ -178,6 +178,27 @@ failed_prestop_events() {
     -o jsonpath='{.items[*].metadata.uid}'
 }
 
+# restart_kubelet NODE [--node-labels=LABELS]: keeps its environment and its other flags.
+restart_kubelet() {
+  # shellcheck disable=SC2016 # expanded on the node
+  guest-exec -n "$1" "node=$1 labels='${2-}'"'
+    old=$(cat /run/nodes/$node.pid)
+    mapfile -d "" -t environment </proc/$old/environ
+    mapfile -d "" -t arguments </proc/$old/cmdline
+    command=()
+    for argument in "${arguments[@]}"; do
+      [[ $argument = --node-labels=* ]] || command+=("$argument")
+    done
+    # The guest reports a node as dead if this process does not exist.
+    echo $$ >/run/nodes/$node.pid
+    kill "$old"
+    while [ -e "/proc/$old/exe" ]; do sleep 0.2; done
+    echo 0 >/sys/fs/cgroup/node/cgroup.procs
+    env -i "${environment[@]}" "${command[@]}" $labels \
+      >>/run/lab/log/kubelet-$node.log 2>&1 </dev/null &
+    echo $! >/run/nodes/$node.pid'
+}
+
 # lab_curl ARGUMENT...: runs curl in the lab's network, trusting the API server's CA.
 lab_curl() { ip netns exec "$LAB_NETNS" curl -sS -m 20 --cacert "$LAB/pki/ca.crt" "$@"; }
 

@@ -59,8 +59,6 @@ fn daemon_sets() {
         image: sample_image(),
         central_image: None,
         node_client_secret: Some("ovn-client".to_owned()),
-        max_handovers: 1,
-        blocked_standbys: Default::default(),
         api_server: None,
     };
     let ovs = daemon_sets::ovs_daemon_set(&chassis, &context);

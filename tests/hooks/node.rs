@@ -103,11 +103,6 @@ impl Node {
             .to_owned()
     }
 
-    pub fn grant(&self, uids: &[&str]) {
-        let text: String = uids.iter().map(|uid| format!("{uid}\n")).collect();
-        std::fs::write(self.path("run/grants"), text).unwrap();
-    }
-
     /// Runs `ovs-vsctl` with whitespace-separated arguments. Returns its trimmed stdout.
     pub fn try_vsctl(&self, arguments: &str) -> Result<String, CommandError> {
         let mut command = Command::new("ovs-vsctl");
@@ -386,13 +381,6 @@ impl Pod<'_> {
         let mut command = self.command(&PRE_STOP_SCRIPT);
         command.args(flags).arg(daemon);
         self.spawn(command.env("RUST_LOG", LOG_FILTER), &log_name)
-    }
-
-    /// Starts the readiness probe in the background.
-    pub fn spawn_ready(&self, daemon: &str) -> Container {
-        let log_name = format!("{daemon}-ready");
-        let mut command = self.hook("ready");
-        self.spawn(command.arg(daemon).env("RUST_LOG", LOG_FILTER), &log_name)
     }
 
     pub fn export(&self) -> Outcome {

@@ -144,7 +144,6 @@ fn broken_image_never_takes_over() {
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
     let containers = node.pod("pod-a").start_ovs();
     let before = node.pids();
-    node.grant(&["pod-b"]);
     let old = node.bin_dir.replace(broken);
     let mut container = node.pod("pod-b").start(VSWITCHD);
     assert_eq!(container.exit_code(), 1);

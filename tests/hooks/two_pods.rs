@@ -36,29 +36,25 @@ fn standby_changes_nothing() {
 }
 
 #[test]
-fn standby_is_ready_once_granted() {
+fn ready_standby_takes_nothing() {
     let node = Node::new();
-    let _containers = node.pod("pod-a").start_ovs();
+    let active = node.pod("pod-a");
+    let _containers = active.start_ovs();
+    let before = node.pids();
     let standby = node.pod("pod-b");
-    let mut waiting = standby.start(VSWITCHD);
-    wait_until("it stands by", || waiting.log().contains("standing by"));
+    let waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
+    for container in &waiting {
+        wait_past_orphan_grace(|| container.log());
+    }
+
     let state = node.state_files();
     standby
         .ready(VSWITCHD)
-        .assert(1, "pod pod-a is active, and the controller has not granted");
+        .assert(0, "standing by for pod pod-a");
     assert_eq!(node.state_files(), state);
-
-    // A running probe picks up the grant, so the rollout does not wait for the next probe.
-    let mut probe = standby.spawn_ready(VSWITCHD);
-    probe.wait_for_log("read the grants");
-    node.grant(&["pod-c", "pod-b"]);
-    assert_eq!(probe.exit_code(), 0, "{}", probe.log());
-    let granted = standby.ready(VSWITCHD);
-    assert_eq!(granted.code, 0, "{}", granted.text);
-
-    // A grant does not move the claim.
     assert_eq!(node.holder("ovs"), "pod-a");
-    assert!(waiting.is_running());
+    assert_eq!(active.ready(VSWITCHD).code, 0);
+    assert_eq!(node.pids(), before);
 }
 
 #[test]
@@ -76,7 +72,6 @@ fn standby_needs_a_certificate() {
             .log()
             .contains("waiting for this node's own certificate")
     });
-    node.grant(&["pod-b"]);
     standby
         .ready(CONTROLLER)
         .assert(1, "waiting for this node's own certificate");
@@ -194,22 +189,4 @@ fn standby_replaces_a_killed_pod() {
     standby.wait_until_ready(OVSDB);
     standby.wait_until_ready(VSWITCHD);
     assert!(node.pid(OVSDB).is_some() && node.pid(OVSDB) != before[0]);
-}
-
-#[test]
-fn ungranted_standby_stays_not_ready() {
-    let node = Node::new();
-    let active = node.pod("pod-a");
-    let _containers = active.start_ovs();
-    let before = node.pids();
-    let standby = node.pod("pod-b");
-    let waiting = [standby.start(OVSDB), standby.start(VSWITCHD)];
-    for container in &waiting {
-        wait_past_orphan_grace(|| container.log());
-    }
-
-    standby.ready(OVSDB).assert(1, "has not granted");
-    assert_eq!(active.ready(OVSDB).code, 0);
-    assert_eq!(node.pids(), before);
-    assert_eq!(node.pid(CONTROLLER), None);
 }

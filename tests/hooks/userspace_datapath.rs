@@ -134,7 +134,7 @@ fn rollout_restores_connectivity() {
     assert_userspace_datapath(&node);
     let database = node.database();
 
-    // With `maxSurge: 0`, the old pod terminates before the new one starts.
+    // With this datapath, the old pod terminates before the new one starts.
     for daemon in [VSWITCHD, OVSDB] {
         let hook = old.pre_stop(daemon);
         assert_eq!(hook.code, 0, "{}", hook.text);

@@ -233,29 +233,21 @@ impl Scenario {
         let node = NODES[index];
         assert!(!self.bound_ports(index).is_empty(), "{node} is not active");
 
-        // The newer pod is the standby, and creation timestamps have a resolution of one second.
-        let old_pod = self.world.add_daemon_pod(node, "ovs");
-        thread::sleep(Duration::from_millis(1100));
         // The handover cannot complete while nothing rebinds the ports.
         self.port_binder = None;
-        let new_pod = self.world.add_standby_pod(node, "ovs");
+        let handover = self.world.stage(node, "ovs");
 
         self.wait_for_lowered_priorities(index);
         let result = during_handover(self);
         self.wait_for_lowered_priorities(index);
-        assert!(!self.world.is_granted(node), "{node} still hosts ports");
+        assert_eq!(self.world.update_step(node), "Parking");
 
         self.port_binder = Some(fake_chassis::bind_gateway_ports(&self.world));
-        poll_until_true("the grant", DEFAULT_TIMEOUT, || self.world.is_granted(node));
+        self.world.wait_for_handover(&handover);
         assert_eq!(self.bound_ports(index), BTreeSet::new());
 
-        self.world
-            .set_pod_status(&new_pod, "True", json!({"running": {}}));
-        self.world.force_delete_pod(&old_pod);
-        self.world.fake_healthy_agent(node, &new_pod);
-        poll_until_true("the handover to end", DEFAULT_TIMEOUT, || {
-            !self.world.is_granted(node)
-        });
+        self.world.finish_handover(node, &handover);
+        self.world.wait_for_step(node, "");
 
         poll_until("the ports to return", DEFAULT_TIMEOUT, || {
             let mut rows = self.gateway_rows().into_iter();

@@ -391,6 +391,21 @@ fn controller_has_least_privilege() {
     fixture.admin().create(SECRET, namespace, named("foreign"));
     assert_forbidden(controller.try_delete(SECRET, namespace, "foreign"));
 
+    // It may change and delete only its own pods.
+    for (name, labels) in [("own", labels), ("foreign", json!({}))] {
+        let containers = json!([{"name": "main", "image": "none.example/pod"}]);
+        let pod = json!({
+            "metadata": {"name": name, "labels": labels},
+            "spec": {"containers": containers},
+        });
+        fixture.admin().create(POD, namespace, pod);
+    }
+    let claim = json!({"app.kubernetes.io/managed-by": "ovn-chassis-controller"});
+    let claim = json!({"metadata": {"labels": claim}});
+    assert_forbidden(controller.try_merge(POD, namespace, "foreign", "", &claim));
+    assert_forbidden(controller.try_delete(POD, namespace, "foreign"));
+    controller.try_delete(POD, namespace, "own").unwrap();
+
     // It may bind the agents' role, with the OVNChassis as the owner, and no other role.
     let admin_binding = json!({
         "metadata": {"name": "admin"},

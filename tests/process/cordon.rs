@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use crate::cluster_policies::forbid_creation;
 use crate::gateways::{VACATED_SETTLE_PERIOD, bind_port};
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
-use crate::rollout_order::{add_surge_pods, set_ready};
 use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, RESOURCE_QUOTA};
 use test_support::proxy::ProxyMode;
@@ -183,16 +182,11 @@ fn unpark_respects_rollout_order() {
     annotate(&world, "unpark-a", PARK_ANNOTATION, Some("true"));
     wait_for_phase(&world, "unpark-a", "Parked");
 
-    // The rollout stalls on the other node, which never becomes healthy.
-    let (old_pod, new_pod) = add_surge_pods(&world, "unpark-b", "ovs");
-    poll_until_true("the grant", DEFAULT_TIMEOUT, || {
-        world.is_granted("unpark-b")
-    });
-    set_ready(&world, &new_pod, true);
-    world.force_delete_pod(&old_pod);
+    // The rollout stalls on the other node, whose new pod never reports.
+    let handover = world.stage("unpark-b", "ovs");
+    world.wait_for_handover(&handover);
 
-    let (running_pod, _) = add_surge_pods(&world, "unpark-a", "ovs");
-    world.fake_healthy_agent("unpark-a", &running_pod);
+    world.add_outdated_pod("unpark-a", "ovs");
     annotate(&world, "unpark-a", PARK_ANNOTATION, None);
     wait_for_phase(&world, "unpark-a", "Active");
 

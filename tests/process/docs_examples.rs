@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::control_plane::schemaless_crd;
 use test_support::daemon::{CommandError, run};
-use test_support::kube_api::{CRD, DAEMON_SET, OVN_CHASSIS, POD};
+use test_support::kube_api::{CRD, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
 use test_support::world::World;
 use test_support::{binaries, repository_root, runtime};
 
@@ -141,7 +141,6 @@ pub fn with_simulated_nodes<T>(
 }
 
 fn simulate_nodes(world: &World, nodes: &[&str], ports: &[&str], stop: &AtomicBool) {
-    let mut pods = vec![None; nodes.len()];
     let mut bindings = vec![String::new(); ports.len()];
 
     while !stop.load(Ordering::Relaxed) {
@@ -152,8 +151,8 @@ fn simulate_nodes(world: &World, nodes: &[&str], ports: &[&str], stop: &AtomicBo
                 *bound_to = preferred;
             }
         }
-        for (node, pod) in nodes.iter().zip(&mut pods) {
-            *pod = sync_pod(world, node, pod.take());
+        for node in nodes {
+            sync_pods(world, node);
         }
         std::thread::sleep(SIMULATION_INTERVAL);
     }
@@ -167,30 +166,38 @@ fn preferred_chassis(world: &World, port: &str) -> String {
     suffix.trim_start_matches(['-', '_']).to_owned()
 }
 
-/// Keeps a pod with the DaemonSet's current image on `node` while that has the owner label.
-/// Returns the name of the pod.
-fn sync_pod(world: &World, node: &str, pod: Option<String>) -> Option<String> {
-    if world.owner_label(node).is_none() {
-        if let Some(pod) = pod {
-            world.force_delete_pod(&pod);
-        }
-        return None;
+/// Keeps an `ovs` pod on `node` while that has the owner label, and lets a standby take over.
+fn sync_pods(world: &World, node: &str) {
+    let is_selected = world.owner_label(node).is_some();
+    let name_of = |pod: &Value| pod["metadata"]["name"].as_str().unwrap().to_owned();
+    let standby = world.find_standby(node, "ovs");
+    if let Some(pod) = standby.filter(|pod| pod["spec"]["nodeName"].is_null()) {
+        world.run_pod(&name_of(&pod), node);
     }
 
-    let pod = pod.unwrap_or_else(|| world.add_daemon_pod(node, "ovs"));
-    let name = format!("{}-ovs", world.chassis);
-    let daemon_set = world
+    let mut pods = world
         .kube
-        .get(DAEMON_SET, &world.namespace, &name)
-        .unwrap_or_default();
-    let image = &daemon_set["spec"]["template"]["spec"]["containers"][0]["image"];
-    let patch = json!([{"op": "replace", "path": "/spec/containers/0/image", "value": image}]);
-    let path = POD.path(&world.namespace, &pod);
-    world
-        .kube
-        .request("PATCH", &path, "application/json-patch+json", Some(&patch))
-        .unwrap();
-    Some(pod)
+        .list(POD, &world.namespace, "app.kubernetes.io/component=ovs");
+    pods.retain(|pod| pod["spec"]["nodeName"] == node);
+    pods.retain(|pod| {
+        let is_running = is_selected && pod["metadata"]["deletionTimestamp"].is_null();
+        if !is_running {
+            world.force_delete_pod(&name_of(pod));
+        }
+        is_running
+    });
+    match pods.as_slice() {
+        [] if is_selected => _ = world.add_daemon_pod(node, "ovs"),
+        [pod] => {
+            let report = json!({"status": {"reportedBy": pod["metadata"]["uid"]}});
+            // The node may have left meanwhile.
+            let _ =
+                world
+                    .kube
+                    .try_merge(OVN_CHASSIS_NODE, &world.namespace, node, "status", &report);
+        }
+        _ => {}
+    }
 }
 
 /// Turns a code block into a script that can run here, filling in upper-case `placeholders`.

@@ -58,7 +58,7 @@ fn is_reported_until_deleted() {
     world.wait_applied(node);
     poll_until_true("the ovn-controller DaemonSet", DEFAULT_TIMEOUT, || {
         let daemon_set = fetch_daemon_set(&world, &format!("{}-ovn-controller", world.chassis));
-        daemon_set["spec"]["updateStrategy"]["rollingUpdate"].is_object()
+        daemon_set["spec"]["updateStrategy"]["type"] == "OnDelete"
     });
     assert_eq!(
         fetch_daemon_set(&world, &name)["metadata"]["resourceVersion"],

@@ -15,7 +15,7 @@ use crate::cli::{assert_command, spawn, wait_for_output};
 use crate::failover::{gateways, report};
 use crate::gateways::{bind_port, has_gateway_flag, patch_spec};
 use crate::make_before_break::wait_lowered;
-use crate::misconfiguration::set_updated_pods;
+use crate::misconfiguration::set_scheduled_pods;
 use crate::monitoring::scrape;
 
 /// Kubernetes accepts this time, and the library that decodes timestamps does not.
@@ -259,7 +259,7 @@ fn unreadable_event_hides_no_other() {
         });
         kubelet.create(EVENT, &world.namespace, event);
     }
-    set_updated_pods(&world, &name, 0);
+    set_scheduled_pods(&world, &name, 0);
     world.wait_condition_message("MaintenanceReady", "False", "", &["exceeded quota"]);
 }
 

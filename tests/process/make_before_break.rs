@@ -186,7 +186,7 @@ fn gateway_with_fail_point(test: &str, node: &str, fail_point: &str) -> (World, 
 }
 
 /// Kills the leader and starts a new one, which crashes at `fail_point` if that is set.
-fn replace_leader(world: &mut World, fail_point: Option<&str>) {
+pub fn replace_leader(world: &mut World, fail_point: Option<&str>) {
     world.controllers.last_mut().unwrap().kill();
     world.start_controller(
         &[],
@@ -194,7 +194,7 @@ fn replace_leader(world: &mut World, fail_point: Option<&str>) {
     );
 }
 
-fn wait_for_crash(world: &mut World) {
+pub fn wait_for_crash(world: &mut World) {
     poll_until_true("the leader to crash", DEFAULT_TIMEOUT, || {
         !world.controllers.last_mut().unwrap().is_running()
     });

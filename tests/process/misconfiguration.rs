@@ -104,14 +104,13 @@ fn mass_unlabeling_keeps_workloads() {
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
-/// Sets the status of a DaemonSet that has one ready pod, as the DaemonSet controller would.
-pub fn set_updated_pods(world: &World, daemon_set: &str, updated: i32) {
+/// Sets the status of a DaemonSet that should have one pod, as the DaemonSet controller would.
+pub fn set_scheduled_pods(world: &World, daemon_set: &str, scheduled: i32) {
     let status = json!({
         "desiredNumberScheduled": 1,
-        "updatedNumberScheduled": updated,
-        "currentNumberScheduled": 1,
+        "currentNumberScheduled": scheduled,
         "numberMisscheduled": 0,
-        "numberReady": 1,
+        "numberReady": scheduled,
     });
     world
         .kube
@@ -154,14 +153,14 @@ fn rejected_pods_are_reported() {
         "count": 1,
     });
     world.kube.create(EVENT, &world.namespace, event);
-    set_updated_pods(&world, &name, 0);
+    set_scheduled_pods(&world, &name, 0);
 
     let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
     let message = condition["message"].as_str().unwrap();
     assert!(message.contains("exceeded quota: compute"), "{message}");
 
     // The quota is raised and the pod is created.
-    set_updated_pods(&world, &name, 1);
+    set_scheduled_pods(&world, &name, 1);
     world.wait_condition("MaintenanceReady", "True", "");
 }
 

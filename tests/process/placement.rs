@@ -17,7 +17,6 @@ use crate::gateways::{
 use crate::make_before_break::{move_ports, priorities, wait_preferred, wait_restored};
 use crate::monitoring::scrape;
 use crate::paced_moves::{PORTS, gateways};
-use crate::rollout_order::add_surge_pods;
 
 /// Reports a healthy node, except for one condition.
 fn report_with(world: &World, node: &str, changed: Value) {
@@ -118,8 +117,8 @@ fn paused_node_stops_moves_but_not_the_rollout() {
     report_with(&world, "pin-c", paused());
 
     assert_command(&world, "park pin-a", 3, &["has paused pin-c"]);
-    add_surge_pods(&world, "pin-a", "ovs");
-    poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted("pin-a"));
+    let handover = world.stage("pin-a", "ovs");
+    world.wait_for_handover(&handover);
     assert_eq!(priorities(&world, &a), [9; 4]);
     assert_eq!(priorities(&world, &b), [6; 4]);
 }
@@ -137,11 +136,11 @@ fn moves_and_handovers_exclude_each_other() {
     report(&world, "turn-c", &[]);
     wait_preferred(&world, PORTS[0], &b);
 
-    add_surge_pods(&world, "turn-c", "ovs");
+    let handover = world.stage("turn-c", "ovs");
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
-    assert!(!world.is_granted("turn-c"));
+    assert!(!world.is_deleted(&handover.old));
     move_ports(&world, &PORTS, &b);
-    poll_until_true("the grant", DEFAULT_TIMEOUT, || world.is_granted("turn-c"));
+    world.wait_for_handover(&handover);
 }
 
 #[test]

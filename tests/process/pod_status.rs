@@ -26,15 +26,14 @@ fn wait_for_ovs_ready(world: &World, predicate: impl Fn(&str) -> bool) {
 fn image_pull_failure_is_reported() {
     let node = "pull-a";
     let world = World::ready("pull", Topology::default().without_northd(), &[node], &[]);
-    world.add_daemon_pod(node, "ovs");
-    let standby = world.add_standby_pod(node, "ovs");
+    let pod = world.add_daemon_pod(node, "ovs");
 
     let state = json!({"waiting": {"reason": "ImagePullBackOff"}});
-    world.set_pod_status(&standby, "False", state);
-    let fragments = ["pull-a: ", &standby, "none.example/pod", "spec.image"];
+    world.set_pod_status(&pod, "False", state);
+    let fragments = ["pull-a: ", &pod, "none.example/pod", "spec.image"];
     world.wait_condition_message("MaintenanceReady", "False", "MaintenanceError", &fragments);
 
-    world.force_delete_pod(&standby);
+    world.force_delete_pod(&pod);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use ovn_chassis_api::ids::NodeName;
 use ovn_chassis_api::names::JobKind;
-use ovn_chassis_api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role, RolloutSlot};
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
 use ovn_chassis_controller::resources::{ControllerImage, config_map, jobs, node};
 use ovn_chassis_operator::resources::{RenderContext, daemon_sets, rbac};
 use test_support::control_plane::PooledControlPlane;
@@ -63,10 +63,9 @@ fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode 
         ..chassis_node.spec
     };
     chassis_node.spec = node::with_settings(chassis, spec);
-    chassis_node.spec.rollout_slot = Some(RolloutSlot {
-        grants: vec!["0c1d".to_owned()],
-        ..RolloutSlot::default()
-    });
+    let time = "2026-01-01T00:00:00Z";
+    let slot = json!({"change": "Pods", "revision": "r", "step": "Staging", "stepTime": time});
+    chassis_node.spec.rollout_slot = serde_json::from_value(slot).unwrap();
     chassis_node
 }
 

@@ -4,11 +4,14 @@
 use serde_json::{Value, json};
 
 use crate::gateways::bind_port;
-use crate::rollout_order::{add_surge_pods, set_ready};
+use crate::make_before_break::priorities;
 use crate::scale::{applied_status, revision_of};
 use test_support::central::Topology;
-use test_support::kube_api::{DAEMON_SET, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::kube_api::{
+    DAEMON_SET, NAMESPACE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
+};
+use test_support::kubelet::Handover;
+use test_support::world::{DEFAULT_TIMEOUT, World, hash8};
 use test_support::{poll_until, poll_until_true, timers};
 
 const FORCE: &str = "ovn.openstack.c5c3.io/force-revision";
@@ -45,6 +48,12 @@ pub fn report(world: &World, node: &str, state: &str) {
     status["revision"] = json!({"name": name, "state": state, "message": "no patch port"});
     status["usedNetworks"] = json!(["ext"]);
     world.merge_node_status(node, status);
+}
+
+/// Sorts nodes in the order in which healthy compute nodes get a slot.
+fn in_turn<const N: usize>(mut nodes: [&str; N]) -> [&str; N] {
+    nodes.sort_by_key(|node| hash8(node));
+    nodes
 }
 
 /// Starts a controller with active nodes that map the network `ext` to `br-ex`.
@@ -92,9 +101,7 @@ fn assert_never_had(world: &World, node: &str, text: &str) {
 
 #[test]
 fn bad_settings_stop_at_first_node() {
-    let first = "typo-a";
-    let second = "typo-b";
-    let late = "typo-c";
+    let [first, second, late] = in_turn(["typo-a", "typo-b", "typo-c"]);
     let mut world = start("typo", &[first, second], &[]);
 
     patch_chassis(&world, json!({"spec": mapping("ext", "br-typo")}));
@@ -134,7 +141,7 @@ fn bad_settings_stop_at_first_node() {
 
 #[test]
 fn used_network_is_removed_only_by_force() {
-    let nodes = ["used-a", "used-b"];
+    let nodes = in_turn(["used-a", "used-b"]);
     let world = start("used", &nodes, &[]);
 
     patch_chassis(&world, json!({"spec": mapping("other", "br-other")}));
@@ -183,9 +190,15 @@ fn gateway_is_parked_for_settings() {
     assert_never_had(&world, compute, "br-new");
 
     report(&world, gateway, "Verified");
-    wait_for_bridge(&world, compute, "br-new");
-    report(&world, compute, "Verified");
-    crate::rollout_order::wait_for_top_priority(&world, "lr0-p0", &id);
+    // The return of the port and the next update exclude each other, and either may be first.
+    poll_until_true("both", DEFAULT_TIMEOUT, || {
+        report(&world, compute, "Verified");
+        let has_returned = priorities(&world, &id) == [9];
+        if has_returned {
+            bind_port(&world, "lr0-p0", &id);
+        }
+        has_returned && spec(&world, compute)["bridgeMappings"][0]["bridge"] == "br-new"
+    });
 }
 
 fn set_image(world: &World, tag: Option<&str>) {
@@ -288,66 +301,92 @@ fn southbound_members_change_at_once() {
     assert_eq!(spec(&world, nodes[1])["ovnRemote"], all);
 }
 
-#[test]
-fn bad_image_is_withdrawn() {
-    let node = "image-a";
-    let mut world = start("image", &[node], &[]);
-    world.add_daemon_pod(node, "ovs");
-    world.add_daemon_pod(node, "ovn-controller");
-    poll_until_true("a stable pod revision", DEFAULT_TIMEOUT, || {
-        rollout(&world)["pods"]["stableRevision"].is_string()
-    });
-    let original = template(&world, "ovs");
-
-    set_image(&world, Some("bad"));
-    wait_for_image(&world, "ovn:bad");
-    // Unlike a failed pull, this has no grace period.
-    let waiting = json!({"waiting": {"reason": "InvalidImageName"}});
-    let standby = world.add_pod(node, "ovs", "False", waiting);
-    let fragments = ["ovn:bad", node, "InvalidImageName"];
-    world.wait_condition_message("RolloutReady", "False", "PodsFailed", &fragments);
-    wait_for_image(&world, GOOD_IMAGE);
-    assert_eq!(template(&world, "ovs"), original);
-    world.force_delete_pod(&standby);
-
-    // The failure outlives its pod and the leader.
-    world.restart_controller();
-    world.create_node_object("image-b", true, false);
-    wait_for_bridge(&world, "image-b", "br-ex");
-    assert!(rollout(&world)["pods"]["failure"].is_object());
-
-    annotate(&world, RETRY, &rollout(&world)["pods"]["revision"]);
-    wait_for_image(&world, "ovn:bad");
+/// Starts a controller with a healthy node that runs both pods, and returns their names.
+fn start_with_pods(test: &str, node: &str) -> (World, [String; 2]) {
+    let mut world = start(test, &[node], &[]);
+    let pods = ["ovs", "ovn-controller"].map(|component| world.add_daemon_pod(node, component));
+    for pod in &pods {
+        world.fake_healthy_agent(node, pod);
+    }
+    world.wait_reconciled();
+    (world, pods)
 }
 
 #[test]
-fn late_failure_stops_pods() {
-    let nodes = ["late-a", "late-b", "late-c", "late-d"];
-    let [first, second, failing, last] = nodes;
-    let mut world = start("late", &nodes, &[]);
-    let strategy = json!({"updateStrategy": {"maxUnavailable": 3}});
-    patch_chassis(&world, json!({"spec": strategy}));
+fn image_that_cannot_start_touches_nothing() {
+    let node = "image-a";
+    let (world, pods) = start_with_pods("image", node);
+    let original = template(&world, "ovs");
+
+    set_image(&world, Some("bad"));
+    let standby = world.wait_for_standby(node, "ovs");
+    let waiting = json!({"waiting": {"reason": "InvalidImageName"}});
+    world.set_pod_status(&standby, "False", waiting);
+    let fragments = ["ovn:bad", node, "InvalidImageName"];
+    world.wait_condition_message("RolloutReady", "False", "PodsFailed", &fragments);
+    assert_eq!(template(&world, "ovs"), original);
+
+    set_image(&world, None);
+    world.wait_condition("RolloutReady", "True", "RolloutComplete");
+    poll_until_true("no standby", DEFAULT_TIMEOUT, || {
+        let standbys = ["ovs", "ovn-controller"].map(|name| world.find_standby(node, name));
+        standbys == [None, None]
+    });
+    assert!(!pods.iter().any(|pod| world.is_deleted(pod)));
+}
+
+#[test]
+fn rejected_standby_is_reported() {
+    let node = "rejected-a";
+    let (world, pods) = start_with_pods("rejected", node);
+    let level = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
+    world.kube.merge(NAMESPACE, "", &world.namespace, level);
+
+    set_image(&world, Some("new"));
+    let fragments = [node, "violates PodSecurity"];
+    world.wait_condition_message("RolloutReady", "False", "PodsFailed", &fragments);
+    assert!(!pods.iter().any(|pod| world.is_deleted(pod)));
+}
+
+#[test]
+fn node_that_breaks_goes_back() {
+    let node = "back-a";
+    let (mut world, [old_ovs, old_controller]) = start_with_pods("back", node);
     world.use_timer(timers::RESTART_GRACE_PERIOD);
     world.controllers[0].kill();
     world.start_controller(&[], &[]);
+    let original = template(&world, "ovs");
 
-    for node in [first, second, failing] {
-        let (old, new) = add_surge_pods(&world, node, "ovs");
-        poll_until_true("a grant", DEFAULT_TIMEOUT, || world.is_granted(node));
-        if node == failing {
-            report_disconnected(&world, node);
-        }
-        set_ready(&world, &new, true);
-        world.force_delete_pod(&old);
+    set_image(&world, Some("bad"));
+    let [ovs, controller] =
+        [("ovs", old_ovs), ("ovn-controller", old_controller)].map(|(name, old)| {
+            let new = world.start_standby(node, name);
+            Handover { old, new }
+        });
+    world.finish_handover(node, &ovs);
+    world.wait_for_handover(&controller);
+    report_disconnected(&world, node);
+    let fragments = ["ovn:bad", node, "not connected", RETRY];
+    world.wait_condition_message("RolloutReady", "False", "PodsFailed", &fragments);
+
+    // The failure outlives the leader.
+    world.controllers[1].kill();
+    world.start_controller(&[], &[]);
+    let back = [("ovs", ovs), ("ovn-controller", controller)].map(|(name, bad)| {
+        let new = world.start_standby(node, name);
+        let pod = world.kube.get(POD, &world.namespace, &new).unwrap();
+        assert_eq!(pod["spec"]["containers"][0]["image"], GOOD_IMAGE);
+        Handover { old: bad.new, new }
+    });
+    for handover in &back {
+        world.finish_handover(node, handover);
     }
-    let fragments = [failing, "not connected", FORCE];
-    world.wait_condition_message("RolloutReady", "False", "RolloutStalled", &fragments);
-    add_surge_pods(&world, last, "ovs");
-    world.wait_reconciled();
-    assert!(!world.is_granted(last));
+    world.wait_for_step(node, "");
+    world.wait_condition("RolloutReady", "False", "PodsFailed");
+    assert_eq!(template(&world, "ovs"), original);
 
-    annotate(&world, FORCE, &rollout(&world)["pods"]["revision"]);
-    poll_until_true("a grant", DEFAULT_TIMEOUT, || world.is_granted(last));
+    annotate(&world, RETRY, &rollout(&world)["pods"]["revision"]);
+    world.wait_for_standby(node, "ovs");
 }
 
 fn report_disconnected(world: &World, node: &str) {

@@ -5,62 +5,30 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::gateways::bind_port;
+use crate::gateways::{bind_port, patch_spec};
+use crate::make_before_break::{replace_leader, wait_for_crash};
 use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, OVN_CHASSIS_NODE, POD};
+use test_support::kubelet::Handover;
 use test_support::proxy::ProxyMode;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The fail points between the writes to a node's pods, in the order in which they are reached.
+pub const FAIL_POINTS: [&str; 3] = ["standby-created", "pod-deleted", "standby-released"];
 
-/// Sets the Ready condition of a running pod, as the kubelet would.
-pub fn set_ready(world: &World, pod: &str, ready: bool) {
-    let status = if ready { "True" } else { "False" };
-    world.set_pod_status(pod, status, json!({"running": {}}));
-}
-
-/// Adds two pods of the DaemonSet `suffix` to a node, of which the newer one is a standby that is
-/// not ready. Returns the names of the old and the new pod.
-pub fn add_surge_pods(world: &World, node: &str, suffix: &str) -> (String, String) {
-    let mut pods = [
-        world.add_daemon_pod(node, suffix),
-        world.add_daemon_pod(node, suffix),
-    ];
-    // Timestamps have a resolution of one second, and the UID breaks ties.
-    pods.sort_by_key(|pod| {
-        ["creationTimestamp", "uid"].map(|field| pod_metadata(world, pod, field))
-    });
-
-    let [old, new] = pods;
-    set_ready(world, &new, false);
-    (old, new)
-}
-
-fn pod_metadata(world: &World, pod: &str, field: &str) -> String {
-    let pod = world.kube.get(POD, &world.namespace, pod).unwrap();
-    pod["metadata"][field].as_str().unwrap().to_owned()
-}
-
-fn grants(chassis_node: &Value) -> &Value {
-    &chassis_node["spec"]["rolloutSlot"]["grants"]
+fn pod(world: &World, name: &str) -> Value {
+    world.kube.get(POD, &world.namespace, name).unwrap()
 }
 
 #[track_caller]
-fn wait_for_grant(world: &World, node: &str) {
-    poll_until_true(&format!("a grant for {node}"), DEFAULT_TIMEOUT, || {
-        world.is_granted(node)
-    });
-}
-
-#[track_caller]
-fn assert_never_granted(world: &World, node: &str) {
+fn assert_never_had_slot(world: &World, node: &str) {
+    let latest = world.chassis_node(node).unwrap();
+    world.recorder.catch_up(OVN_CHASSIS_NODE, &latest);
     for version in world.recorder.object_history(OVN_CHASSIS_NODE, node) {
-        let chassis_node = &version.object;
-        assert!(
-            grants(chassis_node).is_null(),
-            "{node} got a grant: {chassis_node}"
-        );
+        let slot = &version.object["spec"]["rolloutSlot"];
+        assert!(slot.is_null(), "{node} got a slot: {slot}");
     }
 }
 
@@ -82,64 +50,131 @@ pub fn wait_for_top_priority(world: &World, port: &str, chassis: &str) {
     );
 }
 
-fn condition(kind: &str, status: &str, reason: &str) -> Value {
-    json!({
-        "type": kind,
-        "status": status,
-        "reason": reason,
-        "message": "",
-        "lastTransitionTime": "2026-01-01T00:00:00Z",
-    })
-}
+#[test]
+fn restart_replaces_the_pods_before_the_template() {
+    let node = "restart-a";
+    let mut world = World::ready(
+        "restart",
+        Topology::default().without_northd(),
+        &[node],
+        &[],
+    );
+    let old = world.add_daemon_pod(node, "ovs");
+    let unchanged = world.add_daemon_pod(node, "ovn-controller");
+    world.fake_healthy_agent(node, &old);
+    world.wait_reconciled();
 
-/// Kills the node's agent and reports this `OVSReady` condition on behalf of the agent in `pod`.
-fn report_ovs_ready(world: &mut World, node: &str, pod: &str, status: &str, reason: &str) {
-    world.node_mut(node).agent.as_mut().unwrap().kill();
-    let report = json!({
-        "conditions": [
-            condition("OVSReady", status, reason),
-            condition("ControllerReady", "True", "Connected"),
-        ],
-        "reportedBy": pod_metadata(world, pod, "uid"),
+    let name = format!("{}-ovs", world.chassis);
+    let annotations = |world: &World| {
+        let set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
+        set["spec"]["template"]["metadata"]["annotations"].clone()
+    };
+    let restart = json!({"annotations": {"kubectl.kubernetes.io/restartedAt": "now"}});
+    let patch = json!({"spec": {"template": {"metadata": restart}}});
+    world.kube.merge(DAEMON_SET, &world.namespace, &name, patch);
+    let before = annotations(&world);
+
+    let new = world.start_standby(node, "ovs");
+    world.wait_condition_message("RolloutReady", "True", "RolloutProgressing", &[node]);
+    let handover = Handover { old, new };
+    world.wait_for_handover(&handover);
+    assert_eq!(annotations(&world), before);
+
+    world.finish_handover(node, &handover);
+    world.wait_condition("RolloutReady", "True", "RolloutComplete");
+    poll_until_true("the DaemonSet to count the pod", DEFAULT_TIMEOUT, || {
+        let set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
+        let generation =
+            &set["metadata"]["annotations"]["deprecated.daemonset.template.generation"];
+        pod(&world, &handover.new)["metadata"]["labels"]["pod-template-generation"] == *generation
     });
-    world.merge_node_status(node, report);
+    let metadata = pod(&world, &handover.new)["metadata"].take();
+    assert_eq!(annotations(&world), metadata["annotations"]);
+    assert!(!world.is_deleted(&unchanged));
 }
 
 #[test]
-fn slot_survives_leader_change() {
-    let unhealthy = "slot-a";
-    let waiting = "slot-b";
+fn update_survives_a_crash_after_each_write() {
+    let node = "crash-a";
+    let waiting = "crash-b";
     let topology = Topology::default().without_northd();
-    let mut world = World::ready("slot", topology, &[unhealthy, waiting], &[]);
-    let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
-    wait_for_grant(&world, unhealthy);
-    // The agent in the new pod never reports, so the node has no result.
-    report_ovs_ready(&mut world, unhealthy, &old, "True", "Running");
-    set_ready(&world, &new, true);
+    let mut world = World::ready("pod-crash", topology, &[node, waiting], &[]);
+    let [created, deleted, released] = FAIL_POINTS;
+
+    replace_leader(&mut world, Some(created));
+    let old = world.add_outdated_pod(node, "ovs");
+    wait_for_crash(&mut world);
+    world.add_outdated_pod(waiting, "ovs");
+    let new = world.start_standby(node, "ovs");
+
+    replace_leader(&mut world, Some(deleted));
+    wait_for_crash(&mut world);
+    // The old pod goes while no controller runs, so the DaemonSet creates another.
     world.force_delete_pod(&old);
-    add_surge_pods(&world, waiting, "ovs");
+    let old = world.add_daemon_pod(node, "ovs");
 
-    world.controllers[0].kill();
+    replace_leader(&mut world, Some(released));
+    wait_for_crash(&mut world);
+    let handover = Handover { old, new };
+    world.wait_for_handover(&handover);
+
+    replace_leader(&mut world, None);
+    world.wait_reconciled();
+    assert_never_had_slot(&world, waiting);
+    assert_eq!(world.find_standby(node, "ovs"), None);
+    world.finish_handover(node, &handover);
+    world.wait_for_standby(waiting, "ovs");
+}
+
+#[test]
+fn userspace_datapath_starts_once_the_old_pod_is_gone() {
+    let node = "netdev-a";
+    let mut world = World::new("netdev", Topology::default().without_northd());
+    world.create_chassis(json!({"datapathType": "netdev"}));
+    world.add_node(node, true, false);
     world.start_controller(&[], &[]);
-    // Once it has added a node, the new leader has reconciled the OVNChassis.
-    world.add_node("slot-c", true, false);
-    world.start_agent("slot-c");
-    world.wait_applied("slot-c");
+    world.start_agent(node);
+    world.wait_applied(node);
 
-    assert!(world.is_granted(unhealthy));
-    assert_never_granted(&world, waiting);
-    let versions = world.recorder.object_history(OVN_CHASSIS_NODE, unhealthy);
-    let first_granted = versions
-        .iter()
-        .position(|version| grants(&version.object).is_array())
-        .unwrap();
-    for version in &versions[first_granted..] {
-        let chassis_node = &version.object;
-        assert!(
-            grants(chassis_node).is_array(),
-            "grant was revoked: {chassis_node}"
-        );
-    }
+    let old = world.add_outdated_pod(node, "ovs");
+    let new = poll_until("the new pod", DEFAULT_TIMEOUT, || {
+        let pods = world
+            .kube
+            .list(POD, &world.namespace, "app.kubernetes.io/component=ovs");
+        let mut names = pods
+            .iter()
+            .filter_map(|pod| pod["metadata"]["name"].as_str());
+        names
+            .find(|name| *name != old)
+            .map(str::to_owned)
+            .ok_or("there is none")
+    });
+    let handover = Handover { old, new };
+    world.wait_for_handover(&handover);
+    world.wait_reconciled();
+    let is_gated = || pod(&world, &handover.new)["spec"]["schedulingGates"].is_array();
+    assert!(is_gated());
+
+    world.force_delete_pod(&handover.old);
+    poll_until_true("the gate to be removed", DEFAULT_TIMEOUT, || !is_gated());
+}
+
+#[test]
+fn leaving_node_loses_its_standby() {
+    let node = "leaving-a";
+    let mut world = World::ready(
+        "leaving",
+        Topology::default().without_northd(),
+        &[node],
+        &[],
+    );
+    world.add_outdated_pod(node, "ovs");
+    let standby = world.wait_for_standby(node, "ovs");
+
+    patch_spec(&world, json!({"nodeSelector": {"other": "true"}}));
+    poll_until_true("its deletion", DEFAULT_TIMEOUT, || {
+        world.is_deleted(&standby)
+    });
 }
 
 #[test]
@@ -165,60 +200,38 @@ fn failed_drain_blocks_no_other_node() {
     world.wait_job("evacuate", gateway, "Failed");
     world.wait_condition("MaintenanceReady", "False", "MaintenanceJobFailed");
 
-    add_surge_pods(&world, gateway, "ovs");
-    let name = format!("{}-ovs", world.chassis);
-    poll_until(
-        "maxSurge to allow a second standby",
-        DEFAULT_TIMEOUT,
-        || {
-            let daemon_set = world.kube.get(DAEMON_SET, &world.namespace, &name).unwrap();
-            let max_surge =
-                daemon_set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"].clone();
-            if max_surge == 2 {
-                Ok(())
-            } else {
-                Err(max_surge)
-            }
-        },
-    );
-    add_surge_pods(&world, compute, "ovs");
-
-    wait_for_grant(&world, compute);
-    assert_never_granted(&world, gateway);
+    world.add_outdated_pod(gateway, "ovs");
+    let handover = world.stage(compute, "ovs");
+    world.wait_for_handover(&handover);
+    assert_never_had_slot(&world, gateway);
 }
 
-/// A new ovn-controller may install the missing flows, so the node that holds the slot gets it.
+/// A new ovn-controller may install the missing flows.
 #[test]
-fn missing_flows_allow_second_grant() {
-    let unhealthy = "flows-a";
-    let waiting = "flows-b";
-    let topology = Topology::default().without_northd();
-    let mut world = World::ready("flows", topology, &[unhealthy, waiting], &[]);
-    world.node_mut(unhealthy).agent.as_mut().unwrap().kill();
-    crate::rollout_failures::report(&world, unhealthy, "Verified");
+fn missing_flows_do_not_hold_back_ovn_controller() {
+    let node = "flows-a";
+    let mut world = World::ready("flows", Topology::default().without_northd(), &[node], &[]);
+    let old = world.add_outdated_pod(node, "ovs");
+    let controller = world.stage(node, "ovn-controller");
+    let new = world.start_standby(node, "ovs");
+    let ovs = Handover { old, new };
+    world.wait_for_handover(&ovs);
     world.wait_reconciled();
-    let (old, new) = add_surge_pods(&world, unhealthy, "ovs");
-    wait_for_grant(&world, unhealthy);
-    set_ready(&world, &new, true);
-    world.force_delete_pod(&old);
-    report_ovs_ready(&mut world, unhealthy, &new, "False", "FlowRestoreOverdue");
+    assert!(!world.is_deleted(&controller.old));
 
-    add_surge_pods(&world, waiting, "ovs");
-    let (_, ovn_controller) = add_surge_pods(&world, unhealthy, "ovn-controller");
-
-    let uid = json!(pod_metadata(&world, &ovn_controller, "uid"));
-    poll_until(
-        "a grant for the new ovn-controller pod",
-        DEFAULT_TIMEOUT,
-        || {
-            let granted = grants(&world.chassis_node(unhealthy).unwrap()).clone();
-            match granted.as_array() {
-                Some(uids) if uids.contains(&uid) => Ok(()),
-                _ => Err(granted),
-            }
-        },
+    let overdue = json!({
+        "type": "OVSReady",
+        "status": "False",
+        "reason": "FlowRestoreOverdue",
+        "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    });
+    let reporter = pod(&world, &ovs.new)["metadata"]["uid"].take();
+    world.merge_node_status(
+        node,
+        json!({"conditions": [overdue], "reportedBy": reporter}),
     );
-    assert_never_granted(&world, waiting);
+    world.wait_for_handover(&controller);
 }
 
 #[test]
@@ -235,19 +248,19 @@ fn waits_for_stalled_southbound() {
 /// Without the Southbound database, a new ovn-controller would start without its flows.
 fn assert_waits_for_southbound(test: &str, outage: ProxyMode) {
     let node = "deferred-a";
-    let world = World::ready(test, Topology::default().without_northd(), &[node], &[]);
+    let mut world = World::ready(test, Topology::default().without_northd(), &[node], &[]);
 
     world.central.southbound.set_proxy_mode(outage);
-    add_surge_pods(&world, node, "ovn-controller");
+    let handover = world.stage(node, "ovn-controller");
     let condition = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
     let message = condition["message"].to_string();
     for fragment in ["Southbound", node] {
         assert!(message.contains(fragment), "{fragment}: {message}");
     }
-    assert_never_granted(&world, node);
+    assert!(!world.is_deleted(&handover.old));
 
     world.central.southbound.set_proxy_mode(ProxyMode::Open);
-    wait_for_grant(&world, node);
+    world.finish_handover(node, &handover);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
 }
 
@@ -272,19 +285,14 @@ fn held_gateway_is_updated() {
     world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
 
     // The rollout parks the node before the handover.
-    let (old, new) = add_surge_pods(&world, node, "ovs");
+    let handover = world.stage(node, "ovs");
     wait_for_top_priority(&world, "movable-p0", "other");
     bind_port(&world, "movable-p0", "other");
-    wait_for_grant(&world, node);
-    set_ready(&world, &new, true);
-    world.force_delete_pod(&old);
-    report_ovs_ready(&mut world, node, &new, "True", "Running");
+    world.finish_handover(node, &handover);
 
     // Afterwards the node is unparked, and its drain is still held.
     wait_for_top_priority(&world, "movable-p0", &id);
-    poll_until_true("the rollout slot to be released", DEFAULT_TIMEOUT, || {
-        grants(&world.chassis_node(node).unwrap()).is_null()
-    });
+    world.wait_for_step(node, "");
     let record = world.node_status(node).unwrap();
     assert_eq!(record["reason"], "LastGateway", "{record}");
     assert_eq!(record["gateway"], true, "{record}");

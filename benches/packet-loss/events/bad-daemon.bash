@@ -12,7 +12,7 @@ affected_nodes() {
     | group_by(.node)[] | select(all(.bad))[0].node' "$RUN_DIR/pods" | sort -u
 }
 
-# rename_flows NODE: the flows are named as if node-a were affected, but Kubernetes picks the node.
+# rename_flows NODE: the flows are named as if node-a were affected, but the controller picks the node.
 # This rotates the names once for each node that comes before NODE.
 rename_flows() {
   local node

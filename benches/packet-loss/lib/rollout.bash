@@ -37,11 +37,17 @@ replace_pods() {
   for component in "$@"; do
     k rollout restart "ds/$INSTANCE-$component"
   done
-  for component in "$@"; do
+  wait_for_pods "$old_names" "$@"
+}
+
+# wait_for_pods OLD_NAMES COMPONENT...: a strategy may replace this.
+wait_for_pods() {
+  local component
+  for component in "${@:2}"; do
     k rollout status "ds/$INSTANCE-$component" --timeout=900s ||
       fail "the rollout of $component did not finish"
   done
-  eventually 120 'all old pods are gone' pods_replaced "$old_names" "$@"
+  eventually 120 'all old pods are gone' pods_replaced "$@"
 }
 
 # delete_pods NODE: waits until their successors work.
@@ -60,7 +66,7 @@ restart_daemonsets() {
 }
 
 # roll_out_broken_image SECONDS IMAGE: records how many nodes the image reaches within SECONDS,
-# and what the cluster reports about it. The image may be withdrawn before that, so the pods are
+# and what the cluster reports about it. Its pods may be deleted before that, so they are
 # listed repeatedly, into $RUN_DIR/pods.
 roll_out_broken_image() {
   local deadline=$((SECONDS + $1))

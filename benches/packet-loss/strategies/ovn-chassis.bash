@@ -2,11 +2,9 @@
 
 export INSTANCE=$CHASSIS
 
-# nodes_ready COUNT: also requires Ready pods, because a rollout replaces any other pod without a
-# handover. On a kubelet that has just started, a pod can be Ready a minute later than its node.
+# nodes_ready COUNT
 nodes_ready() {
-  output_is "$1 $1 $1" k get "ovnchassis/$CHASSIS" "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller" \
-    -o jsonpath='{.items[*].status.numberReady}' &&
+  output_is "$1" chassis_field '{.status.numberReady}' &&
     k wait --for=condition=Ready "ovnchassis/$CHASSIS" --timeout=1s
 }
 
@@ -90,6 +88,15 @@ set_controller_image() {
   patch_chassis '{"image": null}'
   kubectl -n ovn-chassis-system set image deployment/ovn-chassis-controller "*=$1"
   kubectl -n ovn-chassis-system rollout status deployment/ovn-chassis-controller --timeout=300s
+}
+
+# wait_for_pods OLD_NAMES COMPONENT...: `kubectl rollout status` refuses the strategy OnDelete.
+wait_for_pods() {
+  local rollout='{.status.conditions[?(@.type=="RolloutReady")].reason}'
+  k wait "ovnchassis/$CHASSIS" --for=jsonpath="$rollout"=RolloutProgressing --timeout=60s
+  k wait "ovnchassis/$CHASSIS" --for=jsonpath="$rollout"=RolloutComplete --timeout=900s ||
+    fail "the rollout did not finish: $(describe_rollout)"
+  eventually 120 'all old pods are gone' pods_replaced "$@"
 }
 
 describe_rollout() { chassis_condition RolloutReady; }

@@ -1129,7 +1129,9 @@ spec:
                       rule: "type(self) == int ? self > 0 : self.matches('^([1-9][0-9]?|100)%$')"
                   type:
                     default: RollingUpdate
-                    description: "Type of the strategy: `RollingUpdate` or `OnDelete`. Defaults to `RollingUpdate`."
+                    description: |-
+                      Type of the strategy. With `RollingUpdate`, the default, the controller replaces the pods.
+                      With `OnDelete`, a node gets new pods when you delete its old ones, and nothing checks them.
                     enum:
                     - RollingUpdate
                     - OnDelete
@@ -1388,7 +1390,7 @@ spec:
                         description: Human-readable list of what the revision changes.
                         type: string
                       node:
-                        description: Name of the first node on which it failed.
+                        description: Name of the latest node on which it failed.
                         type: string
                       revision:
                         description: Name of the failed revision.
@@ -1411,13 +1413,13 @@ spec:
                           `spec.image`.
                         type: string
                       failure:
-                        description: Set if `revision` has failed. The DaemonSets then have `stableTemplates`.
+                        description: Set if `revision` has failed. No further node gets it.
                         properties:
                           change:
                             description: Human-readable list of what the revision changes.
                             type: string
                           node:
-                            description: Name of the first node on which it failed.
+                            description: Name of the latest node on which it failed.
                             type: string
                           revision:
                             description: Name of the failed revision.
@@ -1435,7 +1437,7 @@ spec:
                         description: Name of the pod revision that the spec describes.
                         type: string
                       stableRevision:
-                        description: Name of the last pod revision with which a node became healthy.
+                        description: Name of the last good pod revision. The DaemonSets have its templates.
                         type: string
                       stableTemplates:
                         additionalProperties:

@@ -51,6 +51,10 @@ spec:
     - jsonPath: .status.workloads
       name: Workloads
       type: integer
+    - jsonPath: .spec.rolloutSlot.step
+      name: Update
+      priority: 1
+      type: string
     - jsonPath: .status.lifecycle.reason
       name: Reason
       priority: 1
@@ -305,12 +309,6 @@ spec:
                   The servers that `ovnRemote` stands for now, as a list with IP addresses. They are not part
                   of the revision, and change without a verification. Defaults to `ovnRemote`.
                 type: string
-              proofTime:
-                description: |-
-                  When the node's last rollout slot ended, if it was healthy then. A later failure counts
-                  against the revision.
-                format: date-time
-                type: string
               remoteProbeIntervalMs:
                 default: 0
                 description: Inactivity probe interval of the Southbound connection, in milliseconds.
@@ -333,35 +331,46 @@ spec:
                 - None
                 type: string
               rolloutSlot:
-                description: Set while the node has a rollout slot.
+                description: Set while a rollout updates the node.
                 properties:
-                  grants:
-                    description: UIDs of the pods that may become ready and take over.
-                    items:
-                      type: string
-                    maxItems: 8
-                    type: array
-                  lastChangeTime:
-                    description: When the node last got a grant or new settings.
-                    format: date-time
+                  change:
+                    description: What the node gets.
+                    enum:
+                    - Pods
+                    - Settings
                     type: string
                   park:
-                    description: Whether the node's gateway ports must move away before it is updated.
+                    description: Whether the node's gateway ports must be elsewhere.
                     type: boolean
-                  podRevision:
-                    description: Name of the pod revision for which the node last got a grant.
-                    type: string
                   priorFailures:
-                    description: |-
-                      The failures that the node had before it got the slot, such as `TunnelsReady` or
-                      `UplinksReady/physnet1`. Any other failure stops the rollout.
+                    description: >-
+                      The failures that the node had before its update. See
+                      `updates.pods.priorFailures`.
                     items:
                       type: string
-                    maxItems: 68
+                    maxItems: 70
                     type: array
                   revision:
-                    description: Name of the settings revision that the slot is for. Unset if it is for pods.
+                    description: Name of the revision that it gets.
                     type: string
+                  step:
+                    description: The current step.
+                    enum:
+                    - Staging
+                    - Parking
+                    - ReplacingOVS
+                    - ReplacingController
+                    - Verifying
+                    type: string
+                  stepTime:
+                    description: When the step began.
+                    format: date-time
+                    type: string
+                required:
+                - change
+                - revision
+                - step
+                - stepTime
                 type: object
               skipVerification:
                 description: Whether to apply this revision without verifying it, and never to revert it.
@@ -376,6 +385,90 @@ spec:
                   The system-id under which the node registers. Unset until the agent has reported whether the
                   node already has one.
                 type: string
+              updates:
+                description: What has come of its latest updates.
+                properties:
+                  pods:
+                    description: The latest update of its pods.
+                    properties:
+                      brokenSince:
+                        description: Since when the node has had another failure, if it has one.
+                        format: date-time
+                        type: string
+                      failure:
+                        description: >-
+                          Set if the revision has failed on the node. Human-readable description of the
+                          symptom.
+                        type: string
+                      handoverTime:
+                        description: When the node got it.
+                        format: date-time
+                        type: string
+                      priorFailures:
+                        description: |-
+                          The failures that the node had before, such as `TunnelsReady` or `UplinksReady/physnet1`.
+                          They do not count against the revision.
+                        items:
+                          type: string
+                        maxItems: 70
+                        type: array
+                      revision:
+                        description: Name of the revision.
+                        type: string
+                    required:
+                    - handoverTime
+                    - revision
+                    type: object
+                  settings:
+                    description: The latest update of its settings.
+                    properties:
+                      brokenSince:
+                        description: Since when the node has had another failure, if it has one.
+                        format: date-time
+                        type: string
+                      failure:
+                        description: >-
+                          Set if the revision has failed on the node. Human-readable description of the
+                          symptom.
+                        type: string
+                      handoverTime:
+                        description: When the node got it.
+                        format: date-time
+                        type: string
+                      priorFailures:
+                        description: |-
+                          The failures that the node had before, such as `TunnelsReady` or `UplinksReady/physnet1`.
+                          They do not count against the revision.
+                        items:
+                          type: string
+                        maxItems: 70
+                        type: array
+                      revision:
+                        description: Name of the revision.
+                        type: string
+                    required:
+                    - handoverTime
+                    - revision
+                    type: object
+                  stagingFailure:
+                    description: Set if new pods could not start. The node keeps its pods, and tries again later.
+                    properties:
+                      message:
+                        description: Human-readable description of the cause.
+                        type: string
+                      revision:
+                        description: Name of their revision.
+                        type: string
+                      time:
+                        description: When the latest attempt ended.
+                        format: date-time
+                        type: string
+                    required:
+                    - message
+                    - revision
+                    - time
+                    type: object
+                type: object
               uplinkOverrides:
                 description: |-
                   The Node's annotation `ovn.openstack.c5c3.io/uplinks`, which overrides the interfaces in
@@ -456,6 +549,12 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              controllerPod:
+                description: >-
+                  UID of the pod whose ovn-controller `ControllerReady` is about. Unset in
+                  sidecar mode.
+                maxLength: 4096
+                type: string
               failedNetworks:
                 description: |-
                   The physical networks that the node needs but cannot reach, because their uplinks are down
@@ -874,6 +973,11 @@ spec:
                   chassis. Updated at most twice a minute, except that the first one is reported promptly.
                 format: int32
                 type: integer
+              workloadsUnbound:
+                description: >-
+                  Set if ports of workloads are plugged in, but OVN has bound none of them to the
+                  node.
+                type: boolean
             type: object
         required:
         - spec

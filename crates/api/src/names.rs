@@ -34,7 +34,7 @@ pub const FORCE_CERTIFICATE_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-cert
 pub const FORCE_REVISION_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-revision";
 /// OVNChassis annotation by which an administrator retries a failed revision.
 pub const RETRY_REVISION_ANNOTATION: &str = "ovn.openstack.c5c3.io/retry-revision";
-/// Pod annotation with the hash of the template as the controller rendered it.
+/// Pod annotation with the hash of its template, including the time of `kubectl rollout restart`.
 pub const TEMPLATE_HASH_ANNOTATION: &str = "ovn.openstack.c5c3.io/template-hash";
 /// Pod annotation that names the main container, which may not be first after sidecar injection.
 pub const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";

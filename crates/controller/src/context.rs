@@ -280,7 +280,8 @@ impl Context {
         Some(pods)
     }
 
-    fn pod_cache(&self, chassis: &OVNChassis) -> Option<Arc<Cache<Pod>>> {
+    /// Returns the cache of all pods of an OVNChassis, including those that have terminated.
+    pub fn pod_cache(&self, chassis: &OVNChassis) -> Option<Arc<Cache<Pod>>> {
         self.pods.lock().get(&Scope::pods_of(chassis)).cloned()
     }
 

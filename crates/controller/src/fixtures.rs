@@ -5,10 +5,11 @@
     reason = "a test fails by panicking"
 )]
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::conditions::node::HEALTH;
 use ovn_chassis_api::names::COMPONENT_OVS;
-use ovn_chassis_api::{OVNChassis, OVNChassisNode};
+use ovn_chassis_api::{Change, OVNChassis, OVNChassisNode, RolloutSlot, UpdateStep};
 use ovn_chassis_runtime::k8s::pods::{PodView, Unready};
 use serde_json::json;
 
@@ -100,7 +101,18 @@ pub fn pod(uid: &str, is_ready: bool, created: i64) -> PodView {
         unready: (!is_ready).then_some(unready),
         terminating: false,
         created: Some(time(created)),
-        revision: String::new(),
-        template: String::new(),
+        standby: false,
+    }
+}
+
+/// A rollout slot for pods, whose step began at time 0.
+pub fn slot(step: UpdateStep) -> RolloutSlot {
+    RolloutSlot {
+        change: Change::Pods,
+        revision: "r".to_owned(),
+        step,
+        step_time: Time(time(0)),
+        park: false,
+        prior_failures: Vec::new(),
     }
 }

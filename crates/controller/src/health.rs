@@ -17,7 +17,9 @@ use ovn_chassis_api::conditions::reported_age;
 use ovn_chassis_api::hash::hash8;
 use ovn_chassis_api::lists::truncate_text;
 use ovn_chassis_api::reason::NodeReason;
-use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec, ProbeStatus, RevisionState};
+use ovn_chassis_api::{
+    Change, OVNChassisNode, OVNChassisNodeSpec, ProbeStatus, RevisionState, UpdateStep,
+};
 use ovn_chassis_runtime::k8s::pods::{self, PodView};
 use ovn_chassis_runtime::ops::PolicyTimer;
 
@@ -161,7 +163,7 @@ impl Assessment {
         self.faults.iter().find(|fault| fault.type_ == type_)
     }
 
-    /// Names the failures as in `spec.rolloutSlot.priorFailures`.
+    /// Names the failures as in `spec.updates.pods.priorFailures`.
     pub fn list_failures(&self) -> Vec<String> {
         let types = self.faults.iter().map(|fault| fault.type_.to_owned());
         let networks = self.failed_networks.iter();
@@ -173,6 +175,12 @@ impl Assessment {
 /// Assesses a node.
 pub fn assess(evidence: Evidence<'_>) -> Assessment {
     let node = evidence.chassis_node;
+    let pods = evidence.pods.map(|pods| pods::in_service(node, pods));
+    let evidence = Evidence {
+        pods: pods.as_deref(),
+        ..evidence
+    };
+
     let tunnels = node.condition(TUNNELS_READY);
     let ovs = evidence.daemon_state(OVS_READY);
     let has_run =
@@ -351,7 +359,7 @@ impl<'a> Evidence<'a> {
             .then(|| "a rollout is updating it".to_owned())
     }
 
-    /// Whether a new pod, other than a standby, is not ready yet. On a slow node, that takes longer
+    /// Whether a pod without a predecessor is not ready yet. On a slow node, that takes longer
     /// than its agent's last report is trusted.
     fn has_starting_pod(&self) -> bool {
         let is_recent = |created| self.age(created) < RESTART_GRACE_PERIOD.get();
@@ -361,26 +369,25 @@ impl<'a> Evidence<'a> {
         })
     }
 
-    /// Whether the node has recently got a grant or settings, and has not reported the result.
+    /// Whether the node has recently got pods or settings, and has not reported the result.
     fn is_in_handover(&self) -> bool {
         let node = self.chassis_node;
         let Some(slot) = &node.spec.rollout_slot else {
             return false;
         };
-        let changed_at = slot.last_change_time.as_ref();
-        if changed_at.is_none_or(|time| self.age(time.0) >= RESTART_GRACE_PERIOD.get()) {
+        if self.age(slot.step_time.0) >= RESTART_GRACE_PERIOD.get() {
             return false;
         }
 
-        if slot.revision.is_some() {
-            let state = node.revision_status().map(|revision| revision.state);
-            return !node.has_current_settings() || state == Some(RevisionState::Verifying);
+        match (slot.step, slot.change) {
+            (UpdateStep::Staging | UpdateStep::Parking, _) => false,
+            (UpdateStep::ReplacingOVS | UpdateStep::ReplacingController, _) => true,
+            (UpdateStep::Verifying, Change::Pods) => false,
+            (UpdateStep::Verifying, Change::Settings) => {
+                let state = node.revision_status().map(|revision| revision.state);
+                !node.has_current_settings() || state == Some(RevisionState::Verifying)
+            }
         }
-        let is_taking_over = |pod: &PodView| {
-            slot.grants.contains(&pod.uid) && pods::older_than(self.pods(), pod).next().is_some()
-        };
-        self.pods().iter().any(is_taking_over)
-            || !pods::has_live_pod(self.pods(), node.reported_by())
     }
 }
 

@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::conditions::Explanation;
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{
-    OVNChassis, OVNChassisNode, OVNChassisNodeSpec, RolloutSlot, SharedSettings,
+    OVNChassis, OVNChassisNode, OVNChassisNodeSpec, RolloutSlot, SharedSettings, UpdateHistory,
 };
 use ovn_chassis_runtime::k8s::Result;
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
@@ -112,7 +111,7 @@ pub struct NodeFields {
     pub skip_verification: bool,
     pub ovn_remote_members: Option<String>,
     pub rollout_slot: Option<RolloutSlot>,
-    pub proof_time: Option<Time>,
+    pub updates: UpdateHistory,
 }
 
 impl NodeFields {
@@ -121,7 +120,7 @@ impl NodeFields {
         self.settings.is_none()
             && self.ovn_remote_members == spec.ovn_remote_members
             && self.rollout_slot == spec.rollout_slot
-            && self.proof_time == spec.proof_time
+            && self.updates == spec.updates
     }
 
     /// Copies the fields into `spec`.
@@ -132,7 +131,7 @@ impl NodeFields {
         }
         spec.ovn_remote_members.clone_from(&self.ovn_remote_members);
         spec.rollout_slot.clone_from(&self.rollout_slot);
-        spec.proof_time.clone_from(&self.proof_time);
+        spec.updates.clone_from(&self.updates);
     }
 }
 

@@ -179,7 +179,7 @@ fn is_equivalent_successor(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
         && old.passed_barrier() == new.passed_barrier()
         && old.phase() == new.phase()
         && old.spec.role == new.spec.role
-        && old.spec.rollout_slot.is_some() == new.spec.rollout_slot.is_some()
+        && old.spec.rollout_slot == new.spec.rollout_slot
 }
 
 /// Enqueues the nodes that share a gateway port with `node`. A compute node has none.

@@ -1,102 +1,84 @@
-//! Reads how far the nodes of an OVNChassis are in their rollout.
+//! Reads the nodes of an OVNChassis and their pods for a rollout.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ovn_chassis_api::SouthboundAddress;
 use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::names::COMPONENT_OVN_CONTROLLER;
+use ovn_chassis_api::{NodePhase, SouthboundAddress, UpdateStep};
 use ovn_chassis_controller::central::OUTAGE_REPORT_THRESHOLD;
 use ovn_chassis_controller::gateway::gate::Survey;
-use ovn_chassis_controller::health::DaemonState;
 use ovn_chassis_controller::membership::Membership;
-use ovn_chassis_runtime::k8s::{call, earliest};
+use ovn_chassis_runtime::k8s::{earliest, pods};
 
+use crate::pods::Rejections;
 use crate::resources::daemon_sets;
-use crate::rollout::budget::Neighbor;
-use crate::rollout::member::{RolloutMember, neighbor, rolling_node};
-use crate::rollout::settings;
-use crate::rollout::stage::{self, RollingNode};
+use crate::rollout::node::{Neighbor, NodePod, RolloutNode};
 
-/// The time between reconciles while a daemon that has taken over is not ready.
-const NOT_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between reconciles while `ovs-vswitchd` is being replaced. No watch event signals that
+/// it has waited long enough for the old ovn-controller.
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A [`Membership`] with the rollout state of each node.
+/// A [`Membership`] as a rollout sees it.
 pub struct Fleet<'a> {
     pub membership: &'a Membership<'a>,
-    /// In the order of [`Membership::members`].
-    pub members: Vec<RolloutMember>,
+    /// The members that are not `Gone`, sorted by name.
+    pub nodes: Vec<RolloutNode>,
     pub neighbors: Vec<Neighbor>,
-    /// Gateway ports are moving somewhere in the cloud.
-    pub is_moving: bool,
     /// False while new ovn-controller pods must wait for the Southbound database.
-    pub southbound_available: bool,
+    pub southbound_responds: bool,
     /// The time until the next reconcile, unless a change triggers one earlier.
     pub requeue_after: Option<Duration>,
 }
 
 impl<'a> Fleet<'a> {
-    pub fn read(membership: &'a Membership<'a>) -> Self {
-        let now = call::now();
+    pub fn read(membership: &'a Membership<'a>, rejections: &Rejections) -> Self {
         let others = membership.cloud.other_nodes();
-        let nodes = membership.members.iter().map(|member| &member.assessed);
-        let survey = Survey::new(nodes.chain(&others));
-        let members = membership.members.iter().map(|member| RolloutMember {
-            rolling: rolling_node(&member.assessed, member.pods.clone(), &survey, now),
-            assessed: member.assessed.clone(),
-            id: member.id.clone(),
-        });
-        let mut fleet = Self {
+        let assessed = membership.members.iter().map(|member| &member.assessed);
+        let survey = Survey::new(assessed.chain(&others));
+        let mut pods = read_pods(membership);
+
+        let mut nodes = Vec::new();
+        for member in &membership.members {
+            let name = member.assessed.name();
+            if member.assessed.chassis_node.phase() == NodePhase::Gone {
+                continue;
+            }
+            let pods = pods.remove(name).unwrap_or_default();
+            nodes.push(RolloutNode {
+                id: member.id.clone(),
+                is_busy: member.decision.is_busy,
+                rejection: rejections.get(name).cloned(),
+                ..RolloutNode::new(member.assessed.clone(), pods, &survey)
+            });
+        }
+
+        let mut steps = nodes.iter().filter_map(|node| Some(node.slot()?.step));
+        let is_replacing = steps.any(|step| step == UpdateStep::ReplacingOVS);
+        Self {
             membership,
-            members: members.collect(),
-            neighbors: others.iter().filter_map(neighbor).collect(),
-            is_moving: survey.is_moving,
-            southbound_available: true,
-            requeue_after: None,
-        };
-
-        // No watch event signals that a grace period has expired.
-        let shared = membership.ctx.shared_state(&membership.key);
-        let awaits_daemon = fleet.rolling_nodes().any(|node| {
-            let is_not_ready = [node.ovs, node.controller].contains(&DaemonState::NotReady);
-            is_not_ready && !node.granted.is_empty()
-        });
-        if awaits_daemon && shared.southbound_since.is_some() {
-            fleet.requeue_within(NOT_READY_POLL_INTERVAL);
+            nodes,
+            neighbors: others.iter().filter_map(Neighbor::from_node).collect(),
+            southbound_responds: false,
+            requeue_after: is_replacing.then_some(HANDOVER_POLL_INTERVAL),
         }
-
-        let nodes = fleet.rolling_nodes();
-        let is_outage = stage::is_southbound_outage(nodes, shared.southbound_since, now);
-        for member in &mut fleet.members {
-            member.rolling.is_in_outage = is_outage;
-        }
-        fleet
     }
 
     fn requeue_within(&mut self, delay: Duration) {
         self.requeue_after = Some(earliest(delay, self.requeue_after));
     }
 
-    /// Iterates over the rollout state of the members.
-    pub fn rolling_nodes(&self) -> impl Iterator<Item = &RollingNode> {
-        self.members.iter().map(|member| &member.rolling)
-    }
-
-    /// Iterates over the members as the rollouts of settings and templates see them.
-    pub fn recipients(&self) -> impl Iterator<Item = settings::Recipient<'_>> {
-        self.members.iter().map(RolloutMember::recipient)
-    }
-
     /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
     pub fn max_unavailable(&self) -> usize {
         daemon_sets::max_handovers(
             self.membership.chassis,
-            self.members.len() + self.membership.new_nodes.len(),
+            self.nodes.len() + self.membership.new_nodes.len(),
         )
     }
 
     /// Returns the system-ids of the members whose daemons have run.
     pub fn running_ids(&self) -> BTreeSet<SystemId> {
-        let members = self.members.iter();
+        let members = self.nodes.iter();
         let running = members.filter(|member| member.assessed.health.has_run);
         running.filter_map(|member| member.id.clone()).collect()
     }
@@ -106,7 +88,7 @@ impl<'a> Fleet<'a> {
         if let Some(rollout) = &self.membership.chassis.status_or_default().rollout {
             return rollout.southbound.clone();
         }
-        let address = self.members.iter().find_map(|member| {
+        let address = self.nodes.iter().find_map(|member| {
             let spec = &member.assessed.chassis_node.spec;
             Some(SouthboundAddress {
                 written: spec.settings.ovn_remote.clone()?,
@@ -117,10 +99,14 @@ impl<'a> Fleet<'a> {
         Vec::from_iter(address)
     }
 
-    /// Probes the Southbound database if an ovn-controller standby is waiting for a grant. Returns
+    /// Probes the Southbound database if an ovn-controller standby could take over. Returns
     /// the waiting nodes if the probe failed.
     pub fn probe_southbound(&mut self) -> Vec<String> {
-        let waiting = stage::nodes_needing_southbound(self.rolling_nodes());
+        let waiting = self.nodes.iter().filter(|node| {
+            let mut pods = node.live_pods(COMPONENT_OVN_CONTROLLER);
+            pods.any(|pod| pod.is_standby && pod.is_ready)
+        });
+        let waiting = Vec::from_iter(waiting.map(|node| node.name().to_owned()));
         if waiting.is_empty() {
             return Vec::new();
         }
@@ -130,8 +116,8 @@ impl<'a> Fleet<'a> {
             Some(databases) => databases.is_southbound_responsive(),
             None => Some(false),
         };
-        if is_reachable != Some(true) {
-            self.southbound_available = false;
+        self.southbound_responds = is_reachable == Some(true);
+        if !self.southbound_responds {
             self.requeue_within(OUTAGE_REPORT_THRESHOLD);
         }
 
@@ -141,4 +127,19 @@ impl<'a> Fleet<'a> {
             Vec::new()
         }
     }
+}
+
+/// Returns the pods by the node that they are for, which they need not be bound to yet.
+fn read_pods(membership: &Membership<'_>) -> BTreeMap<String, Vec<NodePod>> {
+    let cache = membership.ctx.pod_cache(membership.chassis);
+    let mut by_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for pod in cache.map(|cache| cache.all()).unwrap_or_default() {
+        if let Some((node, view)) = pods::target_node(&pod).zip(NodePod::from_pod(&pod)) {
+            by_node.entry(node.to_owned()).or_default().push(view);
+        }
+    }
+    for pods in by_node.values_mut() {
+        pods.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+    by_node
 }

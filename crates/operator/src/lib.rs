@@ -15,17 +15,16 @@ mod args;
 mod certificates;
 mod fleet;
 mod objects;
+mod pods;
 pub mod resources;
 mod revisions;
 mod rollout;
-mod slots;
 mod southbound;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -50,7 +49,8 @@ use self::certificates::requests::{self, Requests};
 use self::certificates::{Certificates, NodeSecret};
 use self::fleet::Fleet;
 use self::objects::Caches;
-use self::revisions::Revisions;
+use self::pods::Rejections;
+use self::revisions::{Revisions, Writes};
 use self::rollout::templates;
 use self::southbound::address;
 use self::southbound::candidates::{Candidates, Search};
@@ -119,7 +119,8 @@ impl Provisioner for Operator {
             api_server: self.api_server.clone(),
             certificates: Certificates::default(),
             candidates: Candidates::default(),
-            daemon_sets: None,
+            writes: Writes::default(),
+            rejections: Rejections::default(),
             objects: objects::State::default(),
         })
     }
@@ -151,8 +152,10 @@ struct ChassisOperator {
     api_server: Option<(String, u16)>,
     certificates: Certificates,
     candidates: Candidates,
-    /// The DaemonSets of the last plan, until they are applied.
-    daemon_sets: Option<[DaemonSet; 2]>,
+    /// Those of the last plan, until they are made.
+    writes: Writes,
+    /// Those of the last writes, for the next plan.
+    rejections: Rejections,
     objects: objects::State,
 }
 
@@ -173,7 +176,7 @@ impl ChassisProvisioner for ChassisOperator {
         status: &CentralStatus,
     ) -> Result<Option<Plan>> {
         let Membership { ctx, chassis, .. } = *membership;
-        let mut fleet = Fleet::read(membership);
+        let mut fleet = Fleet::read(membership, &self.rejections);
         let waiting_for_southbound = fleet.probe_southbound();
 
         let central = status.central.as_ref();
@@ -187,10 +190,10 @@ impl ChassisProvisioner for ChassisOperator {
         let live_sets = Vec::from_iter(self.caches.daemon_sets_of(chassis));
         let live = templates::from_sets(live_sets.iter().map(Arc::as_ref));
         let is_upgrading = matches!(status.problem, Some((CentralReason::CentralUpgrading, _)));
-        let mut revisions = Revisions::plan(
-            &mut fleet,
+        let revisions = Revisions::plan(
+            &fleet,
             &node_secret,
-            live,
+            &live,
             self.api_server.clone(),
             addresses,
             is_upgrading,
@@ -199,14 +202,14 @@ impl ChassisProvisioner for ChassisOperator {
             return Ok(None);
         }
 
-        let mut plan = slots::plan(&fleet, &mut revisions);
+        let (mut plan, writes) = revisions.into_writes(&fleet);
         plan.report = DaemonReport {
-            rollout: Some(revisions.condition),
             waiting_for_southbound,
             address_warning: self.candidates.warning(),
             errors: self.objects.errors.clone(),
+            ..plan.report
         };
-        self.daemon_sets = revisions.daemon_sets;
+        self.writes = writes;
         Ok(Some(plan))
     }
 
@@ -216,8 +219,15 @@ impl ChassisProvisioner for ChassisOperator {
         chassis: &OVNChassis,
         pods: &[Arc<Pod>],
     ) -> Result<Option<Duration>> {
-        let sets = self.daemon_sets.take();
-        objects::apply(ctx, &self.caches, chassis, pods, sets, &mut self.objects).await
+        let writes = std::mem::take(&mut self.writes);
+        let sets = writes.daemon_sets;
+        let delay =
+            objects::apply(ctx, &self.caches, chassis, pods, sets, &mut self.objects).await?;
+
+        let sets = Vec::from_iter(self.caches.daemon_sets_of(chassis));
+        pods::apply(ctx, chassis, &writes.pods, &sets, &mut self.rejections).await?;
+        let has_news = !self.rejections.is_empty();
+        Ok(has_news.then_some(Duration::ZERO).or(delay))
     }
 
     async fn refresh_credentials(&mut self, ctx: &Context, chassis: &OVNChassis) -> Duration {

@@ -19,8 +19,8 @@ use ovn_chassis_runtime::k8s::{Cache, KubeError, Namespaced, ObjectKey, Result};
 use ovn_chassis_runtime::ops::fail_point;
 use serde_json::{Value, json};
 
-use super::revisions::COMPONENTS;
 use crate::resources::rbac;
+use crate::rollout::templates::COMPONENTS;
 
 /// The objects that [`apply`] has created.
 pub struct Caches {
@@ -226,9 +226,9 @@ impl Writer<'_> {
 }
 
 fn has_missing_pods(set: &DaemonSet) -> bool {
-    set.status.as_ref().is_some_and(|status| {
-        status.updated_number_scheduled.unwrap_or(0) < status.desired_number_scheduled
-    })
+    set.status
+        .as_ref()
+        .is_some_and(|status| status.current_number_scheduled < status.desired_number_scheduled)
 }
 
 /// A value that changes when an object is edited or recreated, but not when only its status does.

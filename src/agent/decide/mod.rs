@@ -152,6 +152,10 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
         }),
         revision: inputs.verifier.status(),
         probes: inputs.probe_statuses(),
+        controller_pod: snapshot.controller_pod.clone(),
+        workloads_unbound: snapshot.links.as_ref().is_some_and(|links| {
+            !links.workloads.is_empty() && !links.workloads.values().any(|is_bound| *is_bound)
+        }),
         ..OVNChassisNodeStatus::default()
     };
     if let Some(names) = &inputs.used_networks.names {

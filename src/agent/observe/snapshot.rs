@@ -46,6 +46,8 @@ pub struct Snapshot {
     pub vswitchd_restart: Option<Phase>,
     /// The phase of the `ovn-controller` restart in progress.
     pub controller_restart: Option<Phase>,
+    /// The UID of the pod that holds the claim for `ovn-controller`.
+    pub controller_pod: Option<String>,
 }
 
 impl Snapshot {

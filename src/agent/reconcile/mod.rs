@@ -39,7 +39,8 @@ use super::uplinks::UplinkMonitor;
 use super::verification::store::VerifierStore;
 use super::verification::trial::{self, Verifier};
 use crate::host::claim::Claim;
-use crate::host::lock::{LockError, PodUid};
+use crate::host::daemon::Daemon;
+use crate::host::lock::LockError;
 use crate::host::pod::Node;
 use crate::host::warm_restart::uptime;
 use crate::ovs::vsctl::DatabaseChange;
@@ -241,7 +242,7 @@ impl Reconciler<'_> {
 
         // `execute` checks the claim again, for the one change that sidecar mode makes too.
         let manages_node = self.claim.is_held()? && self.args.mode().owns_daemons();
-        let Some(chassis_node) = self.observe_chassis_node(manages_node)? else {
+        let Some(chassis_node) = self.observe_chassis_node() else {
             // After a boot, the API server may be reachable only through an uplink.
             self.sync_uplinks(manages_node, now).await;
             return Ok(None);
@@ -283,32 +284,26 @@ impl Reconciler<'_> {
         Ok(requeue_times.into_iter().flatten().min())
     }
 
-    /// Returns the OVNChassisNode, and writes its grants and certificate to disk. Until the API
-    /// server has responded, returns the copy that an interrupted verification saved.
-    fn observe_chassis_node(
-        &mut self,
-        manages_node: bool,
-    ) -> Result<Option<OVNChassisNode>, LockError> {
+    /// Returns the OVNChassisNode, and writes its certificate to disk. Until the API server has
+    /// responded, returns the copy that an interrupted verification saved.
+    fn observe_chassis_node(&mut self) -> Option<OVNChassisNode> {
         let Some(chassis_node) = self.cache.get(&self.key) else {
             if self.cache.is_synced(&self.key.namespace) {
                 let reason = "there is no OVNChassisNode for this node";
                 self.health.set_not_ready("spec", reason);
-                return Ok(None);
+                return None;
             }
             self.health.set_not_ready("spec", "not synced yet");
-            return Ok(self.verifier_store.interrupted_chassis_node());
+            return self.verifier_store.interrupted_chassis_node();
         };
         self.health.set_ready("spec");
 
-        if manages_node {
-            self.write_grants(&chassis_node)?;
-        }
         if !self.verifier_store.belongs_to(&chassis_node) {
             self.inputs.verifier = Verifier::default();
         }
         let store = CertificateStore::new(self.args.run_dir.join("tls"));
         self.inputs.certificate = store.reconcile(&chassis_node.spec, call::now());
-        Ok(Some(OVNChassisNode::clone(&chassis_node)))
+        Some(OVNChassisNode::clone(&chassis_node))
     }
 
     /// Advances the verification of the shared settings, and saves its state. Returns whether the
@@ -371,26 +366,6 @@ impl Reconciler<'_> {
         Ok((database, links))
     }
 
-    /// Copies the grants to the run directory, where the readiness probes of standby pods read
-    /// them.
-    fn write_grants(&self, chassis_node: &OVNChassisNode) -> Result<(), LockError> {
-        let grants: Vec<&String> = chassis_node
-            .spec
-            .rollout_slot
-            .iter()
-            .flat_map(|handover| &handover.grants)
-            .collect();
-        let pods: Vec<PodUid> = grants
-            .iter()
-            .filter_map(|grant| grant.parse().ok())
-            .collect();
-
-        if self.node.state_dir.write_grants(&pods)? {
-            tracing::info!("pods that may take over: {grants:?}");
-        }
-        Ok(())
-    }
-
     /// Copies the OVNChassisNode, the probe results and the restart state into the snapshot.
     fn update_snapshot(&mut self, chassis_node: &OVNChassisNode) {
         let snapshot = &mut self.inputs.snapshot;
@@ -408,6 +383,13 @@ impl Reconciler<'_> {
         if self.args.db_dir.is_some() {
             snapshot.system_id_file = read_system_id_file(&self.node.dirs.system_id_conf());
         }
+
+        // The old pod records the restart before it releases the claim. In the other order, a
+        // report could name the new pod and still describe the old daemon.
+        let state_dir = self.node.state_dir.clone();
+        let claim = Claim::new(state_dir, Daemon::OvnController, self.args.pod_uid.clone());
+        let holder = claim.holder().ok().flatten();
+        snapshot.controller_pod = holder.map(|uid| uid.to_string());
 
         // Read the files, because `complete_restarts` may not have signalled the latest step yet.
         let restarts = Restarts::read(self.node);

@@ -91,6 +91,7 @@ impl VerifierStore {
         self.contents.spec = verifier.is_in_trial().then(|| OVNChassisNodeSpec {
             hold: None,
             rollout_slot: None,
+            updates: Default::default(),
             certificate: None,
             ..chassis_node.spec.clone()
         });

@@ -40,7 +40,7 @@ wait_for_image() {
 
   eventually 180 'the downgrade is refused' output_matches \
     '^False PodsFailed.*would downgrade OVN from 26.03.* to 25.03' chassis_condition RolloutReady
-  eventually 120 'only the old pods are left' output_is "$pods" pod_names ovs ovn-controller
+  assert_output 'the old pods are left' 6 grep -cFx "$pods" <<<"$(non_terminating_pods)"
   assert_loss east-west=0 north-south=0
   assert_output 'the nodes keep their version' '26.03 26.03 26.03' ovn_releases
 }

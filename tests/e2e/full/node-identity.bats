@@ -23,30 +23,15 @@ heartbeat_time() { node_field '{.status.conditions[?(@.type=="Ready")].lastHeart
 lease_time() { kubectl -n kube-node-lease get lease node-c -o jsonpath='{.spec.renewTime}'; }
 node_ready() { kubectl wait --for=condition=Ready node/node-c --timeout=1s; }
 
-# restart_kubelet [--node-labels=LABELS]: restarts the kubelet of node-c with the same environment
-# and flags, except for --node-labels.
-restart_kubelet() {
+# register_with [--node-labels=LABELS]: restarts the kubelet of node-c with this flag.
+register_with() {
   KUBELET_LABELS=${1-}
-  # shellcheck disable=SC2016 # expanded on the node
-  guest-exec -n node-c "labels='$KUBELET_LABELS'"'
-    old=$(cat /run/nodes/node-c.pid)
-    mapfile -d "" -t environment </proc/$old/environ
-    mapfile -d "" -t arguments </proc/$old/cmdline
-    command=()
-    for argument in "${arguments[@]}"; do
-      [[ $argument = --node-labels=* ]] || command+=("$argument")
-    done
-    kill "$old"
-    while [ -e "/proc/$old/exe" ]; do sleep 0.2; done
-    echo 0 >/sys/fs/cgroup/node/cgroup.procs
-    env -i "${environment[@]}" "${command[@]}" $labels \
-      >>/run/lab/log/kubelet-node-c.log 2>&1 </dev/null &
-    echo $! >/run/nodes/node-c.pid'
+  restart_kubelet node-c "$KUBELET_LABELS"
 }
 
 restore_kubelet() {
   if [ -n "${KUBELET_LABELS-}" ]; then
-    restart_kubelet
+    register_with
   fi
 }
 
@@ -70,13 +55,13 @@ restore_kubelet() {
 
   kubectl delete node node-c
   defer restore_kubelet
-  restart_kubelet "--node-labels=$CHASSIS_LABEL=true"
+  register_with "--node-labels=$CHASSIS_LABEL=true"
   eventually 120 'node-c registers' node_ready
   assert_output 'node-c has the chassis label' true chassis_label
   eventually 180 'node-c joins' nodes_ready 2
 
   before=$(heartbeat_time)
-  restart_kubelet
+  register_with
   eventually 120 'the node status is updated' output_differs "$before" heartbeat_time
   eventually 60 'node-c is Ready' node_ready
   assert_output 'node-c keeps the chassis label' true chassis_label

@@ -33,13 +33,14 @@ scale_controller() {
   kubectl -n ovn-chassis-system scale deployment/ovn-chassis-controller --replicas="$1"
 }
 
-# Prints the first ovs pod that is running, not Ready and not terminating.
-standby_pod() {
-  k get pods -l app.kubernetes.io/component=ovs -o json | jq -r '
-    first(.items[]
-      | select(any(.status.conditions[]?; .type == "Ready" and .status != "True"))
-      | select(.metadata.deletionTimestamp == null and .status.phase == "Running")
-      | .metadata.name)'
+# start_standby NODE: starts an ovs pod as a rollout would, and prints its name once it is Ready.
+start_standby() {
+  local pod
+  pod=$(k get "ds/$CHASSIS-ovs" -o json | jq --arg node "$1" '
+    .metadata as $set | .spec.template + {apiVersion: "v1", kind: "Pod"} | .spec.nodeName = $node
+    | .metadata += {generateName: "standby-", ownerReferences: $set.ownerReferences}' |
+    k create -f - -o jsonpath='{.metadata.name}') || return
+  k wait --for=condition=Ready "pod/$pod" --timeout=120s >&2 && echo "$pod"
 }
 
 # all_daemon_pids NODE
@@ -53,13 +54,8 @@ vswitchd_restarted() {
   [ "$(all_daemon_pids "$1" | wc -w)" = 3 ] && output_differs "$2" daemon_pids "$1" ovs-vswitchd
 }
 
-# live_pod_holds_claim NODE
-live_pod_holds_claim() {
-  local uid
-  uid=$(guest-exec -n "$1" 'cat /run/ovn-chassis/ovs.claim') || return
-  k get pods -l app.kubernetes.io/component=ovs -o json | jq -e --arg uid "$uid" \
-    'any(.items[]; .metadata.uid == $uid and .metadata.deletionTimestamp == null)'
-}
+# claim_holder NODE
+claim_holder() { guest-exec -n "$1" 'cat /run/ovn-chassis/ovs.claim'; }
 
 # Prints the workload's datapath flows on node-a, without their counters.
 workload_flows() {
@@ -98,38 +94,30 @@ ovs_pod_ready() {
   assert_output 'no preStop hook failed' '' failed_prestop_events "$pod"
 }
 
-@test "standby waits for its grant" {
+@test "standby leaves the daemons alone" {
   defer scale_controller 2
   scale_controller 0
   eventually 90 'the controller is gone' \
     output_is '' kubectl -n ovn-chassis-system get pods -o name
-
-  k rollout restart "ds/$CHASSIS-ovs"
-  eventually 90 'a standby is running' output_matches . standby_pod
-
-  # Deleting the standby does not affect the active daemons.
-  pod=$(standby_pod)
-  node=$(k get pod "$pod" -o jsonpath='{.spec.nodeName}')
-  pids=$(all_daemon_pids "$node")
+  pids=$(all_daemon_pids node-b)
   assert_matches 'three daemons are running' '^[0-9]+ [0-9]+ [0-9]+$' "$pids"
+  holder=$(claim_holder node-b)
+
+  pod=$(start_standby node-b)
   k delete pod "$pod" --timeout=40s # shorter than the termination grace period
-  assert_output 'the daemons keep their PIDs' "$pids" all_daemon_pids "$node"
+  assert_output 'the daemons keep their PIDs' "$pids" all_daemon_pids node-b
 
   # A killed daemon is restarted while a standby exists.
-  eventually 90 'another standby is running' output_differs "$pod" standby_pod
-  pod=$(standby_pod)
-  node=$(k get pod "$pod" -o jsonpath='{.spec.nodeName}')
-  pid=$(daemon_pids "$node" ovs-vswitchd)
+  pod=$(start_standby node-b)
+  pid=$(daemon_pids node-b ovs-vswitchd)
   guest-exec "kill -9 $pid"
-  eventually 60 'ovs-vswitchd is restarted' vswitchd_restarted "$node" "$pid"
+  eventually 60 'ovs-vswitchd is restarted' vswitchd_restarted node-b "$pid"
+  assert_output 'the old pod keeps the claim' "$holder" claim_holder node-b
 
-  # The DaemonSet controller deletes the old pod if it sees it not Ready. In that case its hooks
-  # release the claim and the standby takes over, so either pod may hold the claim.
-  eventually 60 'a live pod holds the claim' live_pod_holds_claim "$node"
-  assert_output 'no preStop hook failed' '' failed_prestop_events
-
+  # The node has no rollout slot, so the controller deletes the standby.
   scale_controller 2
-  k rollout status "ds/$CHASSIS-ovs" --timeout=300s
+  k wait --for=delete "pod/$pod" --timeout=180s
+  assert_output 'no preStop hook failed' '' failed_prestop_events
   eventually 120 'all nodes are ready' nodes_ready 3
 }
 

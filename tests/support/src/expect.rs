@@ -49,10 +49,20 @@ impl World {
         }
     }
 
-    /// Returns `true` if a standby pod on the node has been granted the handover.
-    pub fn is_granted(&self, node: &str) -> bool {
-        self.chassis_node(node)
-            .is_some_and(|chassis_node| chassis_node["spec"]["rolloutSlot"]["grants"].is_array())
+    /// Returns the step of the node's update, or an empty string if it has no rollout slot.
+    pub fn update_step(&self, node: &str) -> String {
+        let chassis_node = self.chassis_node(node).unwrap_or_default();
+        let step = chassis_node["spec"]["rolloutSlot"]["step"].as_str();
+        step.unwrap_or_default().to_owned()
+    }
+
+    /// Waits until [`Self::update_step`] returns `step`.
+    #[track_caller]
+    pub fn wait_for_step(&self, node: &str, step: &str) {
+        poll_until(&format!("step {step:?} on {node}"), DEFAULT_TIMEOUT, || {
+            let actual = self.update_step(node);
+            (actual == step).then_some(()).ok_or(actual)
+        });
     }
 
     /// Returns the value of the Node's ownership label, which both DaemonSets select on.

@@ -1,12 +1,19 @@
-//! Stands in for the kubelet and the DaemonSet controller, which the harness does not run.
+//! Stands in for the kubelet, the scheduler and the DaemonSet controller, which the harness does not run.
 
 use serde_json::{Value, json};
 
 use crate::kube_api::{DAEMON_SET, JSON, Kind, POD, SERVICE_ACCOUNT};
-use crate::poll_until;
 use crate::world::{DEFAULT_TIMEOUT, World};
+use crate::{poll_until, poll_until_true};
 
 const POD_IMAGE: &str = "none.example/pod";
+const TEMPLATE_HASH: &str = "ovn.openstack.c5c3.io/template-hash";
+
+/// The two pods of one handover, by name.
+pub struct Handover {
+    pub old: String,
+    pub new: String,
+}
 
 impl World {
     /// Creates a ready pod of the DaemonSet `suffix` (`ovs` or `ovn-controller`) and returns its
@@ -15,9 +22,98 @@ impl World {
         self.add_pod(node, suffix, "True", json!({"running": {}}))
     }
 
-    /// Like [`Self::add_daemon_pod`], for a running pod that has never been ready.
-    pub fn add_standby_pod(&self, node: &str, suffix: &str) -> String {
-        self.add_pod(node, suffix, "False", json!({"running": {}}))
+    /// Gives a node a pod of an earlier template and a healthy agent, so that it asks for a rollout
+    /// slot. Returns the name of the pod.
+    pub fn add_outdated_pod(&mut self, node: &str, suffix: &str) -> String {
+        let pod = self.add_daemon_pod(node, suffix);
+        self.fake_healthy_agent(node, &pod);
+        self.outdate_pod(&pod);
+        pod
+    }
+
+    /// Makes a pod one of an earlier template.
+    pub fn outdate_pod(&self, pod: &str) {
+        let patch = json!({"metadata": {"annotations": {TEMPLATE_HASH: "earlier"}}});
+        self.kube.merge(POD, &self.namespace, pod, patch);
+    }
+
+    /// Combines [`Self::add_outdated_pod`] and [`Self::start_standby`].
+    pub fn stage(&mut self, node: &str, suffix: &str) -> Handover {
+        let old = self.add_outdated_pod(node, suffix);
+        let new = self.start_standby(node, suffix);
+        Handover { old, new }
+    }
+
+    /// Returns the pod that the controller has created for a node, and has not left to the
+    /// DaemonSet yet.
+    pub fn find_standby(&self, node: &str, suffix: &str) -> Option<Value> {
+        let selector = format!("app.kubernetes.io/component={suffix}");
+        let pods = self.kube.list(POD, &self.namespace, &selector);
+        pods.into_iter().find(|pod| {
+            pod["metadata"]["ownerReferences"][0]["kind"] == "OVNChassis"
+                && pod["metadata"]["deletionTimestamp"].is_null()
+                && pod["spec"]["affinity"]
+                    .to_string()
+                    .contains(&format!("[\"{node}\"]"))
+        })
+    }
+
+    /// Waits for the standby of a node, and returns its name.
+    #[track_caller]
+    pub fn wait_for_standby(&self, node: &str, suffix: &str) -> String {
+        let pod = poll_until(&format!("a standby on {node}"), DEFAULT_TIMEOUT, || {
+            let standby = self.find_standby(node, suffix);
+            standby.ok_or_else(|| self.describe_node(node))
+        });
+        let name = pod["metadata"]["name"].as_str();
+        name.expect("the pod has no name").to_owned()
+    }
+
+    /// Waits for the standby of a node, binds it, and makes it ready. Returns its name.
+    #[track_caller]
+    pub fn start_standby(&self, node: &str, suffix: &str) -> String {
+        let name = self.wait_for_standby(node, suffix);
+        self.run_pod(&name, node);
+        name
+    }
+
+    /// Binds a pod to a node, and makes it ready.
+    pub fn run_pod(&self, name: &str, node: &str) {
+        let binding = json!({
+            "apiVersion": "v1",
+            "kind": "Binding",
+            "metadata": {"name": name},
+            "target": {"name": node},
+        });
+        let path = POD.path(&self.namespace, name) + "/binding";
+        self.kube
+            .request("POST", &path, JSON, Some(&binding))
+            .unwrap_or_else(|error| panic!("failed to bind pod {name}: {error}"));
+        self.set_pod_status(name, "True", json!({"running": {}}));
+    }
+
+    /// Whether the pod is being deleted, or is gone.
+    pub fn is_deleted(&self, pod: &str) -> bool {
+        let pod = self.kube.get(POD, &self.namespace, pod);
+        pod.is_none_or(|pod| pod["metadata"]["deletionTimestamp"].is_string())
+    }
+
+    /// Waits until the controller has deleted the old pod, and left the new one to its DaemonSet.
+    #[track_caller]
+    pub fn wait_for_handover(&self, handover: &Handover) {
+        poll_until_true("the handover", DEFAULT_TIMEOUT, || {
+            let new = self.kube.get(POD, &self.namespace, &handover.new);
+            let is_released = new.is_some_and(|pod| pod["metadata"]["ownerReferences"].is_null());
+            self.is_deleted(&handover.old) && is_released
+        });
+    }
+
+    /// Waits for the handover, and reports that the new daemons work.
+    #[track_caller]
+    pub fn finish_handover(&mut self, node: &str, handover: &Handover) {
+        self.wait_for_handover(handover);
+        self.fake_healthy_agent(node, &handover.new);
+        self.force_delete_pod(&handover.old);
     }
 
     /// Like [`Self::add_daemon_pod`], with the arguments of [`Self::set_pod_status`].

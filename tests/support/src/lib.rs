@@ -19,7 +19,7 @@ pub mod daemon;
 mod expect;
 pub mod fuzz;
 pub mod kube_api;
-mod kubelet;
+pub mod kubelet;
 pub mod logs;
 pub mod monitor;
 pub mod network;

@@ -44,7 +44,7 @@ pub const HEARTBEATS: [Timer; 2] = [
 ];
 
 /// The timers of a new [`World`](crate::world::World).
-pub const SHORT_TIMERS: [Timer; 13] = [
+pub const SHORT_TIMERS: [Timer; 15] = [
     // The controller
     UNPARK_DELAY,
     Timer::new("BARRIER_TIMEOUT", 1000),
@@ -54,6 +54,8 @@ pub const SHORT_TIMERS: [Timer; 13] = [
     Timer::new("PORTS_REFRESH_INTERVAL", 4000),
     Timer::new("SECRET_POLL_INTERVAL", 2000),
     Timer::new("LOOKUP_INTERVAL", 1000),
+    Timer::new("START_GRACE_PERIOD", 1000),
+    Timer::new("STAGING_RETRY_DELAY", 4000),
     // The agent
     VERIFICATION_PERIOD,
     ORPHAN_GRACE_PERIOD,

@@ -367,12 +367,18 @@ impl World {
             .env("RUST_LOG", LOG_FILTER)
     }
 
-    /// Reports the node as healthy on behalf of the agent in `pod`.
+    /// Reports the node as healthy on behalf of its agent, with `pod` running the daemons of its
+    /// DaemonSet.
     ///
-    /// The real agent is killed first. It finds no datapath here and would overwrite the status.
+    /// A real agent is killed first. It finds no datapath here and would overwrite the status.
     pub fn fake_healthy_agent(&mut self, node: &str, pod: &str) {
-        let agent = self.node_mut(node).agent.as_mut();
-        agent.expect("the node has no agent").kill();
+        if let Some(agent) = self
+            .nodes
+            .get_mut(node)
+            .and_then(|node| node.agent.as_mut())
+        {
+            agent.kill();
+        }
 
         let pod = self
             .kube
@@ -387,7 +393,11 @@ impl World {
                 "lastTransitionTime": "2026-01-01T00:00:00Z",
             })
         });
-        let status = json!({"conditions": conditions, "reportedBy": pod["metadata"]["uid"]});
+        let field = match pod["metadata"]["labels"]["app.kubernetes.io/component"].as_str() {
+            Some("ovn-controller") => "controllerPod",
+            _ => "reportedBy",
+        };
+        let status = json!({"conditions": conditions, field: pod["metadata"]["uid"]});
         self.merge_node_status(node, status);
     }
 

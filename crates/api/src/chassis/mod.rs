@@ -494,7 +494,8 @@ pub enum DatapathType {
     .message("spec.updateStrategy.maxUnavailable requires type RollingUpdate: remove it or set \
         type: RollingUpdate"))]
 pub struct UpdateStrategy {
-    /// Type of the strategy: `RollingUpdate` or `OnDelete`. Defaults to `RollingUpdate`.
+    /// Type of the strategy. With `RollingUpdate`, the default, the controller replaces the pods.
+    /// With `OnDelete`, a node gets new pods when you delete its old ones, and nothing checks them.
     #[serde(rename = "type", default)]
     pub type_: UpdateStrategyType,
     /// Maximum number of nodes that get new pods or settings at the same time, as a number or a

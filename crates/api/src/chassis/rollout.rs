@@ -49,12 +49,12 @@ pub struct PodRollout {
     pub central_image: Option<String>,
     /// Name of the pod revision that the spec describes.
     pub revision: Option<String>,
-    /// Name of the last pod revision with which a node became healthy.
+    /// Name of the last good pod revision. The DaemonSets have its templates.
     pub stable_revision: Option<String>,
     /// The pod templates of `stableRevision` as JSON, by component.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stable_templates: BTreeMap<String, String>,
-    /// Set if `revision` has failed. The DaemonSets then have `stableTemplates`.
+    /// Set if `revision` has failed. No further node gets it.
     pub failure: Option<RolloutFailure>,
 }
 
@@ -66,7 +66,7 @@ pub struct RolloutFailure {
     pub revision: String,
     /// Human-readable list of what the revision changes.
     pub change: String,
-    /// Name of the first node on which it failed.
+    /// Name of the latest node on which it failed.
     pub node: String,
     /// Human-readable description of what stopped working.
     pub symptom: String,

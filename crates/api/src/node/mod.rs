@@ -3,6 +3,7 @@
 pub mod lifecycle;
 pub mod placement;
 pub mod probe;
+pub mod update;
 pub mod uplinks;
 
 use std::sync::LazyLock;
@@ -16,6 +17,7 @@ use serde_with::skip_serializing_none;
 use self::lifecycle::Lifecycle;
 use self::placement::ParkingCause;
 use self::probe::{ProbeFailure, ProbeState, ProbeStatus};
+use self::update::{RolloutSlot, UpdateHistory};
 use super::chassis::DatapathType;
 use super::chassis::revision::{RevisionStatus, SharedSettings};
 use super::chassis::status::{NodePhase, Role};
@@ -82,6 +84,12 @@ use crate::reason::Reason;
         json_path = ".status.conditions[?(@.type==\"ChecksPassed\")].status"
     ),
     printcolumn(name = "Workloads", type_ = "integer", json_path = ".status.workloads"),
+    printcolumn(
+        name = "Update",
+        type_ = "string",
+        json_path = ".spec.rolloutSlot.step",
+        priority = "1"
+    ),
     printcolumn(
         name = "Reason",
         type_ = "string",
@@ -152,11 +160,11 @@ pub struct OVNChassisNodeSpec {
     /// accept the rebuilt database. It changes only once that has logical switches or routers.
     #[serde(rename = "southboundClusterID")]
     pub southbound_cluster_id: Option<String>,
-    /// Set while the node has a rollout slot.
+    /// Set while a rollout updates the node.
     pub rollout_slot: Option<RolloutSlot>,
-    /// When the node's last rollout slot ended, if it was healthy then. A later failure counts
-    /// against the revision.
-    pub proof_time: Option<Time>,
+    /// What has come of its latest updates.
+    #[serde(default, skip_serializing_if = "UpdateHistory::is_empty")]
+    pub updates: UpdateHistory,
     /// Set if the node uses a per-node certificate for the Southbound database.
     pub certificate: Option<NodeCertificate>,
     /// The node's revision of the settings that all nodes share.
@@ -342,6 +350,15 @@ impl OVNChassisNode {
     pub fn reported_by(&self) -> Option<&String> {
         self.status.as_ref()?.reported_by.as_ref()
     }
+
+    /// Whether the agent reports that the pod with this UID runs some of the node's daemons.
+    pub fn is_served_by(&self, uid: &str) -> bool {
+        self.status.as_ref().is_some_and(|status| {
+            [&status.reported_by, &status.controller_pod]
+                .into_iter()
+                .any(|pod| pod.as_deref() == Some(uid))
+        })
+    }
 }
 
 /// Why a node keeps a role that its labels no longer select.
@@ -385,32 +402,6 @@ pub struct NodeCertificate {
     pub authority: Option<String>,
     /// The most recently issued certificate, PEM-encoded.
     pub signed: Option<String>,
-}
-
-/// A rollout slot: permission to replace the node's pods, or to change its shared settings. Ten
-/// minutes after `lastChangeTime`, it no longer counts against `maxUnavailable`.
-#[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct RolloutSlot {
-    /// Name of the settings revision that the slot is for. Unset if it is for pods.
-    pub revision: Option<String>,
-    /// Name of the pod revision for which the node last got a grant.
-    pub pod_revision: Option<String>,
-    /// Whether the node's gateway ports must move away before it is updated.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub park: bool,
-    /// When the node last got a grant or new settings.
-    pub last_change_time: Option<Time>,
-    /// UIDs of the pods that may become ready and take over.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 8))]
-    pub grants: Vec<String>,
-    /// The failures that the node had before it got the slot, such as `TunnelsReady` or
-    /// `UplinksReady/physnet1`. Any other failure stops the rollout.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 68))]
-    pub prior_failures: Vec<String>,
 }
 
 /// The observed state of one chassis node.
@@ -459,6 +450,9 @@ pub struct OVNChassisNodeStatus {
     /// Octavia's `o-hm0`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub internal_ports: Vec<String>,
+    /// Set if ports of workloads are plugged in, but OVN has bound none of them to the node.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub workloads_unbound: bool,
     /// The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was
     /// current.
     pub passed_barrier: Option<i64>,
@@ -467,6 +461,8 @@ pub struct OVNChassisNodeStatus {
     /// UID of the pod whose agent reported this status. If another pod has taken over since, the
     /// status is stale.
     pub reported_by: Option<String>,
+    /// UID of the pod whose ovn-controller `ControllerReady` is about. Unset in sidecar mode.
+    pub controller_pod: Option<String>,
     /// The node's lifecycle phase and drain progress. Written by the controller.
     pub lifecycle: Option<Lifecycle>,
 }

@@ -10,7 +10,8 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::PARK_ANNOTATION;
 use ovn_chassis_api::{
-    FailedSuccessor, GatewayPorts, HoldDown, MoveState, NodePhase, ParkingCause, ProbeFailure, Role,
+    FailedSuccessor, GatewayPorts, HoldDown, MoveState, NodePhase, ParkingCause, ProbeFailure,
+    Role, UpdateStep,
 };
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::GatewayView;
@@ -303,12 +304,13 @@ fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availa
     let spec = &node.chassis_node.spec;
     let placement = &node.chassis_node.lifecycle().placement;
     let is_losing_role = spec.gateway && spec.role < Role::Gateway;
-    // A slot can be kept for days, as after an inconclusive revision, so ports do not wait for one
-    // that is overdue.
-    let is_updating = spec.rollout_slot.as_ref().map(|slot| {
-        let age = |time| reported_age(time, now).unsigned_abs();
-        let changed_at = slot.last_change_time.as_ref();
-        changed_at.is_none_or(|time| age(time.0) < RESTART_GRACE_PERIOD.get())
+    // A slot can be kept for a whole outage, so ports do not wait for one that is overdue.
+    let is_updating = spec.rollout_slot.as_ref().and_then(|slot| match slot.step {
+        UpdateStep::Staging => None,
+        UpdateStep::Parking => Some(true),
+        UpdateStep::ReplacingOVS | UpdateStep::ReplacingController | UpdateStep::Verifying => {
+            Some(reported_age(slot.step_time.0, now).unsigned_abs() < RESTART_GRACE_PERIOD.get())
+        }
     });
 
     match node.chassis_node.phase() {

@@ -1,9 +1,7 @@
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use ovn_chassis_api::RolloutSlot;
 use rstest::rstest;
 
 use super::*;
-use crate::fixtures::{evidence, node, pod, time};
+use crate::fixtures::{evidence, node, pod, slot, time};
 
 /// Formats whether the node forwards and whether it follows.
 fn summarize(evidence: Evidence<'_>) -> String {
@@ -130,21 +128,38 @@ fn only_a_report_makes_a_node_new() {
 }
 
 #[rstest]
-#[case::standby(&[], 0, "yes yes")]
-#[case::granted(&["new"], 89, "yes restarting")]
-#[case::grant_unused(&["new"], 90, "yes yes")]
-fn handover_begins_with_the_grant(#[case] grants: &[&str], #[case] now: i64, #[case] result: &str) {
+#[case(UpdateStep::Staging, 0, "yes yes")]
+#[case(UpdateStep::ReplacingOVS, 89, "yes restarting")]
+#[case(UpdateStep::ReplacingOVS, 90, "yes yes")]
+fn standby_is_no_restart(#[case] step: UpdateStep, #[case] now: i64, #[case] result: &str) {
     let mut node = node(&[], &[]);
-    node.spec.rollout_slot = Some(RolloutSlot {
-        grants: grants.iter().map(ToString::to_string).collect(),
-        last_change_time: grants.first().map(|_| Time(time(0))),
-        ..RolloutSlot::default()
-    });
+    node.spec.rollout_slot = Some(slot(step));
+    let standby = PodView {
+        standby: true,
+        ..pod("new", false, 0)
+    };
     let evidence = Evidence {
-        pods: Some(&[pod("old", true, 0), pod("new", false, 1)]),
+        pods: Some(&[pod("old", true, 0), standby]),
         ..evidence(&node, now)
     };
     assert_eq!(summarize(evidence), result);
+}
+
+#[rstest]
+#[case("old", "yes restarting")]
+#[case("new", "yes yes")]
+fn replaced_pod_may_stay_terminating(#[case] reporter: &str, #[case] expected: &str) {
+    let mut node = node(&[], &[]);
+    node.status.as_mut().unwrap().reported_by = Some(reporter.to_owned());
+    let old = PodView {
+        terminating: true,
+        ..pod("old", true, 0)
+    };
+    let evidence = Evidence {
+        pods: Some(&[old, pod("new", true, 1)]),
+        ..evidence(&node, 1000)
+    };
+    assert_eq!(summarize(evidence), expected);
 }
 
 #[rstest]

@@ -82,7 +82,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
             .clone()
             .filter(|_| spec.settings.encap_cidrs.is_empty()),
         rollout_slot: None,
-        proof_time: None,
+        updates: Default::default(),
         northd_version: None,
         southbound_cluster_id: None,
         certificate: None,
@@ -120,7 +120,7 @@ pub fn chassis_node(
 
 #[cfg(test)]
 mod tests {
-    use ovn_chassis_api::RolloutSlot;
+    use ovn_chassis_api::UpdateStep;
     use serde_json::json;
 
     use super::*;
@@ -139,10 +139,7 @@ mod tests {
     fn hash_ignores_other_fields() {
         let new = OVNChassisNodeSpec::default();
         let base = hash(json!({}), &new);
-        let rollout_slot = Some(RolloutSlot {
-            grants: vec!["uid".to_owned()],
-            ..RolloutSlot::default()
-        });
+        let rollout_slot = Some(crate::fixtures::slot(UpdateStep::Staging));
         for same in [
             OVNChassisNodeSpec {
                 role: Role::None,

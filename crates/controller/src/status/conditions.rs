@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ovn_chassis_api::conditions::{ConditionSpec, Explanation, Outcome, chassis, node};
 use ovn_chassis_api::lists::{format_count, format_name_list, truncate_text};
 use ovn_chassis_api::reason::{CentralReason, MaintenanceReason, MissingNodesReason, Reason};
-use ovn_chassis_api::{DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
+use ovn_chassis_api::{Change, DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
 
 use super::pod_failures::PodFailures;
@@ -361,7 +361,7 @@ fn maintenance_state(
 
 fn describe_unready_handover(node: &OVNChassisNode, health: &Assessment) -> Option<String> {
     let slot = node.spec.rollout_slot.as_ref();
-    slot.filter(|slot| slot.revision.is_none())?;
+    slot.filter(|slot| slot.change == Change::Pods && slot.step.has_touched_node())?;
     let message = &health.faults.first()?.message;
     Some(format!("the new pods are not ready yet: {message}"))
 }

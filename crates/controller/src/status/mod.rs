@@ -65,6 +65,8 @@ pub struct ChassisFacts<'a> {
 pub struct DaemonReport {
     /// The condition `RolloutReady`.
     pub rollout: Option<Outcome<RolloutReason>>,
+    /// The image of a complete rollout, which the nodes that it has left out do not run.
+    pub installed_image: Option<String>,
     /// Nodes whose new ovn-controller is waiting for the Southbound database.
     pub waiting_for_southbound: Vec<String>,
     /// Which Southbound servers the nodes do not get.
@@ -158,6 +160,7 @@ pub fn render(
         assessment.is_some_and(|assessment| health::is_ready(node, assessment))
     });
     let image = pods::common_image(facts.pods.iter().map(Arc::as_ref));
+    let image = image.or_else(|| facts.daemons.installed_image.clone());
     let client_secret = facts.client_secret.as_ref();
     let addresses = facts.resolved_addresses.as_ref();
 

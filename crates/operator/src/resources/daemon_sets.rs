@@ -1,8 +1,7 @@
 //! The manifests of the two DaemonSets.
 //!
-//! Pods are replaced by handover: the new pod runs as a standby and starts its daemons when the old
-//! ones exit. The strategy is therefore `maxUnavailable: 0`, and `maxSurge` is the number of
-//! concurrent handovers plus one for each blocked standby.
+//! Their strategy is always `OnDelete`, because a rollout replaces the pods itself: the new pod runs
+//! as a standby, and starts its daemons when the old ones exit.
 //!
 //! No container declares a port. On the host network it would be a host port, which would prevent
 //! the standby from being scheduled.
@@ -20,18 +19,12 @@ use ovn_chassis_api::names::{
     COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_DATABASE_DIRECTORY, OWNER_LABEL, ObjectKey,
     VERSION_CONTAINER,
 };
-use ovn_chassis_api::{
-    DEFAULT_SOCKET_GROUP, DatapathType, ImageRef, OVNChassis, UpdateStrategyType,
-};
-use ovn_chassis_controller::health::RESTART_GRACE_PERIOD;
+use ovn_chassis_api::{DEFAULT_SOCKET_GROUP, DatapathType, ImageRef, OVNChassis};
 use ovn_chassis_controller::resources::{labels, manifest, metadata, selector_labels};
 use serde_json::{Value, json};
 
 use super::RenderContext;
 use super::pod_options::PodOptions;
-
-/// The time that the controller needs to notice a failed pod and restore the template.
-const WITHDRAWAL_MARGIN_SECONDS: u64 = 30;
 
 /// Where an init container installs our binary if the daemons use another image.
 const BINARY_DIRECTORY: &str = "/opt/ovn-chassis";
@@ -233,8 +226,7 @@ impl PodBuilder<'_> {
             "priorityClassName": "system-node-critical",
             "nodeSelector": { OWNER_LABEL: key.owner_label_value() },
             // Tolerate every taint, like other network plugins. A node is removed through its
-            // label, which drains it first. During a rollout, Kubernetes would delete the pods of a
-            // node with an untolerated taint without replacing them.
+            // label, which drains it first.
             "tolerations": [{ "operator": "Exists" }],
             "securityContext": { "seccompProfile": { "type": "RuntimeDefault" } },
             // The preStop hooks time out well before this.
@@ -253,8 +245,7 @@ impl PodBuilder<'_> {
             "metadata": metadata(chassis, key.resource_name(component), component),
             "spec": {
                 "selector": { "matchLabels": selector_labels(chassis, component) },
-                "minReadySeconds": self.min_ready_seconds(),
-                "updateStrategy": self.update_strategy(component),
+                "updateStrategy": { "type": "OnDelete" },
                 "template": {
                     "metadata": {
                         "labels": labels(chassis, component),
@@ -277,41 +268,6 @@ impl PodBuilder<'_> {
         HOST_DIRECTORIES
             .into_iter()
             .chain(is_custom.then_some(("database", database)))
-    }
-
-    /// Without surge pods, no grant holds a rollout back. Kubernetes then has to wait long enough
-    /// for the controller to withdraw a template that does not work.
-    fn min_ready_seconds(&self) -> Option<u64> {
-        let has_surge = self.chassis.spec.datapath_type != DatapathType::Netdev;
-        (!has_surge).then_some(RESTART_GRACE_PERIOD.get().as_secs() + WITHDRAWAL_MARGIN_SECONDS)
-    }
-
-    fn update_strategy(&self, component: &str) -> Value {
-        let strategy = self
-            .chassis
-            .spec
-            .update_strategy
-            .clone()
-            .unwrap_or_default();
-        if strategy.type_ == UpdateStrategyType::OnDelete {
-            return json!({ "type": "OnDelete" });
-        }
-
-        let rolling_update = if self.chassis.spec.datapath_type == DatapathType::Netdev {
-            // No surge: two userspace datapaths cannot share huge pages and NICs.
-            let max_unavailable = strategy.max_unavailable.unwrap_or(IntOrString::Int(1));
-            json!({ "maxSurge": 0, "maxUnavailable": max_unavailable })
-        } else {
-            let blocked = self
-                .context
-                .blocked_standbys
-                .get(component)
-                .copied()
-                .unwrap_or(0);
-            let max_surge = self.context.max_handovers.max(1) + blocked;
-            json!({ "maxSurge": max_surge, "maxUnavailable": 0 })
-        };
-        json!({ "type": "RollingUpdate", "rollingUpdate": rolling_update })
     }
 
     /// Returns the image of the daemons, unless that is ours.
@@ -417,18 +373,17 @@ impl PodBuilder<'_> {
         let mut container = self.host_container(name, &hook("start"), capabilities);
         let pre_stop = [PRE_STOP_HOOK, name];
         container["lifecycle"] = json!({ "preStop": { "exec": { "command": pre_stop } } });
-        // Each probe costs an exec, so probe often while the pod is a standby and rarely later.
+        // Each probe costs an exec, so probe often while the pod starts and rarely later.
         let probe = |period: i32, failures: i32| {
             json!({
                 "exec": { "command": hook("ready") }, "periodSeconds": period, "timeoutSeconds": 10,
                 "failureThreshold": failures, "successThreshold": 1,
             })
         };
-        // A failed startup probe would kill the container, and a standby may wait for days.
-        container["startupProbe"] = probe(10, i32::MAX);
-        // With surge, the DaemonSet controller immediately deletes an old pod that is not ready,
-        // regardless of grants. A node that is overloaded for a minute must not trigger that. The
-        // agent reports failures that need a faster reaction.
+        // A failed startup probe would kill the container, and a migration may wait for days.
+        container["startupProbe"] = probe(5, i32::MAX);
+        // A node whose pod is not ready counts as down, and one that is overloaded for a minute
+        // must not. The agent reports failures that need a faster reaction.
         container["readinessProbe"] = probe(60, 3);
         container["resources"] = json!(resources(configured, requests));
         container
@@ -535,7 +490,6 @@ mod tests {
                 ..ControllerImage::default()
             },
             node_client_secret: Some("ovn-client".to_owned()),
-            max_handovers: 1,
             ..RenderContext::default()
         }
     }
@@ -564,61 +518,6 @@ mod tests {
             )
         })
         .collect()
-    }
-
-    fn rolling_update(surge: u32, unavailable: u32) -> Value {
-        json!({
-            "type": "RollingUpdate",
-            "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable},
-        })
-    }
-
-    #[test]
-    fn renders_update_strategy() {
-        let held_up = [(COMPONENT_OVS, 2), (COMPONENT_OVN_CONTROLLER, 2)].into();
-        for (spec, context, expected) in [
-            (json!({}), context(), rolling_update(1, 0)),
-            (
-                json!({"updateStrategy": {"type": "RollingUpdate"}}),
-                context(),
-                rolling_update(1, 0),
-            ),
-            (
-                json!({}),
-                RenderContext {
-                    max_handovers: 4,
-                    ..context()
-                },
-                rolling_update(4, 0),
-            ),
-            (
-                json!({"updateStrategy": {"type": "OnDelete"}}),
-                context(),
-                json!({"type": "OnDelete"}),
-            ),
-            (
-                json!({"datapathType": "netdev"}),
-                context(),
-                rolling_update(0, 1),
-            ),
-            (
-                json!({}),
-                RenderContext {
-                    blocked_standbys: held_up,
-                    ..context()
-                },
-                rolling_update(3, 0),
-            ),
-            (
-                json!({"datapathType": "netdev", "updateStrategy": {"maxUnavailable": 2}}),
-                context(),
-                rolling_update(0, 2),
-            ),
-        ] {
-            for set in render_specs(spec, &context) {
-                assert_eq!(set["updateStrategy"], expected);
-            }
-        }
     }
 
     #[test]

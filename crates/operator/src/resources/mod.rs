@@ -3,8 +3,7 @@
 pub mod daemon_sets;
 mod pod_options;
 pub mod rbac;
-
-use std::collections::BTreeMap;
+pub mod standby;
 
 use ovn_chassis_controller::resources::ControllerImage;
 
@@ -17,11 +16,6 @@ pub struct RenderContext {
     pub central_image: Option<String>,
     /// The Secret with the nodes' client certificate. `None` for a `tcp:` Southbound address.
     pub node_client_secret: Option<String>,
-    /// The maximum number of concurrent handovers.
-    pub max_handovers: usize,
-    /// By component, the number of standbys that are blocked by something other than the wait for a
-    /// rollout slot. `maxSurge` is raised by this number so that they do not stall the rollout.
-    pub blocked_standbys: BTreeMap<&'static str, usize>,
     /// Overrides the API server host and port that the kubelet injects into the agent. This is for
     /// nodes without kube-proxy, or where kube-proxy itself depends on the datapath.
     pub api_server: Option<(String, u16)>,

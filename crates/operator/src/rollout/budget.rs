@@ -1,164 +1,210 @@
-//! The disruption budget: decides whose pods or settings are updated next. Pure.
+//! The disruption budget: decides which nodes get a rollout slot. Pure.
+//!
+//! At most `maxUnavailable` nodes have one, and of the gateways only one. Each revision's
+//! [`Tally`] limits it further.
 
 use std::collections::BTreeSet;
 
+use ovn_chassis_api::hash::hash8;
 use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::{Change, NodePhase, ParkingCause, UpdateStep};
 use ovn_chassis_controller::drain::hold::check_successors;
 use ovn_chassis_controller::drain::roles::PortLookup;
 use ovn_chassis_controller::gateway::successors::FailoverPlan;
 
-use super::pool::{self, Pool};
-use super::stage::{Change, Stage};
+use super::goal::{Goal, PerChange};
+use super::node::RolloutNode;
+use super::results::Tally;
+use super::update;
 
-/// The budget's view of one node.
-#[derive(Clone, Debug, Default)]
-pub struct Applicant {
-    /// A node without a system-id has no gateway ports.
-    pub id: Option<SystemId>,
-    /// It cannot take over gateway ports until its own drain or traffic move has finished.
-    pub is_busy: bool,
-    /// Its gateway ports are moving back, or will once it has no rollout slot.
-    pub is_returning: bool,
-    /// Moving its ports would cut their traffic, so it is updated without that.
-    pub restarts_in_place: bool,
-    /// It must not start a handover, because gateway ports are moving.
-    pub awaits_move: bool,
-    /// It has got a grant or settings with its rollout slot.
-    pub has_started: bool,
-    pub is_healthy: bool,
-    pub rollout: pool::Progress,
+/// The revision that a node without a slot is ready to get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wish<'a> {
+    pub change: Change,
+    pub revision: &'a str,
+    pub turn: Turn,
 }
 
-impl Applicant {
-    fn moves_ports_first(&self) -> bool {
-        self.rollout.must_park_first && !self.restarts_in_place
-    }
+/// Why a node asks for a slot, in the order in which nodes get one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Turn {
+    /// It has failed, and needs the last good pods. That does not wait for other nodes.
+    Back,
+    First,
+    /// It has had a slot for this revision before.
+    Again,
 }
 
-/// A gateway of another OVNChassis that uses the same databases.
-#[derive(Clone, Debug)]
-pub struct Neighbor {
-    pub id: SystemId,
-    pub is_healthy: bool,
-    pub has_slot: bool,
-}
-
-/// The limits that apply to the whole OVNChassis.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    /// `spec.updateStrategy.maxUnavailable` as a number of nodes.
-    pub max_unavailable: usize,
-    /// See [`Pool::new`].
-    pub trusted: Vec<Change>,
-    pub neighbors: Vec<Neighbor>,
-}
-
-/// What a node may do now.
+/// What becomes of a node's slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Decision {
-    /// Its gateway traffic must move to other gateways for its slot.
-    pub must_park: bool,
-    /// What it may update. A gateway does so once it is parked.
-    pub slot: Option<Change>,
-    /// It gets no slot until one of these chassis is no longer parked or cordoned.
-    pub awaited_successors: BTreeSet<SystemId>,
+pub enum Decision {
+    /// It keeps its slot if it has one, and gets none otherwise.
+    #[default]
+    Unchanged,
+    Give,
+    /// Its ports cannot move now, so it has no slot until they can.
+    Withhold,
+    /// Like `Withhold`, until one of these chassis is no longer parked or cordoned.
+    AwaitSuccessors(BTreeSet<SystemId>),
 }
 
-/// Returns one decision per node. Earlier nodes use up the budget first.
+/// Returns one decision per node. `wishes` has one entry per node.
 ///
-/// `lookup` is called only for the few gateways whose decision depends on it.
-pub fn plan(nodes: &[Applicant], limits: &Limits, lookup: PortLookup<'_>) -> Vec<Decision> {
-    let mut budget = Budget::new(nodes, limits, lookup);
-    let mut decisions = vec![Decision::default(); nodes.len()];
+/// A slot that is given back is free only once that is stored. `lookup` is called only for the few
+/// gateways whose decision depends on it.
+pub fn plan(
+    nodes: &[RolloutNode],
+    wishes: &[Option<Wish<'_>>],
+    goal: &Goal<'_>,
+    tallies: PerChange<Tally>,
+    lookup: PortLookup<'_>,
+) -> Vec<Decision> {
+    let mut budget = Budget::new(nodes, goal, tallies, lookup);
+    let mut decisions = Vec::from_iter(nodes.iter().map(|node| budget.review(node)));
 
-    let mut queue: Vec<_> = nodes.iter().zip(&mut decisions).collect();
-    queue.sort_by_cached_key(|(node, _)| (node.rollout.fitness, budget.rank(node)));
-    for (node, decision) in queue {
-        budget.decide_slot(node, decision);
+    let entries = nodes.iter().zip(wishes).zip(&mut decisions);
+    let mut queue: Vec<_> = entries
+        .filter_map(|((node, wish), decision)| Some((node, (*wish)?, decision)))
+        .filter(|(node, wish, _)| budget.has_slot_for(node, wish))
+        .collect();
+    // A hash mixes the racks, whose nodes have similar names.
+    queue.sort_by_cached_key(|(node, wish, _)| {
+        let rank = budget.rank(node, wish);
+        (wish.turn, node.fitness(), rank, hash8(node.name()))
+    });
+    for (node, wish, decision) in queue {
+        *decision = budget.assign(node, &wish);
     }
     decisions
 }
 
+/// The order of nodes that have the same fitness.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Early,
+    Normal,
+    Late,
+}
+
 /// What is left of the budget after the decisions so far.
 struct Budget<'a> {
-    limits: &'a Limits,
+    goal: &'a Goal<'a>,
     lookup: PortLookup<'a>,
-    pool: Pool,
+    tallies: PerChange<Tally>,
+    free: usize,
+    gateway_has_slot: bool,
     /// Chassis that cannot take over gateway ports now.
-    busy: BTreeSet<&'a SystemId>,
-    /// Chassis that have a rollout slot.
-    rolling: BTreeSet<&'a SystemId>,
+    unavailable: BTreeSet<&'a SystemId>,
     /// Chassis whose gateway ports are moving back.
     returning: BTreeSet<&'a SystemId>,
     healthy: BTreeSet<&'a SystemId>,
 }
 
 impl<'a> Budget<'a> {
-    fn new(nodes: &'a [Applicant], limits: &'a Limits, lookup: PortLookup<'a>) -> Self {
-        let pool_nodes = Vec::from_iter(nodes.iter().map(|node| node.rollout));
-        let mut rolling = system_ids(nodes, |node| node.rollout.held_slot().is_some());
-        let mut healthy = system_ids(nodes, |node| node.is_healthy);
-        for neighbor in &limits.neighbors {
+    fn new(
+        nodes: &'a [RolloutNode],
+        goal: &'a Goal<'a>,
+        tallies: PerChange<Tally>,
+        lookup: PortLookup<'a>,
+    ) -> Self {
+        let system_ids = |predicate: fn(&RolloutNode) -> bool| {
+            let gateways = nodes.iter().filter(|node| predicate(node));
+            BTreeSet::from_iter(gateways.filter_map(|node| node.id.as_ref()))
+        };
+        let mut unavailable = system_ids(|node| node.is_busy || node.slot().is_some());
+        let mut healthy = system_ids(|node| node.is_gateway() && node.is_healthy());
+        for neighbor in goal.inputs.neighbors {
             if neighbor.has_slot {
-                rolling.insert(&neighbor.id);
+                unavailable.insert(&neighbor.id);
             } else if neighbor.is_healthy {
                 healthy.insert(&neighbor.id);
             }
         }
 
+        let holders = Vec::from_iter(nodes.iter().filter(|node| node.slot().is_some()));
         Self {
-            limits,
+            goal,
             lookup,
-            pool: Pool::new(&pool_nodes, limits.max_unavailable, &limits.trusted),
-            busy: system_ids(nodes, |node| node.is_busy),
-            rolling,
-            returning: system_ids(nodes, |node| node.is_returning),
+            tallies,
+            free: goal.inputs.max_unavailable.saturating_sub(holders.len()),
+            gateway_has_slot: holders.iter().any(|node| node.is_gateway()),
+            unavailable,
+            returning: system_ids(is_returning),
             healthy,
         }
     }
 
-    /// Orders the nodes of the same fitness. Gateways get settings first: they take longest, and
-    /// they use every physical network. One that cannot move its ports is the last choice for the
-    /// first node.
-    fn rank(&self, node: &Applicant) -> Rank {
-        if node.rollout.settings != Stage::Waiting || !node.rollout.has_gateway_role {
+    /// Takes the slot from a gateway that has not been touched, if its ports can no longer move.
+    fn review(&self, node: &RolloutNode) -> Decision {
+        let Some(slot) = node.slot().filter(|slot| !slot.step.has_touched_node()) else {
+            return Decision::Unchanged;
+        };
+        let obstacle = self.find_obstacle(node, slot.change, &slot.revision, slot.step);
+        obstacle.unwrap_or_default()
+    }
+
+    fn has_slot_for(&self, node: &RolloutNode, wish: &Wish<'_>) -> bool {
+        let tally = self.tallies.get(wish.change);
+        let has_room = self.free > 0 && tally.has_room() && tally.admits(node.fitness());
+        (has_room || wish.turn == Turn::Back) && !(node.is_gateway() && self.gateway_has_slot)
+    }
+
+    /// Gateways go early: they take longest, they use every physical network, and they are parked.
+    /// One that cannot move its ports is the last choice for the first node.
+    fn rank(&self, node: &RolloutNode, wish: &Wish<'_>) -> Rank {
+        let tally = self.tallies.get(wish.change);
+        if tally.proved > 0 && tally.needs_workload_proof() {
+            return match node.has_workloads() {
+                true => Rank::Early,
+                false => Rank::Normal,
+            };
+        }
+        if !node.is_gateway() {
             return Rank::Normal;
         }
-        let picks_first_node = self.pool.is_starting(Change::Settings);
-        let ports = picks_first_node.then(|| self.gateway_ports(node)).flatten();
-        match ports {
+        let ports = (tally.proved == 0).then(|| self.gateway_ports(node));
+        match ports.flatten() {
             Some(ports) if !ports.stranded.is_empty() => Rank::Late,
             _ => Rank::Early,
         }
     }
 
-    /// Lets the node keep its rollout slot, or gives it one that it waits for.
-    fn decide_slot(&mut self, node: &'a Applicant, decision: &mut Decision) {
-        let held = node.rollout.held_slot();
-        let Some(change) = held.or(node.rollout.awaited_slot()) else {
-            return;
-        };
-
-        let is_next = held.is_some() || self.pool.has_slot_for(&node.rollout, change);
-        let must_move = is_next && node.moves_ports_first() && !node.has_started;
-        let ports = must_move.then(|| self.gateway_ports(node)).flatten();
-        // That may take days, so the node gives up its slot, and no other node yields to it.
-        decision.awaited_successors = self.find_parked_successors(ports.as_ref());
-        if !decision.awaited_successors.is_empty() || self.yields_to_neighbor(node, ports.as_ref())
-        {
-            return;
+    fn assign(&mut self, node: &'a RolloutNode, wish: &Wish<'_>) -> Decision {
+        if !self.has_slot_for(node, wish) {
+            return Decision::Unchanged;
+        }
+        let step = UpdateStep::Staging;
+        if let Some(obstacle) = self.find_obstacle(node, wish.change, wish.revision, step) {
+            return obstacle;
         }
 
-        if held.is_none() {
-            let may_move = !must_move || self.may_park(node, change, ports.as_ref());
-            if !is_next || !may_move || node.awaits_move {
-                return;
-            }
-            self.pool.reserve(&node.rollout, change);
-            self.rolling.extend(&node.id);
+        self.free = self.free.saturating_sub(1);
+        self.tallies.get_mut(wish.change).slots += 1;
+        self.gateway_has_slot |= node.is_gateway();
+        self.unavailable.extend(&node.id);
+        Decision::Give
+    }
+
+    /// Returns why a gateway in this step must not have a slot, if there is a reason.
+    fn find_obstacle(
+        &self,
+        node: &RolloutNode,
+        change: Change,
+        revision: &str,
+        step: UpdateStep,
+    ) -> Option<Decision> {
+        if !update::must_park(node, self.goal, change, revision) {
+            return None;
         }
-        decision.slot = Some(change);
-        decision.must_park = node.moves_ports_first();
+        let ports = self.gateway_ports(node);
+        let parked = self.find_parked_successors(ports.as_ref());
+        if !parked.is_empty() {
+            return Some(Decision::AwaitSuccessors(parked));
+        }
+
+        let may_park = step != UpdateStep::Staging || self.may_park(node, change, ports.as_ref());
+        let must_wait = !may_park || self.yields_to_neighbor(node, ports.as_ref());
+        must_wait.then_some(Decision::Withhold)
     }
 
     /// Returns the successors that some of the ports depend on, and that are only parked or cordoned.
@@ -170,32 +216,38 @@ impl<'a> Budget<'a> {
 
     /// Two OVNChassis may give slots to each other's successors at the same time. The smaller
     /// system-id goes first.
-    fn yields_to_neighbor(&self, node: &Applicant, ports: Option<&FailoverPlan>) -> bool {
-        let rolling = self.limits.neighbors.iter().filter(|other| other.has_slot);
-        let ids = rolling.map(|other| &other.id);
+    fn yields_to_neighbor(&self, node: &RolloutNode, ports: Option<&FailoverPlan>) -> bool {
+        let neighbors = self.goal.inputs.neighbors.iter();
+        let ids = neighbors
+            .filter(|other| other.has_slot)
+            .map(|other| &other.id);
         let earlier = ids.filter(|id| Some(*id) < node.id.as_ref()).collect();
         ports.is_some_and(|ports| check_successors(ports, &earlier).is_some())
     }
 
-    fn may_park(&self, node: &Applicant, change: Change, ports: Option<&FailoverPlan>) -> bool {
+    fn may_park(&self, node: &RolloutNode, change: Change, ports: Option<&FailoverPlan>) -> bool {
         // The node may host ports that are about to return, and those would move twice.
-        if self
-            .returning
-            .iter()
-            .any(|id| Some(*id) != node.id.as_ref())
-        {
+        let mut returning = self.returning.iter();
+        if returning.any(|id| Some(*id) != node.id.as_ref()) {
             return false;
         }
         let Some(ports) = ports else {
             // The new settings may be why the databases cannot be read. Other nodes find that out.
             return change == Change::Pods;
         };
-        // A gateway and its only successors would otherwise wait for each other.
-        let unavailable = &self.busy | &self.rolling;
+
+        // A gateway and its only successors would otherwise wait for each other. Between two that
+        // both have a slot, `yields_to_neighbor` decides.
+        let mut unavailable = self.unavailable.clone();
+        if node.slot().is_some() {
+            for neighbor in self.goal.inputs.neighbors {
+                unavailable.remove(&neighbor.id);
+            }
+        }
         check_successors(ports, &unavailable).is_none()
     }
 
-    fn gateway_ports(&self, node: &Applicant) -> Option<FailoverPlan> {
+    fn gateway_ports(&self, node: &RolloutNode) -> Option<FailoverPlan> {
         match &node.id {
             Some(id) => (self.lookup)(id),
             None => Some(FailoverPlan::default()),
@@ -203,20 +255,16 @@ impl<'a> Budget<'a> {
     }
 }
 
-fn system_ids(nodes: &[Applicant], predicate: impl Fn(&Applicant) -> bool) -> BTreeSet<&SystemId> {
-    nodes
-        .iter()
-        .filter(|node| predicate(node))
-        .filter_map(|node| node.id.as_ref())
-        .collect()
+/// Whether the node's gateway ports are moving back, or will once it has no rollout slot.
+fn is_returning(node: &RolloutNode) -> bool {
+    let placement = &node.assessed.chassis_node.lifecycle().placement;
+    let may_return = placement.parking.as_ref().is_none_or(|parking| {
+        let is_ending = matches!(
+            parking.cause,
+            ParkingCause::Rollout | ParkingCause::HoldDown
+        );
+        is_ending && parking.until.is_some()
+    });
+    let is_away = matches!(node.phase(), NodePhase::Parked | NodePhase::Returning);
+    is_away && may_return && !node.is_move_blocked()
 }
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Early,
-    Normal,
-    Late,
-}
-
-#[cfg(test)]
-pub(crate) mod tests;

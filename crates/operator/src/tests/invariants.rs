@@ -91,7 +91,7 @@ impl Monitor {
                 && !machine.has(&[Fault::Hung, Fault::Paused, Fault::NoFlows])
                 && machine.stuck_at < world.second - REPORT_SECONDS
                 && machine.changed_at <= since.unwrap_or(world.second - REPORT_SECONDS);
-            (machine.is_granted() || is_reported) && is_assessable
+            (machine.is_handing_over() || is_reported) && is_assessable
         });
         match index {
             Some(index) => Err(format!("ports move while node {index} restarts")),
@@ -99,8 +99,8 @@ impl Monitor {
         }
     }
 
-    /// Checks that a working node gets no grant while a batch is on its way.
-    pub fn check_grant(&self, world: &World, node: usize) -> Result<(), String> {
+    /// Checks that a working node starts no handover while a batch is on its way.
+    pub fn check_handover(&self, world: &World, node: usize) -> Result<(), String> {
         let machine = &world.machines[node];
         let is_assessable = machine.silent_at < world.second - SILENCE_SECONDS
             && machine.changed_at < world.second - REPORT_SECONDS;
@@ -120,7 +120,7 @@ impl Monitor {
     pub fn check_ports(&mut self, world: &World) -> Result<(), String> {
         let is_unsettled = |machine: &Machine| {
             machine.restarting_since.is_some()
-                || machine.is_granted()
+                || machine.is_handing_over()
                 || machine.has(&[Fault::Hung, Fault::Power, Fault::Silent])
                 || world.second - machine.changed_at <= MAX_LAG
         };
@@ -271,7 +271,9 @@ pub fn check_converged(world: &World) -> Result<(), String> {
         let is_idle = placement.parking.is_none()
             && placement.port_move.is_none()
             && placement.failed_successors.is_empty();
-        let is_updated = machine.pods.len() == 1 && node.spec.rollout_slot.is_none();
+        let is_updated = machine.pods.len() == 1
+            && machine.pods[0].uid == world.pod_revision
+            && node.spec.rollout_slot.is_none();
         if node.phase() != phase || !is_idle || !is_updated || !is_working(machine) {
             let state = (
                 node.phase(),

@@ -16,13 +16,17 @@ use ovn_chassis_controller::health::{Evidence, assess};
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
 use ovn_chassis_ovn::southbound::ChassisIndex;
+use serde_json::{from_value, json};
 
 use super::database::NETWORK;
 use super::invariants::Monitor;
+use super::rollouts::cloud::templates_named;
+use super::rollouts::machine::INITIAL;
 use super::world::{GATEWAYS, NODES, World, system_id};
-use crate::rollout::budget::{self, Limits};
-use crate::rollout::member::{RolloutMember, rolling_node};
-use crate::rollout::stage::{RolloutInputs, standby_revisions};
+use crate::rollout::goal::Inputs;
+use crate::rollout::node::RolloutNode;
+use crate::rollout::update::PodAction;
+use crate::rollout::{self, templates};
 
 const RESYNC_SECONDS: i64 = 10;
 /// More writes within one second mean that the reconcilers do not converge.
@@ -37,10 +41,15 @@ struct View<'a> {
 impl View<'_> {
     fn assess(&self, index: usize) -> AssessedNode {
         let machine = &self.world.machines[index];
+        let mut node = machine.node.clone();
+        if machine.is_not_ready(self.world.second) {
+            let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+            Arc::make_mut(&mut node).status = from_value(status).unwrap();
+        }
         AssessedNode {
             chassis: self.world.chassis.clone(),
             chassis_node: machine.chassis_node.clone(),
-            node: Some(machine.node.clone()),
+            node: Some(node),
             health: assess(Evidence {
                 chassis_node: &machine.chassis_node,
                 is_node_deleted: false,
@@ -151,58 +160,78 @@ impl Leader {
         let cloud = self.view(world);
         let nodes = cloud.nodes();
         let survey = Survey::new(&nodes);
-        let members = nodes
-            .into_iter()
-            .enumerate()
-            .map(|(index, assessed)| RolloutMember {
-                rolling: rolling_node(&assessed, world.machines[index].pods.clone(), &survey, now),
-                id: Some(system_id(index)),
-                assessed,
-            });
-        let members: Vec<_> = members.collect();
-
-        let inputs = RolloutInputs {
-            standby_revisions: standby_revisions(members.iter().map(|member| &member.rolling)),
-            southbound_available: true,
-            ..RolloutInputs::default()
-        };
         let lookup = |id: &SystemId| {
             let source = Source::new(&cloud, &cloud.node(id)?, id, now);
             source.predict_drain().ok()
         };
-        let requests = members.iter().map(|member| {
-            let node = &member.assessed;
-            roles::Request::new(node, member.id.clone(), node.selected_role())
+        let requests = nodes.iter().enumerate().map(|(index, node)| {
+            roles::Request::new(node, Some(system_id(index)), node.selected_role())
         });
         let roles = roles::plan(&Vec::from_iter(requests), LastGateway::Proceed, &lookup);
 
-        let nodes = members.iter().zip(&roles);
-        let nodes = nodes.map(|(member, role)| member.applicant(role.is_busy, &inputs));
-        let limits = Limits {
+        let nodes = nodes
+            .into_iter()
+            .enumerate()
+            .map(|(index, node)| RolloutNode {
+                id: Some(system_id(index)),
+                is_busy: roles[index].is_busy,
+                ..RolloutNode::new(node, world.machines[index].node_pods(), &survey)
+            });
+        let nodes = Vec::from_iter(nodes);
+        let desired = templates_named(&world.pod_revision);
+        let inputs = Inputs {
+            chassis: &world.chassis,
+            settings: &world.machines[0].chassis_node.spec.settings,
+            templates: &desired,
+            live_templates: &templates_named(INITIAL),
+            holds_image: false,
             max_unavailable: 8,
-            ..budget::tests::limits()
+            neighbors: &[],
+            southbound_since: Some(time(self.started_at)),
+            southbound_responds: true,
+            now,
         };
-        let decisions = budget::plan(&Vec::from_iter(nodes), &limits, &lookup);
+        let plan = rollout::plan(inputs, &nodes, &lookup, &ToString::to_string);
+        if world.chassis.status_or_default().rollout.as_ref() != Some(&plan.status) {
+            let chassis = Arc::make_mut(&mut world.chassis);
+            chassis.status.get_or_insert_default().rollout = Some(plan.status);
+            return self.reconcile_chassis(world, monitor);
+        }
 
-        for (index, (member, decision)) in members.iter().zip(decisions).enumerate() {
+        for (index, next) in plan.nodes.into_iter().enumerate() {
+            for action in &next.pod_actions {
+                let templates = match action {
+                    PodAction::CreateStandby { revision, .. }
+                        if Some(revision) != plan.status.pods.revision.as_ref() =>
+                    {
+                        &templates::stable(&plan.status.pods)
+                    }
+                    _ => &desired,
+                };
+                let name = templates::hash(&templates["ovs"]);
+                world.machines[index].act(action, name, world.second);
+                world.has_changed = true;
+            }
+
             let role = roles[index].role;
-            let slot = member.desired_slot(&decision, &inputs, now);
-            let old = &member.assessed.chassis_node.spec;
-            if (old.role, &old.rollout_slot) == (role, &slot) {
+            let old = nodes[index].spec();
+            if old.role == role && next.fields.are_in(old) {
                 continue;
             }
-            let summary = slot.as_ref().map(|slot| (slot.park, &slot.grants));
+            let slot = next.fields.rollout_slot.as_ref();
+            let summary = slot.map(|slot| (slot.step, slot.park));
             if index < GATEWAYS {
                 world.log(format_args!("node {index}: {role:?}, slot {summary:?}"));
             }
 
             let machine = &mut world.machines[index];
-            let was_granted = machine.is_granted();
+            let was_handing_over = machine.is_handing_over();
             let spec = &mut Arc::make_mut(&mut machine.chassis_node).spec;
-            (spec.role, spec.rollout_slot) = (role, slot);
+            spec.role = role;
+            next.fields.copy_to(spec);
             world.has_changed = true;
-            if !was_granted && world.machines[index].is_granted() {
-                monitor.check_grant(world, index)?;
+            if !was_handing_over && world.machines[index].is_handing_over() {
+                monitor.check_handover(world, index)?;
             }
         }
         Ok(())

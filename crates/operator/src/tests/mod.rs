@@ -2,8 +2,8 @@
 //!
 //! [`world`] models the nodes, their agents and OVN. [`leader`] drives the real assessment,
 //! placement, rollout and phase functions against it, and [`invariants`] judges by what is true in
-//! the world, not by what was reported. [`rollouts`] is a smaller model of bad revisions on compute
-//! nodes. `make model` runs more histories, and random ones.
+//! the world, not by what was reported. [`rollouts`] is a model of its own, of bad
+//! revisions and large clouds. `make model` runs more histories, and random ones.
 
 mod database;
 mod invariants;
@@ -86,7 +86,7 @@ impl Simulation {
             Event::Lag(node, seconds) => world.machines[node].lag = seconds,
             Event::RouterDown(seconds) => world.router_up_at = world.second + seconds,
             Event::Ask(node, request) => world.ask(node, request),
-            Event::Rollout => world.create_standbys(),
+            Event::Rollout => world.start_rollout(),
             Event::NewLeader => self.leader = Leader::starting_at(world.second + 5),
         }
     }

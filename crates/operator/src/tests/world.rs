@@ -12,12 +12,15 @@ use kube::ResourceExt;
 use ovn_chassis_api::conditions::{ConditionSpec, node as types, set_condition};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
-use ovn_chassis_api::{OVNChassis, OVNChassisNode, ProbeState, ProbeStatus};
+use ovn_chassis_api::{OVNChassis, OVNChassisNode, ProbeState, ProbeStatus, UpdateStep};
 use ovn_chassis_controller::fixtures::{pod, time};
 use ovn_chassis_runtime::k8s::pods::{PodView, Unready};
 use serde_json::{from_value, json};
 
 use super::database::{Databases, NETWORK};
+use super::rollouts::machine::INITIAL;
+use crate::rollout::node::NodePod;
+use crate::rollout::update::PodAction;
 
 /// The first nodes are the gateways.
 pub const GATEWAYS: usize = 5;
@@ -115,6 +118,7 @@ pub struct Machine {
     answers: (bool, i64),
     pub chassis_node: Arc<OVNChassisNode>,
     pub node: Arc<Node>,
+    /// Its `ovs` pods. The UID of each is the name of its revision. The first runs the daemons.
     pub pods: Vec<PodView>,
 }
 
@@ -131,6 +135,7 @@ impl Machine {
                 "role": if is_gateway { "Gateway" } else { "Chassis" },
                 "gateway": is_gateway,
                 "bridgeMappings": [{"physicalNetwork": NETWORK, "bridge": "br-ex"}],
+                "ovnRemote": "tcp:192.0.2.1:6642",
             },
             "status": {"lifecycle": {"phase": "Active"}},
         });
@@ -151,7 +156,7 @@ impl Machine {
             answers: (true, -100),
             chassis_node: Arc::new(from_value(chassis_node).unwrap()),
             node: Arc::new(from_value(node).unwrap()),
-            pods: vec![pod("first", true, -1000)],
+            pods: vec![pod(INITIAL, true, -1000)],
         };
         machine.report(0);
         machine
@@ -183,11 +188,39 @@ impl Machine {
         !self.has(&[Fault::Power, Fault::Silent])
     }
 
-    /// Whether its standby may take over.
-    pub fn is_granted(&self) -> bool {
+    /// Whether a rollout has told its new pod to take over.
+    pub fn is_handing_over(&self) -> bool {
         let mut slot = self.chassis_node.spec.rollout_slot.iter();
-        let standby = self.pods.get(1);
-        standby.is_some_and(|pod| slot.any(|slot| slot.grants.contains(&pod.uid)))
+        self.pods.len() > 1 && slot.any(|slot| slot.step == UpdateStep::ReplacingOVS)
+    }
+
+    /// Returns its pods as a rollout sees them.
+    pub fn node_pods(&self) -> Vec<NodePod> {
+        let pods = self.pods.iter().map(|pod| NodePod {
+            name: pod.uid.clone(),
+            uid: pod.uid.clone(),
+            component: pod.component.clone(),
+            template: pod.uid.clone(),
+            is_standby: pod.standby,
+            is_terminating: pod.terminating,
+            is_ready: pod.ready && !self.has(&[Fault::Power]),
+            ..NodePod::default()
+        });
+        pods.collect()
+    }
+
+    /// Writes to its pods. `revision_name` is for a new standby.
+    pub fn act(&mut self, action: &PodAction, revision_name: &str, second: i64) {
+        match action {
+            PodAction::CreateStandby { .. } => self.pods.push(PodView {
+                standby: true,
+                ..pod(revision_name, true, second)
+            }),
+            PodAction::Delete(name) if self.pods[0].uid == *name => self.pods[0].terminating = true,
+            PodAction::Delete(name) => self.pods.retain(|pod| pod.uid != *name),
+            PodAction::Adopt(_) => self.pods.iter_mut().for_each(|pod| pod.standby = false),
+            PodAction::Ungate(_) => {}
+        }
     }
 
     /// Records a change, which the agent then reports.
@@ -220,7 +253,7 @@ impl Machine {
             return age == NODE_MONITOR_SECONDS && self.set_pod_ready(false, second);
         }
         match self.restarting_since {
-            None if self.is_granted() && self.can_report() => {
+            None if self.pods[0].terminating && self.can_report() => {
                 self.restarting_since = Some(second);
                 self.touch(second);
                 false
@@ -228,7 +261,7 @@ impl Machine {
             Some(since) if second >= since + RESTART_SECONDS => {
                 self.restarting_since = None;
                 self.touch(second);
-                if self.is_granted() {
+                if self.pods[0].terminating {
                     self.pods.remove(0);
                 }
                 self.set_pod_ready(true, second)
@@ -239,6 +272,11 @@ impl Machine {
 
     fn age_of(&self, fault: Fault, second: i64) -> Option<i64> {
         Some(second - self.faults.get(&fault)?.0)
+    }
+
+    /// Whether Kubernetes has noticed that it is off.
+    pub fn is_not_ready(&self, second: i64) -> bool {
+        self.age_of(Fault::Power, second) >= Some(NODE_MONITOR_SECONDS)
     }
 
     fn set_pod_ready(&mut self, is_ready: bool, second: i64) -> bool {
@@ -363,6 +401,8 @@ impl Machine {
 pub struct World {
     pub second: i64,
     pub chassis: Arc<OVNChassis>,
+    /// The name of the desired pod revision.
+    pub pod_revision: String,
     pub machines: Vec<Machine>,
     pub databases: Databases,
     /// The second from which on the router answers probes.
@@ -384,6 +424,7 @@ impl Default for World {
         Self {
             second: 0,
             chassis: Arc::new(from_value(chassis).unwrap()),
+            pod_revision: INITIAL.to_owned(),
             machines: (0..NODES).map(Machine::new).collect(),
             databases: Databases::default(),
             router_up_at: -100,
@@ -467,16 +508,9 @@ impl World {
         self.has_changed = true;
     }
 
-    /// Gives each node that has no standby a new one.
-    pub fn create_standbys(&mut self) {
-        let name = format!("pod-{}", self.second);
-        let mut standby = pod(&name, false, self.second + 1);
-        standby.revision = name;
-        for machine in &mut self.machines {
-            if machine.pods.len() == 1 && machine.pods[0].uid != standby.uid {
-                machine.pods.push(standby.clone());
-            }
-        }
+    /// Changes the template of the `ovs` pods.
+    pub fn start_rollout(&mut self) {
+        self.pod_revision = format!("pod-{}", self.second);
         self.has_changed = true;
     }
 
@@ -484,6 +518,10 @@ impl World {
     pub fn repair(&mut self) {
         self.log(format_args!("repair"));
         self.router_up_at = self.router_up_at.min(self.second);
+        if self.pod_revision != INITIAL {
+            // A fault may have stopped the rollout, or may be about to.
+            self.pod_revision += "-again";
+        }
         for node in 0..NODES {
             self.ask(node, Request::Release);
             for (_, end) in self.machines[node].faults.values_mut() {

@@ -211,7 +211,7 @@ impl ApiServer {
     }
 
     /// Deletes an object with its UID as a precondition. Succeeds if it is already gone. While a
-    /// finalizer holds the object, it stays in the cache.
+    /// finalizer or a grace period holds the object, it stays in the cache.
     pub async fn delete<K: Namespaced>(&self, cache: &Cache<K>, object: &K) -> Result<()> {
         let key = ObjectKey::from_object(object);
         let api = self.api::<K>(&key);
@@ -227,11 +227,16 @@ impl ApiServer {
             Err(error) => return Err(error),
         };
         match last_version {
-            Some(Decoded(held)) if !held.finalizers().is_empty() => cache.put(held),
+            Some(Decoded(held)) if is_held(&held) => cache.put(held),
             _ => cache.remove_deleted(object),
         }
         Ok(())
     }
+}
+
+/// Whether an object still exists after its deletion.
+fn is_held(object: &impl ResourceExt) -> bool {
+    !object.finalizers().is_empty() || object.meta().deletion_grace_period_seconds > Some(0)
 }
 
 /// Returns the `result` label of the request counter.

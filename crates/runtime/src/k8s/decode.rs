@@ -52,10 +52,12 @@ const POD_FIELDS: &[&str] = &[
     "spec.containers",
     "spec.imagePullSecrets",
     "spec.nodeName",
+    "spec.schedulingGates",
     "status.conditions",
     "status.containerStatuses",
     "status.initContainerStatuses",
     "status.message",
+    "status.nominatedNodeName",
     "status.phase",
     "status.reason",
 ];

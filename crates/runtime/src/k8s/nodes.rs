@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{Node, Taint};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use kube::{Resource, ResourceExt};
 use ovn_chassis_api::OVNChassis;
 
@@ -50,6 +50,13 @@ pub fn is_cordoned(node: &Node) -> bool {
     })
 }
 
+/// Whether the Node's `Ready` condition is False or Unknown, so that it cannot start a pod.
+pub fn is_not_ready(node: &Node) -> bool {
+    let conditions = node.status.iter().flat_map(|status| &status.conditions);
+    let mut conditions = conditions.flatten();
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status != "True")
+}
+
 fn is_deletion_taint(taint: &Taint) -> bool {
     DELETION_TAINTS.contains(&taint.key.as_str())
 }
@@ -62,8 +69,14 @@ pub fn trim(node: &mut Node) {
         taints.retain(is_deletion_taint);
         taints.shrink_to_fit();
     }
+    // Without its times, the condition does not change with each heartbeat.
+    let not_ready = is_not_ready(node).then(|| NodeCondition {
+        type_: "Ready".to_owned(),
+        status: "False".to_owned(),
+        ..NodeCondition::default()
+    });
     if let Some(status) = &mut node.status {
-        status.conditions = None;
+        status.conditions = not_ready.map(|condition| vec![condition]);
     }
 }
 

@@ -1,18 +1,19 @@
 //! Pure functions that interpret the pods of the daemons and of the agent.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     Container, ContainerStateTerminated, ContainerStatus, Pod, PodCondition, PodSpec,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::ResourceExt;
-use ovn_chassis_api::OVNChassisNode;
+use kube::{Resource, ResourceExt};
 use ovn_chassis_api::names::{
     COMPONENT_LABEL, COMPONENT_OVN_CONTROLLER, COMPONENT_OVS, DEFAULT_CONTAINER_ANNOTATION,
-    TEMPLATE_HASH_ANNOTATION, VERSION_CONTAINER,
+    VERSION_CONTAINER,
 };
 use ovn_chassis_api::versions::parse_version_output;
+use ovn_chassis_api::{OVNChassis, OVNChassisNode};
 
 /// A field selector that excludes mirror pods. A kubelet can create any number of them, with any
 /// labels and in any namespace, but they are the only pods without a ServiceAccount.
@@ -27,7 +28,7 @@ const PROBE_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(75);
 /// A container that fails within this many seconds of starting is expected to fail again.
 const CRASH_LOOP_THRESHOLD_SECONDS: i64 = 60;
 
-/// The fields of a DaemonSet pod that matter for a rollout.
+/// The fields of a DaemonSet pod that matter for the health of its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodView {
     pub uid: String,
@@ -41,15 +42,12 @@ pub struct PodView {
     /// The pod has a deletion timestamp.
     pub terminating: bool,
     pub created: Option<Timestamp>,
-    /// The `controller-revision-hash` of the pod template.
-    pub revision: String,
-    /// The hash of the template as the controller rendered it.
-    pub template: String,
+    /// See [`is_standby`].
+    pub standby: bool,
 }
 
 impl PodView {
     pub fn from_pod(pod: &Pod) -> Self {
-        let template = pod.annotations().get(TEMPLATE_HASH_ANNOTATION);
         let owner = pod.owner_references().first();
         let component = match owner {
             Some(owner) if !is_daemon_pod(pod) => owner.uid.clone(),
@@ -63,8 +61,7 @@ impl PodView {
             unready: Unready::from_pod(pod),
             terminating: is_terminating(pod),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
-            revision: label(pod, "controller-revision-hash").to_owned(),
-            template: template.cloned().unwrap_or_default(),
+            standby: is_standby(pod),
         }
     }
 
@@ -79,12 +76,25 @@ pub fn is_daemon_pod(pod: &Pod) -> bool {
     [COMPONENT_OVS, COMPONENT_OVN_CONTROLLER].contains(&label(pod, COMPONENT_LABEL))
 }
 
-/// Drops everything from the spec except the target node and the container images.
+/// Whether a rollout has created the pod beside the old one, and its DaemonSet does not own it yet.
+pub fn is_standby(pod: &Pod) -> bool {
+    let mut owners = pod.owner_references().iter();
+    owners.any(|owner| owner.kind == OVNChassis::kind(&()))
+}
+
+/// Whether a scheduling gate keeps the pod from being bound to its node.
+pub fn is_gated(pod: &Pod) -> bool {
+    let gates = pod.spec.iter().flat_map(|spec| &spec.scheduling_gates);
+    gates.flatten().next().is_some()
+}
+
+/// Drops everything from the spec except the target node, the gates and the container images.
 pub fn trim(pod: &mut Pod) {
     let PodSpec {
         affinity,
         containers,
         node_name,
+        scheduling_gates,
         ..
     } = pod.spec.take().unwrap_or_default();
     let containers = containers
@@ -99,6 +109,7 @@ pub fn trim(pod: &mut Pod) {
         affinity: affinity.filter(|_| node_name.is_none()),
         containers,
         node_name,
+        scheduling_gates,
         ..PodSpec::default()
     });
 }
@@ -136,7 +147,7 @@ pub fn target_node(pod: &Pod) -> Option<&str> {
 
 /// Returns the image of the ready pods if they all run the same one.
 pub fn common_image<'a>(pods: impl Iterator<Item = &'a Pod>) -> Option<String> {
-    let ready = pods.filter(|pod| is_ready(pod) && !is_terminating(pod));
+    let ready = pods.filter(|pod| is_ready(pod) && !is_terminating(pod) && !is_standby(pod));
     let mut images = ready.filter_map(|pod| main_container(pod)?.image.as_ref());
     let first = images.next()?;
     images.all(|image| image == first).then(|| first.clone())
@@ -218,10 +229,19 @@ pub fn older_than<'a>(pods: &'a [PodView], pod: &'a PodView) -> impl Iterator<It
     })
 }
 
-/// Returns the pods that are waiting to take over from an older pod.
-pub fn standbys(pods: &[PodView]) -> impl Iterator<Item = &PodView> {
-    pods.iter()
-        .filter(|pod| !pod.terminating && !pod.ready && older_than(pods, pod).next().is_some())
+/// Returns those of a node's pods that say something about its daemons. A standby does not before
+/// it has taken over, and the old pod does not afterwards, however long it takes to terminate.
+pub fn in_service<'a>(node: &OVNChassisNode, pods: &'a [PodView]) -> Cow<'a, [PodView]> {
+    let is_replaced = |old: &PodView| {
+        let mut others = pods.iter().filter(|pod| pod.component == old.component);
+        old.terminating && others.any(|pod| !pod.terminating && node.is_served_by(&pod.uid))
+    };
+    let counts = |pod: &PodView| node.is_served_by(&pod.uid) || !(pod.standby || is_replaced(pod));
+
+    if pods.iter().all(counts) {
+        return Cow::Borrowed(pods);
+    }
+    pods.iter().filter(|pod| counts(pod)).cloned().collect()
 }
 
 /// When a pod became unready. Ordered by the end of the grace period.
@@ -273,18 +293,13 @@ pub fn unreachable_agent(
     Some(format!("pod {pod} has not been ready since {since}"))
 }
 
-/// Whether one of a node's pods is stopping, or has just lost or not yet reached readiness.
-/// Standbys do not count.
+/// Whether one of a node's pods is stopping, or has just lost or not yet reached readiness. A
+/// surge pod of another DaemonSet does not count.
 pub fn are_restarting(pods: &[PodView], now: Timestamp) -> bool {
     pods.iter().any(|pod| match &pod.unready {
         Some(unready) => now < unready.grace_until && older_than(pods, pod).next().is_none(),
         None => pod.terminating,
     })
-}
-
-/// Whether the pod with this UID exists and is not terminating. Also true without a UID.
-pub fn has_live_pod(pods: &[PodView], uid: Option<&String>) -> bool {
-    uid.is_none_or(|uid| pods.iter().any(|pod| pod.uid == *uid && !pod.terminating))
 }
 
 /// Groups pods by the node that they are bound to.
@@ -320,14 +335,9 @@ fn not_ready_since(pod: &Pod) -> Option<Timestamp> {
         .map(|time| time.0)
 }
 
-/// Whether the kubelet has yet to start one of the pod's containers.
-pub fn is_starting(pod: &Pod) -> bool {
-    !is_terminating(pod) && !is_terminated(pod) && !all_containers_running(pod)
-}
-
 /// Describes why the pod cannot start, if its status reports a cause.
 pub fn start_failure(pod: &Pod) -> Option<String> {
-    if is_terminating(pod) {
+    if is_terminating(pod) || is_gated(pod) {
         return None;
     }
     let status = pod.status.as_ref()?;
@@ -360,7 +370,7 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
     let reason = match &state.waiting {
         Some(waiting) => waiting.reason.as_deref()?,
         // A crash-looping container runs briefly between back-offs. Being unready is not enough,
-        // because a standby is unready too, and neither is a single restart.
+        // because a pod is unready while it starts, and neither is a single restart.
         None if !container.ready
             && container.restart_count > 1
             && last.is_some_and(failed_early) =>

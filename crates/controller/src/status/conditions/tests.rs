@@ -2,6 +2,8 @@ use ovn_chassis_api::UnservedPorts;
 use rstest::rstest;
 use serde_json::json;
 
+use ovn_chassis_api::UpdateStep;
+
 use super::*;
 use crate::fixtures::evidence;
 use crate::health::{assess, is_ready};
@@ -168,7 +170,7 @@ fn reports_maintenance(#[case] reason: Reason, #[case] expected: &str) {
 #[test]
 fn rollout_names_unready_node() {
     let mut node = chassis_node(Reason::UpToDate);
-    node.spec.rollout_slot = Some(Default::default());
+    node.spec.rollout_slot = Some(crate::fixtures::slot(UpdateStep::Verifying));
     let controller = &mut node.status.as_mut().unwrap().conditions[1];
     controller.status = "False".into();
     controller.message = "not connected".into();

@@ -1,0 +1,131 @@
+//! The update of one node during a rollout: how far it is, and what has come of earlier ones.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+use crate::serialization::is_false;
+
+/// What a revision consists of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Change {
+    Pods,
+    Settings,
+}
+
+impl Change {
+    /// In order of precedence, for a node that waits for both.
+    pub const ALL: [Self; 2] = [Self::Pods, Self::Settings];
+}
+
+/// A step in the update of a node. Steps that a node does not need are skipped.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+pub enum UpdateStep {
+    Staging,
+    Parking,
+    ReplacingOVS,
+    ReplacingController,
+    Verifying,
+}
+
+impl UpdateStep {
+    /// Whether the node's daemons or settings have been touched, so that the update cannot simply
+    /// be dropped.
+    pub fn has_touched_node(self) -> bool {
+        match self {
+            Self::Staging | Self::Parking => false,
+            Self::ReplacingOVS | Self::ReplacingController | Self::Verifying => true,
+        }
+    }
+}
+
+/// A node's turn to get new pods or new settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RolloutSlot {
+    /// What the node gets.
+    pub change: Change,
+    /// Name of the revision that it gets.
+    pub revision: String,
+    /// The current step.
+    pub step: UpdateStep,
+    /// When the step began.
+    pub step_time: Time,
+    /// Whether the node's gateway ports must be elsewhere.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub park: bool,
+    /// The failures that the node had before its update. See `updates.pods.priorFailures`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 70))]
+    pub prior_failures: Vec<String>,
+}
+
+/// What has come of a node's latest updates.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UpdateHistory {
+    /// The latest update of its pods.
+    pub pods: Option<UpdateRecord>,
+    /// The latest update of its settings.
+    pub settings: Option<UpdateRecord>,
+    /// Set if new pods could not start. The node keeps its pods, and tries again later.
+    pub staging_failure: Option<StagingFailure>,
+}
+
+impl UpdateHistory {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The record of this kind of change.
+    pub fn record(&self, change: Change) -> Option<&UpdateRecord> {
+        match change {
+            Change::Pods => self.pods.as_ref(),
+            Change::Settings => self.settings.as_ref(),
+        }
+    }
+
+    /// Like [`Self::record`], for changing it.
+    pub fn record_mut(&mut self, change: Change) -> &mut Option<UpdateRecord> {
+        match change {
+            Change::Pods => &mut self.pods,
+            Change::Settings => &mut self.settings,
+        }
+    }
+}
+
+/// The evidence that one node gives about a revision.
+#[skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UpdateRecord {
+    /// Name of the revision.
+    pub revision: String,
+    /// When the node got it.
+    pub handover_time: Time,
+    /// The failures that the node had before, such as `TunnelsReady` or `UplinksReady/physnet1`.
+    /// They do not count against the revision.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 70))]
+    pub prior_failures: Vec<String>,
+    /// Since when the node has had another failure, if it has one.
+    pub broken_since: Option<Time>,
+    /// Set if the revision has failed on the node. Human-readable description of the symptom.
+    pub failure: Option<String>,
+}
+
+/// Why new pods could not start on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StagingFailure {
+    /// Name of their revision.
+    pub revision: String,
+    /// When the latest attempt ended.
+    pub time: Time,
+    /// Human-readable description of the cause.
+    pub message: String,
+}

@@ -1,0 +1,215 @@
+//! How far both rollouts are: which nodes are due, and whether a revision has failed or has become
+//! the last good one. Pure.
+
+use std::time::Duration;
+
+use ovn_chassis_api::conditions::reported_age;
+use ovn_chassis_api::lists::truncate_text;
+use ovn_chassis_api::{Change, RolloutFailure, RolloutStatus, UpdateHistory};
+use ovn_chassis_runtime::ops::PolicyTimer;
+
+use super::budget::{Turn, Wish};
+use super::goal::{Goal, Override, PerChange};
+use super::node::{Fitness, MAX_SYMPTOM_BYTES, RolloutNode};
+use super::results::{self, Standing, Tally};
+use super::{settings, templates};
+
+/// How long a node whose standbys did not start waits before it asks for a slot again.
+const STAGING_RETRY_DELAY: PolicyTimer =
+    PolicyTimer::new("STAGING_RETRY_DELAY", Duration::from_secs(60));
+
+/// A node, and what it says about the desired revisions.
+pub struct Judged<'a> {
+    pub node: &'a RolloutNode,
+    pub history: UpdateHistory,
+    pub standings: PerChange<Standing>,
+}
+
+/// The rollout during one reconcile.
+pub struct Rollout<'a> {
+    pub goal: &'a Goal<'a>,
+    pub nodes: Vec<Judged<'a>>,
+    pub tallies: PerChange<Tally>,
+}
+
+impl<'a> Rollout<'a> {
+    pub fn new(goal: &'a Goal<'a>, nodes: &'a [RolloutNode]) -> Self {
+        let mut tallies = PerChange::from_fn(|change| Tally {
+            is_last_good: goal.revision(change).is_last_good(),
+            ..Tally::default()
+        });
+        let mut judged = Vec::with_capacity(nodes.len());
+        for node in nodes {
+            let history = results::judge(node, goal);
+            let standings = PerChange::from_fn(|change| Standing::of(node, &history, goal, change));
+            for change in Change::ALL {
+                let tally = tallies.get_mut(change);
+                tally.add(node, change, *standings.get(change));
+            }
+            judged.push(Judged {
+                node,
+                history,
+                standings,
+            });
+        }
+        Self {
+            goal,
+            nodes: judged,
+            tallies,
+        }
+    }
+
+    /// Iterates over the nodes with this standing.
+    pub fn nodes_in(
+        &self,
+        change: Change,
+        standing: Standing,
+    ) -> impl Iterator<Item = &Judged<'a>> {
+        let nodes = self.nodes.iter();
+        nodes.filter(move |judged| *judged.standings.get(change) == standing)
+    }
+
+    /// Marks each desired revision as failed, as the last good one, or as neither yet.
+    pub fn next_status(&self) -> RolloutStatus {
+        let inputs = &self.goal.inputs;
+        let mut status = self.goal.status.clone();
+        for change in Change::ALL {
+            let failure = match change {
+                Change::Pods => &mut status.pods.failure,
+                Change::Settings => &mut status.failure,
+            };
+            // A revision on trial stays failed, even if the failed node is removed.
+            if failure.is_none() || self.goal.revision(change).is_last_good() {
+                *failure = self.find_failure(change);
+            }
+        }
+
+        if self.becomes_last_good(Change::Pods) {
+            templates::set_stable(&mut status.pods, inputs.templates);
+        }
+        if self.becomes_last_good(Change::Settings) {
+            status.stable_revision.clone_from(&status.revision);
+            status.stable_settings.clone_from(inputs.settings);
+        }
+        status
+    }
+
+    fn find_failure(&self, change: Change) -> Option<RolloutFailure> {
+        if !self.tallies.get(change).is_stopped() {
+            return None;
+        }
+        let failed = self.nodes_in(change, Standing::Failed);
+        let records = failed.filter_map(|n| Some((n.node, n.history.record(change)?)));
+        let (node, record) = records.max_by_key(|(_, record)| &record.handover_time)?;
+        Some(RolloutFailure {
+            revision: record.revision.clone(),
+            change: self.describe_change(change),
+            node: node.name().to_owned(),
+            symptom: record.failure.clone()?,
+        })
+    }
+
+    /// Names what the desired revision changes.
+    pub fn describe_change(&self, change: Change) -> String {
+        let inputs = &self.goal.inputs;
+        let text = match change {
+            Change::Pods => {
+                templates::describe_change(self.goal.stable_templates(), inputs.templates)
+            }
+            Change::Settings if self.tallies.settings.is_last_good => "the settings".to_owned(),
+            Change::Settings => {
+                let stable = &self.goal.status.stable_settings;
+                settings::changed_fields(stable, inputs.settings).join(", ")
+            }
+        };
+        truncate_text(&text, MAX_SYMPTOM_BYTES)
+    }
+
+    fn becomes_last_good(&self, change: Change) -> bool {
+        let revision = self.goal.revision(change);
+        if revision.is_last_good() || revision.is_halted {
+            return false;
+        }
+
+        let is_trusted = revision.request == Override::Force
+            || (change == Change::Pods && self.goal.is_on_delete());
+        let has_nothing_to_lose = self.nodes.iter().all(|judged| judged.node.is_new())
+            || self.nodes_in(change, Standing::Idle).count() == self.nodes.len();
+        let mut nodes = self.nodes.iter();
+        let has_ended = !nodes.any(|judged| self.is_awaited(judged, change));
+        is_trusted || has_nothing_to_lose || (has_ended && self.tallies.get(change).is_proved())
+    }
+
+    /// Whether the rollout has to wait for this node before it ends. No node gets a second turn
+    /// before that, because a kubelet can make its pods look outdated for ever.
+    fn is_awaited(&self, judged: &Judged<'_>, change: Change) -> bool {
+        let Judged { node, history, .. } = judged;
+        match judged.standings.get(change) {
+            Standing::Waiting => !self.has_had_turn(judged, change),
+            Standing::Updating => true,
+            // Afterwards there would be nothing to go back to.
+            Standing::Failed if change == Change::Settings => self.goal.has_desired(node, change),
+            Standing::Failed => {
+                let can_go_back = node.takes_part(change) && history.staging_failure.is_none();
+                can_go_back && node.has_outdated_pods(self.goal.stable_templates())
+            }
+            Standing::Idle
+            | Standing::Absent
+            | Standing::Postponed
+            | Standing::Proved
+            | Standing::Unproved
+            | Standing::Suspect
+            | Standing::LeftOut => false,
+        }
+    }
+
+    fn has_had_turn(&self, judged: &Judged<'_>, change: Change) -> bool {
+        let record = judged.history.record(change);
+        record.is_some_and(|record| record.revision == self.goal.revision(change).name)
+            || *judged.standings.get(change) == Standing::Postponed
+    }
+
+    /// Returns the revision that a node is ready to get, unless it has a slot.
+    pub fn find_wish(&self, judged: &Judged<'_>) -> Option<Wish<'a>> {
+        let Judged { node, history, .. } = judged;
+        if node.slot().is_some() || !node.is_at_rest() || node.fitness() == Fitness::Unsettled {
+            return None;
+        }
+
+        Change::ALL.into_iter().find_map(|change| {
+            let revision = self.goal.target(change, history)?;
+            let is_due = self.goal.is_outdated(node, change, revision) && node.takes_part(change);
+            let turn = match judged.standings.get(change) {
+                Standing::Failed => Turn::Back,
+                _ if self.has_had_turn(judged, change) => Turn::Again,
+                _ => Turn::First,
+            };
+            (is_due && !self.must_defer(judged, change)).then_some(Wish {
+                change,
+                revision,
+                turn,
+            })
+        })
+    }
+
+    fn must_defer(&self, judged: &Judged<'_>, change: Change) -> bool {
+        let goal = self.goal;
+        match change {
+            Change::Pods => judged
+                .history
+                .staging_failure
+                .as_ref()
+                .is_some_and(|failure| {
+                    let age = reported_age(failure.time.0, goal.inputs.now);
+                    age.unsigned_abs() < STAGING_RETRY_DELAY.get()
+                }),
+            // The new settings may depend on the new pods.
+            Change::Settings => {
+                let gets_pods = judged.standings.pods == Standing::Waiting
+                    && goal.target(Change::Pods, &judged.history).is_some()
+                    && !self.tallies.pods.cannot_start();
+                gets_pods || !settings::can_verify(judged.node, goal)
+            }
+        }
+    }
+}

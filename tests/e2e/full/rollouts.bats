@@ -1,0 +1,71 @@
+#!/usr/bin/env bats
+# Rollouts of pods under traffic, while something goes wrong. node-a is the active gateway and node-b
+# the standby.
+#
+# lab: LAB_VARIANTS=bad-daemon
+
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+setup_file() { deploy_with_gateways; }
+
+update_steps() { k get ocn -o jsonpath='{.items[*].spec.rolloutSlot.step}'; }
+
+restart_gateway_kubelets() {
+  restart_kubelet node-a
+  restart_kubelet node-b
+}
+
+# Prints the images of the daemons' pods that are not terminating.
+daemon_images() {
+  get_pods -o json |
+    jq -r '[.items[] | select(.metadata.deletionTimestamp == null).spec.containers[].image] | unique[]'
+}
+
+@test "kubelets of both gateways restart before and during a rollout" {
+  old_pods=$(pod_names ovs ovn-controller)
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+
+  restart_gateway_kubelets
+  k rollout restart "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller"
+  eventually 300 'a gateway hands over' output_matches Replacing update_steps
+  restart_gateway_kubelets
+
+  wait_for_pods "$old_pods" ovs ovn-controller
+  wait_for_recovery
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
+  eventually 60 'the DaemonSets count the new pods' output_is '3 3' \
+    k get "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller" \
+    -o jsonpath='{.items[*].status.updatedNumberScheduled}'
+}
+
+@test "an image that cannot be pulled replaces no pod" {
+  pods=$(non_terminating_pods)
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+
+  defer restore_daemon_image
+  set_daemon_image localhost/no-such-image:lab
+  eventually 300 'the cause is reported' \
+    output_matches '^False PodsFailed.*no-such-image:lab cannot be pulled' describe_rollout
+  restore_daemon_image
+
+  eventually 120 'only the old pods are left' output_is "$pods" pod_names ovs ovn-controller
+  eventually 60 'the rollout is complete' output_matches '^True RolloutComplete' describe_rollout
+  assert_loss east-west=0 north-south=0
+}
+
+@test "a daemon that fails after its handover stops at one node, which goes back" {
+  start_flows 'north-south:vm3>outside'
+  pods=$(pod_names ovs)
+
+  defer restore_daemon_image
+  set_daemon_image "${LAB_IMAGE%:*}:bad-daemon"
+  eventually 600 'the rollout stops' \
+    output_matches '^False PodsFailed.*failed on node node-[ab]' describe_rollout
+
+  eventually 600 'the node has gone back' output_is "$LAB_IMAGE" daemon_images
+  eventually 300 'its update has ended' output_is '' update_steps
+  restore_daemon_image
+  wait_for_recovery
+  assert_output 'two nodes keep their pod' 2 grep -cFx "$pods" <<<"$(pod_names ovs)"
+  assert_loss "north-south=$MAX_PLANNED_LOSS"
+}
