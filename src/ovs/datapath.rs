@@ -197,6 +197,19 @@ pub(super) fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
     ages.max()
 }
 
+/// Returns how many meters the bridge's datapath supports, or `None` if the reply does not say.
+///
+/// `ovs-vswitchd` determines this once, when it starts. See `meter-features` in ovs-ofctl(8).
+pub async fn fetch_max_meters(dirs: &RunDirs, bridge: &str) -> Result<Option<u32>, RunError> {
+    let query = ["--protocols=OpenFlow15", "meter-features", bridge];
+    let mut command = Command::new("ovs-ofctl");
+    command.env("OVS_RUNDIR", &dirs.ovs).args(query);
+
+    let output = run(&mut command, QUERY_TIMEOUT).await?;
+    let mut words = output.split_whitespace();
+    Ok(words.find_map(|word| word.strip_prefix("max_meter:")?.parse().ok()))
+}
+
 /// Makes the next `ovn-controller` keep the old flows until it has computed new ones.
 ///
 /// Does nothing if there are no flows to keep, or if an administrator has set a value.

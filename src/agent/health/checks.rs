@@ -79,6 +79,16 @@ pub fn find_problems(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
              entries: raise the sysctl net.netfilter.nf_conntrack_max"
         ));
     }
+    if probes.meters.is_some_and(|meters| meters.max_meters == 0) {
+        // Before Open vSwitch 3.5.3, the meters that a killed daemon leaves in the kernel can fail
+        // the test by which its successor detects support for them.
+        problems.push(
+            "the datapath has no meters, so no bandwidth limit applies: run ovs-appctl exit \
+             --cleanup beside ovs-vswitchd, which interrupts the node's traffic, and upgrade to \
+             Open vSwitch 3.5.3 or later"
+                .to_owned(),
+        );
+    }
     if let Some(errors) = &probes.southbound {
         problems.push(format!(
             "this node cannot reach the Southbound database: {errors}: check routes and firewalls"
@@ -191,6 +201,7 @@ mod tests {
     use crate::agent::observe::database::BrokenInterface;
     use crate::agent::observe::host::Address;
     use crate::agent::observe::host::tests::address;
+    use crate::agent::observe::probe::MeterSupport;
     use crate::agent::observe::workloads::Workloads;
 
     /// A node with a dedicated tunnel network, a mapped bridge with a port, and a workload.
@@ -309,6 +320,21 @@ mod tests {
     fn reports_lacp_on_mapped_bridges() {
         assert_finds(&["bond0", "br-ex", "kernel bond"], |database, _| {
             database.lacp_ports = pairs(&[("bond0", "br-ex"), ("bond1", "br-storage")]);
+        });
+    }
+
+    #[test]
+    fn reports_lost_meters() {
+        fn support(max_meters: u32) -> Option<MeterSupport> {
+            let started_at = std::time::UNIX_EPOCH;
+            Some(MeterSupport {
+                max_meters,
+                started_at,
+            })
+        }
+        assert_finds(&[], |_, probes| probes.meters = support(200_000));
+        assert_finds(&["no meters", "exit --cleanup"], |_, probes| {
+            probes.meters = support(0);
         });
     }
 

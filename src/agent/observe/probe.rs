@@ -1,7 +1,7 @@
 //! Probes the node's daemons through their control sockets.
 
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::join_all;
 use ovn_chassis_api::versions::parse_version_output;
@@ -21,6 +21,7 @@ use crate::host::daemon::Daemon;
 use crate::host::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::host::pod::Node;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
+use crate::ovs::datapath::{INTEGRATION_BRIDGE, fetch_max_meters};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
 
@@ -63,6 +64,14 @@ pub struct SchemaVersions {
     pub image: String,
 }
 
+/// The meters that one instance of `ovs-vswitchd` supports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MeterSupport {
+    pub max_meters: u32,
+    /// When that instance created the socket of the integration bridge.
+    pub started_at: SystemTime,
+}
+
 /// The latest probe results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probes {
@@ -92,6 +101,8 @@ pub struct Probes {
     pub missing_modules: Vec<&'static str>,
     /// The size of the conntrack table, while it is nearly full.
     pub full_conntrack_size: Option<u64>,
+    /// `None` while `ovs-vswitchd` or the integration bridge is missing or starting.
+    pub meters: Option<MeterSupport>,
     /// The connection errors, if no Southbound endpoint is reachable.
     pub southbound: Option<String>,
     /// `None` before the first count.
@@ -118,6 +129,7 @@ impl Default for Probes {
             addresses: Vec::new(),
             missing_modules: Vec::new(),
             full_conntrack_size: None,
+            meters: None,
             southbound: None,
             workloads: None,
             openflow: None,
@@ -161,7 +173,7 @@ pub async fn probe_daemons(
         probes.is_for_trial = *in_trial.borrow_and_update();
         query_daemons(node, mode, &mut probes).await;
         if mode.owns_daemons()
-            && let Some(remote) = read_remote(&view)
+            && let Some(remote) = read_external_id(&view, "ovn-remote")
         {
             let cluster_id = cluster_id();
             let southbound = Southbound { remote, cluster_id };
@@ -180,6 +192,7 @@ pub async fn probe_daemons(
             southbound_checked_at = None;
         }
         read_host_state(node, &mut probes).await;
+        probes.meters = query_meters(node, &view, &probes).await;
 
         let interval = if probes.is_healthy() && !probes.is_for_trial {
             HEALTHY_PROBE_INTERVAL.get()
@@ -332,11 +345,31 @@ async fn reset_cluster_state_if_needed(
     *known = Some(current);
 }
 
-fn read_remote(view: &View) -> Option<String> {
+fn read_external_id(view: &View, key: &str) -> Option<String> {
     let replica = view.current()?;
     let root = replica.table("Open_vSwitch").values().next()?;
-    let remote = root.map_entry("external_ids", "ovn-remote").ok()??;
-    Some(remote.to_owned())
+    let value = root.map_entry("external_ids", key).ok()??;
+    Some(value.to_owned())
+}
+
+/// The query costs a process, so each instance of `ovs-vswitchd` is asked once, after its restart.
+async fn query_meters(node: &Node, view: &View, probes: &Probes) -> Option<MeterSupport> {
+    if probes.vswitchd.is_err() || node.read_flow_hold().is_some() {
+        return None;
+    }
+    let bridge = read_external_id(view, "ovn-bridge");
+    let bridge = bridge.as_deref().unwrap_or(INTEGRATION_BRIDGE);
+    let socket = std::fs::metadata(node.dirs.ovs.join(format!("{bridge}.mgmt"))).ok()?;
+    let started_at = socket.modified().ok()?;
+    if let Some(known) = probes.meters.filter(|known| known.started_at == started_at) {
+        return Some(known);
+    }
+
+    let max_meters = fetch_max_meters(&node.dirs, bridge).await.ok()??;
+    Some(MeterSupport {
+        max_meters,
+        started_at,
+    })
 }
 
 async fn read_host_state(node: &Node, probes: &mut Probes) {
@@ -353,7 +386,7 @@ async fn read_host_state(node: &Node, probes: &mut Probes) {
 
 /// Returns the connection errors if no endpoint in `ovn-remote` is reachable.
 async fn check_southbound(view: &View) -> Option<String> {
-    let endpoints: Endpoints = read_remote(view)?.parse().ok()?;
+    let endpoints: Endpoints = read_external_id(view, "ovn-remote")?.parse().ok()?;
 
     let results = join_all(endpoints.iter().map(check_endpoint)).await;
     let errors: Option<Vec<String>> = results.into_iter().collect();
