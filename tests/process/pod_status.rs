@@ -1,6 +1,6 @@
 //! How the status reports pods that cannot start or are no longer ready.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use test_support::central::Topology;
 use test_support::kube_api::{self, POD};
@@ -74,12 +74,17 @@ fn unschedulable_pod_is_reported() {
 
     let name = world.add_daemon_pod(node, "ovs");
     let pod = world.kube.get(POD, &world.namespace, &name).unwrap();
+    add_unschedulable_pod(&world, node, &pod["metadata"]["labels"]);
+    let fragments = [node, "Unschedulable: Too many pods"];
+    world.wait_condition_message("OVSReady", "False", "DaemonSetError", &fragments);
+}
 
+pub fn add_unschedulable_pod(world: &World, node: &str, labels: &Value) {
     // An unschedulable pod has no nodeName, so only its affinity identifies the node.
     let term =
         json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
     let pending = json!({
-        "metadata": {"name": "pending", "labels": pod["metadata"]["labels"]},
+        "metadata": {"name": "pending", "labels": labels},
         "spec": {
             "containers": [{"name": "main", "image": "none.example/pod"}],
             "affinity": {"nodeAffinity": {
@@ -95,6 +100,4 @@ fn unschedulable_pod_is_reported() {
         "pending",
         json!({"conditions": [condition]}),
     );
-    let fragments = [node, "Unschedulable: Too many pods"];
-    world.wait_condition_message("OVSReady", "False", "DaemonSetError", &fragments);
 }

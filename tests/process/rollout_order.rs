@@ -160,6 +160,32 @@ fn userspace_datapath_starts_once_the_old_pod_is_gone() {
 }
 
 #[test]
+fn pod_that_cannot_be_scheduled_is_replaced() {
+    let node = "small-a";
+    let mut world = World::new("small", Topology::default().without_northd());
+    world.create_chassis(json!({}));
+    world.create_node_object(node, true, false);
+    world.start_controller(&[], &[]);
+    let name = world.add_daemon_pod(node, "ovs");
+    let labels = pod(&world, &name)["metadata"]["labels"].take();
+    world.force_delete_pod(&name);
+
+    crate::pod_status::add_unschedulable_pod(&world, node, &labels);
+    world.wait_for_standby(node, "ovs");
+}
+
+/// In a migration, a standby that has the claim is not ready while it waits for the old daemon.
+#[test]
+fn standby_with_the_claim_need_not_be_ready() {
+    let node = "claim-a";
+    let mut world = World::ready("claim", Topology::default().without_northd(), &[node], &[]);
+    let old = world.add_outdated_pod(node, "ovn-controller");
+    let new = world.wait_for_standby(node, "ovn-controller");
+    world.fake_healthy_agent(node, &new);
+    world.wait_for_handover(&Handover { old, new });
+}
+
+#[test]
 fn leaving_node_loses_its_standby() {
     let node = "leaving-a";
     let mut world = World::ready(

@@ -104,7 +104,7 @@ impl<'a> Fleet<'a> {
     pub fn probe_southbound(&mut self) -> Vec<String> {
         let waiting = self.nodes.iter().filter(|node| {
             let mut pods = node.live_pods(COMPONENT_OVN_CONTROLLER);
-            pods.any(|pod| pod.is_standby && pod.is_ready)
+            pods.any(|pod| pod.is_standby && node.can_take_over(pod))
         });
         let waiting = Vec::from_iter(waiting.map(|node| node.name().to_owned()));
         if waiting.is_empty() {

@@ -225,8 +225,9 @@ impl ChassisProvisioner for ChassisOperator {
             objects::apply(ctx, &self.caches, chassis, pods, sets, &mut self.objects).await?;
 
         let sets = Vec::from_iter(self.caches.daemon_sets_of(chassis));
+        let known = std::mem::take(&mut self.rejections);
         pods::apply(ctx, chassis, &writes.pods, &sets, &mut self.rejections).await?;
-        let has_news = !self.rejections.is_empty();
+        let has_news = self.rejections.keys().any(|node| !known.contains_key(node));
         Ok(has_news.then_some(Duration::ZERO).or(delay))
     }
 

@@ -39,7 +39,7 @@ pub struct PodWrites {
 /// Why the API server has refused to create a standby, by node name.
 pub type Rejections = BTreeMap<String, String>;
 
-/// Makes the writes.
+/// Makes the writes, and adds to `rejections`.
 ///
 /// # Errors
 ///
@@ -52,7 +52,6 @@ pub async fn apply(
     daemon_sets: &[Arc<DaemonSet>],
     rejections: &mut Rejections,
 ) -> Result<()> {
-    rejections.clear();
     let Some(cache) = ctx.pod_cache(chassis).filter(|_| !chassis.orphans_nodes()) else {
         return Ok(());
     };

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::hash::hash8;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{Change, NodePhase, ParkingCause, UpdateStep};
@@ -31,8 +32,8 @@ pub enum Turn {
     /// It has failed, and needs the last good pods. That does not wait for other nodes.
     Back,
     First,
-    /// It has had a slot for this revision before.
-    Again,
+    /// It has had a slot for this revision before, until this time if its standbys did not start.
+    Again(Option<Timestamp>),
 }
 
 /// What becomes of a node's slot.
@@ -42,7 +43,7 @@ pub enum Decision {
     #[default]
     Unchanged,
     Give,
-    /// Its ports cannot move now, so it has no slot until they can.
+    /// It has no slot while the rollout is paused, or while its ports cannot move.
     Withhold,
     /// Like `Withhold`, until one of these chassis is no longer parked or cordoned.
     AwaitSuccessors(BTreeSet<SystemId>),
@@ -134,11 +135,15 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// Takes the slot from a gateway that has not been touched, if its ports can no longer move.
+    /// Takes the slot from a node that has not been touched, if it would not get one now.
     fn review(&self, node: &RolloutNode) -> Decision {
         let Some(slot) = node.slot().filter(|slot| !slot.step.has_touched_node()) else {
             return Decision::Unchanged;
         };
+        let is_desired = slot.revision == self.goal.revision(slot.change).name;
+        if is_desired && self.tallies.get(slot.change).is_paused() {
+            return Decision::Withhold;
+        }
         let obstacle = self.find_obstacle(node, slot.change, &slot.revision, slot.step);
         obstacle.unwrap_or_default()
     }

@@ -85,6 +85,8 @@ pub struct Revision {
     /// The name of the last good revision.
     pub last_good: String,
     pub request: Override,
+    /// The stored status does not have its name yet.
+    pub is_new: bool,
     /// No further node gets it.
     pub is_halted: bool,
 }
@@ -142,18 +144,12 @@ impl<'a> Goal<'a> {
         }
     }
 
-    /// Whether pods are replaced only when an administrator deletes them.
-    pub fn is_on_delete(&self) -> bool {
-        let strategy = self.inputs.chassis.spec.update_strategy.as_ref();
-        strategy.is_some_and(|strategy| strategy.type_ == UpdateStrategyType::OnDelete)
-    }
-
     /// The name of the revision that a node with this history may get in a slot.
     pub fn target(&self, change: Change, history: &UpdateHistory) -> Option<&str> {
         let revision = self.revision(change);
         let has_failed = history.record(change).is_some_and(|r| r.failure.is_some());
         match change {
-            Change::Pods if self.is_on_delete() => None,
+            Change::Pods if is_on_delete(self.inputs.chassis) => None,
             // Settings go back without a slot: see `settings::plan_at_once`.
             Change::Pods if has_failed && !revision.is_last_good() => Some(&revision.last_good),
             _ if has_failed || revision.is_halted => None,
@@ -193,9 +189,10 @@ fn begin_settings(inputs: Inputs<'_>, status: &mut RolloutStatus) -> Revision {
     let name = inputs.settings.revision();
     let request = read_override(inputs.chassis, &name);
     forget_failure(&mut status.failure, &name, request);
-    status.revision.clone_from(&name);
+    let is_new = std::mem::replace(&mut status.revision, name.clone()) != name;
     Revision {
         name,
+        is_new,
         last_good: status.stable_revision.clone(),
         request,
         is_halted: status.failure.is_some(),
@@ -208,19 +205,30 @@ fn begin_pods(inputs: Inputs<'_>, status: &mut RolloutStatus) -> Revision {
     if pods.stable_revision.is_none() && templates::is_complete(inputs.live_templates) {
         templates::set_stable(pods, inputs.live_templates);
     }
+    let stored_name = pods.revision.clone();
     if !inputs.templates.is_empty() {
         pods.revision = Some(templates::revision(inputs.templates));
     }
 
     let name = pods.revision.clone().unwrap_or_default();
-    let request = read_override(inputs.chassis, &name);
+    let request = match is_on_delete(inputs.chassis) {
+        true => Override::Force,
+        false => read_override(inputs.chassis, &name),
+    };
     forget_failure(&mut pods.failure, &name, request);
     Revision {
         name,
+        is_new: stored_name != pods.revision,
         last_good: pods.stable_revision.clone().unwrap_or_default(),
         request,
         is_halted: pods.failure.is_some() || inputs.holds_image || inputs.templates.is_empty(),
     }
+}
+
+/// Whether pods are replaced only when an administrator deletes them.
+pub fn is_on_delete(chassis: &OVNChassis) -> bool {
+    let strategy = chassis.spec.update_strategy.as_ref();
+    strategy.is_some_and(|strategy| strategy.type_ == UpdateStrategyType::OnDelete)
 }
 
 fn forget_failure(failure: &mut Option<RolloutFailure>, revision: &str, request: Override) {

@@ -46,7 +46,7 @@ pub struct NodePod {
     /// A standby is ready if it could take over.
     pub is_ready: bool,
     pub is_gated: bool,
-    /// Why a standby cannot start.
+    /// Why it cannot start.
     pub start_failure: Option<String>,
     /// The OVN version of a standby with a default image.
     pub ovn_version: Option<String>,
@@ -61,6 +61,7 @@ impl NodePod {
             return None;
         }
 
+        let is_ready = pods::is_ready(pod) && !pods::is_terminated(pod);
         let standby = is_standby.then_some(pod);
         let template = pod.annotations().get(TEMPLATE_HASH_ANNOTATION);
         Some(Self {
@@ -70,9 +71,9 @@ impl NodePod {
             template: template.cloned().unwrap_or_default(),
             is_standby,
             is_terminating,
-            is_ready: pods::is_ready(pod),
+            is_ready,
             is_gated: pods::is_gated(pod),
-            start_failure: standby.and_then(find_start_failure),
+            start_failure: Some(pod).filter(|_| !is_ready).and_then(find_start_failure),
             ovn_version: standby.and_then(pods::ovn_version).map(str::to_owned),
         })
     }
@@ -197,7 +198,10 @@ impl RolloutNode {
     pub fn fitness(&self) -> Fitness {
         let health = &self.assessed.health;
         let daemons = [health.ovs, health.controller];
-        if health.absence.is_some() || daemons.contains(&DaemonState::Unhealthy) {
+        // A pod that cannot be scheduled has no agent to report that.
+        let mut pods = self.pods.iter();
+        let cannot_start = pods.any(|pod| !pod.is_standby && pod.start_failure.is_some());
+        if health.absence.is_some() || cannot_start || daemons.contains(&DaemonState::Unhealthy) {
             Fitness::Broken
         } else if daemons.contains(&DaemonState::NotReady) {
             Fitness::Unsettled
@@ -264,6 +268,17 @@ impl RolloutNode {
     pub fn live_pods(&self, component: &str) -> impl Iterator<Item = &NodePod> {
         let pods = self.pods.iter();
         pods.filter(move |pod| pod.component == component && !pod.is_terminating)
+    }
+
+    /// Whether a standby could take over, or has. It then need not be ready: in a migration, it
+    /// waits for the previous installation.
+    pub fn can_take_over(&self, standby: &NodePod) -> bool {
+        standby.is_ready || self.is_served_by(standby)
+    }
+
+    /// Whether the agent reports that the pod runs its daemons.
+    pub fn is_served_by(&self, pod: &NodePod) -> bool {
+        self.assessed.chassis_node.is_served_by(&pod.uid)
     }
 
     /// Whether the component's DaemonSet has a pod here that is not from `templates`.

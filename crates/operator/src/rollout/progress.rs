@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::conditions::reported_age;
 use ovn_chassis_api::lists::truncate_text;
 use ovn_chassis_api::{Change, RolloutFailure, RolloutStatus, UpdateHistory};
@@ -12,7 +13,8 @@ use super::budget::{Turn, Wish};
 use super::goal::{Goal, Override, PerChange};
 use super::node::{Fitness, MAX_SYMPTOM_BYTES, RolloutNode};
 use super::results::{self, Standing, Tally};
-use super::{settings, templates};
+use super::settings;
+use super::templates::{self, COMPONENTS};
 
 /// How long a node whose standbys did not start waits before it asks for a slot again.
 const STAGING_RETRY_DELAY: PolicyTimer =
@@ -30,6 +32,7 @@ pub struct Rollout<'a> {
     pub goal: &'a Goal<'a>,
     pub nodes: Vec<Judged<'a>>,
     pub tallies: PerChange<Tally>,
+    latest_staging_failure: Option<Timestamp>,
 }
 
 impl<'a> Rollout<'a> {
@@ -52,8 +55,10 @@ impl<'a> Rollout<'a> {
                 standings,
             });
         }
+        let failures = judged.iter().flat_map(|node| &node.history.staging_failure);
         Self {
             goal,
+            latest_staging_failure: failures.map(|failure| failure.time.0).max(),
             nodes: judged,
             tallies,
         }
@@ -131,13 +136,22 @@ impl<'a> Rollout<'a> {
             return false;
         }
 
-        let is_trusted = revision.request == Override::Force
-            || (change == Change::Pods && self.goal.is_on_delete());
-        let has_nothing_to_lose = self.nodes.iter().all(|judged| judged.node.is_new())
-            || self.nodes_in(change, Standing::Idle).count() == self.nodes.len();
         let mut nodes = self.nodes.iter();
         let has_ended = !nodes.any(|judged| self.is_awaited(judged, change));
-        is_trusted || has_nothing_to_lose || (has_ended && self.tallies.get(change).is_proved())
+        let is_proved = has_ended && self.tallies.get(change).is_proved();
+        is_proved || revision.request == Override::Force || self.has_nothing_to_lose(change)
+    }
+
+    /// Whether no node has ever worked, or none has anything that the revision would replace.
+    fn has_nothing_to_lose(&self, change: Change) -> bool {
+        // Pods that are missing later on have been deleted, and must come back as they were.
+        let counts_missing_pods = self.goal.revision(change).is_new;
+        let has_revision = |judged: &Judged<'_>| {
+            let has_pod = |component| judged.node.live_pods(component).next().is_some();
+            let has_pods = change != Change::Pods || COMPONENTS.into_iter().all(has_pod);
+            *judged.standings.get(change) == Standing::Idle && (has_pods || counts_missing_pods)
+        };
+        self.nodes.iter().all(|judged| judged.node.is_new()) || self.nodes.iter().all(has_revision)
     }
 
     /// Whether the rollout has to wait for this node before it ends. No node gets a second turn
@@ -176,13 +190,20 @@ impl<'a> Rollout<'a> {
             return None;
         }
 
-        Change::ALL.into_iter().find_map(|change| {
+        let mut changes = Change::ALL;
+        let staging_failure = history.staging_failure.as_ref();
+        if staging_failure.is_some() {
+            changes.reverse();
+        }
+        changes.into_iter().find_map(|change| {
             let revision = self.goal.target(change, history)?;
             let is_due = self.goal.is_outdated(node, change, revision) && node.takes_part(change);
-            let turn = match judged.standings.get(change) {
-                Standing::Failed => Turn::Back,
-                _ if self.has_had_turn(judged, change) => Turn::Again,
-                _ => Turn::First,
+            let turn = if revision != self.goal.revision(change).name {
+                Turn::Back
+            } else if self.has_had_turn(judged, change) {
+                Turn::Again(staging_failure.map(|failure| failure.time.0))
+            } else {
+                Turn::First
             };
             (is_due && !self.must_defer(judged, change)).then_some(Wish {
                 change,
@@ -195,20 +216,22 @@ impl<'a> Rollout<'a> {
     fn must_defer(&self, judged: &Judged<'_>, change: Change) -> bool {
         let goal = self.goal;
         match change {
-            Change::Pods => judged
-                .history
-                .staging_failure
-                .as_ref()
-                .is_some_and(|failure| {
-                    let age = reported_age(failure.time.0, goal.inputs.now);
-                    age.unsigned_abs() < STAGING_RETRY_DELAY.get()
-                }),
-            // The new settings may depend on the new pods.
+            Change::Pods => {
+                // Pods that start nowhere are tried on one node at a time, with the same delay.
+                let is_shared = self.tallies.pods.cannot_start();
+                let own = judged.history.staging_failure.as_ref();
+                let shared = self.latest_staging_failure.filter(|_| is_shared);
+                shared.or(own.map(|own| own.time.0)).is_some_and(|time| {
+                    reported_age(time, goal.inputs.now).unsigned_abs() < STAGING_RETRY_DELAY.get()
+                })
+            }
+            // The new settings may depend on the new pods, and must not take the blame for them.
             Change::Settings => {
                 let gets_pods = judged.standings.pods == Standing::Waiting
                     && goal.target(Change::Pods, &judged.history).is_some()
                     && !self.tallies.pods.cannot_start();
-                gets_pods || !settings::can_verify(judged.node, goal)
+                let is_suspect = judged.standings.pods == Standing::Suspect;
+                gets_pods || is_suspect || !settings::can_verify(judged.node, goal)
             }
         }
     }

@@ -10,6 +10,7 @@ use ovn_chassis_api::reason::RolloutReason;
 use ovn_chassis_api::{Change, RevisionState, RolloutFailure, UpdateStep};
 
 use super::budget::Decision;
+use super::goal::is_on_delete;
 use super::node::RolloutNode;
 use super::progress::{Judged, Rollout};
 use super::results::Standing;
@@ -170,7 +171,7 @@ fn describe_progress(rollout: &Rollout<'_>, change: Change) -> Option<String> {
     if tally.is_last_good && tally.waiting + tally.updating == 0 {
         return None;
     }
-    if change == Change::Pods && rollout.goal.is_on_delete() {
+    if change == Change::Pods && is_on_delete(rollout.goal.inputs.chassis) {
         return Some(format!(
             "{revision} waits until you delete the old pods of {left}"
         ));

@@ -71,7 +71,13 @@ fn judge_record(
         // There is nothing to go back to from the last good revision.
         let has_recovered =
             revision.is_last_good() && goal.has_desired(node, change) && node.is_healthy();
-        return (is_judged && !has_recovered).then_some(record);
+        // A correction may not start, so the node goes back first, unless that does not start.
+        let is_going_back = change == Change::Pods
+            && !is_current(&record)
+            && !revision.is_last_good()
+            && node.has_outdated_pods(goal.stable_templates())
+            && node.spec().updates.staging_failure.is_none();
+        return ((is_judged && !has_recovered) || is_going_back).then_some(record);
     }
 
     if !is_judged || goal.is_outage || !is_suspect(&record, node, goal, change) {
@@ -91,11 +97,15 @@ fn is_suspect(record: &UpdateRecord, node: &RolloutNode, goal: &Goal<'_>, change
         slot.change == change && slot.revision == revision.name && slot.step.has_touched_node()
     });
 
-    // After new pods and new settings, the later ones are the likely cause.
+    // After new pods and new settings, the later ones are the likely cause, until the node is rid
+    // of them.
     let mut records = Change::ALL
         .into_iter()
         .filter_map(|other| node.spec().updates.record(other));
-    let is_latest = records.all(|other| other.handover_time <= record.handover_time);
+    let is_latest = records.all(|other| {
+        let has_gone_back = other.failure.is_some() && node.slot().is_none();
+        other.handover_time <= record.handover_time || has_gone_back
+    });
 
     let is_watched = is_updating || (is_recent && is_latest && !revision.is_last_good());
     is_watched && !node.phase().is_shutting_down() && node.has_broken_since(&record.prior_failures)
@@ -113,7 +123,7 @@ pub enum Standing {
     Postponed,
     Updating,
     Proved,
-    /// It was broken before its update, and still is.
+    /// It has the revision and is not healthy, for a reason that does not count against that.
     Unproved,
     /// It has broken since its update, too recently to have failed.
     Suspect,
@@ -147,18 +157,18 @@ impl Standing {
             Some(record) if is_suspect(record, node, goal, change) => Self::Suspect,
             _ if !has_desired && node.takes_part(change) => Self::Waiting,
             _ if !has_desired => Self::Absent,
-            Some(record) if is_proof(record, node, change) => Self::Proved,
+            Some(record) if is_proof(record, node, goal, change) => Self::Proved,
             Some(_) => Self::Unproved,
             None => Self::Idle,
         }
     }
 }
 
-fn is_proof(record: &UpdateRecord, node: &RolloutNode, change: Change) -> bool {
+fn is_proof(record: &UpdateRecord, node: &RolloutNode, goal: &Goal<'_>, change: Change) -> bool {
     let is_verified =
         change == Change::Pods || node.verification(&record.revision) == RevisionState::Verified;
-    // A node that was healthy has given its slot back only because it was healthy again.
-    is_verified && (record.prior_failures.is_empty() || node.is_healthy())
+    let is_cut_off = goal.is_outage && record.prior_failures.is_empty();
+    is_verified && (node.is_healthy() || is_cut_off)
 }
 
 /// What all nodes say about the desired revision of one [`Change`].

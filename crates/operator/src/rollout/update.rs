@@ -45,6 +45,9 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a standby may fail to start. The kubelet first retries a pull after ten seconds.
 const START_GRACE_PERIOD: PolicyTimer =
     PolicyTimer::new("START_GRACE_PERIOD", Duration::from_secs(20));
+const LOST_STANDBY: &str = "its standby was deleted before it could take over";
+/// Two attempts with two pods each.
+const MAX_TERMINATING_STANDBYS: usize = 4;
 
 /// What follows the current step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,7 +107,7 @@ pub fn advance(node: &RolloutNode, goal: &Goal<'_>, fields: &mut NodeFields) {
             Next::Enter(step) => {
                 if step.has_touched_node() && !slot.step.has_touched_node() {
                     // After a takeover that nobody asked for, the node is already restarting.
-                    if !update.has_standby_taken_over() {
+                    if !COMPONENTS.iter().any(|name| update.has_taken_over(name)) {
                         slot.prior_failures = node.list_failures();
                     }
                     hand_over(&slot, goal, fields);
@@ -223,7 +226,7 @@ impl<'a> Update<'a> {
             Staging | Parking if let Some(cause) = self.find_staging_failure() => {
                 Next::Postpone(cause)
             }
-            Staging | Parking if self.has_standby_taken_over() => Next::Enter(ReplacingOVS),
+            Staging | Parking if self.has_taken_over(COMPONENT_OVS) => Next::Enter(ReplacingOVS),
             Staging | Parking if !self.may_hand_over() || node.fitness() == Fitness::Unsettled => {
                 Next::Stay
             }
@@ -234,6 +237,7 @@ impl<'a> Update<'a> {
             Parking => Next::Enter(Verifying),
 
             _ if node.phase().is_shutting_down() || self.must_go_back() => Next::Release,
+            _ if self.has_lost_standby() => Next::Postpone(LOST_STANDBY.to_owned()),
             _ if let Some(awaited) = self.find_awaited() => self.wait_for(&awaited),
 
             ReplacingOVS if !replaces_controller => Next::Enter(Verifying),
@@ -262,7 +266,7 @@ impl<'a> Update<'a> {
             change, revision, ..
         } = self.slot;
         let is_outdated = self.goal.is_outdated(self.node, *change, revision);
-        let has_work = is_outdated || self.has_standby_taken_over();
+        let has_work = is_outdated || COMPONENTS.iter().any(|name| self.has_taken_over(name));
         self.is_wanted() && self.node.takes_part(*change) && has_work
     }
 
@@ -305,13 +309,26 @@ impl<'a> Update<'a> {
     /// show that before the old pod is gone.
     fn is_staged(&self, component: &'a str) -> bool {
         let standby = self.standby(component);
-        !self.replaces(component) || standby.is_some_and(|pod| pod.is_ready || pod.is_gated)
+        let is_staged = standby.is_some_and(|pod| self.node.can_take_over(pod) || pod.is_gated);
+        is_staged || !self.replaces(component)
     }
 
     fn find_staging_failure(&self) -> Option<String> {
         if self.node.rejection.is_some() {
             return self.node.rejection.clone();
         }
+        // A kubelet that confirms no deletion would collect another standby with each attempt.
+        let pods = self.node.pods.iter();
+        let leftovers = Vec::from_iter(pods.filter(|pod| pod.is_standby && pod.is_terminating));
+        if let Some(pod) = leftovers.get(MAX_TERMINATING_STANDBYS)
+            && self.slot.change == Change::Pods
+        {
+            return Some(format!(
+                "earlier standbys do not terminate, such as {}",
+                pod.name
+            ));
+        }
+
         COMPONENTS.into_iter().find_map(|component| {
             let standby = self.standby(component)?;
             let name = &standby.name;
@@ -344,10 +361,10 @@ impl<'a> Update<'a> {
         })
     }
 
-    /// Whether the `ovs` standby has taken the claim by itself, after a crash or a reboot.
-    fn has_standby_taken_over(&self) -> bool {
-        let standby = self.standby(COMPONENT_OVS);
-        standby.is_some_and(|pod| self.node.assessed.chassis_node.is_served_by(&pod.uid))
+    /// Whether the standby has taken the claim by itself, after a crash or a reboot.
+    fn has_taken_over(&self, component: &'a str) -> bool {
+        let standby = self.standby(component);
+        standby.is_some_and(|pod| self.node.is_served_by(pod))
     }
 
     fn may_hand_over(&self) -> bool {
@@ -376,8 +393,7 @@ impl<'a> Update<'a> {
             }];
         };
 
-        let has_taken_over = self.node.assessed.chassis_node.is_served_by(&standby.uid);
-        if self.slot.step < step || !(self.is_staged(component) || has_taken_over) {
+        if self.slot.step < step || !self.is_staged(component) {
             return Vec::new();
         }
         // Deleting the old pod starts the handover. It comes first, because a DaemonSet with two
@@ -387,6 +403,16 @@ impl<'a> Update<'a> {
         let deletions = old.map(|pod| PodAction::Delete(pod.name.clone()));
         let adoption = PodAction::Adopt(standby.name.clone());
         deletions.chain([adoption]).collect()
+    }
+
+    /// Whether the standby that was to take over has gone before the old pod was deleted.
+    fn has_lost_standby(&self) -> bool {
+        let component = match self.slot.step {
+            UpdateStep::ReplacingOVS => COMPONENT_OVS,
+            UpdateStep::ReplacingController => COMPONENT_OVN_CONTROLLER,
+            UpdateStep::Staging | UpdateStep::Parking | UpdateStep::Verifying => return false,
+        };
+        self.replaces(component) && self.standby(component).is_none()
     }
 
     /// Describes what the current step waits for, unless there is no point in waiting any longer.
@@ -410,9 +436,8 @@ impl<'a> Update<'a> {
     /// The old pod's object plays no part. A daemon that stays unhealthy ends the wait too, because
     /// the other new pod may be what it needs, as with `ovn-match-northd-version`.
     fn await_pod(&self, component: &'a str, daemon: DaemonState) -> Option<String> {
-        let chassis_node = &self.node.assessed.chassis_node;
         let mut pods = self.node.live_pods(component);
-        if self.replaces(component) || !pods.any(|pod| chassis_node.is_served_by(&pod.uid)) {
+        if self.replaces(component) || !pods.any(|pod| self.node.is_served_by(pod)) {
             let mut pods = self.node.pods.iter();
             let old = pods.find(|pod| pod.component == component && pod.is_terminating);
             return Some(match old {

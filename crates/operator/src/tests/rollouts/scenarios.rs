@@ -1,5 +1,6 @@
 //! Fixed histories of rollouts, one for each rule and each limit.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ovn_chassis_api::Change::{self, Pods, Settings};
@@ -476,4 +477,92 @@ fn successor_in_another_chassis_counts(
     cloud.neighbors[0].has_slot = true;
     cloud.wait(100);
     assert_eq!(cloud.count_running(&name) == 1, goes_first);
+}
+
+#[test]
+fn suspect_gateway_holds_back_the_staged_one() {
+    let mut cloud = Cloud::new(2, 2, json!({}));
+    let name = cloud.change(Pods, Effect::Harmless);
+    let first = cloud.run_to(UpdateStep::Verifying);
+    assert_ne!(cloud.run_to(UpdateStep::Staging), first);
+    cloud.fail(first, Fault::Uplink, FOREVER);
+    cloud.assert_ends(PodsFailed, &[]);
+    assert!(!cloud.machines[1 - first].runs(&name));
+}
+
+#[test]
+fn good_settings_do_not_cover_for_the_pods_before_them() {
+    let mut cloud = compute_nodes(9, 4);
+    let pods = cloud.change(Pods, Effect::BreaksLater);
+    cloud.change(Settings, Effect::Harmless);
+    cloud.wait(HOUR);
+    assert_eq!(cloud.count_running(&pods), 0, "{}", cloud.message());
+}
+
+#[test]
+fn deleted_pods_come_back_as_they_were() {
+    let mut cloud = compute_nodes(1, 1);
+    cloud.change(Pods, Effect::Unpullable);
+    cloud.assert_ends(PodsFailed, &[]);
+    cloud.fail(0, Fault::Kubelet, 30);
+    cloud.apply(&super::Event::DeletePods(0));
+    cloud.wait(HOUR);
+    assert_eq!(cloud.last_good(Pods), INITIAL);
+}
+
+#[test]
+fn pods_that_start_nowhere_are_tried_slowly_and_block_no_settings() {
+    let mut cloud = compute_nodes(9, 1);
+    cloud.change(Pods, Effect::Unpullable);
+    cloud.wait(HOUR);
+    let nodes = BTreeSet::from_iter(cloud.slots[9..].iter().map(|(node, _)| node));
+    assert_eq!(nodes.len(), 9, "each node tries again");
+    assert!(cloud.slots.len() <= 60, "{} attempts", cloud.slots.len());
+
+    let settings = cloud.change(Settings, Effect::Harmless);
+    cloud.wait(HOUR);
+    assert_eq!(cloud.last_good(Settings), settings);
+}
+
+#[test]
+fn standbys_that_never_terminate_do_not_pile_up() {
+    let mut cloud = compute_nodes(1, 1);
+    cloud.fail(0, Fault::StuckPod, FOREVER);
+    cloud.change(Pods, Effect::Unpullable);
+    cloud.wait(HOUR);
+    assert_eq!(cloud.machines[0].pods.len(), 8);
+    assert!(cloud.message().contains("do not terminate"));
+}
+
+#[test]
+fn failed_node_goes_back_although_the_correction_is_wrong() {
+    let mut cloud = compute_nodes(3, 1);
+    let name = cloud.change(Pods, Effect::Breaks(100));
+    cloud.assert_ends(PodsFailed, &[]);
+    cloud.change(Pods, Effect::Unpullable);
+    cloud.wait(HOUR);
+    assert_eq!(cloud.count_running(&name), 0);
+}
+
+#[test]
+fn evicted_standby_is_no_failure() {
+    let mut cloud = compute_nodes(1, 1);
+    cloud.change(Pods, Effect::Harmless);
+    cloud.run_to(UpdateStep::ReplacingOVS);
+    let pods = &mut cloud.machines[0].pods;
+    pods.retain(|pod| !pod.is_standby);
+    cloud.wait(HOUR);
+    assert_eq!(cloud.reason(), RolloutComplete);
+    assert_eq!(cloud.find_unfinished(), NONE);
+}
+
+#[test]
+fn on_delete_overrides_a_failure() {
+    let mut cloud = compute_nodes(3, 1);
+    let name = cloud.change(Pods, Effect::Breaks(100));
+    cloud.assert_ends(PodsFailed, &[]);
+    let strategy = serde_json::from_value(json!({"type": "OnDelete"})).unwrap();
+    Arc::make_mut(&mut cloud.chassis).spec.update_strategy = strategy;
+    cloud.tick().unwrap();
+    assert_eq!(cloud.last_good(Pods), name);
 }
