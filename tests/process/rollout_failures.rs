@@ -123,7 +123,9 @@ fn bad_settings_stop_at_first_node() {
 
     annotate(&world, RETRY, &rollout(&world)["revision"]);
     wait_for_bridge(&world, first, "br-typo");
-    assert!(world.chassis_object()["metadata"]["annotations"][RETRY].is_null());
+    poll_until_true("the annotation to be removed", DEFAULT_TIMEOUT, || {
+        world.chassis_object()["metadata"]["annotations"][RETRY].is_null()
+    });
     report(&world, first, "Failed");
     wait_for_bridge(&world, first, "br-ex");
     report(&world, first, "Verified");
