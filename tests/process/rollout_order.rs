@@ -262,22 +262,22 @@ fn missing_flows_do_not_hold_back_ovn_controller() {
 
 #[test]
 fn waits_for_unreachable_southbound() {
-    assert_waits_for_southbound("sb-cut", ProxyMode::Cut);
+    assert_waits_for_southbound("sb-cut", "ovs", ProxyMode::Cut);
 }
 
 /// The controller's connection is still open, so only a request reveals the outage.
 #[test]
 fn waits_for_stalled_southbound() {
-    assert_waits_for_southbound("sb-stalled", ProxyMode::Stalled);
+    assert_waits_for_southbound("sb-stalled", "ovn-controller", ProxyMode::Stalled);
 }
 
-/// Without the Southbound database, a new ovn-controller would start without its flows.
-fn assert_waits_for_southbound(test: &str, outage: ProxyMode) {
+/// Without the Southbound database, ovn-controller computes no flows for either new daemon.
+fn assert_waits_for_southbound(test: &str, component: &str, outage: ProxyMode) {
     let node = "deferred-a";
     let mut world = World::ready(test, Topology::default().without_northd(), &[node], &[]);
 
     world.central.southbound.set_proxy_mode(outage);
-    let handover = world.stage(node, "ovn-controller");
+    let handover = world.stage(node, component);
     let condition = world.wait_condition("MaintenanceReady", "True", "MaintenanceDeferred");
     let message = condition["message"].to_string();
     for fragment in ["Southbound", node] {

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::names::COMPONENT_OVN_CONTROLLER;
 use ovn_chassis_api::{NodePhase, SouthboundAddress, UpdateStep};
 use ovn_chassis_controller::central::OUTAGE_REPORT_THRESHOLD;
 use ovn_chassis_controller::gateway::gate::Survey;
+use ovn_chassis_controller::health::DaemonState;
 use ovn_chassis_controller::membership::Membership;
 use ovn_chassis_runtime::k8s::{earliest, pods};
 
@@ -53,14 +53,15 @@ impl<'a> Fleet<'a> {
             });
         }
 
-        let mut steps = nodes.iter().filter_map(|node| Some(node.slot()?.step));
-        let is_replacing = steps.any(|step| step == UpdateStep::ReplacingOVS);
+        // A failure does not age during a Southbound outage.
+        let shared = membership.ctx.shared_state(&membership.key);
+        let awaits_daemon = shared.southbound_since.is_some() && nodes.iter().any(awaits_vswitchd);
         Self {
             membership,
             nodes,
             neighbors: others.iter().filter_map(Neighbor::from_node).collect(),
             southbound_responds: false,
-            requeue_after: is_replacing.then_some(HANDOVER_POLL_INTERVAL),
+            requeue_after: awaits_daemon.then_some(HANDOVER_POLL_INTERVAL),
         }
     }
 
@@ -99,11 +100,11 @@ impl<'a> Fleet<'a> {
         Vec::from_iter(address)
     }
 
-    /// Probes the Southbound database if an ovn-controller standby could take over. Returns
-    /// the waiting nodes if the probe failed.
+    /// Probes the Southbound database if a standby could take over. Returns the waiting nodes if the
+    /// probe failed.
     pub fn probe_southbound(&mut self) -> Vec<String> {
         let waiting = self.nodes.iter().filter(|node| {
-            let mut pods = node.live_pods(COMPONENT_OVN_CONTROLLER);
+            let mut pods = node.pods.iter().filter(|pod| !pod.is_terminating);
             pods.any(|pod| pod.is_standby && node.can_take_over(pod))
         });
         let waiting = Vec::from_iter(waiting.map(|node| node.name().to_owned()));
@@ -127,6 +128,13 @@ impl<'a> Fleet<'a> {
             Vec::new()
         }
     }
+}
+
+fn awaits_vswitchd(node: &RolloutNode) -> bool {
+    let is_replacing = node
+        .slot()
+        .is_some_and(|slot| slot.step == UpdateStep::ReplacingOVS);
+    is_replacing && node.assessed.health.ovs == DaemonState::NotReady
 }
 
 /// Returns the pods by the node that they are for, which they need not be bound to yet.

@@ -269,7 +269,7 @@ impl ChassisFacts<'_> {
             .collect();
         if !self.daemons.waiting_for_southbound.is_empty() {
             let message = format!(
-                "the rollout of ovn-controller is waiting for the Southbound database: {}",
+                "the rollout is waiting for the Southbound database: {}",
                 format_name_list(&self.daemons.waiting_for_southbound)
             );
             states.push((MaintenanceReason::Deferred, message));

@@ -67,7 +67,7 @@ pub struct DaemonReport {
     pub rollout: Option<Outcome<RolloutReason>>,
     /// The image of a complete rollout, which the nodes that it has left out do not run.
     pub installed_image: Option<String>,
-    /// Nodes whose new ovn-controller is waiting for the Southbound database.
+    /// Nodes whose new pods are waiting for the Southbound database.
     pub waiting_for_southbound: Vec<String>,
     /// Which Southbound servers the nodes do not get.
     pub address_warning: Option<String>,

@@ -1,6 +1,7 @@
 //! What a rollout aims at: the desired and the last good revision of pods and of settings. Pure.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -177,6 +178,11 @@ impl<'a> Goal<'a> {
                 .is_some_and(|templates| node.has_outdated_pods(templates)),
             Change::Settings => node.spec().settings != *self.inputs.settings,
         }
+    }
+
+    /// The time since something that a controller has stored. Its clock may have been ahead.
+    pub fn age_of(&self, time: Timestamp) -> Duration {
+        reported_age(time, self.inputs.now).unsigned_abs()
     }
 
     /// Whether the node has the desired revision.

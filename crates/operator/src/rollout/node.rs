@@ -271,9 +271,9 @@ impl RolloutNode {
     }
 
     /// Whether a standby could take over, or has. It then need not be ready: in a migration, it
-    /// waits for the previous installation.
+    /// waits for the previous installation. Nor can a gated one be, before the old pod is gone.
     pub fn can_take_over(&self, standby: &NodePod) -> bool {
-        standby.is_ready || self.is_served_by(standby)
+        standby.is_ready || standby.is_gated || self.is_served_by(standby)
     }
 
     /// Whether the agent reports that the pod runs its daemons.

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use ovn_chassis_api::conditions::reported_age;
 use ovn_chassis_api::lists::truncate_text;
 use ovn_chassis_api::{Change, RolloutFailure, RolloutStatus, UpdateHistory};
 use ovn_chassis_runtime::ops::PolicyTimer;
@@ -205,7 +204,7 @@ impl<'a> Rollout<'a> {
             } else {
                 Turn::First
             };
-            (is_due && !self.must_defer(judged, change)).then_some(Wish {
+            (is_due && !self.must_defer(judged, change, turn)).then_some(Wish {
                 change,
                 revision,
                 turn,
@@ -213,17 +212,16 @@ impl<'a> Rollout<'a> {
         })
     }
 
-    fn must_defer(&self, judged: &Judged<'_>, change: Change) -> bool {
+    fn must_defer(&self, judged: &Judged<'_>, change: Change, turn: Turn) -> bool {
         let goal = self.goal;
         match change {
             Change::Pods => {
                 // Pods that start nowhere are tried on one node at a time, with the same delay.
-                let is_shared = self.tallies.pods.cannot_start();
+                let is_shared = self.tallies.pods.cannot_start() && turn != Turn::Back;
                 let own = judged.history.staging_failure.as_ref();
                 let shared = self.latest_staging_failure.filter(|_| is_shared);
-                shared.or(own.map(|own| own.time.0)).is_some_and(|time| {
-                    reported_age(time, goal.inputs.now).unsigned_abs() < STAGING_RETRY_DELAY.get()
-                })
+                let failed_at = shared.or(own.map(|own| own.time.0));
+                failed_at.is_some_and(|time| goal.age_of(time) < STAGING_RETRY_DELAY.get())
             }
             // The new settings may depend on the new pods, and must not take the blame for them.
             Change::Settings => {

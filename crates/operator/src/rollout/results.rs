@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use ovn_chassis_api::conditions::reported_age;
 use ovn_chassis_api::{Change, RevisionState, UpdateHistory, UpdateRecord};
 
 use super::goal::{Goal, Override, exceeds_restart};
@@ -91,7 +90,7 @@ fn judge_record(
 /// Whether the node has a failure that counts against the desired revision if it lasts.
 fn is_suspect(record: &UpdateRecord, node: &RolloutNode, goal: &Goal<'_>, change: Change) -> bool {
     let revision = goal.revision(change);
-    let age = reported_age(record.handover_time.0, goal.inputs.now).unsigned_abs();
+    let age = goal.age_of(record.handover_time.0);
     let is_recent = age < WATCH_PERIOD || record.broken_since.is_some();
     let is_updating = node.slot().is_some_and(|slot| {
         slot.change == change && slot.revision == revision.name && slot.step.has_touched_node()

@@ -21,7 +21,6 @@
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use ovn_chassis_api::conditions::reported_age;
 use ovn_chassis_api::lists::truncate_text;
 use ovn_chassis_api::names::{COMPONENT_OVN_CONTROLLER, COMPONENT_OVS};
 use ovn_chassis_api::versions::is_downgrade;
@@ -37,7 +36,7 @@ use ovn_chassis_runtime::ops::PolicyTimer;
 use super::goal::{Goal, Override, exceeds_restart};
 use super::node::{Fitness, MAX_SYMPTOM_BYTES, NodePod, RolloutNode, has_worked};
 use super::settings;
-use super::templates::{self, COMPONENTS};
+use super::templates::{self, COMPONENTS, Templates};
 
 /// How long a step may go without a result. This exceeds the sum of the agent's timeouts for one
 /// verification, and is the default progress deadline of a Deployment.
@@ -252,7 +251,7 @@ impl<'a> Update<'a> {
     }
 
     fn age(&self) -> Duration {
-        reported_age(self.slot.step_time.0, self.goal.inputs.now).unsigned_abs()
+        self.goal.age_of(self.slot.step_time.0)
     }
 
     /// Whether the node should still get the revision of its slot.
@@ -283,33 +282,28 @@ impl<'a> Update<'a> {
 
     // Staging
 
-    /// The hash of the template from which the component's new pod is made.
-    fn template(&self, component: &str) -> Option<&'a str> {
+    /// The templates from which the new pods are made, if that is the change.
+    fn templates(&self) -> Option<&'a Templates> {
         let templates = self.goal.templates(&self.slot.revision);
-        let templates = templates.filter(|_| self.slot.change == Change::Pods)?;
-        templates.get(component).map(templates::hash)
+        templates.filter(|_| self.slot.change == Change::Pods)
     }
 
     fn standby(&self, component: &'a str) -> Option<&'a NodePod> {
-        let hash = self.template(component)?;
+        let hash = templates::hash(self.templates()?.get(component)?);
         let mut pods = self.node.live_pods(component);
         pods.find(|pod| pod.is_standby && pod.template == hash)
     }
 
     /// Whether the component's pod has yet to be replaced.
     fn replaces(&self, component: &'a str) -> bool {
-        let Some(hash) = self.template(component) else {
-            return false;
-        };
-        let mut pods = self.node.live_pods(component);
-        pods.any(|pod| pod.template != hash && !pod.is_standby) || self.standby(component).is_some()
+        let is_outdated = |templates| self.node.has_outdated_pod(component, templates);
+        self.templates().is_some_and(is_outdated) || self.standby(component).is_some()
     }
 
-    /// Whether the component needs no standby, or has one that could take over. A gated one cannot
-    /// show that before the old pod is gone.
+    /// Whether the component needs no standby, or has one that could take over.
     fn is_staged(&self, component: &'a str) -> bool {
         let standby = self.standby(component);
-        let is_staged = standby.is_some_and(|pod| self.node.can_take_over(pod) || pod.is_gated);
+        let is_staged = standby.is_some_and(|pod| self.node.can_take_over(pod));
         is_staged || !self.replaces(component)
     }
 
@@ -368,10 +362,10 @@ impl<'a> Update<'a> {
     }
 
     fn may_hand_over(&self) -> bool {
-        // An ovn-controller that starts without the Southbound database clears the flows when it
-        // connects, which drops packets.
-        let lacks_database =
-            self.replaces(COMPONENT_OVN_CONTROLLER) && !self.goal.inputs.southbound_responds;
+        // Without the Southbound database, a new ovn-controller has no flows, and a running one may
+        // give none to a new ovs-vswitchd.
+        let replaces_pods = COMPONENTS.into_iter().any(|name| self.replaces(name));
+        let lacks_database = replaces_pods && !self.goal.inputs.southbound_responds;
         let is_staged = COMPONENTS.into_iter().all(|name| self.is_staged(name));
         is_staged && !lacks_database && !self.node.awaits_move
     }

@@ -112,10 +112,15 @@ pub struct Machine {
 
 /// The settings with this name have another Southbound address.
 pub const NEW_ADDRESS: &str = "new-address";
+/// The settings with this name map a physical network of the same name.
+pub const WITH_NETWORK: &str = "with-network";
 
 pub fn settings_named(name: &str) -> SharedSettings {
     let port = if name == NEW_ADDRESS { 16642 } else { 6642 };
+    let mapping =
+        (name == WITH_NETWORK).then(|| json!({"physicalNetwork": name, "bridge": "br-ex"}));
     SharedSettings {
+        bridge_mappings: Vec::from_iter(mapping.map(|mapping| from_value(mapping).unwrap())),
         hostname_template: Some(name.to_owned()),
         ovn_remote: Some(format!("tcp:192.0.2.1:{port}")),
         ..SharedSettings::default()

@@ -13,7 +13,7 @@ use rstest::rstest;
 use serde_json::json;
 
 use super::cloud::{Cloud, FOREVER, TICK_SECONDS};
-use super::machine::{Effect, Fault, INITIAL, NEW_ADDRESS};
+use super::machine::{Effect, Fault, INITIAL, NEW_ADDRESS, WITH_NETWORK};
 use crate::rollout::node::Neighbor;
 
 const HOUR: i64 = 3600;
@@ -542,6 +542,23 @@ fn failed_node_goes_back_although_the_correction_is_wrong() {
     cloud.change(Pods, Effect::Unpullable);
     cloud.wait(HOUR);
     assert_eq!(cloud.count_running(&name), 0);
+}
+
+#[test]
+fn down_node_does_not_hold_back_the_removal_of_its_network() {
+    let mut cloud = compute_nodes(3, 1);
+    let node = Arc::make_mut(&mut cloud.machines[2].chassis_node);
+    node.status.as_mut().unwrap().used_networks = vec![WITH_NETWORK.to_owned()];
+    cloud.change_to(Settings, WITH_NETWORK, Effect::Harmless);
+    cloud.assert_ends(RolloutComplete, &[]);
+
+    let name = cloud.change(Settings, Effect::Harmless);
+    cloud.wait(HOUR);
+    assert_eq!(cloud.count_running(&name), 0);
+
+    cloud.fail(2, Fault::Power, FOREVER);
+    cloud.wait(HOUR);
+    assert_eq!(cloud.reason(), RolloutComplete);
 }
 
 #[test]
