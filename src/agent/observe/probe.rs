@@ -21,7 +21,7 @@ use crate::host::daemon::Daemon;
 use crate::host::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::host::pod::Node;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
-use crate::ovs::datapath::{INTEGRATION_BRIDGE, fetch_max_meters};
+use crate::ovs::datapath::{fetch_max_meters, integration_bridge};
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
 
@@ -352,20 +352,25 @@ fn read_external_id(view: &View, key: &str) -> Option<String> {
     Some(value.to_owned())
 }
 
+fn read_integration_bridge(view: &View) -> Option<String> {
+    let replica = view.current()?;
+    let root = replica.table("Open_vSwitch").values().next()?;
+    Some(integration_bridge(root).to_owned())
+}
+
 /// The query costs a process, so each instance of `ovs-vswitchd` is asked once, after its restart.
 async fn query_meters(node: &Node, view: &View, probes: &Probes) -> Option<MeterSupport> {
     if probes.vswitchd.is_err() || node.read_flow_hold().is_some() {
         return None;
     }
-    let bridge = read_external_id(view, "ovn-bridge");
-    let bridge = bridge.as_deref().unwrap_or(INTEGRATION_BRIDGE);
+    let bridge = read_integration_bridge(view)?;
     let socket = std::fs::metadata(node.dirs.ovs.join(format!("{bridge}.mgmt"))).ok()?;
     let started_at = socket.modified().ok()?;
     if let Some(known) = probes.meters.filter(|known| known.started_at == started_at) {
         return Some(known);
     }
 
-    let max_meters = fetch_max_meters(&node.dirs, bridge).await.ok()??;
+    let max_meters = fetch_max_meters(&node.dirs, &bridge).await.ok()??;
     Some(MeterSupport {
         max_meters,
         started_at,
